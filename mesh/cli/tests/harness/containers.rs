@@ -87,7 +87,7 @@ impl Home {
     }
 
     pub(crate) fn until_why(&self, board: usize, text: &str) {
-        self.until(board, text, |it| it["why"].as_str().unwrap().contains(text));
+        self.until(board, text, |it| it["why"].as_str().unwrap_or_default().contains(text));
     }
 
     /// A page of the service, through this board. Empty if there is none.

@@ -37,7 +37,10 @@ fn only_services_that_name_a_capacity_follow_it() {
     run(&board, "memory", "${HEDGEROW_MEMORY_MIB}");
     run(&board, "address", "${HEDGEROW_ADDRESS}");
     run(&board, "plain", "slots=$HEDGEROW_SLOTS");
-    until("all have started", || starts(&board, "plain") == ["slots="]);
+    for name in ["slots", "memory", "address", "plain"] {
+        until(&format!("{name} has started"), || !starts(&board, name).is_empty());
+    }
+    assert_eq!(starts(&board, "plain"), ["slots="]);
     assert_eq!(starts(&board, "slots"), ["127.0.0.1 2"]);
     assert_eq!(starts(&board, "memory"), ["768"]);
 

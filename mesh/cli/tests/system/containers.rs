@@ -69,6 +69,7 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
         String::from_utf8(lan.output(PHONE, &format!("mosquitto_sub {from}")).stdout).unwrap()
     };
     until("the broker answers", || publish(1, "21"));
+    until("the web server answers", || !home.page(1, "").is_empty());
     assert_eq!(home.page(1, ""), "from the image\n", "a new volume begins with the image's files");
     let died = home.active();
     let volumes = boards[died].home.join("services/yard/volumes");
@@ -85,6 +86,6 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
     }
 
     let standby = home.kill_active();
-    assert_eq!(newest(standby + 1), "21\n");
-    assert_eq!(home.page(standby, "new.html"), "written later\n");
+    until("the next broker has the reading", || newest(standby + 1) == "21\n");
+    until("the new page is there", || home.page(standby, "new.html") == "written later\n");
 }

@@ -158,7 +158,7 @@ fn a_terminal_is_as_before_however_the_command_ends() {
         terminal.enter("stty size; echo $TERM", "30 90\nxterm");
     };
     begin();
-    terminal.enter("echo sleeps$?; sleep 100", "sleeps0");
+    terminal.enter("sh -c 'echo sleeps$?; exec sleep 100'", "sleeps0");
     terminal.press("C-c", "^C");
     terminal.enter("exit 5", "exit 5\nhere>");
     terminal.assert_restored();

@@ -116,7 +116,7 @@ fn docker_and_firewalld_are_opened_and_another_table_that_drops_is_named() {
     fixture.on(BOARD, DOCKER);
     until_online(&fixture, "web");
     let why = |fixture: &Fixture| fixture.boards[0].text(&["why", "site"]).prose();
-    assert!(!why(&fixture).contains("reach no other computer"), "{}", why(&fixture));
+    until("no warning is left", || !why(&fixture).contains("reach no other computer"));
     assert_eq!(fixture.doctor()[0][0], "ok");
 
     fixture.on(BOARD, "nft 'table inet wall { chain pass { type filter hook forward priority 0; policy drop; }; }'");
@@ -182,7 +182,8 @@ fn containers_of_release_0_3_go_on_under_the_rules_of_today() {
     fixture.run(0, "site", ":", &[("web", ""), ("db", "")]);
     let (process, hosts) = (fixture.process("db"), fixture.inside("web", "grep -w db /etc/hosts"));
     let db = hosts.split_whitespace().next().unwrap();
-    assert!(routes(&fixture) && fixture.gets(BEHIND, db) == "from the image");
+    until("db answers", || fixture.gets(BEHIND, db) == "from the image");
+    assert!(routes(&fixture));
 
     fixture.boards[0].signal(Signal::KILL);
     fixture.boards[0].ends();

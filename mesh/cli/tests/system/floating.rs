@@ -40,14 +40,14 @@ fn an_address_that_cannot_be_had_is_reported_and_every_board_answers_on_the_port
     // Another machine, such as a printer, has the address already.
     lan.ip(OTHER, "addr add 192.0.2.50/24 dev cable");
     run(&boards[0], STORE);
-    let why = |board: usize| ps_row(&boards[board])["why"].as_str().unwrap().to_owned();
+    let why = |board: usize| ps_row(&boards[board])["why"].as_str().unwrap_or_default().to_owned();
     let message =
         "192.0.2.50 does not lead to the service: another machine on the LAN has this address";
     until("every board says so", || (0..3).all(|board| why(board).contains(message)));
     assert!(boards[1].text(&["why", "store"]).prose().contains(message));
     assert!(owners(&lan, "192.0.2.50").is_empty());
-    assert_eq!(owners(&lan, "fd00::50"), [active(&boards[0])], "the other address is there");
-    assert!(responds(&lan, "192.0.2.1", PUT) && responds(&lan, "192.0.2.2", GET));
+    until("the other address is there", || owners(&lan, "fd00::50") == [active(&boards[0])]);
+    until("they answer", || responds(&lan, "192.0.2.1", PUT) && responds(&lan, "192.0.2.2", GET));
 
     lan.ip(OTHER, "addr del 192.0.2.50/24 dev cable");
     until("the service gets it", || responds(&lan, "192.0.2.50", GET));
@@ -69,8 +69,8 @@ fn a_service_cannot_have_the_address_of_its_board_or_of_another_service() {
     let own =
         STORE.replace("\"192.0.2.50/24\", \"fd00::50/64\"", "\"192.0.2.1/24\", \"192.0.2.2/24\"");
     run(&boards[0], &own);
-    let why = || ps_row(&boards[2])["why"].as_str().unwrap().to_owned();
-    let active = active(&boards[2]);
+    let why = || ps_row(&boards[2])["why"].as_str().unwrap_or_default().to_owned();
+    let active = active(&boards[0]);
     until("the board says that it is its own", || match active {
         2 => why().contains("another machine on the LAN has this address"),
         _ => why().contains("its board has this address already"),
@@ -118,7 +118,7 @@ fn a_board_that_may_not_set_addresses_says_so_and_runs_the_service() {
     run(&board, STORE);
     until("it says so", || {
         let service = ps_row(&board);
-        let why = service["why"].as_str().unwrap();
+        let why = service["why"].as_str().unwrap_or_default();
         service["state"] == "running" && why.contains("give it the capability CAP_NET_ADMIN")
     });
     assert!(!has_ip(&lan, 0, "192.0.2.50"));

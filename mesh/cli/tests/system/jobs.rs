@@ -194,6 +194,10 @@ fn a_job_reads_a_copy_of_a_volume_on_another_board() {
     let (board, folder) = (&boards[0], boards[0].home.parent().unwrap());
     save_image_with(folder, &folder.join("tool.tar"), "exit 1");
     let shop = board.json(&["run", &file(board, SHOP)]);
+    until("the shop has written its file", || {
+        let answer = "services/shop/volumes/db/answer";
+        boards.iter().flat_map(|it| fs::read_to_string(it.home.join(answer))).any(|it| it == "42\n")
+    });
     let path = board.home.join("compose.yaml");
     fs::write(&path, DUMP.replace("SHOP", shop["active"].as_str().unwrap())).unwrap();
     let ran = board.json(&["run", path.to_str().unwrap()]);

@@ -163,8 +163,11 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     assert_eq!(active.json(&["export", "counts", "--at", name, file])["state"], name);
     let then = unpacked();
     assert!(then <= made, "{then} {made}");
-    active.json(&["export", "counts", file]);
-    assert!(unpacked() > made);
+    let exported = |board: &Board| {
+        board.json(&["export", "counts", file]);
+        unpacked()
+    };
+    until("a newer state is captured", || exported(active) > made);
     let without = boards
         .iter()
         .find(|board| roles.iter().all(|state| state["board"] != board.status().unwrap()["name"]));
@@ -183,13 +186,13 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     until("it was started again", || lines(active).iter().filter(|line| **line == 1).count() == 2);
     let again = lines(active).iter().rposition(|line| *line == 1).unwrap();
     assert!(again <= made + 60, "it went back to {again} lines");
+    until("the new start is captured", || exported(active) > again);
 
     // `export` also works while the board's agent is stopped.
     let at = boards.iter().position(|board| board.home == active.home).unwrap();
     boards[at].signal(Signal::TERM);
     boards[at].ends();
-    boards[at].json(&["export", "counts", file]);
-    assert!(unpacked() > again);
+    assert!(exported(&boards[at]) > again);
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
     site.poll(PHONE, &proxy("busybox nslookup -type=a nas.test dns"), "192.0.2.9");
     let at_app =
         |command: &str| proxy(&format!(r#"wget -qO- --post-data "{command}" app/cgi-bin/sh"#));
-    assert_eq!(output(&site, PHONE, &at_app("wget -qO- db 10.77.0.9")), "db\ndb");
+    until("db answers", || output(&site, PHONE, &at_app("wget -qO- db 10.77.0.9")) == "db\ndb");
     let caller = output(&site, PHONE, &proxy("wget -qO- app/cgi-bin/who"));
     site.poll(PHONE, &at_app(&format!("busybox nslookup {caller}")), "proxy-proxy-1.front");
     let virtual_ip = output(&site, PHONE, &at_app("wget -qO- proxy/cgi-bin/who"));
@@ -180,12 +180,13 @@ fn a_port_answers_where_its_file_says_and_a_service_sees_who_calls() {
             !open.contains(":53 ") && !output(&site, host, "ss -Hlun").contains(":8080 "),
             "{open}"
         );
-        assert_eq!(
-            get(host, "127.0.0.1:8082".into()),
-            if own.contains(&host) { "private" } else { "" }
-        );
+        let expect = |from: usize, at: &str, is_open: bool| match is_open {
+            true => until(&format!("{at} answers"), || get(from, at.into()) == "private"),
+            false => assert_eq!(get(from, at.into()), "", "{at}"),
+        };
+        expect(host, "127.0.0.1:8082", own.contains(&host));
         assert_eq!(get(PHONE, format!("{board}:8081")) + &get(PHONE, format!("{board}:8082")), "");
-        assert_eq!(get(PHONE, format!("{board}:8083")), if host == 1 { "private" } else { "" });
+        expect(PHONE, &format!("{board}:8083"), host == 1);
         for (port, client) in [(7001, &*home_of_who), (7002, "127.0.0.1"), (7003, &phone)] {
             site.poll(PHONE, &format!("busybox nc {board} {port} </dev/null"), client);
         }
@@ -226,6 +227,9 @@ fn a_process_uses_a_port_of_another_one_in_its_network() {
     let echo = "command = ['busybox', 'nc', '-ll', '-p', '7', '-e', 'cat']\nport = [{ name = 'echo', port = 7 }]";
     run("echo", &others[1], &format!("{echo}\nnetworks = ['back']"));
     let home: usize = others[0]["pi-".len()..].parse().unwrap();
+    for name in ["user", "outsider"] {
+        until("it logs the address", || boards[home].text(&["logs", name]).out.contains("at "));
+    }
     let echoes = |name: &str| {
         let log = boards[home].text(&["logs", name]).out;
         let mut stream = TcpStream::connect(log.rsplit_once("at ").unwrap().1.trim())?;

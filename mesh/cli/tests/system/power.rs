@@ -63,7 +63,9 @@ fn mesh(lan: &Lan, settings: &[&str]) -> Vec<Board> {
         boards.push(board);
         until("the boards have met", || {
             let status = boards[0].status().unwrap();
-            status["up"] == host + 1 && (host < 2 || status["master"]["voters_up"] == 3)
+            let nodes = status["nodes"].as_array().unwrap().iter();
+            let met = nodes.filter(|it| it["state"] == "up" || it["state"] == "asleep").count();
+            met == host + 1 && (host < 2 || status["master"]["voters_up"] == 3)
         });
     }
     boards

@@ -68,7 +68,9 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
     boards[0].json(&["run", &file.display().to_string()]);
     let store = |board: &Board| board.ps()[0].clone();
     until("it is protected", || store(&boards[0])["ready"] == true);
-    until("every board answers", || (0..3).all(|board| ask(board, "GET /k/x", "").is_ok()));
+    until("every board answers", || {
+        (0..3).all(|board| ask(board, "GET /k/x", "").is_ok_and(|it| it.contains(" 404 ")))
+    });
     assert!(ask(1, "PUT /k/x", "kept").unwrap().starts_with("HTTP/1.1 2"));
     for board in 0..3 {
         assert!(ask(board, "GET /k/x", "").unwrap().ends_with("kept"));
@@ -210,24 +212,20 @@ fn a_phone_on_the_lan_finds_the_service_by_name_after_the_cable_of_its_board_was
     let first = active(0);
     until("the name leads to its board", || address() == format!("192.0.2.{}", first + 1));
     let curl = |address: &str| {
-        lan.output(
-            phone,
-            &format!(
-                "curl --silent --fail --max-time 12 http://{address}:{PORT}/k/x -T /etc/hostname"
-            ),
-        )
+        let put = format!("curl -sf -m 12 http://{address}:{PORT}/k/x -T /etc/hostname");
+        lan.output(phone, &put).status.success()
     };
-    assert!(curl(&address()).status.success());
+    until("it answers at its name", || curl(&address()));
 
     assert!(lan.plug(first, false));
     let other = (first + 1) % 3;
     // This client knows only another board, and waits for the takeover.
-    assert!(curl(&format!("192.0.2.{}", other + 1)).status.success());
+    until("another board answers", || curl(&format!("192.0.2.{}", other + 1)));
     until("the name leads to another board", || {
         let address = address();
         !address.is_empty() && address != format!("192.0.2.{}", first + 1)
     });
-    assert!(curl(&address()).status.success());
+    until("it answers at its name", || curl(&address()));
 }
 
 /// Simulates the machine `nas.local` at 192.0.2.2. Prints a line when it listens, and when another machine answers for
@@ -326,7 +324,7 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
     // From now on the sensor knows the hardware address of each board.
     for host in 1..4 {
         for address in [format!("192.0.2.{host}"), format!("fd00::{host}")] {
-            assert!(publish(&address, "21"), "{address}");
+            until(&format!("{address} answers"), || publish(&address, "21"));
         }
     }
     until("the broker has its address", || publish("192.0.2.50", "21"));
@@ -341,8 +339,8 @@ fn a_sensor_that_knows_one_board_finds_its_broker_after_another_board_took_over(
     boards[0].sync_standby("mqtt");
     assert!(lan.plug(died, false));
     let other = (died + 1) % 3 + 1;
-    assert_eq!(newest(&format!("192.0.2.{other}")), "21\n");
+    until("the next broker has the reading", || newest(&format!("192.0.2.{other}")) == "21\n");
     until("its address leads to the next board", || newest("192.0.2.50") == "21\n");
-    assert!(publish(&format!("fd00::{other}"), "22"));
-    assert_eq!(newest(&format!("fd00::{other}")), "22\n");
+    until("it answers over IPv6", || publish(&format!("fd00::{other}"), "22"));
+    until("it has the new reading", || newest(&format!("fd00::{other}")) == "22\n");
 }

@@ -149,9 +149,9 @@ fn a_step_of_load_adds_a_replica_which_goes_again_and_no_request_fails() {
         eprintln!("the replica was added {:?} after the step", step.elapsed());
         assert!(step.elapsed() > Duration::from_secs(8), "a short peak adds nothing");
         until("it serves", || instances(&boards[1])[1]["endpoints"][0].is_string());
-        assert!(instances(&boards[1])[1]["standby"].is_string());
-        let why = boards[2].text(&["why", "web"]).prose();
-        assert!(why.contains("grows from 1 to 2 instances: CPU at"), "{why}");
+        until("it has a standby", || instances(&boards[1])[1]["standby"].is_string());
+        let why = || boards[2].text(&["why", "web"]).prose();
+        until("`why` gives the reason", || why().contains("grows from 1 to 2 instances: CPU at"));
         run(&boards[0], WEB);
         assert_eq!(instances(&boards[0])[1]["state"], "running", "`run` keeps the count");
         pause_ms.store(1000, Ordering::Relaxed);

@@ -209,7 +209,7 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     cluster.up(active);
     cluster.boards[0].json(&["failover", "count", "--fast"]);
     cluster.protected("count", starts + 1);
-    assert_eq!(cluster.mounts(next), 0);
+    until("the old active has no mount", || cluster.mounts(next) == 0);
 }
 
 #[test]

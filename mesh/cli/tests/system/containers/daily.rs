@@ -50,6 +50,7 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
     let follow = Follow::start(here, &["shop/web"]);
 
     until("the noise is over", || here.text(&["logs", "shop/noise", "-n", "1"]).out == "done\n");
+    until("db has started", || in_folder(&["logs", "db"]).err.contains("ready"));
     let db = in_folder(&["logs", "db"]);
     assert_eq!((&*db.out, &*db.err), ("", "ready\n"), "the noise has not pushed it out");
     assert!(in_folder(&["logs", "--tail", "1"]).out.contains("db    | ready\n"));
@@ -79,14 +80,16 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
 
     assert_eq!(in_folder(&["restart", "db", "noise"]).code, Some(0));
     assert!(in_folder(&["logs", "db"]).out.contains("saved"), "it has got its grace period");
+    until("db is healthy again", || here.text(&["ps"]).out.contains("(healthy), 1 restart\n"));
     let restarts = ["db", "noise", "web"].map(|name| container(here, name)["restarts"].take());
     assert_eq!(restarts, [1, 1, 0]);
     let ps = here.text(&["ps"]).out;
     assert_fits_screen(&ps);
-    assert!(ps.contains("5353/udp") && ps.contains("(healthy), 1 restart\n"), "{ps}");
+    assert!(ps.contains("5353/udp"), "{ps}");
     assert_eq!(ps.lines().filter(|line| line.starts_with("shop")).count(), 1, "{ps}");
 
     let mut runs = 1;
+    follow.until_runs(runs);
     if shells.service("shop")["active"] == "pi-0" {
         shells.fail_over("shop");
         runs += 1;

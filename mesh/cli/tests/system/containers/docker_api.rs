@@ -53,7 +53,11 @@ fn a_container_sees_only_its_networks_and_no_secret_and_changes_nothing() {
     assert!(config.arg(shells.path("image/image:new")).status().unwrap().success());
     let stranger = "  stranger: { EACH, volumes: ['HERE/talk:/talk'] }\n";
     run(&shells, "front", &format!("{FRONT}{stranger}"), &[]);
-    shells.inside("viewer", &format!("{CURL} -N http://docker/v1.24/events > /talk/events &"));
+    let follow = format!("{CURL} -v -N http://docker/v1.24/events > /talk/events 2> /talk/head &");
+    shells.inside("viewer", &follow);
+    until("the viewer has subscribed", || {
+        fs::read_to_string(shells.path("talk/head")).is_ok_and(|it| it.contains("< HTTP/"))
+    });
     let actions = || -> Vec<Value> {
         let text = fs::read_to_string(shells.path("talk/events")).unwrap_or_default();
         let events = text.lines().flat_map(serde_json::from_str::<Value>);

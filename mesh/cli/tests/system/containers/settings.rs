@@ -84,7 +84,8 @@ fn run_publishes_the_port_of_an_image_and_keeps_its_volume() {
     until("it answers", || home.page(0, "") == "from the image\n");
     fs::write(volume.join("new"), "kept\n").unwrap();
     home.boards[0].sync_standby("mosquitto");
-    assert_eq!(home.page(home.kill_active(), "new"), "kept\n");
+    let standby = home.kill_active();
+    until("the next board has the file", || home.page(standby, "new") == "kept\n");
 }
 
 /// `db` starts slowly, and its health check is defined only in its image.

@@ -47,7 +47,7 @@ fn a_late_name_server_a_small_mtu_and_a_taken_port_53_do_not_matter() {
     fixture.run(0, "site", &own, &[("web", "ports: ['53:53/udp'],")]);
 
     until("port 53 answers", || fixture.on(router, &ask("192.0.2.1")).contains("10.9.9.3"));
-    assert!(fixture.on(board, &ask("127.0.0.53")).contains("10.9.9.1"));
+    until("the stub answers", || fixture.on(board, &ask("127.0.0.53")).contains("10.9.9.1"));
 
     // The lease of DHCP comes after the container has started.
     fixture

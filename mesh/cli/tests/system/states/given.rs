@@ -73,7 +73,9 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
     assert_eq!((error.code(), founder.ps().as_array().unwrap().len()), ("unreadable", 0));
 
     runtime.block_on(orders.restore_revision(&revision, &with(&states))).unwrap();
-    until("both have started", || !starts(&guest, "notes.1").is_empty());
+    until("both have started", || {
+        ["notes", "notes.1"].into_iter().all(|name| !starts(&guest, name).is_empty())
+    });
     assert_eq!([starts(&guest, "notes"), starts(&guest, "notes.1")], ["[zero]\n", "[one]\n"]);
     let file = state(&guest, "notes", "word");
     let found = file.metadata().unwrap();
