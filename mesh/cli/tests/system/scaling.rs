@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, SmallDisk, TIMEOUT, until};
+use hedgerow_testkit::{Board, SmallDisk, TIMEOUT, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ scale = { max = 2, cores = 0.1, shrink_after = "4s" }
 "#;
 
 /// A service that stores each received key as a file, and answers with all its keys. The high thresholds let the
-/// service shrink even on a computer that is nearly full.
+/// service shrink even on a computer that is nearly full. The handover waits for two files of the test.
 const KEYS: &str = r#"
 name = "keys"
 command = ["python3", "-c", """
@@ -68,7 +68,9 @@ shrink_after = "1s"
 retire = ["python3", "-c", """
 import itertools, os, socket, time
 assert os.environ["HEDGEROW_SHARDS"] == "1"
-for key in os.listdir("state"):
+for moved, key in enumerate(os.listdir("state")):
+    while not os.path.exists("GATES/begin" if moved < 4 else "GATES/finish"):
+        time.sleep(0.1)
     for board in itertools.cycle([31, 32, 33]):
         time.sleep(0.3)
         try:
@@ -218,7 +220,8 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
 #[test]
 fn a_shard_hands_all_keys_over_although_the_master_dies() {
     let boards = mesh_of(3);
-    run(&boards[0], KEYS);
+    let gates = temp_dir();
+    run(&boards[0], &KEYS.replace("GATES", gates.path().to_str().unwrap()));
     until("both shards are protected", || {
         instances(&boards[0]).iter().all(|it| it["ready"] == true)
     });
@@ -235,10 +238,12 @@ fn a_shard_hands_all_keys_over_although_the_master_dies() {
     let held = |board| ask(board, 28472, "key0").split(' ').map(str::to_owned).collect::<Vec<_>>();
     let before = held(0).len();
     assert!(before < keys.len(), "both shards have keys");
+    fs::write(gates.path().join("begin"), "").unwrap();
     until("some keys have moved", || held(0).len() > before);
     let master = boards[0].status().unwrap()["master"]["node"].clone();
     let dead = boards.iter().position(|it| it.id() == master).unwrap();
     boards[dead].signal(Signal::KILL);
+    fs::write(gates.path().join("finish"), "").unwrap();
 
     let other = (dead + 1) % 3;
     until("the shard is gone", || instances(&boards[other]).len() == 1);
