@@ -85,7 +85,7 @@ fn run_waits_until_the_service_runs_as_the_file_says_and_fails_otherwise() {
     });
 
     // This service runs for a moment.
-    let brief = "name = \"brief\"\ncommand = [\"/bin/sh\", \"-c\", \"sleep 0.3; exit 3\"]";
+    let brief = "name = \"brief\"\ncommand = [\"/bin/sh\", \"-c\", \"sleep 0.1; exit 3\"]";
     founder.ask(&["run", &file(&founder, brief)]).failure(1, "not-running");
     founder.json(&["rm", "brief"]);
 

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use hedgerow::mesh::{
     Active, BoxFuture, Checkpoint, Fault, Hosted, LeasePreset, MeshError, Restored,
 };
 use hedgerow::{Mesh, Meshes};
-use hedgerow_testkit::{Board, Lan, temp_dir, until};
+use hedgerow_testkit::{Board, Lan, TIMEOUT, temp_dir, until};
 use tokio::runtime::Runtime;
 
 use crate::harness::program::HEDGEROW;
@@ -71,7 +70,7 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
     assert!(matches!(runtime.block_on(left).unwrap(), MeshError::Left));
     runtime
         .block_on(async {
-            tokio::time::timeout(Duration::from_secs(5), meshes.shutdown(leaves)).await
+            tokio::time::timeout(TIMEOUT, meshes.shutdown(leaves)).await
         })
         .unwrap();
     assert_eq!(cli_of(&meshes[leaves]).ask(&["status"]).code, Some(3));

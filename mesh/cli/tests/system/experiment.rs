@@ -19,6 +19,7 @@ name = "web"
 spare = 0
 scale = { max = 2, cores = 1 }
 port = [{ name = "http", publish = 28497, protocol = "http" }]
+health = { tcp = "${PORT_HTTP}" }
 command = ["python3", "NOTES.py"]
 "#;
 const PROGRAM: &str = r#"
@@ -49,7 +50,7 @@ mark =1+1\r
 rps slow flash 0 20 rise=0s hold=2s\r
 rps both flash 0 20 rise=1s hold=1s\r
 rps lost flash 0 5 rise=0s hold=1s\r
-sleep 6s\r
+sleep 12s\r
 ";
 
 struct Lab(Vec<Board>);

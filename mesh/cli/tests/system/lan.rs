@@ -60,9 +60,9 @@ fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
     for host in [0, 2] {
         let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
         founder.json(&["init", "home"]);
-        lan.up_with(&mut founder, host, "founder", &["--no-mdns"]);
+        lan.up_with(&mut founder, host, "founder", &["--no-mdns", "--preset", "wan"]);
         guest.joins(&founder.ticket());
-        lan.up_with(&mut guest, host + 1, "guest", &["--no-mdns"]);
+        lan.up_with(&mut guest, host + 1, "guest", &["--no-mdns", "--preset", "wan"]);
         until_connected(&founder, &guest);
         for board in [&founder, &guest] {
             // A stall comes from the load of this computer, not from its network.

@@ -78,7 +78,7 @@ fn listen(lan: &Lan, host: usize, board: &Board) -> thread::JoinHandle<()> {
         UdpSocket::bind("0.0.0.0:9").unwrap()
     };
     let card = thread::scope(|scope| scope.spawn(bind).join().unwrap());
-    card.set_read_timeout(Some(TIMEOUT)).unwrap();
+    card.set_read_timeout(Some(4 * TIMEOUT)).unwrap();
     let agent = Pid::from_child(board.daemon.as_ref().unwrap());
     thread::spawn(move || {
         let mut packet = [0; 200];

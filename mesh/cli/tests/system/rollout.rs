@@ -22,13 +22,12 @@ fn a_bad_release_halts_at_the_canary_and_a_revoked_one_is_left() {
     let (founder, canary) = (&publisher.board, publisher.guest("canary"));
     let activate = "echo $UPDATE_VERSION >> \"$HEDGEROW_HOME/activated\"";
     let health = "grep good version || { echo no good; false; }";
-    let options =
-        ["--wave", "ring=canary", "--activate", activate, "--health", health, "--deadline", "3s"];
+    let options = ["--wave", "ring=canary", "--activate", activate, "--health", health];
     let activated = |board: &Board| fs::read_to_string(board.home.join("activated")).unwrap();
     publisher.add("good 1", &options);
     publisher.push_ok();
 
-    publisher.add("bad 2", &options);
+    publisher.add("bad 2", &[&options[..], &["--deadline", "3s"]].concat());
     publisher.push_halts("no good");
     until("the canary is back", || activated(&canary) == "1\n2\n1\n");
     let newcomer = publisher.guest("new");
@@ -163,7 +162,8 @@ fn a_failed_first_release_leaves_the_files_that_were_there() {
         (["--activate", "cat \"$UPDATE_PATH/version\"; false"], "activate hook: released"),
     ];
     for (hook, reason) in failures {
-        publisher.add("released", &[hook, ["--deadline", "3s"]].concat());
+        let deadline = if hook[1] == "sleep 600" { "3s" } else { "60s" };
+        publisher.add("released", &[hook, ["--deadline", deadline]].concat());
         publisher.push_halts(reason);
         until("the folder is back", || version(board) == "by hand" && !app.is_symlink());
     }

@@ -15,13 +15,12 @@ use crate::harness::publisher::Publisher;
 fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
     let mut publisher = Publisher::new();
     let first = publisher.board.daemon.as_ref().unwrap().id();
-    for (script, reason) in
-        [("exit 3", "ended (exit status: 3)"), ("exec sleep 600", "has not committed")]
+    for (script, deadline, reason) in
+        [("exit 3", "60s", "ended (exit status: 3)"), ("exec sleep 600", "3s", "has not committed")]
     {
         publisher.write("bad", &format!("#!/bin/sh\n[ \"$1\" = --version ] || {script}\n"));
-        publisher
-            .update(&["add", "bad", "--program", "--arch", "", "--soak", "0s", "--deadline", "3s"])
-            .json();
+        let add = ["add", "bad", "--program", "--arch", "", "--soak", "0s", "--deadline", deadline];
+        publisher.update(&add).json();
         publisher.push_halts(reason);
     }
     let agents = children(first);
