@@ -8,7 +8,7 @@ use crate::harness::rolling::Trio;
 const SEQUENCES: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 pub(crate) fn agents() {
-    let mut trio = Trio::new("lan");
+    let mut trio = Trio::new("lan", Duration::from_millis(5));
     let before = trio.instance();
     let gaps = SEQUENCES.map(|order| {
         let gap = trio.gap_during(|trio| {

@@ -12,13 +12,12 @@ use serde_json::Value;
 
 use super::program::HEDGEROW;
 
-/// The pause of the client after each write.
-const PAUSE: Duration = Duration::from_millis(5);
-
 /// Three voters, and a store whose writes are acknowledged when the standby has them.
 pub(crate) struct Trio {
     pub(crate) boards: Vec<Board>,
     preset: &'static str,
+    /// The pause of the client after each write.
+    pause: Duration,
     /// Where each board listens.
     listen: Vec<String>,
     /// The address of the store. The store never moves to another board.
@@ -28,7 +27,7 @@ pub(crate) struct Trio {
 }
 
 impl Trio {
-    pub(crate) fn new(preset: &'static str) -> Self {
+    pub(crate) fn new(preset: &'static str, pause: Duration) -> Self {
         let mut listen = Vec::new();
         let boards = form_mesh(HEDGEROW, 3, |board, at| {
             up(board, at, "/ip4/127.0.0.1/udp/0/quic-v1", preset);
@@ -37,7 +36,7 @@ impl Trio {
             listen.push(me["addresses"][0].as_str().unwrap().to_owned());
         });
         until_formed(&boards);
-        let mut trio = Self { boards, preset, listen, store: String::new(), written: 0 };
+        let mut trio = Self { boards, preset, pause, listen, store: String::new(), written: 0 };
         let (file, program) =
             (trio.boards[0].home.with_file_name("kv.toml"), &trio.boards[0].program);
         let text = format!(
@@ -82,7 +81,7 @@ impl Trio {
 
     /// Writes to the store before, during and after `work`. Returns the longest time without an acknowledgement.
     pub(crate) fn gap_during(&mut self, work: impl FnOnce(&mut Self) + Send) -> Duration {
-        let (store, mut written) = (self.store.clone(), self.written);
+        let (store, pause, mut written) = (self.store.clone(), self.pause, self.written);
         let (mut gap, mut last) = (Duration::ZERO, Instant::now());
         scope(|scope| {
             let working = scope.spawn(|| work(self));
@@ -94,7 +93,7 @@ impl Trio {
                     (last, is_done) = (Instant::now(), has_ended);
                 }
                 assert!(last.elapsed() < TIMEOUT, "no write was acknowledged for {TIMEOUT:?}");
-                sleep(PAUSE);
+                sleep(pause);
             }
         });
         self.written = written;

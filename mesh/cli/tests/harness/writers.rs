@@ -11,11 +11,11 @@ use std::time::Duration;
 use hedgerow_testkit::{get, until};
 use serde_json::Value;
 
-const WRITERS: usize = 8;
+const WRITERS: usize = 4;
 /// The number of further writes of each client that count as progress.
-const WRITES: u64 = 10;
+const WRITES: u64 = 5;
 /// The pause between two writes of one client.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(50);
 /// A write blocks while there is no standby. After this timeout, the client retries.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 

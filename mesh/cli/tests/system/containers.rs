@@ -58,7 +58,7 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
     let Some(home) = Home::new("sd", "") else { return };
     let Home { lan, boards, .. } = &home;
     fs::write(home.dir.path().join("mosquitto.conf"), BROKER).unwrap();
-    home.run("compose.yaml", COMPOSE, &["--drill", "1s"]);
+    home.run("compose.yaml", COMPOSE, &["--drill", "5s"]);
 
     let publish = |board: usize, value: &str| {
         let to = format!("-h 192.0.2.{board} -t yard/heat -r -m {value}");

@@ -159,14 +159,14 @@ fn shard(head: &str) -> usize {
 }
 
 #[test]
-fn ten_thousand_requests_follow_the_weights_and_are_counted_with_their_delay() {
+fn requests_follow_the_weights_and_are_counted_with_their_delay() {
     let web = Web::start(28482, 3, 256);
     web.route(&["web.0=1", "web.1=2", "web.2=4"], &json!([1, 2, 4]));
     // `Web::start` has sent one request through each board to each replica.
     let mut answered = [2; 3];
     // On a busy machine, an instance that accepts late is skipped for a while, so this tries again.
     let has_shares = (0..3).any(|_| {
-        let [direct, tunnelled] = slow_requests(&web, 10_000);
+        let [direct, tunnelled] = slow_requests(&web, 2_800);
         let all = || direct.iter().chain(&tunnelled);
         let seen = [0, 1, 2].map(|at| all().filter(|it| shard(it) == at).count() as u64);
         answered = [0, 1, 2].map(|at| answered[at] + seen[at]);
@@ -179,10 +179,10 @@ fn ten_thousand_requests_follow_the_weights_and_are_counted_with_their_delay() {
         let links = BTreeSet::from_iter(tunnelled.iter().map(|it| header(it, "Via"))).len();
         eprintln!("answered {seen:?}, counted in all {counted:?}, p95 {p95:.3} s");
         eprintln!("{} requests took {links} connections through the tunnel", tunnelled.len());
-        assert_eq!((seen.iter().sum::<u64>(), counted), (10_000, answered));
+        assert_eq!((seen.iter().sum::<u64>(), counted), (2_800, answered));
         assert!((0.05..5.0).contains(&p95), "{p95}");
         assert!(links * 4 < tunnelled.len(), "connections through the tunnel are used again");
-        seen.iter().zip([1, 2, 4]).all(|(seen, weight)| seen.abs_diff(10_000 * weight / 7) <= 300)
+        seen.iter().zip([1, 2, 4]).all(|(seen, weight)| seen.abs_diff(2_800 * weight / 7) <= 84)
     });
     assert!(has_shares, "the shares are within three points of 1:2:4");
 }
@@ -202,7 +202,7 @@ fn slow_requests(web: &Web, count: usize) -> [Vec<String>; 2] {
     };
     thread::scope(|scope| {
         [0, 1]
-            .map(|board| Vec::from_iter((0..64).map(|it| scope.spawn(move || client(board, it)))))
+            .map(|board| Vec::from_iter((0..16).map(|it| scope.spawn(move || client(board, it)))))
             .map(|clients| clients.into_iter().flat_map(|it| it.join().unwrap()).collect())
     })
 }

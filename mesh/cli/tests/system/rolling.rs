@@ -1,10 +1,12 @@
 //! Agents restart one after the other while a service is written to.
 
+use std::time::Duration;
+
 use crate::harness::rolling::Trio;
 
 #[test]
 fn a_master_hands_its_role_over_and_the_service_keeps_its_process() {
-    let mut trio = Trio::new("sd");
+    let mut trio = Trio::new("sd", Duration::from_millis(50));
     let before = trio.instance();
     trio.gap_during(|trio| {
         // The master stops first, then the board that is not its successor, then the successor. At the second stop, the

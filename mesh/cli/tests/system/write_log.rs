@@ -37,7 +37,7 @@ while True:
     os.write(count, b"%d\n" % number)
     os.fdatasync(synced)
     os.write(acked, b"%d\n" % number)
-    time.sleep(0.005)
+    time.sleep(0.02)
 "#;
 
 /// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.

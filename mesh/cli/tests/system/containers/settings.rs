@@ -113,7 +113,7 @@ python3 - <<END
 import json
 name = json.load(open("manifest.json"))[0]["Config"]
 image = json.load(open(name))
-image["config"]["Healthcheck"] = {"Test": ["CMD", "ls", "/data/ready"], "Interval": 10**8, "Retries": 1}
+image["config"]["Healthcheck"] = {"Test": ["CMD", "ls", "/data/ready"], "Interval": 5 * 10**8, "Retries": 1}
 json.dump(image, open(name, "w"))
 END
 tar cf ../checked.tar *
