@@ -23,6 +23,7 @@ pub(crate) struct Home {
 
 impl Home {
     /// Starts the boards. Skips the test if they cannot run here, or if one of the additional `programs` is missing.
+    /// The image has busybox, and also mosquitto if `programs` names it.
     pub(crate) fn new(preset: &str, programs: &str) -> Option<Self> {
         Self::with_wrapper(preset, programs, &[])
     }
@@ -36,15 +37,14 @@ impl Home {
 
     pub(crate) fn with_wrapper(preset: &str, programs: &str, wrapper: &[&str]) -> Option<Self> {
         let lan = Lan::new(4)?;
-        let tools = format!(
-            "runc nft docker-registry umoci skopeo busybox mosquitto mosquitto_pub curl {programs}"
-        );
+        let tools = format!("runc nft docker-registry umoci skopeo busybox curl {programs}");
         has_programs(&Vec::from_iter(tools.split_whitespace())).then_some(())?;
         let dir = temp_dir();
         let registries = start_registries(&lan, dir.path());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         let folder = dir.path().join("image");
-        let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 mosquitto", folder.display());
+        let broker = if programs.contains("mosquitto") { "mosquitto" } else { "" };
+        let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 {broker}", folder.display());
         lan.shell(0, &make);
         let boards =
             lan.mesh_through(HEDGEROW, preset, wrapper, &["--listen", "/ip4/0.0.0.0/tcp/0"]);

@@ -55,7 +55,7 @@ autosave_interval 1
 
 #[test]
 fn a_compose_file_runs_and_survives_the_death_of_its_board() {
-    let Some(home) = Home::new("sd", "") else { return };
+    let Some(home) = Home::new("sd", "mosquitto mosquitto_pub") else { return };
     let Home { lan, boards, .. } = &home;
     fs::write(home.dir.path().join("mosquitto.conf"), BROKER).unwrap();
     home.run("compose.yaml", COMPOSE, &["--drill", "5s"]);
