@@ -21,7 +21,7 @@ use crate::harness::site::Site;
 
 /// Writes an image archive in the format of `docker save`. The image prints a greeting.
 fn save_image(folder: &Path, archive: &Path) {
-    let script = "echo hello from $HOSTNAME; while :; do /bin/busybox sleep 1; done";
+    let script = "trap exit TERM; echo hello from $HOSTNAME; /bin/busybox sleep 1000 & wait";
     save_image_with(folder, archive, script);
 }
 

@@ -13,7 +13,7 @@ const COMPOSE: &str = r#"
 services:
   db:
     image: IMAGE
-    command: sh -c "trap 'sleep 0.2; echo saved; exit' TERM; echo ready >&2; while sleep 0.1; do true; done"
+    command: sh -c "trap 'sleep 0.2; echo saved; exit' TERM; echo ready >&2; sleep 1000 & wait"
     healthcheck: { test: "true", interval: 1s }
     ports: ["5353:53/udp"]
     container_name: shop-db

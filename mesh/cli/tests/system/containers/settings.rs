@@ -37,6 +37,7 @@ services:
     mem_limit: 48m
     cpus: 0.75
     pids_limit: 43
+    stop_grace_period: 0s
 secrets: { password: { file: ./password.txt } }
 "#;
 
@@ -94,7 +95,7 @@ name: waiting
 services:
   db:
     image: ./checked.tar
-    command: sh -c "sleep 3; touch /data/ready; while sleep 0.1; do true; done"
+    command: sh -c "sleep 3; touch /data/ready; sleep 1000 & wait"
     volumes: ["data:/data"]
   web:
     image: ./checked.tar

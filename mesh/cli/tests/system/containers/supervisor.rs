@@ -14,14 +14,14 @@ name: shop
 services:
   db:
     image: 127.0.0.1:5000/mosquitto:2
-    command: sh -c "trap 'echo db >> /data/ends; exit' TERM; while sleep 0.1; do true; done"
+    command: sh -c "trap 'echo db >> /data/ends; exit' TERM; sleep 1000 & wait"
     volumes: ["data:/data"]
   web:
     image: 127.0.0.1:5000/mosquitto:2
     command: >
       sh -c "trap 'sleep 7; echo web >> /data/ends; exit' TERM;
       [ -e /data/begun ] || mv /www/index.html /www/moved; touch /data/begun;
-      grep ^0:: /proc/self/cgroup > /www/cgroup; httpd -p 80 -h /www; while sleep 0.1; do true; done"
+      grep ^0:: /proc/self/cgroup > /www/cgroup; httpd -p 80 -h /www; sleep 1000 & wait"
     stop_grace_period: 30s
     depends_on: [db]
     ports: ["8080:80"]
@@ -58,7 +58,7 @@ fn a_container_that_does_not_work_says_why_and_is_tried_on_another_board() {
         let head = "name = 'deaf'\nimage = '127.0.0.1:5000/mosquitto:2'\nrestart = { max = 1 }\n";
         home.try_run("deaf.toml", &format!("{head}{keys}"), &[]);
     };
-    let idle = r#"command = ["sh", "-c", "trap exit TERM; while sleep 0.1; do true; done"]"#;
+    let idle = r#"command = ["sh", "-c", "trap exit TERM; sleep 1000 & wait"]"#;
     let times = "every = '100ms', fail_after = 2, grace = '0s'";
     run(&format!("{idle}\nhealth = {{ command = ['ls', '/none'], {times} }}"));
     home.until_why(0, "health check: container deaf: the command failed");
