@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -253,10 +254,10 @@ impl Board {
 
     /// Waits until the daemon has ended and returns its exit code.
     pub fn ends(&mut self) -> Option<i32> {
-        let mut daemon = self.daemon.take().unwrap();
+        let mut daemon = Running(self.daemon.take().unwrap());
         let mut exit = None;
         until("the daemon ends", || {
-            exit = daemon.try_wait().unwrap();
+            exit = daemon.0.try_wait().unwrap();
             exit.is_some()
         });
         exit.unwrap().code()
@@ -267,6 +268,13 @@ impl Drop for Board {
     fn drop(&mut self) {
         self.kill();
         let _ = fs::read_link(self.home.join("run/live")).map(fs::remove_dir_all);
+        // The mounts of services outlive the daemon, and would keep the folder from being removed.
+        let own = format!("{}/board/", self.dir.path().display());
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let targets = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1));
+        for target in targets.filter(|target| target.starts_with(&own)) {
+            let _ = unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+        }
     }
 }
 
