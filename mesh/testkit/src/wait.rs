@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 /// More time than an ordinary step needs on a busy computer.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Polls until `condition` is true. Panics after [`TIMEOUT`].
 #[track_caller]
@@ -17,8 +18,11 @@ pub fn until(what: &str, condition: impl FnMut() -> bool) {
 #[track_caller]
 pub fn until_within(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
+    let mut check_start = start;
     while !condition() {
         assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
-        thread::sleep(POLL_INTERVAL);
+        // A check that starts a program must leave the processor to the boards.
+        thread::sleep((3 * check_start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        check_start = Instant::now();
     }
 }

@@ -44,11 +44,13 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
         push.current_dir(publisher.dir.path()).stdout(Stdio::null()).stderr(Stdio::null());
         let (mut push, board, began, mut last) =
             (push.spawn().unwrap(), &mut publisher.board, Instant::now(), None);
-        while journal(board).2 != Some(new) {
+        loop {
+            let (_, step, finished) = journal(board);
+            if finished == Some(new) {
+                break;
+            }
             assert!(began.elapsed() < TIMEOUT, "{:?}", journal(board));
-            let step = journal(board)
-                .1
-                .filter(|step| kills[&**step] < wanted && Some(step) != last.as_ref());
+            let step = step.filter(|step| kills[&**step] < wanted && Some(step) != last.as_ref());
             if let Some(step) = step {
                 std::thread::sleep(Duration::from_micros(new * 97 % 800));
                 board.signal(Signal::KILL);
@@ -63,7 +65,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
                 board.daemon =
                     Some(up.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
             }
-            std::thread::sleep(Duration::from_micros(100));
+            std::thread::sleep(Duration::from_micros(300));
         }
         push.wait().unwrap();
         let expected = if is_bad { old } else { new };

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site, until};
-use hedgerow_testkit::skip;
+use hedgerow_testkit::{get, skip};
 use serde_json::Value;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");
@@ -229,15 +229,20 @@ fn works_again(application: &str, death: Instant, hub: &Board, route: &Route<'_>
     format!("{application} answers after {:.1?}{error}", death.elapsed())
 }
 
+fn mesh_status(hub: &Board) -> Value {
+    serde_json::from_str(&get(&hub.home(), "/v1/status").unwrap_or_default()).unwrap_or_default()
+}
+
 fn services(hub: &Board) -> Vec<Value> {
-    hub.json(&["ps"]).ok().and_then(|it| it.as_array().cloned()).unwrap_or_default()
+    mesh_status(hub)["workloads"].as_array().cloned().unwrap_or_default()
 }
 
 fn is_protected(hub: &Board) -> bool {
     let is_ready =
         |it: &&Value| it["state"] == "running" && it["ready"] == true && it["fill"].is_null();
-    hub.json(&["status"])
-        .is_ok_and(|it| it["up"] == 4 && it["master"]["voters_up"].as_u64() >= Some(3))
+    let status = mesh_status(hub);
+    status["up"] == 4
+        && status["master"]["voters_up"].as_u64() >= Some(3)
         && services(hub).iter().filter(is_ready).count() == 4
 }
 

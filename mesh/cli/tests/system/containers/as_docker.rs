@@ -189,9 +189,9 @@ impl Pair {
             if logs.matches(text).count() >= containers {
                 return;
             }
-            assert!(began.elapsed() < TIMEOUT, "{name} at place {at} lacks `{text}`:\n{logs}");
-            // Each poll starts a program.
-            thread::sleep(Duration::from_millis(500));
+            assert!(began.elapsed() < 4 * TIMEOUT, "{name} at place {at} lacks `{text}`:\n{logs}");
+            // Each poll starts a program, and all files are polled at the same time.
+            thread::sleep(Duration::from_secs(2));
         }
     }
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site, until};
-use hedgerow_testkit::{Outcome, finish_within};
+use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site};
+use hedgerow_testkit::{Outcome, finish_within, until_within};
 use serde_json::Value;
 
 pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_hedgerow");
@@ -22,7 +22,9 @@ pub(super) struct Fixture {
 
 #[track_caller]
 pub(super) fn wait(what: &str, condition: impl FnMut() -> bool) {
-    println!("{what}: {:?}", until(what, TIMEOUT, condition).unwrap());
+    let start = Instant::now();
+    until_within(what, TIMEOUT, condition);
+    println!("{what}: {:?}", start.elapsed());
 }
 
 #[track_caller]
