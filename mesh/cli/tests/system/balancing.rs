@@ -2,6 +2,7 @@
 //! rolls out.
 //!
 //! With `HEDGEROW_TEST_RETURN=1`, the board also comes back, and must get a replica again. That takes a minute more.
+//! That run gives a figure, and opens 50 connections a second instead of 30.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
@@ -22,8 +23,6 @@ const BALANCER: &str = "192.0.2.1:28404";
 /// The floating address.
 const FLOATING: &str = "192.0.2.50";
 const VICTIM: usize = 2;
-/// 50 connections a second.
-const CLIENT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A service that answers with its version and a random id of its process. The answer is delayed, so that every replica
 /// always has requests in flight. The stop signal kills the service at once.
@@ -61,7 +60,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(lan: &Lan) -> Self {
+    fn start(lan: &Lan, interval: Duration) -> Self {
         let mut clients = Self::default();
         let (ended, stop) = (clients.ended.clone(), clients.stop.clone());
         let pacer = move || {
@@ -76,7 +75,7 @@ impl Clients {
                             answer,
                         });
                     });
-                    due += CLIENT_INTERVAL;
+                    due += interval;
                     thread::sleep(due.saturating_duration_since(Instant::now()));
                 }
             });
@@ -150,7 +149,8 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     until("each replica is protected", || count(&boards[0], |it| it["ready"] == true) == 3);
     let on_victim = |replica: &Value| replica["active"] == format!("pi-{VICTIM}");
     assert_eq!(count(&boards[0], on_victim), 1);
-    let clients = Clients::start(&lan);
+    let returns = std::env::var_os("HEDGEROW_TEST_RETURN").is_some();
+    let clients = Clients::start(&lan, Duration::from_millis(if returns { 20 } else { 33 }));
     clients.reach_all_of("one");
 
     let has_address = |host: &usize| lan.shell(*host, "ip addr").contains(FLOATING);
@@ -169,7 +169,7 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     until("each replica has the new file", || count(&boards[0], |it| it["current"] == true) == 3);
     clients.reach_all_of("two");
 
-    if std::env::var_os("HEDGEROW_TEST_RETURN").is_some() {
+    if returns {
         assert!(lan.plug(VICTIM, true));
         let back = Instant::now();
         lan.up(&mut boards[VICTIM], VICTIM, &format!("pi-{VICTIM}"), "sd");

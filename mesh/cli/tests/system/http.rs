@@ -187,7 +187,7 @@ fn requests_follow_the_weights_and_are_counted_with_their_delay() {
     assert!(has_shares, "the shares are within three points of 1:2:4");
 }
 
-/// Sends requests that take 50 ms, on 64 connections to each board. Returns the heads of the answers of each board.
+/// Sends requests that take 50 ms, on 16 connections to each board. Returns the heads of the answers of each board.
 fn slow_requests(web: &Web, count: usize) -> [Vec<String>; 2] {
     let begun = AtomicUsize::new(0);
     let client = |board, number: u32| {
