@@ -237,8 +237,8 @@ fn orders_continue_without_their_callers_and_count_towards_the_limit() {
     let file = format!("name = \"notes\"\ncommand = [\"sh\", \"-c\", \"trap '' TERM; {wait}\"]");
     api.ok("POST /v1/services", service(&file));
     let ticket = api.ok("POST /v1/tickets", NONE);
-    for _ in 0..8 {
-        let mut events = api.events(&format!("POST {NOTES}/stop"), NONE);
+    // All orders start at once, because the service is killed 5 s after the first one.
+    for mut events in [(); 8].map(|()| api.events(&format!("POST {NOTES}/stop"), NONE)) {
         assert_eq!(events.next().unwrap().0, "progress");
     }
     assert!(api.refused("POST /v1/tickets", NONE, 503).contains("8 orders"));
