@@ -22,7 +22,7 @@ pub fn until_within(what: &str, timeout: Duration, mut condition: impl FnMut() -
     while !condition() {
         assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
         // A check that starts a program must leave the processor to the boards.
-        thread::sleep((3 * check_start.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        thread::sleep((check_start.elapsed() * 3).clamp(PAUSE_MIN, PAUSE_MAX));
         check_start = Instant::now();
     }
 }

@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, Running, TempDir, finish_within, has_programs, temp_dir,
-    until_within,
+    Board, Lan, Outcome, Running, TempDir, finish_within, has_programs, temp_dir, until_within,
 };
 use serde_json::Value;
 

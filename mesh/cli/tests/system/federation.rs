@@ -32,7 +32,8 @@ fn service(fixture: &Fixture, name: &str, more: &str) -> String {
 }
 
 fn runs(board: &Board, name: &str) -> bool {
-    let all = board.json(&["status"]).unwrap_or_default()["workloads"].clone();
+    let status = hedgerow_testkit::get(&board.home(), "/v1/status").unwrap_or_default();
+    let all = serde_json::from_str::<Value>(&status).unwrap_or_default()["workloads"].clone();
     all.as_array()
         .into_iter()
         .flatten()
