@@ -1,6 +1,6 @@
 //! One node: passes every input to the part that handles it.
 //!
-//! The node itself handles its phases (starting, running, left, halted) and who may speak. The node ignores
+//! The node itself handles its phases (starting, running, left, halted) and the admission of peers. The node ignores
 //! everything from a peer until the `hello` of that peer was accepted. All later messages go to a part.
 
 mod accessors;
@@ -94,8 +94,8 @@ pub struct Node {
     admitted: BTreeSet<NodeId>,
     /// Peers that were refused on the present connection. Their messages are ignored.
     refused: BTreeSet<NodeId>,
-    /// Whether this node founded the mesh, or any member has ever let it in.
-    let_in: bool,
+    /// Whether this node founded the mesh, or any member has ever admitted this node.
+    was_admitted: bool,
     /// When this node replaced its revoked ticket while it ran.
     changed_ticket: Option<Time>,
     /// For `status`.
@@ -148,7 +148,7 @@ impl Node {
         if let Phase::Halted(why) = &self.phase {
             return answer_halted(input, why, out);
         }
-        self.note_call(now, out);
+        self.record_call(now, out);
         match input {
             Input::WallClock(unix) => self.clock.read_clock(unix, now),
             Input::Addresses(addresses) => {
@@ -157,7 +157,7 @@ impl Node {
                 }
             }
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
-            Input::Paths(news) => self.on_paths(now, news, out),
+            Input::Paths(update) => self.on_paths(now, update, out),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
@@ -217,7 +217,7 @@ impl Node {
 
     /// Handles the passing of time. A call that comes earlier than [`Node::poll_timeout`] says does nothing.
     pub fn handle_timeout(&mut self, now: Time, out: &mut Effects) {
-        self.note_call(now, out);
+        self.record_call(now, out);
         match self.phase {
             Phase::Fresh => self.start(out),
             // One timeout can make another due at once. For example, an alert makes a verdict due, the
@@ -234,9 +234,9 @@ impl Node {
         }
     }
 
-    /// Notes the time of this call and whether the call is late. A timeout that the last call set in the past
-    /// counts from that call, since nobody could have been in time for it.
-    fn note_call(&mut self, now: Time, out: &mut Effects) {
+    /// Records the time of this call, and detects a stall. If the previous call set a timeout in the past, the delay is
+    /// measured from that call, since the driver could not have been earlier.
+    fn record_call(&mut self, now: Time, out: &mut Effects) {
         let preset = self.me.config().preset;
         let before = core::mem::replace(&mut self.called_at, now);
         if self.phase != Phase::Running
@@ -246,10 +246,10 @@ impl Node {
             return;
         }
         let due = self.poll_timeout().map_or(now, |timeout| timeout.at.max(before).min(now));
-        if self.stalls.note(&preset, due, now) {
-            let (late, carried) = (now.since(due), preset.stall_max());
+        if self.stalls.record_delay(&preset, due, now) {
+            let (late, allowed) = (now.since(due), preset.stall_max());
             let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-            let event = Event::Stalled { late_ms: ms(late), carried_ms: ms(carried) };
+            let event = Event::Stalled { late_ms: ms(late), carried_ms: ms(allowed) };
             out.push(Effect::Event(event));
         }
     }
@@ -310,7 +310,7 @@ impl Node {
 
     /// A number that rises whenever a service may be reached somewhere else.
     pub fn moves(&self) -> u64 {
-        // The order of a neighbour may come after its report.
+        // The order of a service in a shared network may arrive after the report that the service runs.
         self.directory.moves() + self.specs.arrivals()
     }
 
@@ -406,7 +406,7 @@ impl Node {
             out.push(Effect::Event(Event::Misbehaved { node: from, what }));
             return;
         }
-        self.let_in = true;
+        self.was_admitted = true;
         if self.last_refusal.is_some_and(|last| !last.by_me && last.node == from) {
             self.last_refusal = None;
         }
@@ -423,7 +423,7 @@ impl Node {
             Message::Ask(ask) => membership.on_ask(&mut ctx, from, ask),
             Message::Answer(answer) => membership.on_answer(&mut ctx, from, answer),
             Message::Facts(facts) => membership.on_facts(&mut ctx, from, facts),
-            Message::News(news) => membership.on_facts(&mut ctx, from, news.known()),
+            Message::News(update) => membership.on_facts(&mut ctx, from, update.known()),
             Message::Summary(summary) => membership.on_summary(&mut ctx, from, &summary),
             Message::Entries(entries) => membership.on_entries(&mut ctx, from, &entries),
             Message::Publication(publication) => {
@@ -509,7 +509,7 @@ impl Node {
             match notice {
                 failover::Notice::Change(change) => authority.submit(&mut ctx, *change),
                 failover::Notice::Serving(signed) => membership.on_serving(&mut ctx, None, &signed),
-                failover::Notice::Tell(node) => membership.tell_table(&mut ctx, node),
+                failover::Notice::Tell(node) => membership.send_table(&mut ctx, node),
                 failover::Notice::Hosting(instance, hosting) => {
                     copies.on_hosting(&mut ctx, instance, hosting);
                 }
@@ -552,11 +552,11 @@ impl Node {
                 copies::Notice::Final(instance, state) => {
                     failover.on_final(&mut ctx, &instance, state);
                 }
-                copies::Notice::Proof(instance, proof, id) => {
-                    failover.on_proof(&instance, proof, id)
+                copies::Notice::Proof(instance, catch_up, id) => {
+                    failover.on_catch_up(&instance, catch_up, id)
                 }
                 copies::Notice::Trouble(instance, why) => {
-                    failover.on_trouble(&ctx, &instance, &why);
+                    failover.on_copy_fault(&ctx, &instance, &why);
                 }
             }
         }
@@ -579,9 +579,9 @@ impl Node {
                 Notice::Forgotten(order) => {
                     self.ops.persist(Record::Forgotten(order), Purpose::Memory, out);
                     let (Parts { failover, .. }, ctx) = self.ctx(now, out);
-                    failover.note_forgotten(&ctx);
+                    failover.record_forgotten(&ctx);
                 }
-                // The others count a board that sleeps as down.
+                // The other members regard a sleeping board as down, and the board does not refute that.
                 Notice::Refute(_) if self.is_asleep() => {}
                 Notice::Refute(incarnation) => self.raise_incarnation(now, incarnation, out),
                 Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
@@ -625,7 +625,7 @@ impl Node {
                     let (Parts { authority, failover, .. }, mut ctx) = self.ctx(now, out);
                     authority.take_offered(&mut ctx);
                     authority.on_table_stored(&mut ctx);
-                    failover.on_spec_kept(&mut ctx, &snapshot, &hash);
+                    failover.on_spec_durable(&mut ctx, &snapshot, &hash);
                 }
             }
             Some(Purpose::Authority(stored)) => {
@@ -634,7 +634,7 @@ impl Node {
             }
             Some(Purpose::Promise(kept)) => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
-                failover.on_kept(&mut ctx, kept);
+                failover.on_promise_durable(&mut ctx, kept);
             }
             Some(Purpose::Memory) | None => {}
         }
@@ -645,14 +645,14 @@ impl Node {
         let own = self.authority.table();
         let received =
             self.directory.newest().filter(|received| received.table.version > own.version);
-        let (heard, term) = self.authority.master();
+        let (known_master, term) = self.authority.master();
         let announced = self.directory.newest();
-        let newer = announced.filter(|a| heard.is_none() || a.table.version.term > term);
+        let newer = announced.filter(|a| known_master.is_none() || a.table.version.term > term);
         let table = received.map_or(own, |received| &received.table);
         let withdrawn = self.authority.withdrawn(&self.members, now);
         AuthoritySnapshot {
             reign: self.authority.leadership(now),
-            master: newer.map(|newer| newer.master).or(heard),
+            master: newer.map(|newer| newer.master).or(known_master),
             electorate: table.electorate().into_iter().collect(),
             changing: self.authority.changing().collect(),
             pending: self.authority.pending(),
@@ -739,8 +739,9 @@ fn give_spec(ctx: &mut CallContext<'_>, authority: &Authority, to: NodeId, hash:
     }
 }
 
-/// Whether a member may have the order with that hash, which holds passwords: it has a part in the service or in
-/// one that shares a network with it, or it is a voter or about to become one (rule `orders-for-their-boards`).
+/// Whether a member may have the order with that hash. Orders hold passwords. The member must have a role in the
+/// service or in a service that shares a network with it, or be a voter or a future voter (rule
+/// `orders-for-their-boards`).
 fn may_have_spec(
     ctx: &CallContext<'_>,
     authority: &Authority,
@@ -751,7 +752,7 @@ fn may_have_spec(
         let both = ctx.specs.members(&row.spec).zip(ctx.specs.members(hash));
         both.is_some_and(|(one, other)| are_neighbours(one, other))
     };
-    let may = |table: &Table| {
+    let allows = |table: &Table| {
         let mut own = table.rows.iter().filter(|row| row.boards().any(|it| it == *node));
         let is_named = || table.rows.iter().any(|row| row.spec == *hash);
         table.electorate().contains(node)
@@ -760,7 +761,7 @@ fn may_have_spec(
     let announced = ctx.directory.newest().map(|newest| &newest.table);
     // The table of a board that was a voter once is old.
     let newest = |table: &&Table| table.version >= ctx.directory.version();
-    authority.is_learner(node) || authority.tables().filter(newest).chain(announced).any(may)
+    authority.is_learner(node) || authority.tables().filter(newest).chain(announced).any(allows)
 }
 
 /// Keeps an order that a peer has sent, if a row of the table names its hash.

@@ -1,4 +1,4 @@
-//! What an operator orders: the specification of a service, and the signed order that carries it.
+//! What an operator orders: the specification of a service, and the signed order that contains it.
 
 pub mod address;
 pub mod containers;

@@ -136,37 +136,37 @@ macro_rules! messages {
 }
 
 messages! {
-    /// The sender's record and the proof that it was let in. The first message on every connection.
+    /// The sender's record and credentials. The first message on every connection.
     1 Hello,
     /// The sender refuses the peer, and says why. The last message on a connection.
     2 Refused,
-    /// The sender lets the peer in. It adds a proof that still counts when the peer's ticket has expired.
+    /// The sender admits the peer. The signed admission stays valid when the peer's ticket has expired.
     3 Welcome,
-    /// Asks whether the peer is there. Carries a hash of what the sender knows.
+    /// Asks whether the peer is alive. Contains a hash of the sender's view of the mesh.
     16 Probe,
     /// The answer to a probe.
     17 ProbeAck,
-    /// Asks another observer whether it heard a silent member itself.
+    /// Asks another observer whether a silent member answers its probes.
     18 Ask,
-    /// The other observer heard the member, and says how long ago.
+    /// The other observer has had an answer from the member, and says how long ago.
     19 Answer,
-    /// News about members, for a peer of wire version 1.
+    /// Gossip updates, for a peer of wire version 1.
     20 Facts,
     /// The sender's knowledge as 64 hashes. The receiver answers for those that differ.
     21 Summary,
     /// The member list of the sender, for some of the 64 hashes.
     22 Entries,
-    /// News about members.
+    /// Gossip updates.
     23 News,
     /// A message on a topic.
     32 Publication,
     /// Asks whether the receiver would vote for the sender.
     48 PreVote,
-    /// Whether it would.
+    /// The answer to `PreVote`.
     49 PreVoteOk,
     /// Asks for the receiver's vote.
     50 Vote,
-    /// Whether the sender got it.
+    /// The answer to `Vote`.
     51 VoteOk,
     /// The master's heartbeat.
     52 App,
@@ -190,7 +190,7 @@ messages! {
     68 Pass,
     /// Asks for the key for the secrets of an instance.
     69 WantKey,
-    /// That key.
+    /// The answer to `WantKey`.
     70 Key,
     /// The sender still works on an order.
     71 Working,
@@ -200,7 +200,7 @@ messages! {
     73 Shift,
     /// Asks the master which moves would spread the services better.
     74 AskMoves,
-    /// These moves.
+    /// The answer to `AskMoves`.
     75 Moves,
     /// The active asks for a new lease of an instance.
     80 Renew,
@@ -214,13 +214,13 @@ messages! {
     84 WantSupport,
     /// The voter's promise.
     85 Support,
-    /// The active of a job asks the master to note a step of it.
+    /// The active of a job asks the master to record a step of the job.
     86 JobClaim,
     /// The active has a complete state, for the receiver to fetch.
     96 Offer,
     /// The sender holds that state, verified and durable.
     97 Stored,
-    /// The sender's disk does not take that state.
+    /// The sender cannot store that state.
     98 Unstorable,
     /// Asks which states of an instance the receiver has.
     99 AskStates,

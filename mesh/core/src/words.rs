@@ -1,7 +1,7 @@
-//! Everything that a node says to people, as sentences: what happened, to what, what to do next.
+//! All human-readable messages of a node: what happened, to what, and what to do next.
 //!
-//! The core says codes and data ([`Reason`], [`Event`](crate::interface::io::Event)); this module makes one
-//! sentence of each. The log, the command line and HTTP show the same one.
+//! The core produces codes and data ([`Reason`], [`Event`](crate::interface::io::Event)). This module makes one
+//! sentence of each. The log, the command line and HTTP show the same sentence.
 
 mod capacity;
 mod command;

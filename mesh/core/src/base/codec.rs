@@ -5,9 +5,9 @@
 //! hold for encoding. And it accepts integers that are longer than needed, so two encodings can mean one
 //! value: signatures and hashes are checked over the bytes that were received, never over a new encoding.
 //!
-//! A value may grow at its end. A reader ignores the bytes behind the fields that it knows, and reads zeros
-//! for the fields that an older writer did not know. So a new field goes to the end, and its zero value (0,
-//! `None`, empty, the first variant) means "not given". See docs/design/architecture.md, "Compatibility".
+//! A value may grow at its end. A reader ignores the bytes after the fields that it knows, and reads zeros for the
+//! fields that an older writer did not know. So a new field goes to the end, and its zero value (0, `None`, empty, the
+//! first variant) means "absent". See docs/design/architecture.md, "Compatibility".
 
 use bincode::de::read::Reader;
 use bincode::error::DecodeError;
@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 /// The most that one decode may allocate, bytes, whatever lengths the input claims.
 pub const DECODE_BYTES_MAX: usize = 256 * 1024;
 
-/// Fields of later versions that are not given may take this many bytes: a reader finds so many zeros behind
-/// the end.
+/// The number of zero bytes that a reader appends to its input. The zeros stand for fields that an older writer did not
+/// know.
 pub const GROWTH_BYTES_MAX: usize = 256;
 
 /// The bytes do not hold the expected value.
@@ -60,15 +60,15 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
         return Err(CodecError::TooLarge { len: bytes.len(), max: DECODE_BYTES_MAX });
     }
     let config = bincode::config::standard().with_limit::<DECODE_BYTES_MAX>();
-    // Every version has written something: an empty file or body is damage.
+    // Every version writes at least one byte, so an empty file or body is corrupt.
     let zeros = if bytes.is_empty() { 0 } else { GROWTH_BYTES_MAX };
-    let reader = Growing { rest: bytes, zeros };
+    let reader = ZeroPadded { rest: bytes, zeros };
     bincode::serde::decode_from_reader(reader, config)
         .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
-/// The body of `serialize` for a struct with several last fields that may be left out. `skip_serializing_if` sees one field only,
-/// and would give its place to the next one.
+/// The body of `serialize` for a struct with several optional trailing fields. `skip_serializing_if` sees one field
+/// only, so a later field would be written at the position of a skipped field.
 macro_rules! serialize_fields {
     ($value:expr, $to:expr, $name:literal; $($always:ident),*; $($last:ident if $is_written:expr),*) => {{
         use serde::ser::SerializeStruct as _;
@@ -84,7 +84,8 @@ macro_rules! serialize_fields {
 }
 pub(crate) use serialize_fields;
 
-/// Stands between a value that can grow and another one. The first one takes its zeros from here, as it would behind the end.
+/// Zero padding between a value that can gain fields and the next value. Absent fields of the first value are read from
+/// the padding.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Gap;
 
@@ -122,15 +123,14 @@ impl<'de> serde::de::Visitor<'de> for Gap {
     }
 }
 
-/// Reads the bytes, and zeros behind their end, one at a time: every value that is not given begins with a
-/// zero byte and needs no more. A longer read means that a text or a number was cut off. (So a new field
-/// cannot be a float.)
-struct Growing<'a> {
+/// Reads the input, followed by zero padding. The padding is read only one byte at a time, because an absent value is
+/// one zero byte. A longer read means that a text or a number was truncated. (So a new field cannot be a float.)
+struct ZeroPadded<'a> {
     rest: &'a [u8],
     zeros: usize,
 }
 
-impl Reader for Growing<'_> {
+impl Reader for ZeroPadded<'_> {
     fn read(&mut self, into: &mut [u8]) -> Result<(), DecodeError> {
         if let Some((read, rest)) = self.rest.split_at_checked(into.len()) {
             into.copy_from_slice(read);

@@ -49,7 +49,7 @@ pub struct Incarnation(pub u64);
 )]
 pub struct Term(pub u64);
 
-/// The number of one right to run an instance. A higher one begins whenever the right moves or is given again.
+/// The fencing number of an instance. It grows whenever the permission to run the instance moves or is granted again.
 #[derive(
     Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug,
 )]

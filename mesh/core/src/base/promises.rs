@@ -1,4 +1,4 @@
-//! The arithmetic of leases and promises. It stands only here (rule `lease-from-request`).
+//! The arithmetic of leases and promises. No other file computes their times (rule `lease-from-request`).
 //!
 //! A lease is an agreement between two boards with two clocks. The holder counts the lease from the moment
 //! when it *sent* the request. The grantor counts its promise from the moment when it *received* the request,
@@ -108,8 +108,8 @@ impl Promise {
         self.until = self.until.max(now + promised(lease));
     }
 
-    /// Binds this node at least until then. Either it granted leases in an earlier role (rule
-    /// `issued-lease-binds`), or it has restarted and may have forgotten a promise.
+    /// Extends the promise to at least `until`. Either this node granted leases in an earlier role (rule
+    /// `issued-lease-binds`), or the node has restarted and may have forgotten a promise.
     pub fn hold_until(&mut self, until: Time) {
         self.until = self.until.max(until);
     }
@@ -119,7 +119,7 @@ impl Promise {
         now < self.until
     }
 
-    /// When it ends.
+    /// When the promise ends.
     pub fn until(&self) -> Time {
         self.until
     }

@@ -20,7 +20,8 @@ pub const SIGNED_BYTES_MAX: usize = 4096;
 pub trait Signable: Serialize + DeserializeOwned {
     /// The purpose of the signature. It is part of the signed bytes.
     const DOMAIN: Domain;
-    /// The bytes that an encoding may have beyond the limit in its [`Signed`] type. Released types keep their limit there.
+    /// The bytes that an encoding may have beyond the `MAX` of its [`Signed`] type. The `MAX` of a released type cannot
+    /// change.
     const EXTRA_BYTES: usize = 0;
 }
 
@@ -71,10 +72,10 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
     /// Signs `value` with further fields after it. A reader that does not know them ignores them.
     pub(crate) fn seal_with(
         value: &T,
-        later: &impl Serialize,
+        extra_fields: &impl Serialize,
         key: &Keypair,
     ) -> Result<Self, codec::CodecError> {
-        let bytes = codec::encode(&(value, later))?;
+        let bytes = codec::encode(&(value, extra_fields))?;
         let signature = key.sign(T::DOMAIN, &bytes);
         let too_large = codec::CodecError::TooLarge { len: bytes.len(), max: MAX + T::EXTRA_BYTES };
         let bytes = Bytes::try_from(bytes).ok().filter(|it| it.len() <= MAX + T::EXTRA_BYTES);
@@ -109,7 +110,7 @@ impl<T: Signable, const MAX: usize> Signed<T, MAX> {
 
     /// The fields of [`Signed::seal_with`], without a check of the signature. They are zero if there are none.
     pub(crate) fn peek_later<L: DeserializeOwned>(&self) -> Result<L, codec::CodecError> {
-        codec::decode::<(T, L)>(&self.bytes).map(|(_, later)| later)
+        codec::decode::<(T, L)>(&self.bytes).map(|(_, extra_fields)| extra_fields)
     }
 
     /// The hash of these exact bytes.

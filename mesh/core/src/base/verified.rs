@@ -13,10 +13,10 @@ use std::cell::RefCell;
 use super::id::{PublicKey, Signature};
 
 /// The number of signatures that one thread remembers: 64 KiB.
-const REMEMBERED: usize = 2048;
+const CACHE_SLOTS: usize = 2048;
 
 thread_local! {
-    static GOOD: RefCell<Vec<[u8; 32]>> = const { RefCell::new(Vec::new()) };
+    static VALID: RefCell<Vec<[u8; 32]>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Whether this signature is valid. Calls `verify` only if the signature is not remembered.
@@ -26,25 +26,25 @@ pub(super) fn remembered(
     signature: &Signature,
     verify: impl FnOnce() -> bool,
 ) -> bool {
-    let name = name(key, message, signature);
-    let place = usize::from(u16::from_le_bytes([name[0], name[1]])) % REMEMBERED;
-    GOOD.with_borrow_mut(|good| {
-        if good.is_empty() {
-            good.resize(REMEMBERED, [0; 32]);
+    let cache_key = cache_key(key, message, signature);
+    let slot = usize::from(u16::from_le_bytes([cache_key[0], cache_key[1]])) % CACHE_SLOTS;
+    VALID.with_borrow_mut(|valid| {
+        if valid.is_empty() {
+            valid.resize(CACHE_SLOTS, [0; 32]);
         }
-        if good[place] == name {
+        if valid[slot] == cache_key {
             return true;
         }
-        let is_good = verify();
-        if is_good {
-            good[place] = name;
+        let is_valid = verify();
+        if is_valid {
+            valid[slot] = cache_key;
         }
-        is_good
+        is_valid
     })
 }
 
 /// Key and signature have fixed lengths, so two different triples never give the same bytes.
-fn name(key: &PublicKey, message: &[u8], signature: &Signature) -> [u8; 32] {
+fn cache_key(key: &PublicKey, message: &[u8], signature: &Signature) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&key.0);
     hasher.update(&signature.0);

@@ -1,9 +1,9 @@
-//! The metrics behind the sentences about capacity.
+//! The metrics from which the messages about capacity are built.
 
 use crate::policy::capacity::{Capacity, Load, Resource};
 use crate::service::placement::Need;
 
-/// What one instance counts on its boards.
+/// The resources that one instance reserves on its boards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InstanceUse {
     pub(crate) instance: String,
@@ -20,45 +20,46 @@ pub struct BoardUse {
     /// What the board keeps free for `spare` board failures.
     pub(crate) kept: Load,
     pub(crate) spare: u8,
-    /// The instances that it runs, the largest one first.
+    /// The instances that the board runs, the largest one first.
     pub(crate) instances: Vec<InstanceUse>,
 }
 
-/// What the next board failure of a board would cost.
+/// Whether the mesh would survive the next failure of a board, and what is missing for that.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survival {
-    /// The voters of which none may die.
+    /// The voters whose failure would end the quorum.
     pub(crate) needed_voters: Vec<String>,
-    /// Instances for which no board that is up stands by, and what they need together.
+    /// Instances without a standby that is up. `missing` is the total capacity that these instances need.
     pub(crate) without_standby: Vec<String>,
     pub(crate) missing: Load,
     /// Instances whose standby could not take over yet.
     pub(crate) not_ready: Vec<String>,
     pub(crate) shortages: Vec<Shortage>,
-    /// For how many board failures the services want capacity, and whether each board has it.
+    /// The number of board failures for which the services want spare capacity. `is_spare_kept`: each board has that
+    /// capacity.
     pub(crate) spare: u8,
     pub(crate) is_spare_kept: bool,
     /// How many instances want no standby.
     pub(crate) unwanted: usize,
 }
 
-/// A board could not run all that it has to.
+/// A board lacks the capacity for all instances that it would have to run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Shortage {
     pub(crate) board: String,
     pub(crate) resource: Resource,
     pub(crate) missing: u64,
-    /// None: the board lacks that already.
+    /// The board whose failure would cause the shortage. None: the shortage exists already.
     pub(crate) after_death_of: Option<String>,
 }
 
 impl Survival {
-    /// Whether a board could not run all that it has, or all that it would take over.
+    /// Whether a board lacks the capacity for its own instances, or for the instances that it would take over.
     pub fn lacks_capacity(&self) -> bool {
         !self.shortages.is_empty()
     }
 
-    /// Whether all services would run again.
+    /// Whether all services would run again after the failure of any one board.
     pub(crate) fn holds(&self) -> bool {
         let are_protected = self.without_standby.is_empty() && self.not_ready.is_empty();
         are_protected && self.needed_voters.is_empty() && self.shortages.is_empty()

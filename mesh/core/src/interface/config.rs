@@ -31,8 +31,8 @@ pub struct Config {
     pub preset: Preset,
 }
 
-/// The timing of failure detection. The observers are those of Rapid, and a slow board judges later, as in
-/// Lifeguard. Every board of a mesh should use the same values.
+/// The timing of failure detection. Observers are assigned as in the Rapid protocol. A slow board extends its timeouts,
+/// as in Lifeguard. Every board of a mesh should use the same values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MembershipTiming {
     /// The time between two probes of one member; 1 s. A shorter time finds dead boards earlier and sends
@@ -44,18 +44,19 @@ pub struct MembershipTiming {
     pub ack_timeout_max: Duration,
     /// The wait for an answer on a new link; 3 s.
     pub ack_timeout_new: Duration,
-    /// The time between asking the other observers and raising an alert, if other observers miss the member
-    /// too; 0.6 s. It should be longer than two round trips. If only one other observer does, it is twice as
-    /// long.
+    /// The time between asking the other observers and raising an alert, if other observers cannot reach the member
+    /// either; 0.6 s. The time should be longer than two round trips. It doubles if only one other observer cannot
+    /// reach the member.
     pub ask_wait: Duration,
-    /// The same if no other observer misses the member; 3.5 s. A longer time causes fewer false alerts where
-    /// links stall.
+    /// Replaces `ask_wait` if no other observer has lost contact with the member; 3.5 s. A longer time causes fewer
+    /// false alerts where links stall.
     pub ask_wait_alone: Duration,
     /// The time from the first alert to `Down`: with one, with two, and with three or more alerters.
     pub down_after: [Duration; 3],
-    /// How long facts for one link are collected into one message; 100 ms.
+    /// How long membership updates for one link are collected into one message; 100 ms.
     pub coalesce: Duration,
-    /// The time between two comparisons with a random member, and between two dials of a dead one; 60 s.
+    /// The anti-entropy interval: the time between two comparisons of the member list with a random member, and between
+    /// two dials of a dead member; 60 s.
     pub wander_interval: Duration,
 }
 
@@ -79,19 +80,19 @@ impl Default for MembershipTiming {
     }
 }
 
-/// The mesh that this node belongs to, and the proof that it was let in.
+/// The mesh that this node belongs to, and the node's credential for that mesh.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Belonging {
     /// The root public key.
     pub root: PublicKey,
     /// The BLAKE3 hash of the root key.
     pub mesh: MeshId,
-    /// The chain of signatures that let this node in.
+    /// The chain of signatures that admits this node.
     pub credential: Credential,
 }
 
 impl Belonging {
-    /// The mesh and the proof that a ticket gives to `node`.
+    /// The mesh and the credential that a ticket gives to `node`.
     pub fn by_ticket(ticket: &Ticket, node: &NodeId) -> Self {
         Self {
             root: ticket.root,

@@ -34,7 +34,7 @@ use crate::wire::Message;
 use crate::wire::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
 use crate::wire::hello::Refusal;
 
-/// Boards that an active sends its state to: the standby, and the board that is being filled to replace it.
+/// The most boards that an active sends its state to: the standby, and a future standby that receives its first copy.
 pub const COPIES_MAX: usize = 2;
 /// States of one instance that a board keeps at most.
 pub const STATES_KEPT_MAX: usize = HISTORY_MAX + 28;
@@ -140,28 +140,29 @@ pub enum Input {
         /// The states that are not readable.
         states: List<CheckpointId, STATES_KEPT_MAX>,
     },
-    /// The state after this one lacks most of its files. So this one is kept.
+    /// The state after `state` lacks most of the files. So the board keeps `state`, for recovery.
     Emptied {
         /// The instance.
         instance: Instance,
         /// The full state, in this board's own store.
         state: CheckpointId,
     },
-    /// When states came to this board's store, by this board's clock. Given at the start, for the states that are
-    /// there.
+    /// The times at which states arrived in this board's store, by this board's clock. Sent at the start, for all
+    /// stored states.
     Dated {
         /// The instance.
         instance: Instance,
         /// The states, with unix seconds.
         states: List<(CheckpointId, u64), STATES_KEPT_MAX>,
     },
-    /// The disk with this board's store is nearly full. Given again while that is so.
+    /// The disk with this board's store is nearly full. Repeated while the disk stays nearly full.
     DiskNearlyFull,
-    /// The driver has found out something about paths across NATs.
+    /// An update from the driver about network paths across NATs.
     Paths(crate::policy::paths::PathNews),
     /// The memory that programs other than Hedgerow and its services use, bytes. Given at the start and about every ten seconds.
     OtherMemory(u64),
-    /// How the write log of an instance on this board does. Given at each change, and every 250 ms while a metric is not 0.
+    /// The status of the write log of an instance on this board. Sent at each change, and every 250 ms while a metric
+    /// is not 0.
     Log {
         /// The instance.
         instance: Instance,
@@ -269,7 +270,7 @@ pub enum Effect {
         id: CheckpointId,
         /// Whether the service stays frozen afterwards, until `Thaw` or `Stop`.
         freeze: bool,
-        /// If the state is still this one, no new one is stored.
+        /// If the content still equals this state, no new state is stored.
         unless: Option<CheckpointId>,
     },
     /// Let a frozen instance continue.
@@ -328,8 +329,9 @@ pub enum Effect {
         /// The question.
         question: Question,
     },
-    /// From now on the fsyncs of an instance with the write log need these boards. This holds before any later effect is carried
-    /// out. Until the first one of an epoch, and after a restart of the driver, fsyncs wait.
+    /// From now on, an fsync of an instance with the write log must be confirmed by these boards. The driver applies
+    /// this effect before any later effect. Fsyncs wait until the first `Fsyncs` effect of an epoch, and likewise after
+    /// a restart of the driver.
     Fsyncs {
         /// The instance.
         instance: Instance,
@@ -338,7 +340,7 @@ pub enum Effect {
         /// The boards.
         need: FsyncNeed,
     },
-    /// Suspend this board, or switch another one. A failure is answered by `Command::Power`.
+    /// Suspend this board, or switch the power of another board. A failure is answered by `Command::Power`.
     Switch(Switch),
 }
 
@@ -353,7 +355,7 @@ pub enum Begin {
     },
     /// This state from the board's store. It replaces everything in the folder.
     From(CheckpointId),
-    /// The state in the folder, which the instance left there when it ran under the same epoch.
+    /// Resume with the state in the folder, which the instance left there when it ran under the same epoch.
     GoOn {
         /// The state from the store to use instead if the board has lost power since. The folder was not
         /// synced, so it may then be older than the last commit.
@@ -450,7 +452,8 @@ pub enum Event {
         /// Its name.
         name: String,
     },
-    /// This node hears too few of the members that it watches, so it declares nobody down. Or that is over.
+    /// This node has become isolated, or is no longer isolated. An isolated node reaches too few of the members that it
+    /// watches, so it declares no member down.
     Isolated {
         /// How many of the watched members are silent.
         silent: u16,
@@ -577,8 +580,8 @@ pub enum Event {
         /// How it ended.
         why: String,
     },
-    /// A run of a job is over, or was missed. Every board tells of a run that went wrong or follows missed ones. Only the board
-    /// of the job tells of the others.
+    /// A run of a job has ended, or was missed. Every board reports a run that failed or that follows missed runs. Only
+    /// the board of the job reports the other runs.
     JobEnded {
         /// The job.
         instance: String,
@@ -616,7 +619,7 @@ pub enum Event {
         instance: String,
         /// The epoch that it ran under here.
         old: u64,
-        /// The epoch of the other board, which counts.
+        /// The epoch of the other board. This is the valid epoch.
         new: u64,
         /// How long it ran without a lease, milliseconds.
         for_ms: u64,
@@ -627,8 +630,8 @@ pub enum Event {
         /// The instance.
         instance: String,
     },
-    /// Operators recovered the mesh by force in two places. This board follows the other place from now on.
-    /// What was decided here since then may be lost.
+    /// Operators recovered the mesh by force in two partitions. This board follows the other partition from now on.
+    /// Decisions of this board's partition since its recovery may be lost.
     RecoveredTwice {
         /// How often the mesh has been recovered by force.
         generation: u32,
@@ -642,7 +645,7 @@ pub enum Event {
         /// Why.
         why: String,
     },
-    /// A board goes to sleep, wakes or is cycled.
+    /// A board goes to sleep, wakes or is power-cycled.
     Power {
         /// The board.
         node: NodeId,
@@ -706,9 +709,9 @@ pub enum Command {
     /// Capture the state of an instance whose active is this board, also if it has no standby or is stopped. `Done`: the store
     /// has all that the instance had written when the command came.
     Capture(Instance),
-    /// Take news from a policy for scaling, or from a `retire` command.
+    /// Apply an update from a scaling policy, or from a `retire` command.
     Provision(super::scaling::Provision),
-    /// Take news about power from the code that runs the hooks. Answered at once.
+    /// Apply an update about power from the code that runs the hooks. Answered at once.
     Power(PowerNews),
 }
 
@@ -740,26 +743,26 @@ pub enum Reply<W = String> {
 }
 
 impl<W> Reply<W> {
-    /// The same with other words.
-    pub fn map<V>(self, say: &impl Fn(W) -> V) -> Reply<V> {
+    /// Converts each human-readable message in the reply with `convert`.
+    pub fn map<V>(self, convert: &impl Fn(W) -> V) -> Reply<V> {
         match self {
-            Self::Status(view) => Reply::Status(view.map(say)),
+            Self::Status(view) => Reply::Status(view.map(convert)),
             Self::Nodes(views) => {
-                Reply::Nodes(views.into_iter().map(|view| view.map(say)).collect())
+                Reply::Nodes(views.into_iter().map(|view| view.map(convert)).collect())
             }
             Self::Why(WhyView { object, findings }) => {
-                Reply::Why(WhyView { object, findings: findings.into_iter().map(say).collect() })
+                Reply::Why(WhyView { object, findings: findings.into_iter().map(convert).collect() })
             }
             Self::Revocations(list) => Reply::Revocations(list),
             Self::Instances(views) => {
-                Reply::Instances(views.into_iter().map(|view| view.map(say)).collect())
+                Reply::Instances(views.into_iter().map(|view| view.map(convert)).collect())
             }
             Self::Resolved(view) => Reply::Resolved(view),
             Self::States(view) => Reply::States(view),
             Self::Done => Reply::Done,
             Self::Moves(moves) => Reply::Moves(moves),
             Self::Error(ReplyError { code, message }) => {
-                Reply::Error(ReplyError { code, message: say(message) })
+                Reply::Error(ReplyError { code, message: convert(message) })
             }
         }
     }

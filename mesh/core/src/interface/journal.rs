@@ -43,7 +43,8 @@ pub const MAGIC: &[u8; 8] = b"hedgejr1";
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
 /// A journal below this size is not compacted, bytes.
 pub const COMPACT_BYTES_MIN: u64 = 64 * 1024;
-/// Orders that are kept although no row names them yet: a table that names them may still be in transit.
+/// The most orders that are kept although no row refers to them yet. A table that refers to them may still be in
+/// transit.
 pub const SPECS_UNNAMED_MAX: usize = ORDERS_OPEN_MAX;
 
 const HEAD_BYTES: usize = 12;
@@ -52,22 +53,22 @@ const SUM_BYTES: usize = 8;
 /// One thing to remember. The number, order and fields of the variants are part of the file format.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Record {
-    /// The mesh that this node belongs to, and the chain of signatures that let it in. A node never changes
-    /// its mesh. A node that left and comes back with a new ticket writes this record again.
+    /// The mesh that this node belongs to, and the chain of signatures that admits the node. A node never changes its
+    /// mesh. A node that left and comes back with a new ticket writes this record again.
     Belongs {
         /// The mesh's root key.
         root: PublicKey,
         /// The chain: ticket and node key.
         credential: Credential,
     },
-    /// The signed statement of a member that it let this node in.
+    /// The signed statement of the member that admitted this node.
     Admission(Signed<Admission>),
     /// Every incarnation up to this one may have been used (rule `reserved-incarnations`).
     Incarnations {
         /// Inclusive.
         upto: Incarnation,
     },
-    /// A member: its addresses for the time after a restart, and the proof that it was let in.
+    /// A member: its addresses for the time after a restart, and the signatures that admit it.
     Member(Box<Joined>),
     /// Forget this member.
     Forget(NodeId),
@@ -84,16 +85,16 @@ pub enum Record {
         /// Milliseconds.
         lease_ms: u32,
     },
-    /// The newest table that this node has as a voter or as a future voter, chosen or not.
+    /// The newest table that this node has as a voter or as a future voter, even if no quorum has stored the table yet.
     Table(Box<Table>),
-    /// The key that this journal belongs to. It is the first record of every journal. A key without it
-    /// belongs to a board that forgot its promises, and must not be used again.
+    /// The key that this journal belongs to. This is the first record of every journal. If a board has a key but lacks
+    /// this record, the board has lost its promises, and the key must not be used again.
     Identity(NodeId),
     /// An order that rows of the table name by its hash.
     Spec(Box<SignedOrder>),
     /// A row that names this board.
     Assigned(Box<Row>),
-    /// This board no longer has a part in that instance.
+    /// This board no longer has a role for that instance.
     Unassigned(Instance),
     /// This board is about to start the instance under that epoch. From now on it may hold a state that no
     /// other board has.
@@ -110,15 +111,15 @@ pub enum Record {
         /// The last state.
         last: CheckpointId,
     },
-    /// This board, as the active, no longer counts on its former standby: the board that was filled takes its
-    /// place (rules `durable-before-sent`, `both-while-switching`).
+    /// This board, as the active, no longer relies on its former standby. The future standby has its first copy, and
+    /// replaces the former standby (rules `durable-before-sent`, `both-while-switching`).
     Switching {
         /// The instance.
         instance: Instance,
-        /// The revision of the row that names the filled board.
+        /// The revision of the row that names the future standby.
         revision: u64,
     },
-    /// This board has acted on a table of that version. After a restart it believes no older table.
+    /// This board has acted on a table of that version. After a restart the board accepts no older table.
     LastTableActedOn(Version),
     /// The store keeps these states of an instance until others are pinned.
     Pinned {
@@ -132,7 +133,7 @@ pub enum Record {
         /// Milliseconds.
         lease_ms: u32,
     },
-    /// The voters that this board knows, and the proofs for others (rule `signed-tables`).
+    /// The voters that this board knows, and the signed tables that prove them to other boards (rule `signed-tables`).
     Voters(Box<KnownVoters>),
     /// The keys for the secrets of an instance. An empty list forgets them.
     Key(Instance, KeptKeys),
@@ -140,20 +141,20 @@ pub enum Record {
     TrialFailed(Instance, FailedTrial),
     /// The order by which a member counts as left, until the next [`Record::Member`] of that board.
     Forgotten(Box<SignedOrder>),
-    /// This board, as the active, may tell the master that its standby can take over. So it answers no fsync without that board
-    /// until the row has changed (rule `vouched-before-claimed`).
+    /// This board, as the active, may report its standby as ready to the master. So every fsync needs the confirmation
+    /// of the standby until the row has changed (rule `vouched-before-claimed`).
     Vouched {
         /// The instance.
         instance: Instance,
         /// The revision of the row.
         revision: u64,
     },
-    /// If this board gets that epoch of the instance, an operator has recovered it from here (rule `recovery-is-remembered`).
-    /// None forgets that.
+    /// If this board gets that epoch of the instance, an operator has recovered the instance from this board (rule
+    /// `recovery-is-remembered`). None deletes the entry.
     Recovers(Instance, Option<Epoch>),
 }
 
-/// A new version whose writes are dropped.
+/// A new version of a service that has failed its trial. Its writes are discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FailedTrial {
     /// The epoch of the trial.
@@ -169,7 +170,7 @@ pub struct FailedTrial {
 pub struct Durable {
     /// The mesh, once this node belongs to one.
     pub belonging: Option<Belonging>,
-    /// The signed statement of a member that it let this node in.
+    /// The signed statement of the member that admitted this node.
     pub admission: Option<Signed<Admission>>,
     /// The highest incarnation that may have been used.
     pub incarnation: Incarnation,
@@ -210,11 +211,12 @@ pub struct Durable {
 /// The promises that a voter remembers across restarts.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct VoterState {
-    /// The newest term that it took part in.
+    /// The newest term that the voter took part in.
     pub term: Term,
     /// The board that got its vote in that term.
     pub vote: Option<NodeId>,
-    /// The longest lease that it ever promised, milliseconds. After a restart it stays silent for that long.
+    /// The longest lease that the voter ever promised, milliseconds. After a restart the voter stays silent for that
+    /// long.
     pub lease_ms: u32,
 }
 
@@ -227,11 +229,11 @@ pub struct KnownAssignment {
     pub began: Option<Epoch>,
     /// The epoch that this board gave up, its successor, and the last state.
     pub released: Option<(Epoch, NodeId, CheckpointId)>,
-    /// The revision of the row from which on the former standby no longer counts.
+    /// The revision of the row from which the active no longer relies on the former standby.
     pub switching: Option<u64>,
     /// The last trial that has failed here.
     pub failed_trial: Option<FailedTrial>,
-    /// The revision of the row under which the standby may become ready.
+    /// The revision of the row under which the active may have reported the standby as ready.
     pub vouched: Option<u64>,
 }
 
@@ -267,11 +269,11 @@ impl KnownAssignment {
 /// The result of a [`scan`].
 #[derive(Debug)]
 pub struct Scan {
-    /// The sum of all readable records.
+    /// The result of applying all readable records.
     pub durable: Durable,
     /// The length of the readable part. Cut the file here before appending.
     pub len: u64,
-    /// Bytes behind the readable part. They were never synced.
+    /// The number of bytes after the readable part. These bytes were never synced.
     pub torn: u64,
 }
 
@@ -396,14 +398,14 @@ impl Durable {
         self.left = false;
     }
 
-    fn change(&mut self, instance: &Instance, what: impl FnOnce(&mut KnownAssignment)) {
+    fn change(&mut self, instance: &Instance, edit: impl FnOnce(&mut KnownAssignment)) {
         if let Some(known) = self.assigned.get_mut(instance) {
-            what(known);
+            edit(known);
         }
     }
 
-    /// Takes a newer table. If this board alone could choose the former one, it has acted on that one,
-    /// although the new table may need more voters.
+    /// Stores a newer table. If this board was the only voter of the former table, the board has acted on the former
+    /// table, although the new table may need more voters.
     fn accept(&mut self, table: Table) {
         if let Some(former) = self.table.replace(table)
             && former.electorate().into_iter().eq(self.identity)
@@ -422,7 +424,7 @@ impl Durable {
         live.filter_map(|hash| self.specs.get(&hash))
     }
 
-    /// The shortest list of records that gives this sum again.
+    /// The shortest list of records that rebuilds this value.
     pub fn records(&self) -> Vec<Record> {
         let mut records: Vec<Record> = self.identity.map(Record::Identity).into_iter().collect();
         if let Some(Belonging { root, credential, .. }) = &self.belonging {
@@ -545,7 +547,7 @@ fn frame_at(file: &[u8], at: usize) -> Option<(u64, &[u8], usize)> {
     Some((synced, &file[at + HEAD_BYTES..sum_at], HEAD_BYTES + len + SUM_BYTES))
 }
 
-/// Searches behind a damaged frame for a good one which says that bytes past `bad` had been synced.
+/// Searches after a damaged frame for a valid frame which proves that bytes past `bad` had been synced.
 fn synced_beyond(file: &[u8], from: usize, bad: u64) -> Option<u64> {
     (from + 1..file.len()).find_map(|at| {
         let (synced, ..) = frame_at(file, at)?;
@@ -590,8 +592,8 @@ mod tests {
         let (file, ends) = journal(5);
         for cut in 0..=file.len() {
             let scan = scan(&file[..cut]).unwrap();
-            let whole = ends.iter().filter(|end| **end <= cut).count().saturating_sub(1);
-            assert_eq!(scan.durable.incarnation, Incarnation(whole as u64), "cut at {cut}");
+            let complete = ends.iter().filter(|end| **end <= cut).count().saturating_sub(1);
+            assert_eq!(scan.durable.incarnation, Incarnation(complete as u64), "cut at {cut}");
             assert_eq!(scan.len + scan.torn, cut as u64);
         }
     }
@@ -602,10 +604,10 @@ mod tests {
         // No later frame proves that the last one was synced; all others are proved.
         for at in MAGIC.len()..ends[4] {
             for bit in 0..8 {
-                let mut rotten = file.clone();
-                rotten[at] ^= 1 << bit;
+                let mut corrupt = file.clone();
+                corrupt[at] ^= 1 << bit;
                 assert!(
-                    matches!(scan(&rotten), Err(ScanError::Rot { .. })),
+                    matches!(scan(&corrupt), Err(ScanError::Rot { .. })),
                     "bit {bit} of byte {at} flipped unnoticed"
                 );
             }

@@ -17,13 +17,14 @@ pub struct Neighbour {
     pub service: String,
     /// Its number among the replicas or shards.
     pub ordinal: u16,
-    /// The only board that may call others in its name.
+    /// The only board that may connect to other services on behalf of this instance.
     pub active: NodeId,
-    /// Whether the rest is from the order that the table names. If not, it tells names, but allows no call.
+    /// Whether the other fields come from the order that the table names. If not, they resolve names, but allow no
+    /// connection from this instance.
     pub is_current: bool,
-    /// Whether an operator has stopped it.
+    /// Whether an operator has stopped the instance.
     pub is_stopped: bool,
-    /// Where it runs. None while another board takes over.
+    /// Where the instance runs. None while another board takes over.
     pub target: Option<Target>,
     /// Its containers, or its process.
     pub members: Arc<[Member]>,
@@ -31,13 +32,13 @@ pub struct Neighbour {
     pub process_ports: Option<Vec<(u16, String)>>,
     /// For a process: the names and ports to which it connects.
     pub uses: Vec<(String, u16)>,
-    /// Where its weight comes from.
+    /// The source of its load-balancing weight.
     pub weighing: Weighing,
 }
 
 impl Neighbour {
-    /// The networks in which the board `peer` may call this instance in the name of `caller`, each with the two members. There
-    /// are none unless `peer` is the active of `caller`.
+    /// The networks in which the board `peer` may connect to this instance on behalf of `caller`, each with the calling
+    /// and the called member. There are none unless `peer` is the active of `caller`.
     pub fn open_to<'a>(
         &'a self,
         peer: NodeId,

@@ -6,17 +6,18 @@ use crate::base::id::NodeId;
 use crate::state::power::PowerPhase;
 use crate::trust::power::PowerAbilities;
 
-/// What the driver reports about power.
+/// An update from the driver about power.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PowerNews {
-    /// The settings of this board. Given at the start, if there are any.
+    /// The power settings of this board. Sent at the start, if there are any.
     Abilities(PowerAbilities),
-    /// The use of all processors since the last such news, percent. Given every few seconds on a board that can sleep.
+    /// The CPU usage since the previous report, percent of all processors. Sent every few seconds on a board that can
+    /// sleep.
     Used(u8),
     /// A [`Switch`] has failed.
     Failed {
-        /// Its task.
+        /// The id of the failed `Switch`.
         task: SwitchId,
         /// Why, for people. Every member sees this text.
         why: String,
@@ -34,7 +35,7 @@ pub struct SwitchId {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Switch {
-    /// For the answer.
+    /// The id under which a failure is reported.
     pub task: SwitchId,
     /// The name of the board that is switched.
     pub board: String,
@@ -49,7 +50,7 @@ impl Switch {
     }
 }
 
-/// A way to switch a board.
+/// A method to change the power state of a board.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Hook {
     /// Suspend this board.
@@ -58,11 +59,11 @@ pub enum Hook {
     On,
     /// Run its hook `cycle`.
     Cycle,
-    /// Send a magic packet into the network of that board. Repeated while the board is awaited.
+    /// Send a Wake-on-LAN packet into the network of that board. Repeated while the mesh waits for the board.
     MagicPacket {
-        /// Its network card.
+        /// The MAC address of the board.
         mac: [u8; 6],
-        /// Its addresses.
+        /// The IP addresses of the board.
         addresses: Vec<core::net::Ipv4Addr>,
     },
 }

@@ -29,7 +29,7 @@ pub enum Reason {
     Finding(Finding),
     /// Why a command was not carried out.
     Command(CommandError),
-    /// What the next board failure of a board would cost.
+    /// Whether the mesh would survive the next failure of a board.
     Survival(Box<Survival>),
 }
 
@@ -60,7 +60,7 @@ pub enum MasterReason {
     },
     /// The master is down.
     Down,
-    /// One more loss stops all changes.
+    /// The loss of one more voter would stop all changes.
     OneLossFromStop {
         /// Voters that are up.
         up: usize,
@@ -99,7 +99,7 @@ pub enum ViewReason {
     },
     /// All other members are down or left.
     AllGone,
-    /// A member tells of a table that the voters have not signed.
+    /// A member announces a table that the voters have not signed.
     Doubts(String),
 }
 
@@ -108,22 +108,22 @@ pub enum ViewReason {
 pub struct Outdated {
     /// The members.
     pub boards: Vec<String>,
-    /// What they leave open.
+    /// The protections that do not hold.
     pub gaps: Vec<Gap>,
 }
 
-/// What is open while some members speak only an older wire version.
+/// A protection that does not hold while some members speak only an older wire version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Gap {
-    /// These members believe every member about which board runs what. If one of them is a voter, all members do.
+    /// These members trust every member about which board runs what. If one of them is a voter, all members do.
     Table,
     /// Every member can read the environment of every service.
     Environment,
-    /// Orders of revoked operators count, and members can repeat orders.
+    /// Orders of revoked operators are accepted, and members can replay orders.
     Orders,
     /// A board that came in with a revoked ticket can stay.
     Admission,
-    /// These members believe every member about where a service runs.
+    /// These members trust every member about where a service runs.
     Serving,
 }
 
@@ -132,7 +132,7 @@ impl Gap {
     pub const ALL: [Self; 5] =
         [Self::Table, Self::Environment, Self::Orders, Self::Admission, Self::Serving];
 
-    /// The wire version that all members must speak to close it.
+    /// The wire version that all members must speak to close this gap.
     pub fn closed_by(self) -> u16 {
         match self {
             Self::Table | Self::Environment | Self::Orders | Self::Admission | Self::Serving => 2,
@@ -143,11 +143,11 @@ impl Gap {
 /// Why a member is not up, or does not take part in everything.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BoardReason {
-    /// It is leaving, and its services move first.
+    /// The board is leaving, and its services move first.
     Leaving,
-    /// Its data folder does not outlive a reboot.
+    /// The data folder of the board does not survive a reboot.
     Volatile,
-    /// It was called too late: the delay was longer than its leases allow.
+    /// The board has stalled for longer than its leases allow.
     Stalled {
         /// The delay in milliseconds.
         worst_ms: u64,
@@ -156,31 +156,31 @@ pub enum BoardReason {
         /// The longest delay that the preset allows, milliseconds.
         carried_ms: u64,
     },
-    /// These boards get no answer from it.
+    /// The listed members get no answer from the board.
     Suspected(Vec<String>),
-    /// It was declared down so many seconds ago.
+    /// The board was declared down. The value is the seconds since then.
     Down(u64),
-    /// It left so many seconds ago.
+    /// The board has left. The value is the seconds since then.
     Left(u64),
-    /// The operator revoked it.
+    /// The operator revoked the board.
     Revoked,
-    /// It is drained: it hosts and decides nothing.
+    /// The board is drained: it hosts no service and does not vote.
     Drained,
-    /// It hosts nothing, and stays a voter until another board replaces it.
+    /// The board hosts no service, but stays a voter until another board replaces it.
     StillDecides,
-    /// It is drained, as is every other board that is up, so its services stay.
+    /// The board is drained, as is every other board that is up, so its services stay.
     DrainedLikeAll {
         /// Services that run or stand by there.
         left: usize,
     },
-    /// Its services are moving.
+    /// The services of the board are moving.
     Draining {
         /// Services that run or stand by there.
         left: usize,
         /// A service that no other board has capacity for, and how many boards failed at which condition.
         stuck: Option<(String, String)>,
     },
-    /// It sleeps, or is going to sleep or waking: the decision in words.
+    /// The board sleeps, is going to sleep, or is waking. The text describes the decision.
     Resting(String),
 }
 
@@ -198,9 +198,9 @@ pub enum ServiceReason {
     },
     /// The service is being removed. This board has not reported yet that it stopped.
     Removing(String),
-    /// Its board is asked to stop it.
+    /// The active is asked to stop the service.
     Stopping,
-    /// An operator stopped it.
+    /// An operator stopped the service.
     Stopped {
         /// The only board that holds its state.
         only_on: Option<String>,
@@ -218,40 +218,40 @@ pub enum ServiceReason {
     },
     /// This board is down, and no other board may take over.
     Down(String),
-    /// Its state is lost on this board.
+    /// The state of the service is lost on this board.
     StateLost(String),
-    /// Its state is not on this board, so its standby takes over.
+    /// The state of the service is not on this board, so the standby takes over.
     StateMissing {
         /// The board.
         active: String,
-        /// What is missing, as that board says it.
+        /// What is missing, as reported by that board.
         why: String,
     },
-    /// It ended, and is started again.
+    /// The service has ended, and is restarted.
     StartsAgain {
-        /// How it ended, as its board says it.
+        /// How the service ended, as reported by its board.
         exit: String,
-        /// Where its log is, unless it could not be started: the service and its board.
+        /// The service and the board that has its log. None: the service could not be started.
         logs: Option<(String, String)>,
     },
     /// No master has sent this board a table yet.
     Remembered,
-    /// Its board has not started it yet.
+    /// The active has not started the service yet.
     Starting,
-    /// It runs, but some of its containers fail.
+    /// The service runs, but some of its containers fail.
     ContainersFail {
-        /// Which ones, and how, as its board says it.
+        /// Which containers fail, and how, as reported by the active.
         failing: String,
         /// The service, and its board.
         logs: (String, String),
         /// What else is wrong with the service.
         also: Option<Box<Self>>,
     },
-    /// It runs, but its state cannot be copied.
+    /// The service runs, but its state cannot be copied.
     NotCopied {
         /// Its board.
         active: String,
-        /// Why, as that board says it.
+        /// The reason, as reported by that board.
         why: String,
     },
     /// A commit waits for another board.
@@ -261,28 +261,29 @@ pub enum ServiceReason {
         /// What the commit waits for.
         blocked: CommitBlocker,
     },
-    /// Nobody renews its lease. It runs on because its service file says `keep-running`.
+    /// No board renews the lease. The service keeps running because its service file says `keep-running`.
     Isolated,
-    /// The operator who ordered it was revoked later, so it runs on.
+    /// The operator who ordered the service was revoked later. The service keeps running.
     OperatorRevoked,
-    /// No other board has capacity to stand by; how many failed at which condition.
+    /// No other board has capacity to be the standby. The text counts the rejected boards by reason.
     NoRoomForStandby(String),
-    /// It has no standby yet.
+    /// The service has no standby yet.
     NoStandby,
     /// Its standby is being replaced.
     StandbyReplaced,
-    /// Its standby could not start it.
+    /// The standby could not start the service.
     StandbyUnable {
         /// The standby.
         standby: String,
         /// The service.
         service: String,
     },
-    /// Its state is captured so seldom, in seconds, because it would be paused for too long.
+    /// The state is captured rarely, because the service would otherwise be paused for too long. The value is the
+    /// interval in seconds.
     CopiedSeldom(u64),
     /// Its standby is not up.
     StandbyAway,
-    /// Its standby is not up, and no other board has capacity; how many failed at which condition.
+    /// The standby is not up, and no other board has capacity. The text counts the rejected boards by reason.
     StandbyAwayNoRoom(String),
     /// Its standby is drained or leaving, and no other board has capacity.
     StandbyStuck {
@@ -291,26 +292,26 @@ pub enum ServiceReason {
         /// How many boards failed at which condition.
         reasons: String,
     },
-    /// Its standby does not hold its state yet.
+    /// The standby has not received its first copy of the state yet.
     StandbyFilling,
-    /// The standby has not said yet that it has the images.
+    /// The standby has not reported yet that it has the images.
     StandbyFetching,
     /// The disk of this board is nearly full, so older states were removed.
     OlderStatesGone,
-    /// It runs, and has not passed its health check since it was started.
+    /// The service runs, and has not passed its health check since its start.
     Unchecked {
-        /// Why it was killed before, as its board says it.
+        /// Why the previous run was killed, as reported by the active.
         before: Option<String>,
     },
-    /// Its board hands it over to its standby.
+    /// The active hands the service over to the standby.
     Moving,
     /// This board is down, and no standby takes over. The service has no data, so any board can start it.
     DownWithoutData(String),
-    /// It has no data, and its board reaches no master.
+    /// The service has no data, and its board reaches no master.
     NeedsMaster,
-    /// It runs an earlier version than the first instance of its service.
+    /// The instance runs an earlier version than the first instance of its service.
     AwaitsVersion,
-    /// It gets no new clients, and stops when its clients are done.
+    /// The instance gets no new clients, and stops when its clients are done.
     FinishesClients,
 }
 
@@ -323,9 +324,9 @@ pub enum CommitBlocker {
     StandbyAway(String),
     /// This standby has not confirmed the state.
     NotConfirmed(String),
-    /// The disk of this standby takes nothing; another board is being filled.
+    /// This standby cannot write to its disk. A future standby is receiving its first copy.
     DiskFull(String),
-    /// The disk of a standby takes nothing, and no other board has capacity.
+    /// A standby cannot write to its disk, and no other board has capacity.
     DiskFullNoRoom {
         /// The standby.
         standby: String,
@@ -337,7 +338,7 @@ pub enum CommitBlocker {
 /// Something that is known about a service or a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// The state of a service, its board, and why.
+    /// The status of a service, its board, and the reason.
     Service(&'static str, String, Box<Reason>),
     /// What the service file says of its purpose.
     About(String),
@@ -355,7 +356,8 @@ pub enum Finding {
     Starts(u64, String),
     /// This board gave the service up in favour of the standby.
     GivenUp,
-    /// This board promised another one that nobody else runs the service, for so many milliseconds.
+    /// This board promised the named board that no other board runs the service. The number is the remaining
+    /// milliseconds.
     Promised(String, u64),
     /// This board stands by and could not start the service.
     Unable(String),
@@ -363,11 +365,11 @@ pub enum Finding {
     States(Vec<(CheckpointId, bool)>),
     /// The epoch and the revision of the row.
     Row(u64, u64),
-    /// The state of a member, for so many seconds, and why.
+    /// The status of a member, the seconds since the status began, and the reason.
     Board(&'static str, u64, Box<Reason>),
     /// The member is the node that answers.
     Answers(ViewState),
-    /// This node watches the member: heard so many milliseconds ago, round trip in microseconds.
+    /// This node watches the member: the milliseconds since the last answer, and the round trip in microseconds.
     Watched(u128, u128),
     /// This node watches the member and has never had an answer.
     NeverHeard,
@@ -377,13 +379,13 @@ pub enum Finding {
     Connected(String),
     /// There is a connection to this address, and the member is silent.
     Silent(String),
-    /// The last attempt to connect ended so.
+    /// There is no connection. The text is the error of the last attempt.
     NotConnected(String),
     /// The incarnation and the id of the member.
     Identity(u64, NodeId),
-    /// Where the member says that it can be reached.
+    /// The addresses that the member advertises.
     Addresses(Vec<String>),
-    /// What fills the member.
+    /// The load of the member.
     BoardUse(Box<BoardUse>),
     /// The capacity that an instance uses on its boards.
     InstanceUse(InstanceUse),
@@ -402,21 +404,21 @@ pub enum Finding {
 /// What the standby of a service could do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StandbyFinding {
-    /// It holds the state and cannot start the service, whose board is down.
+    /// The standby holds the state but cannot start the service, and the active is down.
     Unable,
-    /// It holds the state and could not start the service if this board died.
+    /// The standby holds the state but could not start the service if the named board died.
     WouldBeUnable(String),
-    /// It holds a state and is not up.
+    /// The standby holds a state and is not up.
     Away,
-    /// It carries on if this board dies.
+    /// The standby takes over if the named board dies.
     CarriesOn(String),
-    /// It holds the state.
+    /// The standby holds the state.
     Holds,
-    /// It holds the state, and this board is being filled to take its place.
+    /// The standby holds the state. The named board is receiving its first copy, to become the new standby.
     Replaced(String),
-    /// It holds no usable state yet.
+    /// The standby holds no usable state yet.
     NotFilled,
-    /// It holds the state, but has not said yet that it has the images.
+    /// The standby holds the state, but has not reported yet that it has the images.
     Fetching,
 }
 
@@ -437,11 +439,11 @@ pub enum CommandError {
     NotHere,
     /// The mesh is not recovered by force.
     NotRecovered(NotRecovered),
-    /// Nothing is called so.
+    /// No object has this name.
     NoObject(String),
-    /// So many members match the name.
+    /// Several members match: the name, and the number of matches.
     Ambiguous(String, usize),
-    /// No service is called so.
+    /// No service has this name.
     NoService(String),
     /// No board has that id.
     NoBoard(NodeId),
@@ -477,7 +479,7 @@ pub enum CommandError {
     PortTaken(u16, String),
     /// Another service has the same floating address: the address, that service.
     AddressTaken(IpAddr, String),
-    /// No board has capacity; how many failed at which condition.
+    /// No board has capacity. The text counts the rejected boards by reason.
     NoRoom(String),
     /// The service is stopped.
     Stopped(String),
@@ -495,9 +497,9 @@ pub enum CommandError {
     LeavingAlready,
     /// The board leaves by force.
     Forced,
-    /// The board does not leave, because of this.
+    /// The board does not leave: the reason, and whether services have moved.
     Stays(StayReason, Moved),
-    /// What another board answered: the code and the text.
+    /// An error from another board: the code and the text.
     Told(&'static str, String),
     /// The last copy of this service has failed, so it stays on its board.
     NotMoved(String),
@@ -535,37 +537,37 @@ impl From<crate::policy::placement::NoCapacity> for CommandError {
 /// Whether services have moved from a board that stays after all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moved {
-    /// None has.
+    /// No service has moved.
     Nothing,
-    /// Some may have.
+    /// Some services may have moved.
     Some,
 }
 
 /// Why a board does not leave.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StayReason {
-    /// No master can say whether the others can decide.
+    /// No master can confirm that the remaining boards have a quorum.
     NoMaster,
-    /// The others could not decide.
+    /// The remaining boards would have no quorum.
     Needed,
     /// This service needs the board.
     Service(String),
-    /// The voters did not manage without it in time.
+    /// The voters were not changed in time.
     Slow,
 }
 
 /// Which change was faster than an order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Conflict {
-    /// One at the same time.
+    /// One concurrent change.
     Once,
-    /// One after the other.
+    /// Repeated concurrent changes.
     Again,
     /// The service runs elsewhere now.
     Moved,
 }
 
-/// Why nobody knows what becomes of an order.
+/// Why the outcome of an order is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unanswered {
     /// No master answered in time.
@@ -581,7 +583,7 @@ pub enum NotRecovered {
     Volatile,
     /// A master may still decide.
     MasterKnown,
-    /// This board has never heard of a table.
+    /// This board has never received a table.
     NoTable,
     /// The voters that are not named dead are a majority.
     EnoughLive,
@@ -637,7 +639,7 @@ impl CommandError {
     /// What another board answered, by its code and its text.
     pub fn from_remote(code: &str, text: &str) -> Self {
         let text = text.chars().filter(|c| !c.is_control()).collect();
-        // What a board of another version says may have no code here.
+        // A board of another version may send a code that this version does not know.
         let known = REMOTE_CODES.iter().copied().find(|known| *known == code);
         Self::Told(known.unwrap_or("refused"), text)
     }

@@ -87,7 +87,7 @@ pub enum RecordingError {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct StoredHead {
     version: String,
     secret: [u8; 32],
     name: Name,
@@ -109,7 +109,7 @@ impl Head {
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let Config { keypair, name, cell, board, labels, ticket, membership, preset } =
             &self.config;
-        let written = Written {
+        let stored = StoredHead {
             version: self.version.clone(),
             secret: *keypair.seed(),
             name: name.clone(),
@@ -123,7 +123,7 @@ impl Head {
             now: self.now.0,
         };
         let mut bytes = MAGIC.to_vec();
-        let parts = [codec::encode(&written)?, codec::encode(&self.held)?];
+        let parts = [codec::encode(&stored)?, codec::encode(&self.held)?];
         for part in parts.into_iter().chain([journal::snapshot(&self.durable)?]) {
             put(&mut bytes, &part);
         }
@@ -142,24 +142,24 @@ impl Head {
 
     fn read(bytes: &mut &[u8]) -> Result<Self, RecordingError> {
         let short = || RecordingError::Head("it ends too early".to_owned());
-        let wrong = |error: &dyn core::fmt::Display| RecordingError::Head(error.to_string());
+        let damaged = |error: &dyn core::fmt::Display| RecordingError::Head(error.to_string());
         let mut part = || take(bytes).ok_or_else(short);
-        let written: Written = codec::decode(part()?).map_err(|e| wrong(&e))?;
-        let held: Held = codec::decode(part()?).map_err(|e| wrong(&e))?;
-        let durable = journal::scan(part()?).map_err(|e| wrong(&e))?.durable;
-        let ticket = written.ticket.as_deref().map(Ticket::parse).transpose();
-        let preset = Preset::named(&written.preset).ok_or_else(|| wrong(&"an unknown preset"))?;
+        let stored: StoredHead = codec::decode(part()?).map_err(|e| damaged(&e))?;
+        let held: Held = codec::decode(part()?).map_err(|e| damaged(&e))?;
+        let durable = journal::scan(part()?).map_err(|e| damaged(&e))?.durable;
+        let ticket = stored.ticket.as_deref().map(Ticket::parse).transpose();
+        let preset = Preset::named(&stored.preset).ok_or_else(|| damaged(&"an unknown preset"))?;
         let config = Config {
-            keypair: Keypair::from_seed(&written.secret),
-            name: written.name,
-            cell: written.cell,
-            board: written.board,
-            labels: written.labels,
-            ticket: ticket.map_err(|e| wrong(&e))?,
-            membership: written.membership,
+            keypair: Keypair::from_seed(&stored.secret),
+            name: stored.name,
+            cell: stored.cell,
+            board: stored.board,
+            labels: stored.labels,
+            ticket: ticket.map_err(|e| damaged(&e))?,
+            membership: stored.membership,
             preset,
         };
-        let (version, seed, now) = (written.version, written.seed, Time(written.now));
+        let (version, seed, now) = (stored.version, stored.seed, Time(stored.now));
         Ok(Self { version, config, seed, durable, held, now })
     }
 }

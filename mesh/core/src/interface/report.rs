@@ -66,26 +66,26 @@ pub enum Report {
     Address {
         /// The epoch that it runs under.
         epoch: Epoch,
-        /// Why one of them does not, for people. Empty: each one does.
+        /// Why an address does not lead to the instance, for people. Empty: all addresses work.
         why: String,
     },
     /// The last drill of an instance that this board stands by for.
     Drilled(Drill),
-    /// Whether the containers that have started keep anything that they write.
+    /// Whether the started containers have persistent data.
     Keeps {
         /// The epoch that it runs under.
         epoch: Epoch,
-        /// False if neither their file nor their images ask for that.
+        /// False if neither the compose file nor the images ask for persistent data.
         has_data: bool,
     },
-    /// How the containers of the instance do. The report may come before `Started`, and may be repeated.
+    /// The health of the containers of the instance. The report may come before `Started`, and may be repeated.
     Containers {
         /// The epoch that it runs under.
         epoch: Epoch,
         /// Their condition.
         condition: Condition,
     },
-    /// The memory that the instance uses now. Given about every ten seconds.
+    /// The memory that the instance uses now. Sent about every ten seconds.
     Memory {
         /// The epoch that it runs under.
         epoch: Epoch,
@@ -96,7 +96,7 @@ pub enum Report {
     DueTimes {
         /// The question.
         question: Question,
-        /// The due times, or why this board cannot tell them, for people.
+        /// The due times, or why this board cannot compute them, for people.
         answer: Result<DueTimes, String>,
     },
     /// The last run of a job had ended when this node started.
@@ -111,8 +111,8 @@ pub enum Report {
         /// When it ended, unix seconds.
         at: u64,
     },
-    /// The folder of an instance that starts holds its state and the [log](crate::node::Node::replays_log) behind that, and is
-    /// durable and marked. If the start fails after this, the folder is captured for another board.
+    /// The folder of a starting instance now holds the state and the replayed [log](crate::node::Node::replays_log),
+    /// and is durable and marked. If the start fails after this report, the folder is captured for another board.
     Replayed {
         /// The epoch that it is to run under.
         epoch: Epoch,

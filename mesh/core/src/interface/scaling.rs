@@ -11,14 +11,15 @@ use crate::service::scaling::PolicyName;
 use crate::state::scales::Why;
 use crate::trust::record::Name;
 
-/// News for the provisioner. `Done` means that the node has taken it; only the table shows what has come of it.
+/// An update for the autoscaler. The reply `Done` only means that the node has accepted the update. The table shows the
+/// result.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Provision {
     /// On the master: this policy proposes something.
     Propose(PolicyName, Proposal),
     /// On the master: the policy of this service cannot be asked, for this reason.
     PolicyFails(Name, Why),
-    /// On the active of a shard: its command has ended.
+    /// On the active of a shard: the `retire` command of the shard has ended.
     Retired(Retiring, Result<(), Why>),
 }
 
@@ -34,7 +35,7 @@ pub struct Retiring {
     pub attempt: u64,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// The time for the command.
+    /// The timeout of the command.
     pub within: Duration,
 }
 

@@ -284,7 +284,7 @@ pub struct MoveView {
 }
 
 impl<W> InstanceView<W> {
-    /// Whether it runs, or is a job that waits for its next run.
+    /// Whether the instance runs, or is a job that waits for its next run.
     pub fn is_up(&self) -> bool {
         matches!(self.service_state(), ServiceState::Running | ServiceState::Idle)
     }
@@ -467,7 +467,7 @@ pub struct WhyView<W = String> {
 
 impl<W> StatusView<W> {
     /// Turns every explanation into another type.
-    pub fn map<V>(self, say: &impl Fn(W) -> V) -> StatusView<V> {
+    pub fn map<V>(self, convert: &impl Fn(W) -> V) -> StatusView<V> {
         let Self { node, name, mesh, mesh_name, incarnation, view, .. } = self;
         let Self { up, suspect, down, left, .. } = self;
         StatusView {
@@ -477,34 +477,34 @@ impl<W> StatusView<W> {
             mesh_name,
             incarnation,
             view,
-            view_why: say(self.view_why),
+            view_why: convert(self.view_why),
             up,
             suspect,
             down,
             left,
-            outdated: say(self.outdated),
+            outdated: convert(self.outdated),
             wire: self.wire,
             recoveries: self.recoveries,
-            master: self.master.map(|master| master.map(say)),
-            waits_for: say(self.waits_for),
+            master: self.master.map(|master| master.map(convert)),
+            waits_for: convert(self.waits_for),
             survives: self.survives,
-            survives_why: say(self.survives_why),
-            nodes: self.nodes.into_iter().map(|node| node.map(say)).collect(),
+            survives_why: convert(self.survives_why),
+            nodes: self.nodes.into_iter().map(|node| node.map(convert)).collect(),
         }
     }
 }
 
 impl<W> MasterView<W> {
     /// Turns the explanation into another type.
-    pub fn map<V>(self, say: &impl Fn(W) -> V) -> MasterView<V> {
+    pub fn map<V>(self, convert: &impl Fn(W) -> V) -> MasterView<V> {
         let Self { node, name, term, version, voters, voters_up, reigns, why } = self;
-        MasterView { node, name, term, version, voters, voters_up, reigns, why: say(why) }
+        MasterView { node, name, term, version, voters, voters_up, reigns, why: convert(why) }
     }
 }
 
 impl<W> NodeView<W> {
     /// Turns the explanation into another type.
-    pub fn map<V>(self, say: &impl Fn(W) -> V) -> NodeView<V> {
+    pub fn map<V>(self, convert: &impl Fn(W) -> V) -> NodeView<V> {
         NodeView {
             node: self.node,
             name: self.name,
@@ -517,7 +517,7 @@ impl<W> NodeView<W> {
             seen_ms: self.seen_ms,
             rtt_us: self.rtt_us,
             addresses: self.addresses,
-            why: say(self.why),
+            why: convert(self.why),
             power: self.power,
         }
     }
@@ -525,7 +525,7 @@ impl<W> NodeView<W> {
 
 impl<W> InstanceView<W> {
     /// Turns the explanation into another type.
-    pub fn map<V>(self, say: &impl Fn(W) -> V) -> InstanceView<V> {
+    pub fn map<V>(self, convert: &impl Fn(W) -> V) -> InstanceView<V> {
         InstanceView {
             instance: self.instance,
             state: self.state,
@@ -541,7 +541,7 @@ impl<W> InstanceView<W> {
             copy_age_ms: self.copy_age_ms,
             spec: self.spec,
             current: self.current,
-            why: say(self.why),
+            why: convert(self.why),
             about: self.about,
             failing: self.failing,
             published: self.published,

@@ -16,10 +16,11 @@ use crate::service::placement::{Constraint, Need, Placement, mib};
 use crate::state::table::Row;
 use crate::trust::record::NodeRecord;
 
-/// Each new value for the memory of other programs goes to all members. So it must differ by the total memory divided by this number.
-const DIFFERS_BY_ONE_IN: u64 = 16;
+/// Each new value for the memory of other programs is sent to all members. So a change is announced only if it exceeds
+/// the total memory divided by this number.
+const TOLERANCE_DIVISOR: u64 = 16;
 /// How long the difference must last before it is announced.
-const DIFFERS_FOR: Duration = Duration::from_secs(300);
+const ANNOUNCE_DELAY: Duration = Duration::from_secs(300);
 
 /// How the measured memory of other programs compares with the value in this node's record.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,16 +34,16 @@ pub(super) enum OtherMemory {
 impl Node {
     pub(super) fn on_other_memory(&mut self, now: Time, bytes: u64, out: &mut Effects) {
         let (record, measured) = (self.me.record(), mib(bytes));
-        let tolerance = Capacity::of(record).total_mib / DIFFERS_BY_ONE_IN;
+        let tolerance = Capacity::of(record).total_mib / TOLERANCE_DIVISOR;
         let differs = u64::from(measured.abs_diff(record.other_memory_mib())) > tolerance;
         let before = core::mem::replace(&mut self.other_memory, OtherMemory::Close);
         let is_due = match before {
-            // Before the start, a new value costs nothing.
+            // Before the start, a new value needs no extra announcement.
             OtherMemory::Unmeasured => differs || measured > 0 && self.phase != Phase::Running,
             OtherMemory::Close if differs => {
                 return self.other_memory = OtherMemory::DiffersSince(now);
             }
-            OtherMemory::DiffersSince(since) if differs && now.since(since) < DIFFERS_FOR => {
+            OtherMemory::DiffersSince(since) if differs && now.since(since) < ANNOUNCE_DELAY => {
                 return self.other_memory = before;
             }
             OtherMemory::Close | OtherMemory::DiffersSince(_) => differs,
@@ -65,13 +66,13 @@ impl Node {
         Some(instance_use(&instance, self.placer()?.need(&instance, self.specs.get(&row.spec))))
     }
 
-    /// What the file of an instance says about its boards. A misspelt name shows here.
+    /// The placement rules of an instance, and what they match. This reveals a misspelt name.
     pub(super) fn placement_rules(&self, row: &Row) -> Vec<Finding> {
         let Some(spec) = self.specs.get(&row.spec) else { return Vec::new() };
         let Placement { constraints, near, .. } = &spec.later.placement;
         let constraint = |it: &Constraint| {
-            let connect = self.members.up().filter(|(_, member)| it.holds_for(&member.record));
-            Finding::Constraint(it.to_string(), connect.count(), self.members.up().count())
+            let matching = self.members.up().filter(|(_, member)| it.holds_for(&member.record));
+            Finding::Constraint(it.to_string(), matching.count(), self.members.up().count())
         };
         let exists = self.directory.newest().is_some_and(|it| !it.table.rows_of(near).is_empty());
         let near = (!near.is_empty()).then(|| Finding::Near(near.to_string(), exists));
@@ -97,7 +98,7 @@ impl Node {
         let voters = &self.directory.newest()?.table.voters;
         let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.is_up(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
-        let is_exposed = |(row, need): &&(Row, Need)| {
+        let is_at_risk = |(row, need): &&(Row, Need)| {
             // Only its siblings may have reported that an instance is a shard.
             let serves_elsewhere = |other: &Row| {
                 let is_up = other.active != row.active && self.members.is_up(&other.active);
@@ -108,10 +109,10 @@ impl Node {
             let is_protected = self.is_ready(row) && self.members.is_up(&row.active);
             need.spare != Some(0) && !is_protected && !has_replica
         };
-        let exposed = placer.rows().filter(is_exposed);
-        let is_coming =
+        let at_risk = placer.rows().filter(is_at_risk);
+        let has_standby_up =
             |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| self.members.is_up(&it));
-        let (waiting, lacking): (Vec<_>, Vec<_>) = exposed.partition(|(row, _)| is_coming(row));
+        let (waiting, lacking): (Vec<_>, Vec<_>) = at_risk.partition(|(row, _)| has_standby_up(row));
         let names = |rows: &[&(Row, Need)]| {
             rows.iter().map(|(row, _)| row.instance().to_string()).collect()
         };

@@ -24,8 +24,8 @@ impl Node {
             Command::Order(order) if self.phase == Phase::Running => {
                 return self.on_order(now, op, *order, out);
             }
-            Command::Power(news) => {
-                self.on_power_news(now, news, out);
+            Command::Power(update) => {
+                self.on_power_update(now, update, out);
                 Reply::Done
             }
             Command::Revocations => Reply::Revocations(self.revocations()),
@@ -51,14 +51,14 @@ impl Node {
             }
             Command::Restart(instance) if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
-                let begun = parts.failover.restart(&mut ctx, &instance);
-                begun.map_or_else(Reply::from, |()| Reply::Done)
+                let result = parts.failover.restart(&mut ctx, &instance);
+                result.map_or_else(Reply::from, |()| Reply::Done)
             }
             Command::Capture(instance) if self.phase == Phase::Running => {
                 return self.capture_for(now, op, &instance, out);
             }
-            Command::Provision(news) if self.phase == Phase::Running => {
-                self.on_provision(now, news, out)
+            Command::Provision(update) if self.phase == Phase::Running => {
+                self.on_provision(now, update, out)
             }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
@@ -93,11 +93,11 @@ impl Node {
         failover.on_order(&mut ctx, &snapshot, op, order);
     }
 
-    fn on_provision(&mut self, now: Time, news: Provision, out: &mut Effects) -> Reply<Reason> {
+    fn on_provision(&mut self, now: Time, update: Provision, out: &mut Effects) -> Reply<Reason> {
         let snapshot = self.snapshot(now);
         let (parts, mut ctx) = self.ctx(now, out);
-        let taken = parts.failover.on_provision(&mut ctx, &snapshot, news);
-        taken.map_or_else(Reply::from, |()| Reply::Done)
+        let result = parts.failover.on_provision(&mut ctx, &snapshot, update);
+        result.map_or_else(Reply::from, |()| Reply::Done)
     }
 
     /// Carries out a forced recovery on this board, since there is no master to ask. None for any other
@@ -134,8 +134,8 @@ impl Node {
         }
         let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
         membership.on_revoked(&mut ctx, None, signed);
-        let kept = signed.peek().is_ok_and(|decoded| self.members.is_revoked(&decoded.target));
-        if !kept {
+        let is_stored = signed.peek().is_ok_and(|decoded| self.members.is_revoked(&decoded.target));
+        if !is_stored {
             let reply = CommandError::RevocationsFull.into();
             return out.push(Effect::Reply { op, reply });
         }

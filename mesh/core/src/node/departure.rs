@@ -1,4 +1,4 @@
-//! Leaving the mesh on purpose: no service is interrupted, and the remaining boards can still decide.
+//! Leaving the mesh on purpose: no service is interrupted, and the remaining boards keep a quorum.
 //!
 //! ```text
 //! asking ──master: go──▶ leaving ──services gone, master: go──▶ left
@@ -63,8 +63,8 @@ struct Attempt {
     command: OpId,
     /// Whether the master lists this board as leaving. Nothing moves earlier.
     leaves: bool,
-    /// The rows that name this board in the newest table that lists it as leaving, and since when they are
-    /// the same.
+    /// The rows that name this board, in the newest table that lists the board as leaving, and the time of their last
+    /// change.
     roles: Option<(Vec<Role>, Time)>,
     until: Time,
     /// Since when the master has not answered.
@@ -113,8 +113,8 @@ impl Node {
     }
 
     pub(super) fn departure_timeout(&self) -> Option<Timeout> {
-        let acts = self.departure.in_progress.is_some() || self.is_listed();
-        acts.then_some(Timeout { at: self.departure.ask_at, reason: "departure" })
+        let has_work = self.departure.in_progress.is_some() || self.is_listed();
+        has_work.then_some(Timeout { at: self.departure.ask_at, reason: "departure" })
     }
 
     pub(super) fn run_departure(&mut self, now: Time, out: &mut Effects) {
@@ -182,16 +182,16 @@ impl Node {
             return;
         }
         let known = attempt.roles.clone();
-        let rests = known.is_some_and(|(known, since)| {
+        let is_stable = known.is_some_and(|(known, since)| {
             known == self.roles() && now.since(since) >= REPLACED_WITHIN
         });
-        if rests && self.blocking_instance(now, true).is_none() {
+        if is_stable && self.blocking_instance(now, true).is_none() {
             self.departure.in_progress = None;
             self.leave(command, out);
         }
     }
 
-    /// Makes durable that this board has left. From now on it does not take part.
+    /// Persists that this board has left. From now on the board does not take part.
     fn leave(&mut self, command: OpId, out: &mut Effects) {
         self.phase = Phase::Leaving;
         self.ops.persist(Record::Left, Purpose::Leave(command), out);
@@ -226,8 +226,8 @@ impl Node {
                 ctx.send(master, Depart { sent: now.0, intent });
             }
         }
-        if let Some(word) = own_answer {
-            self.on_departure(now, Answer { sent: now.0, word }, out);
+        if let Some(verdict) = own_answer {
+            self.on_departure(now, Answer { sent: now.0, word: verdict }, out);
         }
     }
 
@@ -252,7 +252,7 @@ impl Node {
         })
     }
 
-    /// Ends the attempt to leave. If the table lists this board as leaving, the master learns later that it
+    /// Ends the attempt to leave. If the table lists this board as leaving, the master learns later that the board
     /// stays.
     fn stay(&mut self, why: CommandError, out: &mut Effects) {
         if let Some(attempt) = self.departure.in_progress.take() {
@@ -280,11 +280,11 @@ impl Node {
         let rows = self.directory.newest().map(|newest| &newest.table.rows);
         let other = |row: &Row| if row.active == me { row.standby } else { Some(row.active) };
         let gone = |node: NodeId| self.members.has_left(&node);
-        let keeps = |row: &&Row| {
+        let blocks = |row: &&Row| {
             let alone = other(row).is_none_or(gone);
             !leaving && row.retiring && alone && self.needs_me(row, now, false)
         };
-        rows.into_iter().flatten().find(keeps).map(Row::instance)
+        rows.into_iter().flatten().find(blocks).map(Row::instance)
     }
 
     fn needs_me(&self, row: &Row, now: Time, leaving: bool) -> bool {
@@ -318,11 +318,11 @@ impl Node {
                 && row.standby.as_ref().is_some_and(stays);
             return leaving || !may_go;
         }
-        // Its active may be down, and this board may be about to take over.
-        let takes = self.failover.may_be_given(&row.instance(), now);
+        // The active may be down, and this board may be about to take over.
+        let may_take_over = self.failover.may_be_given(&row.instance(), now);
         let gone =
-            !self.members.is_up(&row.active) || (leaving && !self.failover.hears_active(row, now));
-        takes || gone || (leaving && row.fill.is_some())
+            !self.members.is_up(&row.active) || (leaving && !self.failover.has_active_contact(row, now));
+        may_take_over || gone || (leaving && row.fill.is_some())
     }
 
     /// The rows that name this board.

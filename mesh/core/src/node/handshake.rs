@@ -1,5 +1,4 @@
-//! Decides which peers are let in. Everything else that a peer sends is ignored until its `hello` was
-//! accepted.
+//! Decides which peers are admitted. Everything else that a peer sends is ignored until its `hello` was accepted.
 
 use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, REFUSAL_BACKOFF};
 use crate::base::bounded::{List, Text};
@@ -16,8 +15,9 @@ use crate::wire::gossip::{Fact, Facts};
 use crate::wire::hello::{Hello, Refusal, Refused, Welcome};
 
 impl Node {
-    /// Says `hello` first, since this node has dialled (rule `strangers-prove-first`). The transport has proved
-    /// the peer's key. If no member and no ticket names this key, anybody may be there.
+    /// Sends `hello` first, since this node has dialled (rule `strangers-prove-first`). The transport has authenticated
+    /// the peer's key. If neither the member list nor a ticket has this key, the peer is untrusted. It then gets a bare
+    /// `hello`, which only proves membership.
     pub(super) fn send_hello(&self, peer: NodeId, out: &mut Effects) {
         let own = self.me.belonging.credential.ticket.peek().ok();
         let offered = self.me.config().ticket.as_ref().map(Ticket::body);
@@ -41,8 +41,8 @@ impl Node {
             Ok(accepted) => accepted,
             Err(refusal) => return self.refuse(now, peer, refusal, out),
         };
-        // Every first hello is answered, also while the former connection of a peer that has restarted still
-        // looks alive. The sender of a bare one knows now that this node is a member, and says the rest.
+        // Every first hello is answered, also while the former connection of a restarted peer still looks alive. The
+        // sender of a bare hello then knows that this node is a member, and sends its full hello.
         if !is_answer {
             out.push(Effect::Send { to: peer, message: self.me.hello(!is_bare).into() });
         }
@@ -91,7 +91,7 @@ impl Node {
         out.push(Effect::Disconnect { peer });
         self.refused.insert(peer);
         out.push(Effect::Event(Event::Refused { node: peer, reason }));
-        if !self.let_in || reason == Refusal::DuplicateKey {
+        if !self.was_admitted || reason == Refusal::DuplicateKey {
             self.last_refusal = Some(LastRefusal { node: peer, reason, by_me: true, at: now });
         }
         self.back_off(now, &peer, reason);
@@ -106,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Handles the news that two boards have the key of a peer.
+    /// Disconnects a peer whose key is used by two boards.
     pub(super) fn drop_duplicate_keys(&mut self, now: Time, node: NodeId, out: &mut Effects) {
         self.admitted.remove(&node);
         self.refuse(now, node, Refusal::DuplicateKey, out);
@@ -134,16 +134,16 @@ impl Node {
             return;
         }
         self.back_off(now, &from, reason);
-        if !self.let_in {
-            // This node accepted the peer. But the peer refuses this node, and a node that no member has let
-            // in has no members.
+        if !self.was_admitted {
+            // This node accepted the peer, but the peer refuses this node. A node that was never admitted has no
+            // members.
             self.members.remove(&from);
         }
         out.push(Effect::Event(Event::RefusedBy { node: from, reason: refused.reason, text }));
     }
 
     pub(super) fn on_welcome(&mut self, from: NodeId, welcome: Welcome, out: &mut Effects) {
-        // Only a member may tell about other members.
+        // A welcome is accepted only from an admitted peer.
         if !self.admitted.contains(&from) {
             let what = "a welcome before its hello had passed".to_owned();
             return out.push(Effect::Event(Event::Misbehaved { node: from, what }));
@@ -156,7 +156,7 @@ impl Node {
             && admission.by == from
             && admission.ticket == self.me.belonging.credential.ticket.digest();
         if mine && self.me.admission.is_none() {
-            self.let_in = true;
+            self.was_admitted = true;
             self.me.admission = Some(welcome.admission.clone());
             self.ops.persist(Record::Admission(welcome.admission), Purpose::Memory, out);
         }
@@ -206,7 +206,7 @@ pub(super) mod tests {
     use crate::wire::Message;
     use crate::wire::gossip::Probe;
 
-    /// A node that runs and has let one member in.
+    /// A running node that has admitted one member.
     pub(in crate::node) fn node() -> (Node, Myself) {
         let (me, peer) = (board(0, |_| ()), board(1, |_| ()));
         let durable = Durable { belonging: Some(me.belonging.clone()), ..Durable::default() };
@@ -277,7 +277,7 @@ pub(super) mod tests {
         effects.iter().filter_map(hello).collect()
     }
 
-    /// The node dials that board, and the connection is there.
+    /// The node dials `peer`, and the connection opens.
     fn dials(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
         node.links.want_until(peer.id(), at(ms + 1_000), at(ms));
         node.handle_timeout(at(ms), &mut Effects::default());
@@ -290,7 +290,7 @@ pub(super) mod tests {
         let (member, stranger) = (board(2, |_| ()), board(3, |_| ()));
         assert_eq!(connect(&mut node, &member, 10), []);
         for ms in [11, 12] {
-            // It says hello again after a restart, when it knows nothing any more.
+            // The member sends hello again after a restart, since it has lost the state of the connection.
             let answer = receive(&mut node, ms, member.id(), member.hello(false).into());
             assert_eq!(hellos(&answer), [(1, true)]);
         }
@@ -322,7 +322,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_listener_takes_a_board_in_when_it_has_said_everything() {
+    fn a_listener_admits_a_board_after_its_full_hello() {
         let (mut node, _) = node();
         let newcomer = board(2, |_| ());
         connect(&mut node, &newcomer, 10);
@@ -555,14 +555,14 @@ pub(super) mod tests {
         }
         assert_eq!(refused, Some(5));
         assert!(!node.admitted.contains(&peer.id()));
-        let parts = |node: &mut Node, ms| {
+        let disconnect = |node: &mut Node, ms| {
             let gone = Input::Disconnected { peer: peer.id(), why: "closed".to_owned() };
             node.handle_input(at(ms), gone, &mut Effects::default());
         };
-        parts(&mut node, 20_000);
+        disconnect(&mut node, 20_000);
         connect(&mut node, &peer, 20_100);
         assert!(refuses(&receive(&mut node, 20_200, peer.id(), peer.hello(false).into())));
-        parts(&mut node, 45_500);
+        disconnect(&mut node, 45_500);
         connect(&mut node, &peer, 46_000);
         receive(&mut node, 46_100, peer.id(), peer.hello(false).into());
         assert!(node.admitted.contains(&peer.id()));

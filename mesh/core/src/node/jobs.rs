@@ -25,7 +25,7 @@ impl Node {
         self.jobs_of(self.id()).any(|job| job.reads_all && *job.service == *service)
     }
 
-    /// Whether a member is the active of a job that may ask this (rule `jobs-read-by-order`).
+    /// Whether `from` is the active of a job that may request `task` (rule `jobs-read-by-order`).
     pub(super) fn is_reader(&self, from: NodeId, task: &ServiceTask) -> bool {
         let row = self.directory.newest().and_then(|newest| newest.table.find(&task.service));
         let names = || [&task.service].into_iter().chain(row.map(|row| &row.service));
@@ -36,7 +36,7 @@ impl Node {
         })
     }
 
-    /// The jobs that are not stopped, and whose active is this board.
+    /// The jobs that are not stopped, and whose active is the board `active`.
     fn jobs_of(&self, active: NodeId) -> impl Iterator<Item = &JobRecord> {
         self.directory.newest().into_iter().flat_map(move |newest| {
             let is_there = move |row: &Row| row.active == active && !row.retiring;
@@ -54,7 +54,7 @@ impl Node {
         let job = self.specs.get(&row.spec).and_then(|spec| spec.later.job.as_ref());
         let schedule = job.and_then(|job| job.schedule.clone()).unwrap_or_default();
         let next = Some(record.next).filter(|next| !matches!(*next, 0 | NEVER));
-        // A due time that has waited for the run before it gets its time after that run.
+        // If a due run had to wait for the previous run, the delay counts from the end of the previous run.
         let end = |run: &JobRun| run.turn.started.saturating_add((run.took_ms / 1000).into());
         let free_since = record.last.as_ref().map_or(0, end);
         let is_late = |next: u64| {
@@ -74,7 +74,7 @@ impl Node {
     }
 }
 
-/// Puts what went wrong with a job before another reason.
+/// Reports the failure of a job first, followed by the reason `other`.
 pub(super) fn with_job(row: &Row, job: Option<&JobView>, other: Reason) -> Reason {
     let Some(job) = job.filter(|job| job.went_wrong && !row.retiring) else { return other };
     let also = if let Reason::Service(also) = other { Some(Box::new(also)) } else { None };

@@ -1,4 +1,4 @@
-//! The answers to questions about the write log of a service.
+//! Queries about the write log of a service.
 
 use super::Node;
 use crate::base::id::{Epoch, NodeId};
@@ -10,7 +10,8 @@ use crate::service::spec::Fsync;
 use crate::state::table::Row;
 
 impl Node {
-    /// Whether this board takes the log of an instance from `from`: it is standby or fill in that epoch, and `from` is the active.
+    /// Whether this board accepts the log of an instance from `from`. This board must be the standby or the future
+    /// standby (`fill`) in that epoch, and `from` must be the active.
     pub fn takes_log(&self, instance: &Instance, epoch: Epoch, from: NodeId) -> bool {
         let me = Some(self.me.id());
         let row = self.directory.newest().and_then(|newest| newest.table.row(instance));
@@ -19,13 +20,13 @@ impl Node {
         })
     }
 
-    /// Whether a start from a stored state goes on with the log that this board has received behind that state: after a
-    /// takeover, and after a recovery from this board. That holds also if the present specification has no log.
+    /// Whether a start from a stored state replays the log that this board has received after that state. This happens
+    /// after a takeover, and after a recovery from this board, even if the present specification has no log.
     pub fn replays_log(&self, instance: &Instance) -> bool {
         self.failover.assignment(instance).is_some_and(|it| it.replays_log(&self.holdings))
     }
 
-    /// The age of the newest copy on another board, with the log that this board has.
+    /// The age of the newest copy on another board. The write log on that board counts as part of the copy.
     pub(super) fn copy_age_ms(&self, now: Time, instance: &Instance) -> Option<u64> {
         let captured = self.copies.source(instance).and_then(Source::confirmed_at);
         let state = captured.map(|at| now.since(at).as_millis() as u64);
@@ -33,16 +34,16 @@ impl Node {
         state.into_iter().chain(log.map(u64::from)).min()
     }
 
-    /// What the fsyncs of an instance are worth, by the best source that this board has.
+    /// What a successful fsync of an instance guarantees, according to the most direct information that this board has.
     pub(super) fn fsync_view(
         &self,
         row: &Row,
         here: Option<&Assignment>,
         serving: Option<&Serving>,
     ) -> &'static str {
-        let ordered = || match self.specs.get(&row.spec)?.fsync()? {
+        let from_spec = || match self.specs.get(&row.spec)?.fsync()? {
             Fsync::Local => Some(FsyncStatus::Local),
-            // The standby may lack what the version before has synced.
+            // The standby may lack data that the previous version of the service has synced.
             _ if serving.is_some_and(|it| it.later.fsync != Some(FsyncStatus::ByTheRow)) => {
                 Some(FsyncStatus::Alone)
             }
@@ -50,10 +51,10 @@ impl Node {
         };
         let is_up = self.members.is_up(&row.active);
         let reported = serving.filter(|it| it.spec == row.spec).and_then(|it| it.later.fsync);
-        // Nothing waits on a board that is down.
+        // No fsync can be waiting on a board that is down.
         let is_stale = reported == Some(FsyncStatus::Waiting) && !is_up;
         let reported = if is_stale { Some(FsyncStatus::ByTheRow) } else { reported };
-        let status = here.and_then(Assignment::fsync_status).or(reported).or_else(ordered);
+        let status = here.and_then(Assignment::fsync_status).or(reported).or_else(from_spec);
         status.map_or("", |status| status.state(row.ready).name())
     }
 }

@@ -20,9 +20,9 @@ use crate::wire::failover::{AskMoves, Moves};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The master is asked again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A master makes a new plan for the same table only after this time, whoever asks.
-const PLAN_KEPT_FOR: Duration = Duration::from_secs(2);
-/// Questions of operators that are open at the same time.
+/// How long a master caches its plan for an unchanged table.
+const PLAN_CACHE_TIME: Duration = Duration::from_secs(2);
+/// The most requests of operators that can be pending at the same time.
 const OPEN_MAX: usize = 16;
 
 /// The commands that wait for the master, each with its deadline.
@@ -30,8 +30,8 @@ const OPEN_MAX: usize = 16;
 pub(super) struct Planning {
     open: BTreeMap<OpId, Time>,
     ask_at: Time,
-    /// As master: the last plan, the version of the table that it is for, and when it was made.
-    made: Option<(Vec<Move>, Version, Time)>,
+    /// As master: the cached plan, the version of its table, and the time when the plan was made.
+    last_plan: Option<(Vec<Move>, Version, Time)>,
 }
 
 impl Node {
@@ -84,17 +84,17 @@ impl Node {
             return;
         }
         let version = self.directory.version();
-        let kept = self
+        let cached = self
             .planning
-            .made
+            .last_plan
             .take()
-            .filter(|(_, of, at)| *of == version && now < *at + PLAN_KEPT_FOR);
-        let made = kept.unwrap_or_else(|| {
+            .filter(|(_, of, at)| *of == version && now < *at + PLAN_CACHE_TIME);
+        let last_plan = cached.unwrap_or_else(|| {
             let (Parts { failover, .. }, ctx) = self.ctx(now, out);
             (failover.plan_moves(&ctx, &snapshot), version, now)
         });
-        let moves = Moves { question: asked.question, moves: List::capped(made.0.clone()) };
-        self.planning.made = Some(made);
+        let moves = Moves { question: asked.question, moves: List::capped(last_plan.0.clone()) };
+        self.planning.last_plan = Some(last_plan);
         if from == self.me.id() {
             self.on_moves(now, from, moves, out);
         } else {

@@ -11,17 +11,18 @@ impl Node {
         let rows = || self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
         let own = rows().filter(|row| row.active == self.me.id());
         let own: Vec<_> = own.filter_map(|row| self.specs.members(&row.spec)).collect();
-        let is_near = |it: &Neighbour| own.iter().any(|own| are_neighbours(own, &it.members));
+        let shares_network = |it: &Neighbour| own.iter().any(|own| are_neighbours(own, &it.members));
         rows()
             .filter(|_| !own.is_empty())
             .filter_map(|row| self.neighbour(row))
-            .filter(is_near)
+            .filter(shares_network)
             .collect()
     }
 
     fn neighbour(&self, row: &Row) -> Option<Neighbour> {
         let instance = row.instance();
-        // Until a new order has come, the one before it tells the names. Only the active says which one that is.
+        // Until a new order has arrived, the names come from the previous order. Only the report of the active
+        // identifies that order.
         let last = self.directory.serving(&instance).map(|serving| serving.spec);
         let hash = Some(row.spec).filter(|hash| self.specs.get(hash).is_some()).or(last)?;
         let (members, spec) = (self.specs.members(&hash)?.clone(), self.specs.get(&hash)?);

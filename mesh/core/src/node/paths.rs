@@ -1,4 +1,4 @@
-//! The node's part in paths across NATs: its record, and the links that the driver needs.
+//! The node's share of NAT traversal: it announces its reachability, and opens the links that the driver needs.
 
 use core::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::trust::record::NodeRecord;
 const WANTED_FOR: Duration = Duration::from_secs(15);
 
 impl Node {
-    pub(super) fn on_paths(&mut self, now: Time, news: PathNews, out: &mut Effects) {
+    pub(super) fn on_paths(&mut self, now: Time, update: PathNews, out: &mut Effects) {
         let runs = self.phase == Phase::Running;
-        match news {
+        match update {
             PathNews::Own { reachability, link_cost } => {
                 if self.me.set_reach(reachability, link_cost) && runs {
                     self.raise_incarnation(now, Incarnation(0), out);
@@ -35,7 +35,7 @@ impl Node {
         }
     }
 
-    /// The members that can relay, the best one first. Empty if the mesh lies in one network.
+    /// The members that can relay, the best one first. Empty if all members are in one network.
     pub fn relays(&self) -> Vec<NodeId> {
         let voters = self.directory.newest().map(|newest| &newest.table.voters[..]);
         paths::relays(&self.members, voters.unwrap_or_default())

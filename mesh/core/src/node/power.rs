@@ -1,10 +1,12 @@
-//! This board's part in power: it announces what it can do and when it is idle, and runs the hooks that the table asks of it.
+//! Power management on this board: the board announces its abilities and when it is idle, and runs the hooks that the
+//! table assigns to it.
 //!
 //! ```text
 //! the table says `suspending` ─▶ the record says `asleep` ─▶ the hook runs ─▶ the clock jumps ─▶ a new record, new links
 //! ```
 //!
-//! A hook may return before the board sleeps, or after it has woken. So only the jump of the lease clock shows that it has slept.
+//! A hook may return before the board sleeps, or after the board has woken. So only a jump of the lease clock proves a
+//! sleep.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +46,7 @@ pub(super) struct Power {
     seen: Option<BTreeMap<NodeId, u32>>,
     /// The hooks that the table asks of this board.
     tasks: BTreeMap<NodeId, Task>,
-    /// The decision on which this board goes to sleep, and when its hook began. None: it has not.
+    /// The decision by which this board goes to sleep, and when the hook began (None: the hook has not begun).
     sleep: Option<(SwitchId, Option<Time>)>,
     /// Since when this board is idle, and the highest use of its processors since then.
     idle: Option<(Time, u8)>,
@@ -55,24 +57,24 @@ pub(super) struct Power {
 struct Task {
     id: SwitchId,
     /// When to send the next magic packet.
-    again_at: Option<Time>,
+    resend_at: Option<Time>,
     failure: Option<HookFailed>,
 }
 
 impl Node {
-    pub(super) fn on_power_news(&mut self, now: Time, news: PowerNews, out: &mut Effects) {
-        match news {
+    pub(super) fn on_power_update(&mut self, now: Time, update: PowerNews, out: &mut Effects) {
+        match update {
             PowerNews::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
             PowerNews::Abilities(abilities) => {
                 self.power.idle = None;
-                self.claim(now, out, |claims| (claims.abilities, claims.idle) = (abilities, None));
+                self.update_power_claims(now, out, |claims| (claims.abilities, claims.idle) = (abilities, None));
             }
-            PowerNews::Used(percent) => self.note_use(now, percent, out),
+            PowerNews::Used(percent) => self.record_cpu_usage(now, percent, out),
             PowerNews::Failed { task, why } => self.fail_switch(now, task, &why, out),
         }
     }
 
-    /// Whether this board has said that it sleeps.
+    /// Whether this board has announced that it sleeps.
     pub(super) fn is_asleep(&self) -> bool {
         self.power.sleep.is_some()
     }
@@ -82,7 +84,8 @@ impl Node {
         let has_slept = self.power.sleep.is_some_and(|(_, began)| began.is_some())
             && now.since(before) >= CLOCK_JUMP_MIN;
         if has_slept {
-            // The peers have closed these, but the timers of the transport may have slept too.
+            // The peers have closed these connections, but the transport may not notice: its timers may have been
+            // suspended too.
             self.links
                 .connected()
                 .into_iter()
@@ -92,21 +95,21 @@ impl Node {
         has_slept
     }
 
-    /// The computer shuts down on purpose, so no board should cycle it.
+    /// Announces that the computer shuts down on purpose, so that no other board power-cycles it.
     pub(super) fn announce_shutdown(&mut self, now: Time, out: &mut Effects) {
         if self.members.iter().any(|(_, it)| can_cycle(&it.record, self.me.record())) {
-            self.claim(now, out, |claims| claims.is_off = true);
+            self.update_power_claims(now, out, |claims| claims.is_off = true);
         }
     }
 
-    /// Follows a newer table: reports each decision, and begins what this board is to do.
+    /// Applies a newer table: reports each power decision, and starts the tasks of this board.
     pub(super) fn follow_power(&mut self, now: Time, out: &mut Effects) {
         let Some(records) = self.directory.newest().map(|it| it.table.power.clone()) else {
             return;
         };
         let seen =
             self.power.seen.replace(records.iter().map(|it| (it.node, it.revision)).collect());
-        // The master writes `asleep` before a hook that hangs has failed.
+        // If a hook hangs, the master writes `asleep` before the hook fails.
         let is_open = |task: &Task| {
             records.iter().any(|it| {
                 it.node == task.id.node
@@ -125,7 +128,7 @@ impl Node {
             }
             if record
                 .by
-                .is_some_and(|(by, life)| by == self.me.id() && self.me.is_of_this_life(life))
+                .is_some_and(|(by, incarnation)| by == self.me.id() && self.me.is_of_this_life(incarnation))
             {
                 self.begin_switch(now, &record, out);
             }
@@ -152,13 +155,13 @@ impl Node {
         for task in tasks.values_mut() {
             if let Some(failure) = &task.failure {
                 self.report(now, failure, out);
-            } else if task.again_at.is_some_and(|at| now >= at) {
-                task.again_at = Some(now + PACKET_INTERVAL);
+            } else if task.resend_at.is_some_and(|at| now >= at) {
+                task.resend_at = Some(now + PACKET_INTERVAL);
                 let packet = self.members.get(&task.id.node).and_then(magic_packet);
-                packet.into_iter().for_each(|how| self.switch(task.id, how, out));
+                packet.into_iter().for_each(|hook| self.switch(task.id, hook, out));
             }
         }
-        let is_busy = tasks.values().any(|it| it.failure.is_some() || it.again_at.is_some());
+        let is_busy = tasks.values().any(|it| it.failure.is_some() || it.resend_at.is_some());
         self.power.tasks = tasks;
         self.power.poll_at = (is_busy || self.is_asleep()).then_some(now + POLL_INTERVAL);
     }
@@ -201,17 +204,17 @@ impl Node {
                 .map_or_else(is_claimed, PowerRecord::is_asleep)
     }
 
-    /// Checks a command of the table against what this board knows, and begins it.
+    /// Checks a power task from the table against what this board knows, and starts the task.
     fn begin_switch(&mut self, now: Time, record: &PowerRecord, out: &mut Effects) {
         let id = SwitchId { node: record.node, revision: record.revision };
         let (me, board) = (self.me.record(), self.members.get(&id.node));
-        let is_heard = self.members.is_up(&id.node) && self.links.is_usable(&id.node);
-        let how = match (record.phase, board) {
+        let is_reachable = self.members.is_up(&id.node) && self.links.is_usable(&id.node);
+        let hook = match (record.phase, board) {
             (PowerPhase::Suspending, _) if id.node == me.node && me.can_sleep() => {
                 Ok(Hook::Suspend)
             }
             // A hook may switch a board off before it switches it on.
-            (PowerPhase::Waking, _) if is_heard => Err("it still answers"),
+            (PowerPhase::Waking, _) if is_reachable => Err("it still answers"),
             (PowerPhase::Waking, Some(board))
                 if can_switch_on(me, &board.record)
                     && has_unique_name(&self.members, &board.record) =>
@@ -222,26 +225,26 @@ impl Node {
                 magic_packet(board).ok_or("there is no way to wake it")
             }
             // Rule `cycle-only-the-dead`.
-            (PowerPhase::Cycling, _) if is_heard => Err("it still answers"),
+            (PowerPhase::Cycling, _) if is_reachable => Err("it still answers"),
             (PowerPhase::Cycling, Some(board)) if can_cycle(me, &board.record) => Ok(Hook::Cycle),
             _ => Err("there is no such hook"),
         };
-        let again_at = matches!(how, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_INTERVAL);
-        self.power.tasks.insert(id.node, Task { id, again_at, failure: None });
+        let resend_at = matches!(hook, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_INTERVAL);
+        self.power.tasks.insert(id.node, Task { id, resend_at, failure: None });
         self.power.poll_at = Some(now + POLL_INTERVAL);
-        match how {
+        match hook {
             Ok(Hook::Suspend) => {
                 // The hook runs at the next poll, after the record was sent.
                 self.power.sleep = Some((id, None));
-                self.claim(now, out, |claims| claims.is_asleep = true);
+                self.update_power_claims(now, out, |claims| claims.is_asleep = true);
             }
-            Ok(how) => self.switch(id, how, out),
+            Ok(hook) => self.switch(id, hook, out),
             Err(why) => self.fail_switch(now, id, why, out),
         }
     }
 
-    fn switch(&self, task: SwitchId, how: Hook, out: &mut Effects) {
-        out.push(Effect::Switch(Switch { task, board: self.name_of(&task.node), how }));
+    fn switch(&self, task: SwitchId, hook: Hook, out: &mut Effects) {
+        out.push(Effect::Switch(Switch { task, board: self.name_of(&task.node), how: hook }));
     }
 
     fn fail_switch(&mut self, now: Time, id: SwitchId, why: &str, out: &mut Effects) {
@@ -273,15 +276,15 @@ impl Node {
 
     fn end_sleep(&mut self, now: Time, out: &mut Effects) {
         (self.power.sleep, self.power.idle) = (None, None);
-        self.claim(now, out, |claims| (claims.is_asleep, claims.idle) = (false, None));
-        // Its neighbours on the rings may all sleep by now.
+        self.update_power_claims(now, out, |claims| (claims.is_asleep, claims.idle) = (false, None));
+        // All neighbours of this board on the membership rings may be asleep by now.
         for voter in self.snapshot(now).masters().into_iter().filter(|it| *it != self.me.id()) {
             self.links.want_until(voter, now + LINK_HOLD_TIME, now);
         }
         self.links.retry_now(now);
     }
 
-    fn note_use(&mut self, now: Time, percent: u8, out: &mut Effects) {
+    fn record_cpu_usage(&mut self, now: Time, percent: u8, out: &mut Effects) {
         let PowerClaims { abilities, idle: announced, .. } = self.me.record().power();
         let Some(after) =
             abilities.sleep_after_s.filter(|_| abilities.can_sleep && !self.is_asleep())
@@ -292,15 +295,15 @@ impl Node {
         let (since, peak) = self.power.idle.unwrap_or((now, 0));
         self.power.idle =
             (!runs && percent <= abilities.idle_percent).then_some((since, peak.max(percent)));
-        let long = self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
+        let idle_long_enough = self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
         // Each new record goes to all members, so the value stays as it was announced.
-        self.claim(now, out, |claims| {
-            claims.idle = long.map(|(_, peak)| announced.unwrap_or(peak))
+        self.update_power_claims(now, out, |claims| {
+            claims.idle = idle_long_enough.map(|(_, peak)| announced.unwrap_or(peak))
         });
     }
 
     /// Changes what the record of this board says about power, and announces that.
-    fn claim(&mut self, now: Time, out: &mut Effects, change: impl FnOnce(&mut PowerClaims)) {
+    fn update_power_claims(&mut self, now: Time, out: &mut Effects, change: impl FnOnce(&mut PowerClaims)) {
         let mut claims = self.me.record().power();
         change(&mut claims);
         if self.me.set_power(&claims) && self.phase == Phase::Running {

@@ -72,7 +72,7 @@ impl Node {
         let id = config.keypair.public();
         let floor = floor(&durable, &id);
         let offered = config.ticket.as_ref().map(|ticket| Belonging::by_ticket(ticket, &id));
-        // An operator who gives a member another ticket says that the boards of the ticket are right. So a board
+        // By giving a member another ticket, an operator declares the boards of that ticket trustworthy. So a board
         // that was away for too long can follow the mesh again (rule `signed-tables`).
         let ticket = |belonging: &Belonging| belonging.credential.ticket.digest();
         let (mut voters, mut members) = (durable.voters, Members::default());
@@ -83,14 +83,14 @@ impl Node {
         for (target, signed) in durable.revocations {
             members.revoke(target, signed);
         }
-        // The others refuse a board whose ticket had been revoked when it came in. It needs the new ticket.
-        let stays = durable.belonging.as_ref().is_some_and(|known| {
+        // Members refuse a board whose ticket was already revoked at its admission. Such a board needs the new ticket.
+        let keeps_credential = durable.belonging.as_ref().is_some_and(|known| {
             let admission = durable.admission.as_ref();
             !durable.left
                 && (admission.is_some() || is_founders(known))
                 && admission::came_in_time(&id, &known.credential, admission, &members, u64::MAX)
         });
-        let belonging = belonging_of(durable.belonging, offered, stays, durable.left)?;
+        let belonging = belonging_of(durable.belonging, offered, keeps_credential, durable.left)?;
         let (membership, preset) = (Membership::new(config.membership, now), config.preset);
         let authority = Authority::new(config.preset, durable.voter, durable.table, now);
         let admission = durable.admission.filter(|signed| {
@@ -98,7 +98,7 @@ impl Node {
         });
         let mut node = Self {
             is_revoked: false,
-            let_in: is_founders(&belonging) || admission.is_some(),
+            was_admitted: is_founders(&belonging) || admission.is_some(),
             me: Myself::new(config, belonging, admission, durable.incarnation),
             changed_ticket: None,
             born: now,
@@ -137,10 +137,10 @@ impl Node {
     }
 
     /// Restores the assignments of the last process. Their services may still run under their shims.
-    fn recall_assignments(&mut self, tenures: impl Iterator<Item = KnownAssignment>, now: Time) {
+    fn recall_assignments(&mut self, assignments: impl Iterator<Item = KnownAssignment>, now: Time) {
         let mut out = Effects::default();
         let (Parts { failover, .. }, mut ctx) = self.ctx(now, &mut out);
-        for known in tenures {
+        for known in assignments {
             failover.recall(&mut ctx, known);
         }
     }
@@ -181,7 +181,7 @@ impl Node {
         let upto = Incarnation(self.me.record().incarnation.0 + INCARNATIONS_RESERVED);
         let lease_ms = u32::try_from(self.me.config().preset.lease.as_millis()).unwrap_or(u32::MAX);
         self.ops.persist(Record::Grants { lease_ms }, Purpose::Memory, out);
-        // The journal keeps the order, so the other records are durable when this one is.
+        // The journal writes records in sequence, so the earlier records are durable when this record is.
         let purpose = Purpose::Incarnations(upto, None);
         self.ops.persist(Record::Incarnations { upto }, purpose, out);
     }
@@ -204,15 +204,15 @@ impl Node {
             mesh: self.me.belonging.mesh,
             incarnation: self.me.record().incarnation.0,
         }));
-        // These peers have said `hello` while this node could not answer. They dial again.
+        // These peers sent `hello` while this node could not answer. They dial again.
         for peer in self.links.connected() {
             out.push(Effect::Disconnect { peer });
         }
         self.dial_contacts(now);
     }
 
-    /// A board says that the ticket of this node is revoked. This node may have missed the revocation, so it takes the
-    /// operator's new ticket, if that ticket names the board. Returns whether another hello is worth a try.
+    /// `refuser` reports that the ticket of this node is revoked. This node may have missed the revocation, so it
+    /// switches to the operator's new ticket, if that ticket names `refuser`. Returns whether to retry the handshake.
     pub(super) fn change_ticket(&mut self, now: Time, refuser: NodeId, out: &mut Effects) -> bool {
         if let Some(at) = self.changed_ticket {
             return now < at + OLD_TICKET_GRACE;
@@ -234,8 +234,8 @@ impl Node {
         true
     }
 
-    /// Tries to reach the boards that a new ticket names. So a ticket leads a member back that has lost the
-    /// addresses of all others, or of one part of the mesh.
+    /// Tries to reach the boards that a new ticket names. So a ticket reconnects a member that has lost the addresses
+    /// of all other members, or of one part of the mesh.
     fn dial_contacts(&mut self, now: Time) {
         let Some(ticket) = &self.me.config().ticket else { return };
         for contact in ticket.body().bootstrap {
@@ -248,7 +248,7 @@ impl Node {
 fn belonging_of(
     known: Option<Belonging>,
     offered: Option<Belonging>,
-    stays: bool,
+    keeps_credential: bool,
     has_left: bool,
 ) -> Result<Belonging, RecoverError> {
     Ok(match (known, offered) {
@@ -257,7 +257,7 @@ fn belonging_of(
         }
         // A board that was admitted, or that founded the mesh, keeps its credential, since the new ticket
         // may be revoked.
-        (Some(known), _) if stays => known,
+        (Some(known), _) if keeps_credential => known,
         (_, Some(offered)) => offered,
         (Some(_), None) if has_left => return Err(RecoverError::HasLeft),
         (Some(known), None) => known,
@@ -270,10 +270,10 @@ fn is_founders(belonging: &Belonging) -> bool {
     belonging.credential.ticket.peek().is_ok_and(|body| body.bootstrap.is_empty())
 }
 
-/// The version below which this board believes no table, because it has acted on a newer one.
+/// The oldest table version that this board accepts. The board has already acted on this version.
 ///
-/// The last record about that may be lost in a power cut. But a sole voter chooses a table by accepting it,
-/// and stores it before it tells anybody. So its accepted table counts as well.
+/// The last `LastTableActedOn` record may be lost in a power cut. But a sole voter commits a table by storing it, and
+/// announces the table only afterwards. So the stored table of a sole voter counts as well.
 fn floor(durable: &Durable, id: &NodeId) -> Version {
     let own = durable.table.as_ref().filter(|table| table.electorate().iter().eq([id]));
     own.map_or(durable.last_table_acted_on, |table| table.version.max(durable.last_table_acted_on))
@@ -286,18 +286,18 @@ mod tests {
     use crate::base::id::{Keypair, Term};
     use crate::state::table::{Generation, Table};
 
-    /// Otherwise, after a power cut, a sole voter believes the older table of a former active, and grants it
-    /// a lease for an epoch that has ended.
+    /// Otherwise, after a power cut, a sole voter accepts the older table of a former active, and grants that active a
+    /// lease for an epoch that has ended.
     #[test]
     fn only_a_table_that_a_sole_voter_accepted_is_a_floor() {
         let [me, other] = [1, 2].map(|byte| Keypair::from_seed(&[byte; 32]).public());
         let version = |number| Version { generation: Generation(0), term: Term(1), number };
-        let of = |voters: &[NodeId], number, saw| {
+        let of = |voters: &[NodeId], number, acted_on| {
             let voters = List::capped(voters.iter().copied());
             let table = Table { version: version(number), voters, ..Table::default() };
             let durable = Durable {
                 table: Some(table),
-                last_table_acted_on: version(saw),
+                last_table_acted_on: version(acted_on),
                 ..Durable::default()
             };
             floor(&durable, &me).number

@@ -1,4 +1,4 @@
-//! Judges remote commands. The driver carries them out.
+//! Authorizes remote commands. The driver executes them.
 
 use super::Node;
 use crate::base::id::NodeId;
@@ -14,7 +14,7 @@ impl Node {
     /// The task, if an operator has signed it for this board and this challenge, and is an operator now.
     ///
     /// # Errors
-    /// Why the request does not count.
+    /// Why the request is rejected.
     pub fn judge_remote(
         &self,
         now: Time,
@@ -45,10 +45,11 @@ impl Node {
         Ok(request.task)
     }
 
-    /// Checks a task that the member `from` gives in its own name (rule `orders-for-their-boards`).
+    /// Authorizes a task that the member `from` requests without an operator's signature (rule
+    /// `orders-for-their-boards`).
     ///
     /// # Errors
-    /// Only an operator may give it.
+    /// Only an operator may request this task.
     pub fn judge_member(&self, from: NodeId, task: &ServiceTask) -> Result<(), RequestError> {
         let table = self.directory.newest().map(|newest| &newest.table);
         let rows = table.map_or(&[][..], |table| table.rows_of(&task.service));

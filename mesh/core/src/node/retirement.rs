@@ -1,5 +1,5 @@
-//! This board's part when a shard retires (rule `retire-before-removal`): it runs the command of that shard, or confirms that
-//! the standby of another shard has what the command has handed over.
+//! What this board does when a shard retires (rule `retire-before-removal`). The board runs the `retire` command of
+//! that shard, or confirms that the standby of a receiving shard has the transferred data.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -18,13 +18,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The shards on this board that receive data from a retiring shard.
 #[derive(Debug, Default)]
 pub(super) struct Receivers {
-    /// The shards here that may have taken data: the attempt, and since when this board knows that its command has ended.
+    /// For each local shard that may have received data: the attempt, and when this board learnt that the `retire`
+    /// command had ended.
     since: BTreeMap<Instance, (u64, Time)>,
     poll_at: Option<Time>,
 }
 
 impl Node {
-    /// The shards on this board whose command must run. End a command that is not in this list any more.
+    /// The shards on this board whose `retire` command must run. The caller must stop a command that is no longer in
+    /// this list.
     pub fn retiring(&self) -> Vec<Retiring> {
         let Some(table) = self.directory.newest().map(|newest| &newest.table) else {
             return Vec::new();
@@ -56,14 +58,14 @@ impl Node {
         self.receivers.poll_at.map(|at| Timeout { at, reason: "retirement" })
     }
 
-    /// Follows a newer table.
+    /// Starts or stops the polling after a change of the table.
     pub(super) fn follow_retirements(&mut self, now: Time) {
         let mut records = self.directory.newest().into_iter().flat_map(|it| &it.table.scales);
         let next = self.receivers.poll_at.unwrap_or(now + POLL_INTERVAL);
         self.receivers.poll_at = records.any(|it| it.retirement.is_some()).then_some(next);
     }
 
-    /// Tells all members of each shard here whose copy is newer than the end of the command.
+    /// Announces each local shard whose copy on another board is newer than the end of the `retire` command.
     pub(super) fn confirm_receivers(&mut self, now: Time, out: &mut Effects) {
         let before = core::mem::take(&mut self.receivers).since;
         self.follow_retirements(now);

@@ -20,8 +20,8 @@ impl Node {
         let named = self.directory.instance_named(service);
         let rows = self.directory.newest().map(|newest| newest.table.rows_of(service));
         let others = rows.into_iter().flatten().skip(1).map(Row::instance);
-        let meant = [named.clone()].into_iter().chain(others);
-        let instances: Vec<ResolvedView> = meant.filter_map(|it| self.place_of(&it)).collect();
+        let candidates = [named.clone()].into_iter().chain(others);
+        let instances: Vec<ResolvedView> = candidates.filter_map(|it| self.place_of(&it)).collect();
         match instances.first().cloned() {
             Some(first) => {
                 Reply::Resolved(ResolvedView { service: service.to_string(), instances, ..first })
@@ -30,8 +30,8 @@ impl Node {
         }
     }
 
-    /// The report of an instance that runs. The last report of a board that was declared down helps nobody. What a client
-    /// wrote to a shard that retires would be lost.
+    /// The report of a running instance that may get clients. A report from a board that was declared down is stale. A
+    /// retiring shard gets no clients, since their writes would be lost.
     pub(super) fn running(&self, instance: &Instance) -> Option<&Serving> {
         let serving = self.directory.serving(instance).filter(|_| !self.retires(instance));
         serving.filter(|it| it.runs && self.members.is_up(&it.node))
@@ -107,7 +107,8 @@ impl Node {
         Scope { http, weighing: self.weighing(instance), ..Scope::default() }
     }
 
-    /// An operator's choice comes before that of a policy for scaling, and that before the policy of the file.
+    /// The source of the weight of an instance. In order of precedence: the operator, the scaling policy, the service
+    /// file.
     pub(super) fn weighing(&self, instance: &Instance) -> Weighing {
         let table = self.directory.newest().map(|newest| &newest.table);
         let set =
@@ -153,8 +154,9 @@ impl Node {
         }
     }
 
-    /// The address to which this node forwards clients of a service on another board. A malicious member must not lead them to
-    /// other computers, to the own services of this board, or round in a circle: only the port is the member's choice.
+    /// The address to which this node forwards clients of a service on another board. A malicious member must not
+    /// redirect clients to other computers, to the local services of this board, or into a loop. So the member chooses
+    /// only the port.
     pub(super) fn forward_to(&self, node: &NodeId, endpoint: &str) -> Option<String> {
         let (host, port) = endpoint.rsplit_once(':')?;
         let port: u16 = port.parse().ok()?;
@@ -168,11 +170,11 @@ impl Node {
         let hosts: Vec<String> = self.hosts_of(node).collect();
         let known = hosts.iter().find(|known| *known == host).or(hosts.first());
         let host = known.map_or("127.0.0.1", String::as_str);
-        let is_near = |host: &str| host.starts_with("127.") || host == "[::1]";
+        let is_loopback = |host: &str| host.starts_with("127.") || host == "[::1]";
         // The boards of a test or a demo are all on one computer.
         let mut own = self.me.record().addresses.iter().map(|address| host_in(address));
-        let all_near = own.all(|host| host.is_none_or(|host| is_near(&host)));
-        (all_near || !is_near(host)).then(|| format!("{host}:{port}"))
+        let all_loopback = own.all(|host| host.is_none_or(|host| is_loopback(&host)));
+        (all_loopback || !is_loopback(host)).then(|| format!("{host}:{port}"))
     }
 
     /// The hosts in the addresses that a member announces.

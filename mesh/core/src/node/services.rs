@@ -1,4 +1,4 @@
-//! The answers to questions about services.
+//! Queries about services.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,13 +102,13 @@ impl Node {
         } else {
             ServiceState::Unknown
         };
-        // The endpoints of a board that is down help nobody.
-        let there =
+        // The endpoints of a board that is down are unreachable, so they are not shown.
+        let live_report =
             serving.filter(|_| state != ServiceState::Down && state != ServiceState::Unknown);
-        let endpoints = there.into_iter().flat_map(|serving| &serving.endpoints);
+        let endpoints = live_report.into_iter().flat_map(|serving| &serving.endpoints);
         let here = here.filter(|_| state != ServiceState::Unknown);
         let reach = self.directory.reach(&instance);
-        let fault = there
+        let fault = live_report
             .filter(|serving| serving.runs)
             .map(|serving| serving.later.reach.fault.to_string());
         let current = serving.filter(|serving| serving.runs && serving.spec == row.spec);
@@ -142,7 +142,7 @@ impl Node {
             failing: failing.is_some()
                 || job.as_ref().is_some_and(|job| job.went_wrong && !row.retiring)
                 || state == ServiceState::Starting
-                    && there
+                    && live_report
                         .is_some_and(|it| !it.runs && !it.why.is_empty() && it.spec == row.spec),
             published: reach
                 .published
@@ -153,8 +153,8 @@ impl Node {
             addresses: reach.addresses.iter().map(ToString::to_string).collect(),
             address_fault: fault.unwrap_or_default(),
             ordinal: row.ordinal,
-            update: there.and_then(|it| it.later.update.clone()),
-            drill: there
+            update: live_report.and_then(|it| it.later.update.clone()),
+            drill: live_report
                 .and_then(|it| it.later.drill.clone())
                 .filter(|it| row.standby == Some(it.node)),
             job,
@@ -174,7 +174,8 @@ impl Node {
         }
     }
 
-    /// The active of a job says that it runs for as long as it is ready for the due times.
+    /// The active of a job reports `running` also between runs. This function derives `idle` or `starting` from the job
+    /// record.
     fn with_runs(&self, row: &Row, state: ServiceState) -> ServiceState {
         match self
             .job_record(row)
@@ -186,7 +187,8 @@ impl Node {
         }
     }
 
-    /// Puts the containers that fail before another reason. They may fail for months, and must not hide it.
+    /// Reports failing containers first, followed by the reason `other`. Containers may fail for months, and must not
+    /// hide `other`.
     fn with_failing(&self, row: &Row, failing: Option<&str>, other: Reason) -> Reason {
         let Some(failing) = failing.map(str::to_owned) else { return other };
         let also = if let Reason::Service(also) = other { Some(Box::new(also)) } else { None };
@@ -206,8 +208,8 @@ impl Node {
             .specs
             .get(&row.spec)
             .is_some_and(|it| !it.later.containers.is_empty() || it.later.secrets.is_some());
-        // A standby says that it is able when it has fetched the images, which may take minutes, and the key for the secrets,
-        // which only the active may have.
+        // A standby reports `able` when it has fetched the images and the key for the secrets. The images may take
+        // minutes, and the active may be the only board with the key.
         row.ready
             && row.able.unwrap_or(!must_fetch)
             && row.standby.is_some_and(|standby| self.members.is_up(&standby))
@@ -219,7 +221,7 @@ impl Node {
         Some(now.since(since).as_secs()).filter(|seconds| *seconds >= COMMITS_WAIT_SECONDS)
     }
 
-    /// Why no other board can become its standby, as far as this board knows. None if one can.
+    /// Why no other board can become the standby of this row, as far as this board knows. None if a board can.
     pub(super) fn why_no_standby(&self, row: &Row) -> Option<String> {
         let spec = self.specs.get(&row.spec)?;
         let mut placer = self.placer()?;
@@ -272,8 +274,8 @@ impl Node {
         (stateful && !held).then(|| self.name_of(&row.active))
     }
 
-    /// Whether enough voters are up to decide.
-    fn can_decide(&self) -> bool {
+    /// Whether a quorum of the voters is up.
+    fn has_quorum(&self) -> bool {
         let voters = self.directory.newest().map(|newest| &newest.table.voters);
         voters.is_none_or(|voters| {
             voters.iter().filter(|voter| self.members.is_up(voter)).count() * 2 > voters.len()
@@ -311,7 +313,7 @@ impl Node {
             (ServiceState::Removing, _) => ServiceReason::Removing(active()),
             (ServiceState::Stopping, _) => ServiceReason::Stopping,
             (ServiceState::Stopped, _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
-            (ServiceState::Down, _) if !self.can_decide() => ServiceReason::DownUndecided(active()),
+            (ServiceState::Down, _) if !self.has_quorum() => ServiceReason::DownUndecided(active()),
             (ServiceState::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
             (ServiceState::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.instance().to_string() }
@@ -357,7 +359,8 @@ impl Node {
         reason.into()
     }
 
-    /// Whether the instance runs and has not passed its health check yet. `reported` is what its board says.
+    /// Whether the instance runs and has not passed its health check yet. `reported` is the reason that the active
+    /// reports.
     fn is_unchecked(&self, row: &Row, serving: Option<&Serving>, reported: Option<&str>) -> bool {
         let spec = self.specs.get(&row.spec);
         let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
@@ -426,7 +429,8 @@ impl Node {
         Some(stretched.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
     }
 
-    /// The specification of a `Start` or `Check` with its secrets, which no effect carries. None: this node lacks their key.
+    /// Decrypts the secrets in the specification of a `Start` or `Check`. No effect contains them in plain text. None:
+    /// this node lacks the key.
     pub fn decrypt(&self, instance: &Instance, spec: &ServiceSpec) -> Option<ServiceSpec> {
         self.failover.decrypt(instance, spec)
     }
@@ -460,7 +464,8 @@ impl Node {
         (by_hand && !self.failover.is_reverted(instance)).then_some((row.epoch, row.base))
     }
 
-    /// The present specification of an instance without its secrets, and its epoch. Voters and its boards know them.
+    /// The present specification of an instance without its secrets, and its epoch. The voters and the boards of the
+    /// instance know both.
     pub fn ordered(&self, instance: &Instance) -> Option<(&ServiceSpec, Epoch)> {
         let row = self.directory.newest()?.table.row(instance)?;
         Some((self.specs.get(&row.spec)?, row.epoch))
@@ -469,11 +474,12 @@ impl Node {
     /// The containers of all services that this node runs or stands by for. None if it does not know all of them.
     pub fn containers(&self) -> Option<Vec<String>> {
         let me = self.me.id();
-        let is_party = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
-        // Until a master tells this node what runs, services may be missing. During a trial, the old version is.
+        let has_role = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
+        // The list would be incomplete before a master has sent a table. During a trial, the list would lack the old
+        // version.
         self.directory.newest().filter(|_| !self.failover.may_revert())?;
         let rows = self.rows();
-        let specs = rows.into_values().filter(is_party).map(|row| self.specs.get(&row.spec));
+        let specs = rows.into_values().filter(has_role).map(|row| self.specs.get(&row.spec));
         let specs: Vec<&ServiceSpec> = specs.collect::<Option<_>>()?;
         let specs = specs.into_iter().chain(self.failover.new_versions());
         let texts = specs.map(|spec| spec.later.containers.to_string());
@@ -585,21 +591,21 @@ mod tests {
         }
         let [active, standby, fill, other] = others.map(|board| board.id());
         let hash = node.specs.put(run(1)).unwrap();
-        let gives = |node: &mut Node, to: NodeId| {
+        let sends_spec = |node: &mut Node, to: NodeId| {
             let effects = receive(node, 20, to, WantSpec { hash }.into());
             let spec = |e: &Effect| matches!(e, Effect::Send { message: Message::Spec(_), .. });
             effects.iter().any(spec)
         };
-        assert!(!gives(&mut node, active), "no table names it");
+        assert!(!sends_spec(&mut node, active), "no table names it");
         let row = Row { spec: hash, fill: Some(fill), ..row("kv", active, Some(standby)) };
         let voters = List::capped([voter.id()]);
         let mut table = Table { rows: vec![row], voters, ..Table::default() };
         table.version.number = 1;
         assert!(node.directory.put(Announcement { master: voter.id(), table }));
         for party in [active, standby, fill, voter.id()] {
-            assert!(gives(&mut node, party));
+            assert!(sends_spec(&mut node, party));
         }
-        assert!(!gives(&mut node, other));
+        assert!(!sends_spec(&mut node, other));
     }
 
     #[test]
@@ -643,10 +649,10 @@ mod tests {
         let mut table = Table { rows, voters: List::capped([voter.id()]), ..Table::default() };
         table.version.number = 1;
         assert!(node.directory.put(Announcement { master: voter.id(), table }));
-        let gives = others.map(|to| {
+        let sends_spec = others.map(|to| {
             let effects = receive(&mut node, 20, to.id(), WantSpec { hash }.into());
             effects.iter().any(|e| matches!(e, Effect::Send { message: Message::Spec(_), .. }))
         });
-        assert_eq!(gives, [true, true, false]);
+        assert_eq!(sends_spec, [true, true, false]);
     }
 }

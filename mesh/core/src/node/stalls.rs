@@ -1,5 +1,5 @@
-//! Notes how late the driver called this node. Leases allow only short delays. After a longer one the shim
-//! kills services that could have gone on, so the node reports it (see the presets in docs/reference/settings.md).
+//! Records how late the driver called this node. Leases allow only short delays. After a longer delay the shim kills
+//! healthy services, so the node reports the stall (see the presets in docs/reference/settings.md).
 
 use core::time::Duration;
 
@@ -18,9 +18,9 @@ pub(super) struct Stalls {
 }
 
 impl Stalls {
-    /// Notes a call at `now` that was due at `due`. Returns whether the delay is longer than `preset` allows,
-    /// and longer than all recent ones.
-    pub(super) fn note(&mut self, preset: &Preset, due: Time, now: Time) -> bool {
+    /// Records a call at `now` that was due at `due`. Returns whether the delay is longer than `preset` allows, and
+    /// longer than all recent delays.
+    pub(super) fn record_delay(&mut self, preset: &Preset, due: Time, now: Time) -> bool {
         let late = now.since(due);
         let worst = self.worst(now).unwrap_or_default();
         if late <= worst {
@@ -39,8 +39,8 @@ impl Stalls {
     pub(super) fn reason(&self, preset: &Preset, now: Time) -> Option<BoardReason> {
         let worst = self.worst(now).filter(|worst| *worst > preset.stall_max())?;
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let (worst_ms, carried_ms) = (ms(worst), ms(preset.stall_max()));
-        Some(BoardReason::Stalled { worst_ms, preset: preset.name, carried_ms })
+        let (worst_ms, allowed_ms) = (ms(worst), ms(preset.stall_max()));
+        Some(BoardReason::Stalled { worst_ms, preset: preset.name, carried_ms: allowed_ms })
     }
 }
 
@@ -52,10 +52,10 @@ mod tests {
     fn a_stall_beyond_the_leases_is_reported_once_and_forgotten_later() {
         let mut stalls = Stalls::default();
         let at = |ms: u64| Time(ms * 1_000_000);
-        assert!(!stalls.note(&Preset::LAN, at(1_000), at(1_550)), "`lan` allows 550 ms");
+        assert!(!stalls.record_delay(&Preset::LAN, at(1_000), at(1_550)), "`lan` allows 550 ms");
         assert_eq!(stalls.reason(&Preset::LAN, at(2_000)), None);
-        assert!(stalls.note(&Preset::LAN, at(2_000), at(2_600)));
-        assert!(!stalls.note(&Preset::LAN, at(3_000), at(3_590)), "not longer than the last stall");
+        assert!(stalls.record_delay(&Preset::LAN, at(2_000), at(2_600)));
+        assert!(!stalls.record_delay(&Preset::LAN, at(3_000), at(3_590)), "not longer than the last stall");
         assert!(matches!(
             stalls.reason(&Preset::LAN, at(4_000)),
             Some(BoardReason::Stalled { worst_ms: 600, .. })

@@ -1,7 +1,7 @@
 //! The answer to `hedgerow states`: which states of a service exist, and on which boards.
 //!
-//! This node asks the boards of the service, and all others to which it has a link: one of them may have been the
-//! standby once. It answers when all of them have, or when the time is over.
+//! This node asks the boards of the service, and all other boards to which it has a link, because any of them may be a
+//! former standby. The node replies when all these boards have answered, or after a timeout.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const OTHERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A board without an answer is asked again after this time. Perhaps there was no link yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Questions of operators that are open at the same time.
+/// The most requests of operators that can be pending at the same time.
 const OPEN_MAX: usize = 16;
 
 /// The open questions.
@@ -54,8 +54,8 @@ impl Node {
         self.holdings.start_of(self.directory.newest()?.table.row(instance)?)
     }
 
-    /// The instances that cannot begin here before the state that an operator has given is in the store. The driver fetches
-    /// it, and reports [`Input::Fetched`](crate::interface::io::Input::Fetched).
+    /// The instances that cannot start here before a state that an operator has uploaded is in the store. The driver
+    /// fetches the state, and reports [`Input::Fetched`](crate::interface::io::Input::Fetched).
     pub fn awaited_states(&self) -> impl Iterator<Item = (&Instance, CheckpointId)> {
         let waiting = self.failover.assignments().filter(|(_, it)| {
             let row = &it.row;
@@ -77,7 +77,7 @@ impl Node {
             return out.push(Effect::Reply { op, reply: Reply::Done });
         }
         let is_at_rest = here.is_some_and(|it| {
-            // Such a service goes on from its last copy, which has its memory.
+            // A service whose memory is captured resumes from its last copy, which contains that memory.
             let has_memory = || self.specs.get(&it.row.spec)?.containers().map(|all| all.memory);
             it.is_at_rest() && (it.row.retiring || has_memory() != Some(true))
         });
@@ -93,7 +93,7 @@ impl Node {
         out: &mut Effects,
     ) {
         let instance = self.directory.instance_named(&service);
-        let here = kept(&self.holdings, &instance);
+        let here = stored_states(&self.holdings, &instance);
         let holders = self.rows().get(&instance).map(|row| holders(row));
         let error = match &holders {
             None if here.is_empty() => CommandError::NoService(instance.service.to_string()),
@@ -166,7 +166,7 @@ impl Node {
         asked: &AskStates,
         out: &mut Effects,
     ) {
-        let states = List::capped(kept(&self.holdings, &asked.instance));
+        let states = List::capped(stored_states(&self.holdings, &asked.instance));
         let (_, mut ctx) = self.ctx(now, out);
         ctx.send(from, States { question: asked.question, states });
     }
@@ -225,7 +225,7 @@ fn holders(row: &Row) -> Vec<NodeId> {
 }
 
 /// The states in this board's store, newest first.
-fn kept(holdings: &Holdings, instance: &Instance) -> Vec<KeptState> {
+fn stored_states(holdings: &Holdings, instance: &Instance) -> Vec<KeptState> {
     let pinned: Vec<_> = holdings.pinned(instance).collect();
     let states = holdings.dated(instance).rev();
     states.map(|(id, at)| KeptState { id, at, pinned: pinned.contains(&id) }).collect()
@@ -244,7 +244,7 @@ mod tests {
     use crate::state::table::samples::row;
     use crate::wire::Message;
 
-    fn gives(node: &mut Node, ms: u64, input: Input) -> Vec<Effect> {
+    fn handle(node: &mut Node, ms: u64, input: Input) -> Vec<Effect> {
         let mut out = Effects::default();
         node.handle_input(at(ms), input, &mut out);
         out.drain().collect()
@@ -274,7 +274,7 @@ mod tests {
         node.holdings.put(&instance, id(4));
         let asks = |node: &mut Node, ms| {
             let command = Command::States(instance.service.clone());
-            let effects = gives(node, ms, Input::Command { op: OpId(ms), command });
+            let effects = handle(node, ms, Input::Command { op: OpId(ms), command });
             let asked = effects.iter().filter_map(|effect| match effect {
                 Effect::Send { to, message: Message::AskStates(ask) } => Some((*to, ask.question)),
                 _ => None,

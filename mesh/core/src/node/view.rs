@@ -1,4 +1,4 @@
-//! The answers to questions about this node and the mesh.
+//! Queries about this node and the mesh.
 
 use core::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::wire::gossip::Standing;
 use crate::wire::hello::Refusal;
 use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
-/// The news that a board missed arrives within this time, if it can be had at all.
-const DOUBT_SHOWN: Duration = Duration::from_secs(60);
+/// An unverifiable table is reported after this time. Missed updates arrive earlier, if any member still has them.
+const UNVERIFIED_REPORT_DELAY: Duration = Duration::from_secs(60);
 
 impl Node {
     pub(super) fn status(&self, now: Time) -> StatusView<Reason> {
@@ -59,7 +59,8 @@ impl Node {
         }
     }
 
-    /// The members that run an older version, and what they leave open. None if there are none.
+    /// The members that run an older version, and the protections that do not hold because of them. None if there are
+    /// none.
     fn outdated(&self) -> Option<Outdated> {
         let below = |gap: &Gap| self.members.below(gap.closed_by());
         let gaps: Vec<Gap> =
@@ -88,7 +89,7 @@ impl Node {
 
     /// Why no master has sent this node a table since it started. None if one has, or may do so in a moment.
     fn awaited_voters(&self) -> Option<MasterReason> {
-        if self.directory.newest().is_some() || self.phase != Phase::Running || !self.let_in {
+        if self.directory.newest().is_some() || self.phase != Phase::Running || !self.was_admitted {
             return None;
         }
         let me = self.me.id();
@@ -143,11 +144,11 @@ impl Node {
     /// id.
     pub(super) fn why(&self, now: Time, object: &str) -> Reply<Reason> {
         // Another board may have the name of a board that left.
-        let there =
+        let is_present =
             |member: &Member| member.standing != Standing::Left && *member.record.name == *object;
-        let there = self.members.iter().any(|(_, member)| there(member));
+        let is_present = self.members.iter().any(|(_, member)| is_present(member));
         let named = |member: &Member| {
-            let counts = !there || member.standing != Standing::Left;
+            let counts = !is_present || member.standing != Standing::Left;
             counts && *member.record.name == *object
         };
         // A name can look like the beginning of an id.
@@ -207,7 +208,7 @@ impl Node {
             Phase::Fresh | Phase::Starting => (ViewState::Starting, ViewReason::WaitsForDisk),
             Phase::Halted(why) => (ViewState::Halted, ViewReason::Halted(why.clone())),
             Phase::Leaving | Phase::Left => (ViewState::Left, ViewReason::Left),
-            Phase::Running if !self.let_in => {
+            Phase::Running if !self.was_admitted => {
                 (ViewState::Joining, refused().unwrap_or(ViewReason::NobodyAnswers))
             }
             Phase::Running if self.is_refused_as_duplicate() => {
@@ -223,7 +224,7 @@ impl Node {
             Phase::Running => {
                 let doubts = || {
                     let doubted = self.directory.doubted()?;
-                    (now >= doubted.since + DOUBT_SHOWN)
+                    (now >= doubted.since + UNVERIFIED_REPORT_DELAY)
                         .then(|| ViewReason::Doubts(self.name_of(&doubted.by)))
                 };
                 let why = refused().or_else(doubts);
@@ -274,7 +275,7 @@ impl Node {
             incarnation: member.incarnation().0,
             version: member.record.board.version.to_string(),
             path: path.name(),
-            seen_ms: watch.and_then(|w| w.heard).map(|heard| now.since(heard).as_millis() as u64),
+            seen_ms: watch.and_then(|w| w.heard).map(|at| now.since(at).as_millis() as u64),
             rtt_us: watch.and_then(|w| w.rtt).map(|rtt| rtt.as_micros() as u64),
             addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
             why: self.board_why(now, node, member).map_or(Reason::Nothing, Reason::from),
@@ -318,7 +319,7 @@ impl Node {
         }
     }
 
-    /// How far the draining of a board has come.
+    /// The progress of draining a board.
     fn drained(&self, node: &NodeId) -> BoardReason {
         let table = self.directory.newest().map(|newest| &newest.table);
         let names = |row: &Row| {
@@ -326,19 +327,19 @@ impl Node {
             !row.retiring && (row.active == *node || [row.standby, row.fill].contains(&Some(*node)))
         };
         let left = table.map_or(0, |table| table.rows.iter().filter(|row| names(row)).count());
-        let decides = table.is_some_and(|table| table.voters.contains(node));
+        let is_voter = table.is_some_and(|table| table.voters.contains(node));
         let others = self.members.up().map(|(other, _)| other);
-        let goes = |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
-        let nobody = others.into_iter().all(goes);
-        match (left, decides) {
-            (1.., _) if nobody => BoardReason::DrainedLikeAll { left },
+        let is_departing = |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
+        let all_departing = others.into_iter().all(is_departing);
+        match (left, is_voter) {
+            (1.., _) if all_departing => BoardReason::DrainedLikeAll { left },
             (0, false) => BoardReason::Drained,
             (0, true) => BoardReason::StillDecides,
             (left, _) => {
                 let rows = table.into_iter().flat_map(|table| &table.rows);
                 // A service whose standby stays moves to that standby first.
                 let moves =
-                    |row: &Row| row.able != Some(false) && row.standby.is_some_and(|it| !goes(&it));
+                    |row: &Row| row.able != Some(false) && row.standby.is_some_and(|it| !is_departing(&it));
                 let mut rows = rows.filter(|row| names(row) && row.fill.is_none() && !moves(row));
                 let stuck = rows
                     .find_map(|row| Some((row.instance().to_string(), self.why_no_standby(row)?)));
@@ -367,8 +368,8 @@ impl Node {
         }
         if let Some(watch) = self.membership.watch(node) {
             findings.push(match (watch.heard, watch.rtt) {
-                (Some(heard), Some(rtt)) => {
-                    Finding::Watched(now.since(heard).as_millis(), rtt.as_micros())
+                (Some(answered_at), Some(rtt)) => {
+                    Finding::Watched(now.since(answered_at).as_millis(), rtt.as_micros())
                 }
                 _ => Finding::NeverHeard,
             });
@@ -390,7 +391,7 @@ impl Node {
         findings.into_iter().map(Reason::from).collect()
     }
 
-    /// The name of a member, this node included; the short id of a stranger.
+    /// The name of a member, this node included. For any other node, its short id.
     pub fn name_of(&self, node: &NodeId) -> String {
         self.members.get(node).map_or_else(|| node.short(), |m| m.record.name.to_string())
     }

@@ -28,24 +28,24 @@ use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
 
 /// The time between two checks of the progress, and between two questions to the master.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A board that has just started connects within this time. Until then, the others take it for a board that stays away.
+/// A board that has just started connects within this time. Until then, the other boards regard it as absent.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
 /// How long a master may take to find another standby, once the row says that one is needed.
-const FOUND_MAX: Duration = Duration::from_secs(2);
+const FIND_STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
-const REPLACED_MAX: Duration = Duration::from_secs(6);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a computer that shuts down waits for standbys that are not ready.
-const READY_MAX: Duration = Duration::from_secs(6);
+const READY_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the master may take to give a released service to its standby.
-const RELEASED_MAX: Duration = Duration::from_secs(8);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the last copy of a service that could not move may take.
-const LAST_COPY_MAX: Duration = Duration::from_secs(60);
+const LAST_COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A withdrawal in progress.
 #[derive(Debug)]
 pub(super) struct Withdrawal {
     command: OpId,
-    /// How long the services may take to move. None: they stay.
+    /// How long the services may take to move. None: the services stay.
     move_within: Option<Duration>,
     /// Whether the services that cannot move are stopped.
     is_shutdown: bool,
@@ -55,9 +55,9 @@ pub(super) struct Withdrawal {
     step: Step,
     step_began: Time,
     poll_at: Time,
-    /// When this board sent the newest question that a master has answered with more than "wait".
+    /// When this board sent the newest request to which a master has given a final answer (not `Wait`).
     cleared: Option<Time>,
-    /// When this board first asked to be replaced as a standby, or last saw that in progress.
+    /// When this board first asked to be replaced as a standby, or last saw the replacement in progress.
     replacement_since: Option<Time>,
 }
 
@@ -67,7 +67,7 @@ enum Step {
     Master,
     Active,
     /// The services that have not moved get their stop signal, and their standbys the last copy.
-    Rest,
+    StopRemaining,
     Standby,
     Voter,
 }
@@ -107,7 +107,7 @@ impl Node {
     pub(super) fn begin_to_vacate(&mut self, now: Time, command: OpId, out: &mut Effects) {
         self.failover.close();
         self.announce_shutdown(now, out);
-        self.begin_to_withdraw(now, command, Some(READY_MAX), out);
+        self.begin_to_withdraw(now, command, Some(READY_TIMEOUT), out);
         self.withdrawal.iter_mut().for_each(|withdrawal| withdrawal.is_shutdown = true);
     }
 
@@ -117,7 +117,7 @@ impl Node {
             .map(|withdrawal| Timeout { at: withdrawal.poll_at, reason: "withdrawal" })
     }
 
-    /// Takes the withdrawal as far as possible now.
+    /// Advances the withdrawal as far as possible now.
     pub(super) fn run_withdrawal(&mut self, now: Time, out: &mut Effects) {
         self.ask_to_withdraw(now, out);
         let Some(mut withdrawal) = self.withdrawal.take() else { return };
@@ -125,12 +125,12 @@ impl Node {
         if withdrawal.move_within.is_some() && self.is_busy(now) {
             withdrawal.busy_at = now;
         }
-        while !self.waits(now, &mut withdrawal, out) {
+        while !self.run_withdrawal_step(now, &mut withdrawal, out) {
             withdrawal.step_began = now;
             withdrawal.step = match withdrawal.step {
                 Step::Master if withdrawal.move_within.is_some() => Step::Active,
-                Step::Active if withdrawal.is_shutdown => Step::Rest,
-                Step::Active | Step::Rest => Step::Standby,
+                Step::Active if withdrawal.is_shutdown => Step::StopRemaining,
+                Step::Active | Step::StopRemaining => Step::Standby,
                 Step::Master | Step::Standby => Step::Voter,
                 Step::Voter => return self.answer_withdrawal(now, &withdrawal, out),
             };
@@ -157,19 +157,19 @@ impl Node {
         }
     }
 
-    /// Does the work of the present step. Returns whether the step goes on.
-    fn waits(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
+    /// Does the work of the present step. Returns whether the step is still in progress.
+    fn run_withdrawal_step(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
         let preset = self.me.config().preset;
         let lasted = now.since(withdrawal.step_began);
-        // By then a voter that restarted just before has ended its silence, and has answered.
-        let hopes_for_voters =
+        // After this time, even a voter that had just restarted has ended its silence and has answered.
+        let waits_for_voters =
             now.since(withdrawal.busy_at) < promised(preset.lease) + preset.heartbeat * 2;
         match withdrawal.step {
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
                 let may_get_successor =
                     authority.leadership(now).is_some() && authority.table().voters.len() > 1;
-                hopes_for_voters && authority.transfer_leadership(&mut ctx)
+                waits_for_voters && authority.transfer_leadership(&mut ctx)
                     || may_get_successor && lasted < CONNECTS_WITHIN
             }
             Step::Active => {
@@ -178,22 +178,22 @@ impl Node {
                 // A service that has its stop signal may need minutes, and its move must not be cut off.
                 in_time && self.move_services(now, out)
                     || self.failover.is_handing_over()
-                    || is_released && now.since(withdrawal.busy_at) < RELEASED_MAX
+                    || is_released && now.since(withdrawal.busy_at) < RELEASE_TIMEOUT
             }
-            Step::Rest => {
+            Step::StopRemaining => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 failover.stop_all(&mut ctx);
                 self.is_busy(now)
-                    || self.sends_last_copy() && now.since(withdrawal.busy_at) < LAST_COPY_MAX
+                    || self.sends_last_copy() && now.since(withdrawal.busy_at) < LAST_COPY_TIMEOUT
             }
-            Step::Standby => lasted < REPLACED_MAX && self.be_replaced(now, withdrawal, out),
+            Step::Standby => lasted < REPLACE_TIMEOUT && self.be_replaced(now, withdrawal, out),
             Step::Voter => {
                 let cleared =
                     withdrawal.cleared.is_some_and(|at| now.since(at) <= preset.heartbeat * 2);
-                // A board that has just restarted may have been suspected still in the step before.
-                let stands_by = withdrawal.move_within.is_some() && lasted < REPLACED_MAX;
+                // During the previous step, a replacement that had just restarted may still have been suspected.
+                let stands_by = withdrawal.move_within.is_some() && lasted < REPLACE_TIMEOUT;
                 let is_being_replaced = stands_by && self.be_replaced(now, withdrawal, out);
-                is_being_replaced || hopes_for_voters && !cleared && self.has_master_to_ask(now)
+                is_being_replaced || waits_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
     }
@@ -203,7 +203,7 @@ impl Node {
         self.failover.is_handing_over() || self.failover.is_saving(now)
     }
 
-    /// Whether a standby that is up still gets what a service has saved.
+    /// Whether the last state of a stopped service is still being sent to a standby that is up.
     fn sends_last_copy(&self) -> bool {
         self.failover.assignments().any(|(instance, here)| {
             here.row.standby.is_some_and(|standby| self.members.is_up(&standby))
@@ -224,7 +224,8 @@ impl Node {
         true
     }
 
-    /// The instances of this board that have a standby. One that is not ready may still become so, or be replaced.
+    /// The instances of this board that have a standby. A standby that is not ready may still become ready, or be
+    /// replaced.
     fn unmoved(&self) -> impl Iterator<Item = &Instance> {
         let has_table = self.directory.newest().is_some();
         self.failover.assignments().filter_map(move |(instance, here)| {
@@ -233,7 +234,7 @@ impl Node {
         })
     }
 
-    /// Has other boards take the place of this one as standby. Returns whether that may still happen.
+    /// Asks for other boards to replace this board as standby. Returns whether a replacement may still happen.
     fn be_replaced(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
         let (me, snapshot) = (self.me.id(), self.snapshot(now));
         let gone = snapshot.suspected;
@@ -244,20 +245,20 @@ impl Node {
             rows.filter(|row| self.can_do_without_me(row, &gone)).cloned().collect();
         let (Parts { failover, .. }, ctx) = self.ctx(now, out);
         for row in &rows {
-            failover.stand_aside(&ctx, &row.instance());
+            failover.resign_as_standby(&ctx, &row.instance());
         }
         // A new master or a slow disk can delay the change of a row.
-        let is_unheard = |row: &Row| row.standby == Some(me) && row.able != Some(false);
+        let is_unrecorded = |row: &Row| row.standby == Some(me) && row.able != Some(false);
         let is_in_progress = |row: &Row| {
-            snapshot.master.is_some() && is_unheard(row) || row.fill.is_some_and(|fill| fill != me)
+            snapshot.master.is_some() && is_unrecorded(row) || row.fill.is_some_and(|fill| fill != me)
         };
         if rows.iter().any(is_in_progress) {
             withdrawal.replacement_since = Some(now);
         }
-        !rows.is_empty() && now.since(*withdrawal.replacement_since.get_or_insert(now)) < FOUND_MAX
+        !rows.is_empty() && now.since(*withdrawal.replacement_since.get_or_insert(now)) < FIND_STANDBY_TIMEOUT
     }
 
-    /// Whether another board stands by for that row, is being filled, or could be.
+    /// Whether another board is the standby or the future standby of that row, or could become the standby.
     fn can_do_without_me(&self, row: &Row, gone: &BTreeSet<NodeId>) -> bool {
         let stays = |node: NodeId| {
             node != self.me.id() && self.members.is_up(&node) && !gone.contains(&node)
@@ -273,11 +274,11 @@ impl Node {
     /// Whether this board votes, and reaches a master that can say whether the vote is needed.
     fn has_master_to_ask(&self, now: Time) -> bool {
         let snapshot = self.snapshot(now);
-        let answers = |master: &NodeId| self.links.is_usable(master) && self.understands(master);
+        let answers = |master: &NodeId| self.links.is_usable(master) && self.supports_withdrawal(master);
         snapshot.electorate.contains(&self.me.id()) && snapshot.master.as_ref().is_some_and(answers)
     }
 
-    fn understands(&self, node: &NodeId) -> bool {
+    fn supports_withdrawal(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some_and(|it| it.record.board.wire.1 >= WIRE_HANDS_OVER)
     }
 
@@ -285,13 +286,13 @@ impl Node {
     fn ask_to_withdraw(&mut self, now: Time, out: &mut Effects) {
         let withdraw = Withdraw { sent: now.0, life: self.me.record().incarnation };
         let mut masters = self.snapshot(now).masters();
-        masters.retain(|master| self.understands(master));
+        masters.retain(|master| self.supports_withdrawal(master));
         let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
         for master in masters {
             if master == ctx.me.id() {
                 authority.on_withdraw(&mut ctx, master, withdraw);
             } else {
-                ctx.links.want_until(master, now + FOUND_MAX, now);
+                ctx.links.want_until(master, now + FIND_STANDBY_TIMEOUT, now);
                 ctx.send(master, withdraw);
             }
         }

@@ -1,10 +1,11 @@
 //! Authority: who is master, and the table that the master owns.
 //!
-//! The papers choose the master by a bully election, which has a winner in every partition. Here the bully
-//! order only says which board asks for votes first. A master needs the votes of a majority of the voters,
-//! and a lease that this majority renews repeatedly. The shape is Raft's (Ongaro, Ousterhout, USENIX
-//! ATC'14; PreVote and CheckQuorum from Ongaro's thesis, sections 9.6 and 6.2) with a log of one entry: the
-//! newest table replaces the one before, and one version at a time is being chosen.
+//! The papers behind this project elect the master with the bully algorithm, which has a winner in every partition.
+//! Here the bully order only says which board asks for votes first. A master needs the votes of a majority of the
+//! voters, and a lease that this majority renews repeatedly. The protocol is Raft (Ongaro, Ousterhout, USENIX ATC'14;
+//! PreVote and CheckQuorum from Ongaro's thesis, sections 9.6 and 6.2) with a log of one entry: the newest table
+//! replaces the previous table. A table is *chosen* (committed) when a majority of the voters has stored it. Only one
+//! version is in flight at a time.
 //!
 //! - `voter`: answers candidates and masters. It promises a master the lease that the master asks for, and
 //!   votes for nobody while that promise runs. After a restart it stays silent for as long as a forgotten
@@ -12,7 +13,7 @@
 //! - `candidate`: asks for votes when the promise has run out, the strongest board first.
 //! - `leadership`: the master's heartbeats, its lease, and how a table becomes chosen.
 //! - [`changes`]: changes that other parts ask for. All that wait go into the next version of the table.
-//! - `departure`: whether a board may leave. The boards that stay must be able to decide without it.
+//! - `departure`: whether a board may leave. The remaining boards must keep a quorum.
 //! - `withdrawal`: whether a board can stop for a while without costing the master its lease.
 //! - `succession`: a master hands its role to another voter.
 //! - `support`: while no master answers, a majority of the voters extends the leases of services.
@@ -94,7 +95,7 @@ pub struct Authority {
     promise: Promise,
     /// The master whose heartbeats are being answered.
     master: Option<NodeId>,
-    /// From then on, the next heartbeat of that master is overdue.
+    /// The time at which the next heartbeat of that master is overdue.
     master_due: Time,
     supported: support::Supported,
     holders: support::Holders,
@@ -107,7 +108,7 @@ pub struct Authority {
     continues_from: Version,
     /// The answer to a heartbeat, which waits until the term and the length of the lease are durable.
     pending_ack: Option<PendingAck>,
-    /// When to ask for votes, if no master is heard earlier.
+    /// When to ask for votes, if no heartbeat of a master arrives earlier.
     next_attempt: Time,
     /// The slowest recent fsync; the value decays.
     slow_disk: Duration,
@@ -119,7 +120,7 @@ pub struct Authority {
     in_flight: Vec<(u64, Vec<Moving>)>,
     verdicts: Vec<(u64, Verdict)>,
     succession: Succession,
-    /// Members that have said that they stop: in which incarnation, and until when that counts.
+    /// Members that have announced that they stop: their incarnation, and when the announcement expires.
     withdrawn: BTreeMap<NodeId, (Incarnation, Time)>,
 }
 
@@ -262,7 +263,7 @@ impl Authority {
         })
     }
 
-    /// Follows in a newer term.
+    /// Becomes a follower in a newer term.
     fn enter_term(&mut self, ctx: &mut CallContext<'_>, term: Term) {
         self.step_down(ctx, "a newer term began");
         self.term = term;
@@ -281,7 +282,7 @@ impl Authority {
             ctx.event(Event::SteppedDown { term: self.term.0, why: why.to_owned() });
         }
         self.role = Role::Follower;
-        // Another board may have better luck, so this one waits a little (rule `election-timer-reset`).
+        // Another board may be able to win, so this board waits a little (rule `election-timer-reset`).
         self.schedule(ctx, self.promise.until().max(ctx.now + RANK_DELAY));
     }
 
@@ -293,10 +294,10 @@ impl Authority {
     /// How long this board waits after the first board in the order of rank.
     fn place(&self, ctx: &mut CallContext<'_>) -> Duration {
         let me = ctx.me.id();
-        let band = RANK_DELAY * rank::place(&self.table, ctx.members, &me);
+        let rank_delay = RANK_DELAY * rank::place(&self.table, ctx.members, &me);
         // A board that is drained or leaving lets all others try first.
         let last = if self.table.is_draining_or_leaving(&me) { RETRY_MIN } else { Duration::ZERO };
-        last + band + JITTER / 256 * (ctx.rng.next_u32() >> 24)
+        last + rank_delay + JITTER / 256 * (ctx.rng.next_u32() >> 24)
     }
 
     fn schedule_retry(&mut self, ctx: &mut CallContext<'_>) {

@@ -61,9 +61,9 @@ impl CallContext<'_> {
         self.members.get(node).is_some() && !self.speaks(node, WIRE_LOG)
     }
 
-    /// Whether an instance should have a standby. One with `spare = 0` needs it only to leave its board: because the
-    /// board goes, or because its active says that it cannot start there. A forgotten standby
-    /// goes first, whether or not another board can follow it.
+    /// Whether an instance should have a standby. An instance with `spare = 0` needs a standby only to move: because
+    /// its board is drained or leaving, or because the instance cannot start there. A standby that an operator has
+    /// forgotten is removed first, whether or not another board can replace it.
     pub(crate) fn wants_standby(&self, row: &Row) -> bool {
         if self.is_forgotten(row.standby) {
             return false;
@@ -77,8 +77,9 @@ impl CallContext<'_> {
             || is_asked_for()
     }
 
-    /// Whether the present standby stays if no board replaces it. One that the file excludes goes, since it would take over. It
-    /// stays while the file excludes the active too, because the instance needs a standby to move.
+    /// Whether the present standby stays if no board replaces it. A standby that the service file excludes is removed,
+    /// since it would take over. But it stays while the file excludes the active too, because the instance needs a
+    /// standby to move.
     pub(crate) fn keeps_standby(&self, row: &Row) -> bool {
         let is_excluded = |node: &NodeId| {
             let both = self.specs.get(&row.spec).zip(self.members.get(node));
@@ -90,16 +91,16 @@ impl CallContext<'_> {
         self.wants_standby(row) && !must_go
     }
 
-    /// Whether a forgotten board has this place in a row.
+    /// Whether the board in this field of a row was removed with `forget`.
     pub(crate) fn is_forgotten(&self, place: Option<NodeId>) -> bool {
         place.is_some_and(|node| self.members.is_forgotten(&node))
     }
 
-    /// Sends news to a peer, in the format that the peer can read.
-    pub(crate) fn tell(&mut self, to: NodeId, facts: Facts) -> bool {
-        let grows = |board: &Board| board.wire.1 >= WIRE_GROWS;
-        let peer = self.members.get(&to).is_some_and(|peer| grows(&peer.record.board));
-        match peer && grows(&self.me.record().board) {
+    /// Sends membership updates to a peer, in the format that the peer can read.
+    pub(crate) fn send_facts(&mut self, to: NodeId, facts: Facts) -> bool {
+        let reads_new_format = |board: &Board| board.wire.1 >= WIRE_GROWS;
+        let peer = self.members.get(&to).is_some_and(|peer| reads_new_format(&peer.record.board));
+        match peer && reads_new_format(&self.me.record().board) {
             true => self.send(to, News::from(facts)),
             false => {
                 let facts = facts.facts.into_iter().filter_map(Fact::for_version_1);
@@ -108,8 +109,8 @@ impl CallContext<'_> {
         }
     }
 
-    /// Takes the voters of a chosen table. They are durable before any later table is, so that this board can
-    /// prove them to others (rule `signed-tables`).
+    /// Adopts the voters of a committed table. They are durable before any later table is, so that this board can prove
+    /// them to other boards (rule `signed-tables`).
     pub(crate) fn follow(&mut self, signed_table: &SignedTable) {
         if self.directory.follow(signed_table) {
             self.remember_voters();
@@ -129,10 +130,10 @@ impl CallContext<'_> {
         self.persist(Record::Voters(known), Purpose::Memory);
     }
 
-    /// Asks boards for the newest table and the proof that the voters have changed. Comparing hashes does not lead
-    /// to that, if both boards have just started and have heard of no table yet.
-    pub(crate) fn ask_for_proof(&mut self, of: impl IntoIterator<Item = NodeId>) {
-        for node in of {
+    /// Asks boards for the newest table, and for the signed tables that prove a change of voters. The regular
+    /// comparison of hashes does not fetch these if both boards have just started and have received no table yet.
+    pub(crate) fn request_voter_changes(&mut self, peers: impl IntoIterator<Item = NodeId>) {
+        for node in peers {
             if self.links.is_usable(&node) && self.directory.may_ask(node, self.now) {
                 let entries = List::default();
                 self.send(node, Entries { buckets: 0, entries, rest: true, reply: false });
@@ -140,7 +141,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// A state has just become complete in this board's store.
+    /// Records that a state has just become complete in this board's store.
     pub(crate) fn holds(&mut self, instance: &Instance, id: CheckpointId) {
         self.holdings.put(instance, id);
         // Rounded up: the state may hold writes from any moment of this second.
@@ -166,7 +167,7 @@ impl CallContext<'_> {
     }
 
     /// The newest incarnation of a member that is known here.
-    pub(crate) fn life_of(&self, node: &NodeId) -> Option<crate::base::id::Incarnation> {
+    pub(crate) fn incarnation_of(&self, node: &NodeId) -> Option<crate::base::id::Incarnation> {
         self.members.get(node).map(|member| member.incarnation())
     }
 
@@ -195,7 +196,7 @@ pub(crate) mod samples {
     use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
     /// The data of a board that knows nobody yet, to test one part alone.
-    pub(crate) struct Surroundings {
+    pub(crate) struct TestBoard {
         pub(crate) me: Myself,
         pub(crate) members: Members,
         pub(crate) links: Links,
@@ -208,15 +209,15 @@ pub(crate) mod samples {
         out: Effects,
     }
 
-    impl Surroundings {
+    impl TestBoard {
         pub(crate) fn new() -> Self {
             Self::of(|_| ())
         }
 
-        /// The same with another configuration.
-        pub(crate) fn of(unlike: impl FnOnce(&mut Config)) -> Self {
+        /// Like `new`, with a changed configuration.
+        pub(crate) fn of(configure: impl FnOnce(&mut Config)) -> Self {
             Self {
-                me: board(0, unlike),
+                me: board(0, configure),
                 members: Members::default(),
                 links: Links::default(),
                 directory: Directory::default(),
@@ -268,7 +269,7 @@ pub(crate) mod samples {
 
         /// Adds a member that is up and has a link to this board.
         pub(crate) fn peer(&mut self, number: u8) -> NodeId {
-            let peer = self.remembers(number);
+            let peer = self.add_member(number);
             self.links(peer);
             peer
         }
@@ -280,7 +281,7 @@ pub(crate) mod samples {
         }
 
         /// Adds a member that is up, without a link.
-        pub(crate) fn remembers(&mut self, number: u8) -> NodeId {
+        pub(crate) fn add_member(&mut self, number: u8) -> NodeId {
             self.member(number, |_| ())
         }
 
@@ -295,8 +296,8 @@ pub(crate) mod samples {
         }
 
         /// Adds a member that is up, with another configuration.
-        pub(crate) fn member(&mut self, number: u8, unlike: impl FnOnce(&mut Config)) -> NodeId {
-            let board = board(number, unlike);
+        pub(crate) fn member(&mut self, number: u8, configure: impl FnOnce(&mut Config)) -> NodeId {
+            let board = board(number, configure);
             let peer = board.id();
             let (record, signed) = (board.record().clone(), board.signed().clone());
             let (credential, admission) = (board.belonging.credential, None);
@@ -307,12 +308,13 @@ pub(crate) mod samples {
         }
     }
 
-    /// The board with that number, with its key to sign.
-    pub(crate) fn board(number: u8, unlike: impl FnOnce(&mut Config)) -> Myself {
-        board_with(number, &ticket(Role::Member), unlike)
+    /// The board with that number, including its signing key.
+    pub(crate) fn board(number: u8, configure: impl FnOnce(&mut Config)) -> Myself {
+        board_with(number, &ticket(Role::Member), configure)
     }
 
-    /// The same board, which came with a ticket that names a first contact. `by` let it in at `at`.
+    /// Like `board`, but the board has joined with a ticket that names a first contact. `by` admitted the board at the
+    /// time `at`.
     pub(crate) fn guest(number: u8, by: &Myself, at: u64) -> Myself {
         let ticket = ticket_with(Role::Member, 0, &[board(0, |_| ()).id()]);
         let mut guest = board_with(number, &ticket, |_| ());
@@ -321,7 +323,7 @@ pub(crate) mod samples {
         guest
     }
 
-    fn board_with(number: u8, ticket: &Ticket, unlike: impl FnOnce(&mut Config)) -> Myself {
+    fn board_with(number: u8, ticket: &Ticket, configure: impl FnOnce(&mut Config)) -> Myself {
         let keypair = Keypair::from_seed(&[10 + number; 32]);
         let belonging = Belonging::by_ticket(ticket, &keypair.public());
         let mut config = Config {
@@ -338,7 +340,7 @@ pub(crate) mod samples {
             membership: MembershipTiming::default(),
             preset: Preset::LAN,
         };
-        unlike(&mut config);
+        configure(&mut config);
         Myself::new(config, belonging, None, Incarnation(0))
     }
 

@@ -1,9 +1,9 @@
 //! Copies: which board holds which state of an instance, and what to fetch.
 //!
-//! The active captures its state repeatedly. It offers each capture to its standby, and to a board that
-//! is being filled. That board fetches the state, makes it durable, and only then answers `Stored`. A
-//! takeover starts from a state that was stored; a state that was not stored does not exist for the mesh. The
-//! bulk plane moves and verifies the bytes, which never pass through the node.
+//! The active captures its state repeatedly. It offers each capture to its *targets*: the standby, and the future
+//! standby (`Row::fill`) if there is one. A target fetches the state, makes it durable, and only then answers `Stored`.
+//! A takeover starts from a stored state; the mesh ignores all other states. The driver transfers and verifies the
+//! bytes, which never pass through the node.
 //!
 //! - `source`: the active's side: when to capture, which board gets an offer, when a commit is answered.
 //! - `logged`: when a service with the write log is captured.
@@ -50,11 +50,11 @@ pub struct Copies {
     sources: BTreeMap<Instance, Source>,
     /// Captures that still run although this board is no longer the active.
     left_over: BTreeMap<Instance, Capturing>,
-    /// Instances whose older states had to free some space on this board's disk, and when.
+    /// When older states of each instance were deleted to free space on this board's disk.
     evicted_at: BTreeMap<Instance, Time>,
     /// States that this board is fetching.
     fetching: BTreeMap<Instance, Fetching>,
-    /// Offers that may have overtaken their row: the state, the sender, and when each came.
+    /// Offers that may have arrived before their row: the state, the sender, and the time of arrival.
     early: BTreeMap<Instance, (CheckpointId, NodeId, Time)>,
     notices: Vec<Notice>,
 }
@@ -66,9 +66,9 @@ pub enum Notice {
     Progress(Instance),
     /// The last state before a handover: complete in this board's store, or `None` if the capture failed.
     Final(Instance, Option<CheckpointId>),
-    /// The state of this instance cannot be captured, and why. Empty: it can again.
+    /// The state of this instance cannot be captured, and why. Empty: captures work again.
     Trouble(Instance, String),
-    /// The capture that was asked for under this epoch and number has ended with this state.
+    /// The catch-up capture for a joining board has ended: the epoch and the number of the request, and the state.
     Proof(Instance, (Epoch, u64), CheckpointId),
 }
 
@@ -88,13 +88,13 @@ impl Copies {
         self.sources.get(instance)
     }
 
-    /// When older states of an instance last had to free some space on this board's disk.
+    /// When older states of an instance were last deleted to free space on this board's disk.
     pub(crate) fn evicted_at(&self, instance: &Instance) -> Option<Time> {
         self.evicted_at.get(instance).copied()
     }
 
-    /// States of an instance that are being captured or fetched. The store may have finished one already, and
-    /// this node has not heard of it yet.
+    /// States of an instance that are being captured or fetched. The store may have finished such a state without
+    /// having reported it yet.
     fn in_progress(&self, instance: &Instance) -> impl Iterator<Item = CheckpointId> {
         let captured = self.sources.get(instance).and_then(Source::capturing);
         let captured = captured.or(self.left_over.get(instance)).map(|capturing| capturing.id);

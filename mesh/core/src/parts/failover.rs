@@ -87,7 +87,7 @@ pub struct Failover {
     ending: BTreeMap<Instance, Epoch>,
     /// The instances that this board stands by for.
     standby_watches: BTreeMap<Instance, StandbyWatch>,
-    /// Whether this board could start the instances that it stands by for, or is being filled with.
+    /// Whether this board could start the instances for which it is the standby or the future standby.
     abilities: BTreeMap<Instance, Ability>,
     /// The promises to actives.
     granted: BTreeMap<Instance, Granted>,
@@ -100,15 +100,15 @@ pub struct Failover {
     neighbours: neighbours::Search,
     /// As master: boards that were unusable as a standby.
     skipped_boards: BTreeMap<Instance, BTreeMap<NodeId, SkippedBoard>>,
-    /// As master: what the boards that are being filled have said.
-    fills: BTreeMap<Instance, FillingBoard>,
+    /// As master: the future standbys, and what they have reported.
+    future_standbys: BTreeMap<Instance, FutureStandby>,
     /// The new versions that this board gets ready for.
     preparations: BTreeMap<Instance, preparation::Preparation>,
     recoveries: recoveries::Recoveries,
     /// Whether the computer shuts down, so that nothing starts.
     is_closed: bool,
     watched: without_data::Watched,
-    proving: rolling::Proving,
+    serving_since: rolling::ServingSince,
     repairs: repair::Repairs,
     scale_histories: provision::ScaleHistories,
     power_clocks: power::PowerClocks,
@@ -132,15 +132,15 @@ struct FoundRunning {
 struct SkippedBoard {
     /// Until then, other boards are tried first.
     until: Time,
-    /// The length of that time.
-    lasts: Duration,
+    /// The length of this backoff.
+    duration: Duration,
     why: SkipReason,
 }
 
 /// Why a board was unusable as a standby. A later variant is the stronger reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum SkipReason {
-    /// The board was up, but it was not filled, its disk stored nothing, or no board heard it.
+    /// The board was up, but it did not get its first copy, its disk stored nothing, or no board received its messages.
     Silent,
     /// The board does not have the program.
     Unable,
@@ -150,17 +150,17 @@ enum SkipReason {
 
 impl SkippedBoard {
     fn began(&self) -> Time {
-        self.until - self.lasts
+        self.until - self.duration
     }
 }
 
-/// A board that is being filled.
+/// A future standby (`Row::fill`), which is receiving its first copy.
 #[derive(Debug)]
-struct FillingBoard {
+struct FutureStandby {
     node: NodeId,
     /// Whether the present standby is good enough: this board would only be better.
     optional: bool,
-    /// Whether the board could start the instance, if it has said so already.
+    /// Whether the board could start the instance. None: the board has not reported that yet.
     able: Option<bool>,
 }
 
@@ -208,7 +208,7 @@ pub struct AuthoritySnapshot {
 }
 
 impl AuthoritySnapshot {
-    /// The boards that hear about a needed change: the master, and all that might be master.
+    /// The boards to which a request for a change is sent: the master, and all boards that might be master.
     pub(crate) fn masters(&self) -> Vec<NodeId> {
         let others = self.electorate.iter().filter(|node| Some(**node) != self.master);
         self.master.iter().chain(others).copied().collect()
@@ -252,12 +252,12 @@ impl Failover {
             appoint_at: now,
             neighbours: neighbours::Search::default(),
             skipped_boards: BTreeMap::new(),
-            fills: BTreeMap::new(),
+            future_standbys: BTreeMap::new(),
             preparations: BTreeMap::new(),
             recoveries: Default::default(),
             is_closed: false,
             watched: without_data::Watched::default(),
-            proving: BTreeMap::new(),
+            serving_since: BTreeMap::new(),
             repairs: repair::Repairs::default(),
             scale_histories: BTreeMap::new(),
             power_clocks: power::PowerClocks::default(),
@@ -302,7 +302,7 @@ impl Failover {
         self.follow_jobs(ctx);
         self.power_clocks.follow(ctx);
         self.follow_abilities(ctx);
-        self.note_forgotten(ctx);
+        self.record_forgotten(ctx);
         self.keys.follow_table(ctx);
         self.forget_what_is_gone(ctx);
         self.appoint_at = ctx.now;
@@ -316,8 +316,8 @@ impl Failover {
         let exists = |instance: &Instance| table.row(instance).is_some();
         self.granted.retain(|instance, g| g.promise.binds(now) || exists(instance));
         self.skipped_boards.retain(|instance, _| exists(instance));
-        let fills = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
-        self.fills.retain(|instance, fill| fills(instance) == Some(fill.node));
+        let future_standbys = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
+        self.future_standbys.retain(|instance, fill| future_standbys(instance) == Some(fill.node));
         self.preparations.retain(|instance, _| exists(instance));
         ctx.holdings.retain(exists);
         let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);
@@ -338,7 +338,7 @@ impl Failover {
         self.want_neighbours(ctx);
         self.forget_preparations(ctx.now);
         self.order_queue.expire(ctx);
-        self.pass_on(ctx, snapshot);
+        self.send_to_master(ctx, snapshot);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Timeout> {

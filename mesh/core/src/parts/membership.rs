@@ -1,9 +1,8 @@
 //! Membership: which boards belong to the mesh, and which of them are up.
 //!
-//! SWIM (Das, Gupta, Motivala, DSN 2002) probes random members, and its messages carry the news. Over NATs
-//! and relays links are expensive. So here every member keeps a *few fixed* links, as in Rapid (USENIX
-//! ATC'18): it observes about four others ([`rings`]), four observe it, and news travels over just these
-//! links.
+//! SWIM (Das, Gupta, Motivala, DSN 2002) probes random members, and piggybacks updates on its messages. Over NATs and
+//! relays links are expensive. So here every member keeps a *few fixed* links, as in Rapid (USENIX ATC'18): it observes
+//! about four others ([`rings`]), and four observe it. Gossip updates (`Fact`) travel over just these links.
 //!
 //! - [`watch`]: how this node observes one member: it probes, asks the other observers, raises an alert.
 //! - [`suspicion`]: alerts of several observers together declare a member down. The member refutes them by
@@ -16,8 +15,9 @@
 //! - `forgotten`: an operator says that a member is gone permanently.
 //! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
 //!
-//! A node that hears too few of those it observes is *isolated*. It then declares nobody down for a while, or
-//! for as long as it hears nobody at all. All of this is a hint: it never decides who may run a service.
+//! A node that gets answers from too few of the members that it observes is *isolated*. It then declares nobody down
+//! for a while, or for as long as no member answers at all. All of this is a hint: it never decides who may run a
+//! service.
 //!
 //! Probes travel on reliable streams, so a lost packet makes an answer late, and never loses a probe.
 
@@ -72,21 +72,21 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// more boards observe them. Below this share, only one in 4,000 of the dead boards has that problem, and a
 /// false alarm would open links for nothing.
 const MANY_SUSPECTED: usize = 8;
-/// An isolated node that still hears somebody declares nobody down for this long.
+/// An isolated node that still has a link to a member declares nobody down for this long.
 const ISOLATION_GRACE: Duration = Duration::from_secs(30);
-/// A node may hear too few, and begin to suspect others, this long before it counts as isolated.
+/// A node may lose contact, and begin to suspect members, this long before it counts as isolated.
 const ISOLATION_DETECTION_TIME: Duration = Duration::from_secs(2);
 /// With fewer observed members than this, a node cannot tell whether it is isolated.
 const ISOLATION_MIN: usize = 3;
 
-/// The membership of one node: it observes others, collects suspicions and spreads news.
+/// The membership of one node: it observes other members, collects suspicions and spreads updates.
 #[derive(Debug)]
 pub struct Membership {
     timing: MembershipTiming,
     rings: Rings,
     rings_stale: bool,
     rings_at: Time,
-    /// When to check whether so many are suspected that this node should observe more members.
+    /// When to check whether this node should observe more members, because many members are suspected.
     cover_at: Option<Time>,
     covered: Time,
     watches: BTreeMap<NodeId, Watched>,
@@ -95,9 +95,9 @@ pub struct Membership {
     outbox: Outbox,
     leaves: BTreeMap<NodeId, Signed<Leave>>,
     compare: digest::Compare,
-    /// For each peer that spoke of an older table: the version that this node sent to it, and when.
+    /// For each peer whose message was based on an older table: the version that this node sent to the peer, and when.
     tables_sent: BTreeMap<NodeId, (Version, Time)>,
-    /// Since when this node hears too few of those it observes.
+    /// Since when too few of the observed members answer.
     isolated: Option<Time>,
     /// The last result of `slowness_now`.
     slowness: u32,
@@ -122,7 +122,7 @@ pub enum Notice {
     Refute(Incarnation),
     /// Write this revocation to the journal, and act on it.
     Revoked(Revocation, Box<Signed<Revocation>>),
-    /// This board came in with a ticket that had been revoked. Forget it, and send it away.
+    /// This board joined with a ticket that was already revoked. Remove the board, and disconnect it.
     CameTooLate(NodeId, Box<Signed<Revocation>>),
     /// A newer table is known.
     Chosen,
@@ -162,7 +162,7 @@ impl Membership {
         core::mem::take(&mut self.notices)
     }
 
-    /// Whether this node hears too few of those it observes, so that it declares nobody down.
+    /// Whether too few of the observed members answer, so that this node declares nobody down.
     pub fn is_isolated(&self) -> bool {
         self.isolated.is_some()
     }
@@ -202,7 +202,7 @@ impl Membership {
         if refuted_by_this {
             self.accept(ctx, record, joined, None);
         } else {
-            // It may not know that others declared it down. Tell it, so that it can refute.
+            // The peer may not know that it was declared down. Tell the peer, so that it can refute.
             for fact in self.facts_about(ctx, &peer, false) {
                 self.outbox.push(peer, fact, ctx.now);
             }
@@ -211,7 +211,8 @@ impl Membership {
             watched.watch.renew(ctx.now);
         }
         self.duplicate_keys.begins(peer, ctx.now);
-        // One side is enough to compare over a new link. With a new member both sides have much to tell.
+        // Over a new link, one side starts the comparison. With a new member both sides do, since both have much to
+        // send.
         if !known || ctx.me.id() < peer {
             self.send_summary(ctx, peer);
         }
@@ -258,7 +259,7 @@ impl Membership {
         if let Some(sent) = watched.watch.proven {
             self.answer_questions(ctx, from, sent);
         }
-        // The member lives, and somebody suspects it. Tell it, so that it can refute.
+        // The member is alive, but suspected. Tell the member, so that it can refute.
         if let Some(suspicion) = self.suspicions.get(&from)
             && let Some(by) = suspicion.by.first()
         {
@@ -281,10 +282,10 @@ impl Membership {
             return;
         }
         let (subject, by) = (ask.subject, ask.route[0]);
-        let nobody_else = self.vouchers(ctx, &subject).all(|other| other == by);
+        let nobody_else = self.other_observers(ctx, &subject).all(|other| other == by);
         let fresh = self.fresh(&ask);
         let Some(watched) = self.watches.get_mut(&subject) else { return };
-        // An observer that misses the member itself could only vouch by an old answer.
+        // An observer that has lost contact itself must not confirm the member: its last answer is stale.
         let silent = watched.watch.is_silent();
         if let Some(sent) = watched.watch.proven
             && !silent
@@ -310,14 +311,15 @@ impl Membership {
         }
     }
 
-    /// How old an answered probe may be for this question. The answering side limits what the question says.
+    /// The maximum age of an answered probe that satisfies this question. This node caps the value that the question
+    /// asks for.
     fn fresh(&self, ask: &Ask) -> Duration {
         let most = self.timing.ack_timeout_max * 3 / 4;
         Duration::from_millis(u64::from(ask.fresh_ms)).min(most)
     }
 
-    /// The member answered a probe that was sent at `sent`. The probe may have left before a question came; a
-    /// question that needs a later probe goes on waiting.
+    /// The member answered a probe that was sent at `sent`. The probe may have been sent before a question came. A
+    /// question that needs a later probe keeps waiting.
     fn answer_questions(&mut self, ctx: &mut CallContext<'_>, about: NodeId, sent: Time) {
         let waiting = self.questions.remove(&about).unwrap_or_default();
         let enough = |(asked, ask): &(Time, Ask)| sent + self.fresh(ask) >= *asked;
@@ -372,7 +374,7 @@ impl Membership {
             !waiting.is_empty()
         });
         for (link, facts) in self.outbox.flush(ctx.now, self.timing.coalesce) {
-            ctx.tell(link, facts);
+            ctx.send_facts(link, facts);
         }
     }
 
@@ -394,7 +396,7 @@ impl Membership {
     fn renew_rings(&mut self, ctx: &mut CallContext<'_>) {
         self.rings = Rings::of(ctx.members);
         self.rings_stale = false;
-        // Until a member is in the rings, it gets no news.
+        // Until a member is in the rings, it gets no updates.
         let is_small = ctx.members.up().nth(FULL_MESH_MAX).is_none();
         self.rings_at = if is_small { ctx.now } else { ctx.now + RINGS_INTERVAL };
         let me = ctx.me.id();
@@ -443,14 +445,14 @@ impl Membership {
         }
     }
 
-    /// Whether so many are suspected that the observers who could vouch for a member may be dead too.
+    /// Whether a large share of the members is suspected. The other observers of a member may then be dead too.
     fn suspects_many(&self, ctx: &CallContext<'_>) -> bool {
         let up = ctx.members.up().count();
         up > rings::FULL_MESH_MAX && self.suspicions.confirmed() * MANY_SUSPECTED >= up
     }
 
-    /// Other observers of `subject` that may hear it: this node hears them, and nobody suspects them.
-    fn vouchers(&self, ctx: &CallContext<'_>, subject: &NodeId) -> impl Iterator<Item = NodeId> {
+    /// Other observers that could confirm that `subject` is alive. They are neither silent nor suspected.
+    fn other_observers(&self, ctx: &CallContext<'_>, subject: &NodeId) -> impl Iterator<Item = NodeId> {
         let me = ctx.me.id();
         let missed = |node: &NodeId| self.watch(node).is_some_and(Watch::is_silent);
         let gone = move |node: &NodeId| self.suspicions.get(node).is_some() || missed(node);
@@ -458,13 +460,13 @@ impl Membership {
         others.filter(move |other| *other != me && !gone(other))
     }
 
-    /// Tells the watches of silent members that no other observer is left who could vouch for them.
-    fn note_no_vouchers(&mut self, ctx: &CallContext<'_>) {
+    /// Tells the watch of each silent member if no other observer is left to confirm that the member is alive.
+    fn mark_sole_observer(&mut self, ctx: &CallContext<'_>) {
         let missed = self.watches.iter().filter(|(_, watched)| watched.watch.is_silent());
-        let forsaken = |node: &&NodeId| self.vouchers(ctx, node).next().is_none();
-        let forsaken: Vec<NodeId> =
-            missed.map(|(node, _)| node).filter(forsaken).copied().collect();
-        for node in forsaken {
+        let unobserved = |node: &&NodeId| self.other_observers(ctx, node).next().is_none();
+        let unobserved: Vec<NodeId> =
+            missed.map(|(node, _)| node).filter(unobserved).copied().collect();
+        for node in unobserved {
             if let Some(watched) = self.watches.get_mut(&node) {
                 watched.watch.on_forsaken(ctx.now);
             }
@@ -518,7 +520,7 @@ impl Membership {
             let next = route[1];
             asked |= ctx.send(next, Ask { seq, subject, fresh_ms, route, at: 1 });
         }
-        self.note_no_vouchers(ctx);
+        self.mark_sole_observer(ctx);
         let nobody_left = !asked || self.suspects_many(ctx);
         if nobody_left && let Some(watched) = self.watches.get_mut(&subject) {
             watched.watch.on_forsaken(ctx.now);
@@ -544,14 +546,14 @@ impl Membership {
         // Computed once per call. If it changed between this check and `poll_timeout`, a verdict could be due
         // in the past.
         self.slowness = self.slowness_now();
-        self.note_isolation(ctx);
-        if self.withholds(ctx) {
+        self.update_isolation(ctx);
+        if self.withholds_verdicts(ctx) {
             self.suspicions.restart(ctx.now);
         }
         for node in self.suspicions.due(ctx.now, &self.timing, self.slowness, &self.rings) {
             let Some(suspicion) = self.suspicions.get(&node) else { continue };
-            let heard = self.watch(&node).and_then(|watch| watch.heard);
-            if heard > Some(suspicion.first) {
+            let last_answer = self.watch(&node).and_then(|watch| watch.heard);
+            if last_answer > Some(suspicion.first) {
                 self.suspicions.postpone(&node, ctx.now);
                 continue;
             }
@@ -565,15 +567,15 @@ impl Membership {
         self.suspicions.next_due(&self.timing, self.slowness, &self.rings)
     }
 
-    /// Whether this node declares nobody down now: it became isolated a short time ago, or hears nobody at
-    /// all. If it still hears somebody after that time, it is not cut off, and the others are gone.
-    fn withholds(&self, ctx: &CallContext<'_>) -> bool {
+    /// Whether this node declares nobody down now: it became isolated a short time ago, or has no link at all. If the
+    /// node still has a link after that time, it is not cut off, and the silent members are dead.
+    fn withholds_verdicts(&self, ctx: &CallContext<'_>) -> bool {
         let fresh = |since: Time| ctx.now.since(since) < ISOLATION_GRACE;
         let alone = ctx.links.usable().next().is_none();
         self.isolated.is_some_and(|since| fresh(since) || alone)
     }
 
-    fn note_isolation(&mut self, ctx: &mut CallContext<'_>) {
+    fn update_isolation(&mut self, ctx: &mut CallContext<'_>) {
         let (silent, of) = self.silent();
         let isolated = of >= ISOLATION_MIN && silent * 4 >= of * 3;
         if isolated != self.isolated.is_some() {
@@ -587,9 +589,9 @@ impl Membership {
         }
     }
 
-    /// This node hears others again. It drops all suspicions from the time of its isolation, since nobody could refute
-    /// them. Older suspicions stay, because those members may be dead. Otherwise one flapping board would make all
-    /// others forget the dead repeatedly.
+    /// The isolation has ended. Drops all suspicions from the time of the isolation, since nobody could refute them.
+    /// Older suspicions stay, because those members may be dead. Otherwise one flapping board would make all other
+    /// boards drop their suspicions of dead members repeatedly.
     fn reset(&mut self, ctx: &CallContext<'_>, since: Time) {
         self.suspicions.forget(since - ISOLATION_DETECTION_TIME);
         for (node, watched) in &mut self.watches {
@@ -621,12 +623,12 @@ impl Membership {
 }
 
 /// Sends the answer back along the route of the question.
-fn answer(ctx: &mut CallContext<'_>, ask: &Ask, heard: Duration) {
+fn answer(ctx: &mut CallContext<'_>, ask: &Ask, age: Duration) {
     let Some(at) = ask.at.checked_sub(1) else { return };
     let answer = Answer {
         seq: ask.seq,
         subject: ask.subject,
-        heard_ms: u32::try_from(heard.as_millis()).unwrap_or(u32::MAX),
+        heard_ms: u32::try_from(age.as_millis()).unwrap_or(u32::MAX),
         route: ask.route.clone(),
         at,
     };

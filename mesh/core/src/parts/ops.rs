@@ -1,4 +1,4 @@
-//! Records that the node has given to the disk, and what waits for each.
+//! Journal writes in progress, and the task that waits for each write.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub(crate) struct Ops {
 /// The task that waits until a record is durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// Nothing waits.
+    /// No task waits. The record is only needed after a restart.
     Memory,
     /// Incarnations up to the first value. The second value is an incarnation that this node must refute with
     /// a new one.
@@ -54,11 +54,11 @@ pub enum DurablePromise {
     Began(Instance, Epoch),
     /// This board gave this epoch up.
     Released(Instance, Epoch),
-    /// From this revision of the row on, this board no longer counts on its former standby.
+    /// From this revision of the row on, this board no longer relies on its former standby.
     Switching(Instance, u64),
     /// The new version of this epoch has failed its trial.
     TrialFailed(Instance, Epoch),
-    /// Under this revision of the row, this board answers no fsync without its standby.
+    /// The standby may be reported as ready. So under this revision of the row, every fsync waits for the standby.
     Vouched(Instance, u64),
     /// This board replays its log if it gets this epoch.
     Recovers(Instance, Epoch),

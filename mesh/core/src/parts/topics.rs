@@ -36,7 +36,7 @@ impl Topics {
         self.next_seq = Some(seq.wrapping_add(1));
         let publication = Publication { from: ctx.me.id(), seq, topic, body };
         self.remember(&publication);
-        pass_on(ctx, &publication, None);
+        forward(ctx, &publication, None);
     }
 
     pub(crate) fn on_publication(
@@ -48,7 +48,7 @@ impl Topics {
         if !ctx.members.is_welcome(&publication.from) || !self.remember(&publication) {
             return;
         }
-        pass_on(ctx, &publication, Some(from));
+        forward(ctx, &publication, Some(from));
         ctx.event(Event::Topic {
             topic: publication.topic.to_string(),
             from: publication.from,
@@ -71,7 +71,7 @@ impl Topics {
     }
 }
 
-fn pass_on(ctx: &mut CallContext<'_>, publication: &Publication, from: Option<NodeId>) {
+fn forward(ctx: &mut CallContext<'_>, publication: &Publication, from: Option<NodeId>) {
     let links: Vec<NodeId> = ctx
         .links
         .usable()

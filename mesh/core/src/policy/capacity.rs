@@ -1,7 +1,7 @@
 //! Capacity: what each board can run, what it runs, and what it would take over.
 //!
-//! A board keeps capacity for the k other boards whose failures would send it most (n + k of Das, section III.A). Slots for heavy
-//! instances follow the frugality index of the Findex paper, section 3.2.
+//! A board reserves capacity for the failure of k other boards: those from which it would take over the most load (n +
+//! k of Das, section III.A). Slots for heavy instances follow the frugality index of the Findex paper, section 3.2.
 
 use core::iter::Sum;
 use core::ops::{Add, Sub};
@@ -112,7 +112,7 @@ impl Capacity {
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Loads {
     own: BTreeMap<NodeId, Load>,
-    /// For each standby: what the death of each active would send it.
+    /// For each standby: the load that it would take over from each active.
     inherited: BTreeMap<NodeId, BTreeMap<NodeId, Load>>,
     /// k: the highest `spare` of all services.
     spare: u8,
@@ -154,7 +154,7 @@ impl Loads {
         self.own.get(board).copied().unwrap_or_default()
     }
 
-    /// What the death of each other board would send to this one.
+    /// The load that `board` would take over from each other board.
     pub(crate) fn inherited(&self, board: &NodeId) -> impl Iterator<Item = (NodeId, Load)> {
         self.inherited.get(board).into_iter().flatten().map(|(active, load)| (*active, *load))
     }
@@ -165,7 +165,7 @@ impl Loads {
         self.own(board) + inherited.copied().unwrap_or_default()
     }
 
-    /// What a board keeps free for takeovers, if it also stood by for `more` on that active.
+    /// The capacity that a board reserves for takeovers. `more` adds a further active and its load.
     pub(crate) fn kept(&self, board: &NodeId, more: Option<(NodeId, Load)>) -> Load {
         let mut by_active: BTreeMap<NodeId, Load> = self.inherited(board).collect();
         if let Some((active, load)) = more {

@@ -54,16 +54,16 @@ pub(crate) fn place(
     Err(NoCapacity { reasons: reasons.to_owned() })
 }
 
-/// The boards that each try leaves out.
+/// For each tier of preference: the boards that the tier excludes.
 fn tiers(placer: &Placer<'_>, spec: &ServiceSpec, without: &Boards) -> Vec<Boards> {
     if !spec.later.placement.is_sharded {
         return vec![without.clone()];
     }
-    let and = |is_out: fn(&Placer<'_>, &NodeId) -> bool| {
+    let excluding = |is_out: fn(&Placer<'_>, &NodeId) -> bool| {
         let all = placer.members.iter().map(|(node, _)| *node);
         all.filter(|node| is_out(placer, node)).chain(without.iter().copied()).collect()
     };
-    vec![and(has_role), and(runs), without.clone()]
+    vec![excluding(has_role), excluding(runs), without.clone()]
 }
 
 /// Whether a board is not free.
@@ -79,12 +79,12 @@ fn runs(placer: &Placer<'_>, node: &NodeId) -> bool {
 fn crowded(placer: &Placer<'_>, spec: &ServiceSpec) -> Boards {
     let millicores = spec.later.scaling.as_ref().map_or(0, |it| u64::from(it.millicores));
     let is_crowded = |node: &NodeId| {
-        let there = placer.rows_of(&spec.name).filter(|row| row.active == *node).count() as u64;
+        let siblings = placer.rows_of(&spec.name).filter(|row| row.active == *node).count() as u64;
         let cores = placer.members.get(node).map_or(0, |it| u64::from(it.record.board.cores));
         match millicores {
             // A shard may be added for its memory.
             0 => !spec.later.placement.is_sharded,
-            _ => (there + 1) * millicores > cores * 1000,
+            _ => (siblings + 1) * millicores > cores * 1000,
         }
     };
     placer.rows_of(&spec.name).map(|row| row.active).filter(is_crowded).collect()

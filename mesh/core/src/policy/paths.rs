@@ -22,7 +22,7 @@ pub const PATHS_WIRE_VERSION: u16 = 3;
 /// The most members that a board tries as its relay.
 const CANDIDATES_MAX: usize = 8;
 
-/// What the driver has found out about paths.
+/// An update from the driver about network paths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PathNews {
     /// How others reach this board, for its record.
@@ -34,7 +34,7 @@ pub enum PathNews {
     },
     /// The driver needs a link to this member for the next seconds.
     Wanted(NodeId),
-    /// The link to this member carries something, and must stay open for now.
+    /// The link to this member has traffic, and must stay open for now.
     InUse(NodeId),
     /// A new connection replaces a silent one. The peer may have lost the link meanwhile, and then waits for `hello`.
     Replaced(NodeId),
@@ -43,16 +43,17 @@ pub enum PathNews {
 }
 
 /// The members that can relay, the best one first. Boards with equal member lists compute equal lists, so they meet at
-/// the same relays without a message. Members that are down come last: a board that was away knows no better.
+/// the same relays without a message. Members that are down come last, but are listed: the member list of a board that
+/// was away may be stale.
 pub fn relays(members: &Members, voters: &[NodeId]) -> Vec<NodeId> {
-    let can = |member: &Member| {
+    let can_relay = |member: &Member| {
         member.record.reachability == Reachability::Public && member.standing != Standing::Left
     };
-    let mut all: Vec<_> = members.iter().filter(|(_, member)| can(member)).collect();
+    let mut all: Vec<_> = members.iter().filter(|(_, member)| can_relay(member)).collect();
     let fitness = |member: &Member| {
         let mut ips = member.record.addresses.iter().map(|address| ip_in(address));
-        let is_inside = ips.all(|ip| ip.is_some_and(is_private));
-        (member.standing == Standing::Down, is_inside, member.record.link_cost)
+        let is_lan_only = ips.all(|ip| ip.is_some_and(is_private));
+        (member.standing == Standing::Down, is_lan_only, member.record.link_cost)
     };
     all.sort_by_cached_key(|(node, member)| {
         // Some boards can reach only this port, and all other boards must meet them there.
@@ -104,14 +105,14 @@ pub fn is_private(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
     use crate::base::bounded::{List, Text};
-    use crate::parts::call_context::samples::Surroundings;
+    use crate::parts::call_context::samples::TestBoard;
     use crate::parts::membership::rings::{RINGS, Rings};
     use crate::policy::placement::{choose_active, choose_standby};
     use crate::service::order::samples::spec;
     use crate::state::table::Table;
     use crate::state::table::samples::row;
 
-    fn peer(board: &mut Surroundings, number: u8, change: impl Fn(&mut Member)) -> NodeId {
+    fn peer(board: &mut TestBoard, number: u8, change: impl Fn(&mut Member)) -> NodeId {
         let node = board.peer(number);
         let mut member = board.members.remove(&node).unwrap();
         member.record.reachability = Reachability::Public;
@@ -123,7 +124,7 @@ mod tests {
 
     #[test]
     fn reachable_voters_relay_first_and_other_reachable_members_follow() {
-        let board = &mut Surroundings::new();
+        let board = &mut TestBoard::new();
         let hidden = peer(board, 1, |it| it.record.reachability = Reachability::Private);
         let dead = peer(board, 2, |it| it.standing = Standing::Down);
         let metered = peer(board, 3, |it| it.record.link_cost = METERED_COST);
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn port_443_comes_first_and_a_second_board_of_one_site_comes_last() {
-        let board = &mut Surroundings::new();
+        let board = &mut TestBoard::new();
         let mut at = |number, address: &str| {
             peer(board, number, |it| it.record.addresses = List::capped([Text::capped(address)]))
         };
@@ -146,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_standby_is_direct_if_possible_and_a_metered_board_is_the_last_choice() {
-        let board = &mut Surroundings::new();
+        let board = &mut TestBoard::new();
         let [active, direct, relayed, metered] =
             [(1, 1), (2, 1), (3, RELAYED_COST), (4, METERED_COST)].map(|(number, cost)| {
                 peer(board, number, |it| {
@@ -171,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_metered_or_relayed_board_observes_one_member_and_no_member_lacks_observers() {
-        let board = &mut Surroundings::new();
+        let board = &mut TestBoard::new();
         let metered = peer(board, 1, |it| it.record.link_cost = METERED_COST);
         let relayed = peer(board, 30, |it| it.record.link_cost = RELAYED_COST);
         (2..30).for_each(|number| _ = peer(board, number, |_| ()));

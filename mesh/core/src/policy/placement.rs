@@ -66,11 +66,11 @@ pub(crate) enum Spare {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank {
     pub(super) is_metered: bool,
-    /// Whether another service has one of its fixed ports there.
+    /// Whether another service uses one of the instance's fixed ports on the board.
     pub(super) has_port_taken: bool,
-    /// The other instances of its service there.
+    /// The number of other instances of the same service on the board.
     pub(super) siblings: usize,
-    /// From the service that it should be near: 0 is the same board, 1 the same site, 2 elsewhere.
+    /// The distance from the service that `place.near` names: 0 is the same board, 1 the same site, 2 elsewhere.
     pub(super) distance: u8,
     /// Only for a heavy instance.
     pub(super) class: Option<Reverse<Class>>,
@@ -173,18 +173,18 @@ impl<'a> Placer<'a> {
         let choice = Choice::new(self, instance, spec);
         let rank = |node: &NodeId, member: &Member| {
             let mut rank = choice.rank(node, member, self.loads.own(node));
-            // Its sibling would need another standby.
+            // The board is the standby of a sibling with the same fixed port. That sibling would need another standby.
             rank.has_port_taken |= choice.has_fixed_port() && choice.standing_by.contains(node);
             (choice.has_no_partner(node, member), rank, *node == self.master, tie(instance, node))
         };
         let chosen =
             choice.best(silent, |node, member| choice.full_for_active(node, member, spare), rank);
         chosen.or_else(|no_capacity| {
-            choice.best_below_index(silent, |node| self.loads.own(node), rank).ok_or(no_capacity)
+            choice.last_resort(silent, |node| self.loads.own(node), rank).ok_or(no_capacity)
         })
     }
 
-    /// The best board to stand by for `row`. It is not the row's active, its present standby or the board that is being filled.
+    /// The best board to stand by for `row`, apart from the row's active, standby and future standby.
     ///
     /// # Errors
     /// No board fits, and why.
@@ -197,7 +197,7 @@ impl<'a> Placer<'a> {
         let mut choice = Choice::new(self, &instance, spec).beside(&row.active);
         choice.skipped = [Some(row.active), row.standby, row.fill].into_iter().flatten().collect();
         if matches!(spec.fsync(), Some(Fsync::Standby | Fsync::Strict)) {
-            // Such a board takes no log, so it would never become ready.
+            // An older board cannot receive the write log, so it would never become ready.
             choice.skipped.extend(self.members.below(WIRE_LOG).map(|it| it.record.node));
         }
         let avoids_master = !voters_support(self.members, self.table, &row.active);
@@ -219,7 +219,7 @@ impl<'a> Placer<'a> {
             rank,
         );
         let load = |node: &NodeId| self.loads.after_death(node, &row.active);
-        chosen.or_else(|no_capacity| choice.best_below_index(silent, load, rank).ok_or(no_capacity))
+        chosen.or_else(|no_capacity| choice.last_resort(silent, load, rank).ok_or(no_capacity))
     }
 
     /// Checks whether one board could run an instance.
@@ -349,7 +349,7 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// The state comes from that board.
+    /// Also requires compatibility with `node`, from which the state comes.
     fn beside(mut self, node: &NodeId) -> Self {
         if let Some(member) = self.placer.members.get(node) {
             self.requirements = self.requirements.of_partner(&member.record.board);
@@ -361,7 +361,7 @@ impl<'a> Choice<'a> {
         self.spec.ports.iter().any(|port| port.port != 0)
     }
 
-    /// Whether no other board could restore the memory that the service keeps.
+    /// Whether no other board could restore the captured process memory of the service.
     fn has_no_partner(&self, node: &NodeId, member: &Member) -> bool {
         let beside = self.requirements.of_partner(&member.record.board);
         let mut others = self.placer.members.up().filter(|(other, _)| *other != node);
@@ -401,9 +401,9 @@ impl<'a> Choice<'a> {
         full(member, loads.own(node) + kept, kept - self.need.into())
     }
 
-    /// The last resort for a service that asks for nothing: any board that would run no more instances than its class has slots.
-    /// So no measurement keeps a small board from all work.
-    fn best_below_index<R: Ord>(
+    /// The last resort for a service that reserves nothing: any board that would run no more instances than its class
+    /// has slots. So measured memory alone never excludes a small board from all work.
+    fn last_resort<R: Ord>(
         &self,
         silent: &BTreeSet<NodeId>,
         load: impl Fn(&NodeId) -> Load,
@@ -463,7 +463,7 @@ fn tie(instance: &Instance, node: &NodeId) -> [u8; 8] {
     tie
 }
 
-/// Whether the present boards of `row` can keep the memory of a service, if `spec` wants that.
+/// Whether the present boards of `row` can capture and restore the process memory of a service, if `spec` wants that.
 ///
 /// # Errors
 /// The board that cannot, and why.

@@ -1,4 +1,5 @@
-//! Which boards the mesh can do without, which sleeper it needs, and who can switch a board. Pure functions.
+//! Which boards may sleep, which sleeping board (sleeper) the mesh needs, and which boards can switch the power of a
+//! board. Pure functions.
 //!
 //! One search answers both questions: a board may sleep only if the mesh would not wake it again.
 
@@ -86,11 +87,11 @@ impl<'a> PowerPlanner<'a> {
         sleepers: &[NodeId],
     ) -> (Option<u16>, Vec<NodeId>) {
         self.placer.keep_spare_for(spec);
-        let mut coming = core::mem::take(&mut self.placer.assumed_awake);
+        let mut waking = core::mem::take(&mut self.placer.assumed_awake);
         let mut first = None;
         for row in rows {
             // As few boards as possible are woken.
-            let with = |more: &[NodeId]| coming.iter().chain(more).copied().collect();
+            let with = |more: &[NodeId]| waking.iter().chain(more).copied().collect();
             let tries = [BTreeSet::new(), with(&[])].into_iter();
             let tries = tries.chain(sleepers.chunks(1).chain([sleepers]).map(with));
             let mut shared = None;
@@ -110,19 +111,20 @@ impl<'a> PowerPlanner<'a> {
                 |it: &NodeId| !self.placer.members.is_up(it) || self.table.is_resting(it);
             for node in placed.boards().filter(is_absent) {
                 first.get_or_insert(placed.ordinal);
-                coming.insert(node);
+                waking.insert(node);
             }
             self.placer.put(placed);
         }
-        (first, sleepers.iter().copied().filter(|it| coming.contains(it)).collect())
+        (first, sleepers.iter().copied().filter(|it| waking.contains(it)).collect())
     }
 
-    /// Checks that the mesh could decide, relay and survive a failure without that board (rule `sleep-keeps-spares`).
+    /// Checks that without that board the mesh would keep its voters and relays, and could survive a failure (rule
+    /// `sleep-keeps-spares`).
     pub(crate) fn can_spare(mut self, node: NodeId, cause: &Cause) -> Result<(), Indispensable> {
         let members = self.placer.members;
         let member = members.get(&node).filter(|it| it.record.can_sleep());
         let member = member.ok_or(Indispensable::NoHook)?;
-        // A board that is only expected may never come.
+        // A board that is still waking may never come up.
         self.placer.assumed_awake.clear();
         self.silent.insert(node);
         let wakers_min = if *cause == Cause::Ordered { 1 } else { WAKERS_MIN };
@@ -151,9 +153,9 @@ impl<'a> PowerPlanner<'a> {
     pub(crate) fn has_capacity(&mut self, spec: &ServiceSpec, node: NodeId) -> bool {
         let instance = crate::service::order::Instance { service: spec.name.clone(), ordinal: 0 };
         let others = self.placer.members.up().map(|(it, _)| *it).filter(|it| *it != node).collect();
-        let coming = core::mem::replace(&mut self.placer.assumed_awake, [node].into());
+        let waking = core::mem::replace(&mut self.placer.assumed_awake, [node].into());
         let fits = self.placer.active((&instance, spec), &others, Spare::Kept).is_ok();
-        self.placer.assumed_awake = coming;
+        self.placer.assumed_awake = waking;
         fits
     }
 
@@ -167,7 +169,7 @@ impl<'a> PowerPlanner<'a> {
         able.into_iter().map(|(_, node)| node).collect()
     }
 
-    /// The boards that could cycle this one.
+    /// The boards that could power-cycle `board`.
     pub(crate) fn cyclers(&self, board: &NodeRecord) -> Vec<&'a Member> {
         let can = |it: &&Member| it.record.node != board.node && can_cycle(&it.record, board);
         self.awake().filter(can).collect()
@@ -214,7 +216,8 @@ impl<'a> PowerPlanner<'a> {
         stuck.map_or(Ok(()), |(row, _)| Err(name_of(row)))
     }
 
-    /// Serves each instance and each standby from the boards that are awake, in a dry run, until one needs a sleeper.
+    /// Places each instance and each standby on the boards that are awake, in a dry run, until one of them needs a
+    /// sleeper.
     fn wanted_by_rows(&mut self, sleepers: &[NodeId]) -> Option<(NodeId, Cause)> {
         let mut seen: BTreeMap<(Name, NodeId), u8> = BTreeMap::new();
         for row in self.rows() {
@@ -309,7 +312,7 @@ impl<'a> PowerPlanner<'a> {
     }
 }
 
-/// Whether `by` has a hook that cycles that board.
+/// Whether `by` has a hook that power-cycles that board.
 pub(crate) fn can_cycle(by: &NodeRecord, board: &NodeRecord) -> bool {
     by.power().abilities.switch_of(&board.name).is_some_and(|it| it.can_cycle)
 }
@@ -328,7 +331,7 @@ pub(crate) fn ipv4_of(board: &NodeRecord) -> Vec<Ipv4Addr> {
     all.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Whether a member can switch another one. With two boards of one name, a hook could hit the wrong one.
+/// Whether no other member has the name of this board. Otherwise a hook could switch the wrong board.
 pub(crate) fn has_unique_name(members: &Members, board: &NodeRecord) -> bool {
     let mut others = members.iter().filter(|(node, _)| **node != board.node);
     others.all(|(node, it)| it.record.name != board.name || members.has_left(node))

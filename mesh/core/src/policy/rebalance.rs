@@ -16,7 +16,7 @@ use crate::state::table::Row;
 
 /// The most moves of one plan.
 pub(crate) const MOVES_MAX: usize = 256;
-/// One search compares at most so many pairs of instance and board, since the master must not miss a heartbeat.
+/// The most pairs of instance and board that one search compares. The master must not miss a heartbeat.
 const COMPARISONS_MAX: usize = 20_000;
 
 /// An instance, and a better board for it.
@@ -61,7 +61,8 @@ pub(crate) type Excluded<'a> = &'a dyn Fn(&Row) -> Option<BTreeSet<NodeId>>;
 
 /// The first move that repairs a broken rule.
 pub(crate) fn repair(mut placer: Placer<'_>, excluded: Excluded<'_>) -> Option<Move> {
-    // The last instance of a service is the first to go again. So that one moves, and a board that was woken for it can sleep.
+    // Scaling down removes the last instance of a service first. So that instance moves, and a board that was woken for
+    // it can sleep again.
     let some_sleep = placer.members.up().any(|(_, it)| it.record.can_sleep());
     let stays = |row: &Row| {
         let is_later = |it: &Row| it.active == row.active && it.ordinal > row.ordinal;
@@ -145,7 +146,7 @@ fn best_other(
     Some(Move { instance: service.0.clone(), from, to, why })
 }
 
-/// In what `there` is better than `here`.
+/// Why the rank `there` is better than the rank `here`. None: it is not better.
 fn gain(here: Rank, there: Rank) -> Option<Why> {
     let gains = [
         (there.siblings < here.siblings, Why::Siblings),

@@ -33,14 +33,14 @@ pub const PROPOSALS_MAX: usize = 2 * SCALES_MAX;
 
 /// Decides how many instances services should have, and which of them get clients.
 ///
-/// One value serves all services that name the policy. It is called on the master's board only, so its memory begins again
-/// on another master.
+/// One value serves all services that name the policy. It is called on the master's board only, so a new master starts
+/// without the policy's internal state.
 ///
 /// # History
-/// The table holds no history, and voters keep none for each other. Each board keeps seven days of what it has measured. The master
-/// also notes the [demand](ServiceLoad::demand_millicores) of each service that scales, since the boards that carried the last peak
-/// may be off. A policy that [wants it](Policy::wants_history) finds that demand in [`ServiceLoad::history`], merged from all
-/// former masters that are up.
+/// The table holds no history, and voters keep none for each other. Each board keeps seven days of its own metrics. The
+/// master also records the [demand](ServiceLoad::demand_millicores) of each service that scales, since the boards that
+/// served the last peak may be off. A policy that [wants it](Policy::wants_history) finds that demand in
+/// [`ServiceLoad::history`], merged from all former masters that are up.
 pub trait Policy: Send {
     /// Called about every [`INTERVAL`]. `now` never goes back, and is no time of day: see [`View::unix`].
     ///
@@ -66,12 +66,12 @@ pub fn built_in(name: &str) -> Option<Box<dyn Policy>> {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Proposal {
-    /// The service should have so many instances. It grows at once, and shrinks by one instance at a time.
+    /// The service should have `count` instances. It grows at once, and shrinks by one instance at a time.
     #[non_exhaustive]
     Count {
         /// The service.
         service: String,
-        /// The master keeps it between `min` and `max`.
+        /// The wanted number of instances. The master clamps it to `min` and `max`.
         count: u16,
         /// Boards that shall get no role in a new instance.
         avoid: Vec<NodeId>,
@@ -88,12 +88,14 @@ pub enum Proposal {
         /// The metrics, for people.
         why: String,
     },
-    /// A board should be awake, or asleep. The mesh wakes boards for a count, and lets idle ones sleep, without this.
+    /// A board should be awake, or asleep. Even without this proposal, the mesh wakes boards for new instances and lets
+    /// idle boards sleep.
     #[non_exhaustive]
     Power {
         /// The board.
         board: NodeId,
-        /// True: it is woken, and stays awake while this is repeated. False: it sleeps if it runs no instance and can be spared.
+        /// True: the board is woken, and stays awake while the proposal is repeated. False: the board sleeps if it runs
+        /// no instance and is not needed.
         awake: bool,
         /// The metrics, for people.
         why: String,
@@ -121,7 +123,7 @@ impl Proposal {
         Self::Power { board, awake: false, why: why.into() }
     }
 
-    /// The same, cut to the sizes that the master can use.
+    /// This proposal, truncated to the sizes that the master can use.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let (service, why) = match &mut self {

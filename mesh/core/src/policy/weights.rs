@@ -1,6 +1,7 @@
 //! The weights of the instances of a service, from the metrics that one board has.
 //!
-//! Clients change the metrics, and all boards react to them at the same time. So three rules keep the weights calm:
+//! Clients change the metrics, and all boards react to the metrics at the same time. So three rules keep the weights
+//! from oscillating:
 //!
 //! - Each step goes only a quarter of the way to what the metrics ask for.
 //! - An instance that is nearly as good as the best one has the full weight. So one outlier changes nothing.

@@ -33,7 +33,7 @@ impl FloatingAddress {
         self.ip.is_ipv4() == own.is_ipv4() && network(self.ip, prefix) == network(own, prefix)
     }
 
-    /// The length of the prefix that holds this address alone.
+    /// The full prefix length, which selects this address alone: 32 or 128.
     pub fn whole(&self) -> u8 {
         if self.ip.is_ipv4() { 32 } else { 128 }
     }
@@ -52,7 +52,7 @@ impl FloatingAddress {
             }
         };
         let is_single = !self.ip.is_unspecified() && !self.ip.is_multicast();
-        // The first address names the LAN itself, and the last one of IPv4 means all computers there.
+        // The first address is the network address, and the last IPv4 address is the broadcast address.
         let (first, last) = match (self.prefix, host_bits) {
             (0, _) | (_, None | Some(0 | 1)) => (false, false),
             (prefix, Some(bits)) => {
@@ -74,7 +74,7 @@ fn number(ip: IpAddr) -> u128 {
     }
 }
 
-/// The address without the bits behind the prefix.
+/// The network address: `ip` without its host bits.
 fn network(ip: IpAddr, prefix: u8) -> u128 {
     let bits: u32 = if ip.is_ipv4() { 32 } else { 128 };
     let host_bits = bits.saturating_sub(prefix.into());

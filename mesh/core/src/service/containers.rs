@@ -1,9 +1,9 @@
 //! The containers of a service, as a compose file or a service file describes them. They run on one board, under one lease,
 //! and their volumes are the state of the service.
 //!
-//! A specification carries this as JSON, because a list of structs can get no new fields in the wire format: there, only the
-//! last field of a message can grow. Unknown fields are an error: a board that does not know a setting must not run the
-//! containers without it.
+//! A specification contains this as JSON, because a list of structs can get no new fields in the wire format: there,
+//! only the last field of a message can grow. Unknown fields are an error: a board that does not know a setting must
+//! not run the containers without it.
 
 mod options;
 
@@ -25,7 +25,7 @@ pub const CONTAINERS_MAX: usize = 64;
 pub const COMMAND: &str = "@containers";
 /// The state folder of a service with containers. It has one folder for each volume.
 pub const VOLUMES: &str = "volumes";
-/// About the longest time that a container which ends again and again needs to end its service.
+/// Roughly the longest time until a container in a crash loop ends its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,
 /// so authors do not allow for a database that sets itself up on a slow board.
@@ -152,10 +152,10 @@ pub struct Container {
     /// The signal that asks it to end. None: that of the image, or `SIGTERM`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// The time that it then has, milliseconds. 0: ten seconds.
+    /// The time from the stop signal until the container is killed, milliseconds. 0: ten seconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stop_grace_ms: u64,
-    /// How to find out whether it works. None: the check of its image counts if [`is_awaited`], and else none.
+    /// The health check. None: the check of the image is used if [`is_awaited`], and otherwise there is no check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<ContainerHealth>,
 }
@@ -182,7 +182,8 @@ pub struct Seed {
     pub digest: String,
     /// Its size.
     pub bytes: u64,
-    /// The board that has packed it. Only that board is asked: each member that hears the digest can fetch the files.
+    /// The board that has packed the archive. Only that board is asked, because each member that learns the digest can
+    /// fetch the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub packer: Option<NodeId>,
 }
@@ -214,13 +215,14 @@ pub enum Source {
 }
 
 impl Source {
-    /// The name of the volume in which it lies.
+    /// The name of the volume that contains this source.
     pub fn volume(&self) -> Option<&str> {
         let Self::Volume(path) = self else { return None };
         path.split('/').next()
     }
 
-    /// Whether a board can do without it. Many compose files mount the time zone, and new systems lack its files.
+    /// Whether the source may be missing on a board. Many compose files mount the time zone, and new systems lack its
+    /// files.
     pub fn is_optional(&self) -> bool {
         matches!(self, Self::Board(path) if path == "/etc/timezone" || path == "/etc/localtime")
     }
@@ -266,9 +268,9 @@ pub enum RestartContainer {
     /// It is started again.
     #[default]
     Always,
-    /// The same, unless the container has ended without an error.
+    /// The container is restarted, unless it has ended without an error.
     OnFailure,
-    /// Nothing: the others run on.
+    /// The container is not restarted. The other containers keep running.
     No,
 }
 
@@ -326,7 +328,7 @@ pub enum ContainersError {
     /// The description is too long for an order.
     #[error("the containers need {0} bytes in the order; {CONTAINERS_BYTES_MAX} at most")]
     TooLong(usize),
-    /// A name is empty, there twice, or no name of a computer.
+    /// A name is empty, a duplicate, or not a valid host name.
     #[error(
         "`{0}` cannot be the name of a container: use each name once, with letters, digits, `-`, `_` and `.`"
     )]
@@ -334,7 +336,7 @@ pub enum ContainersError {
     /// A volume's name would lead out of the state folder.
     #[error("`{0}` cannot be the name of a volume: use letters, digits, `-`, `_` and `.`")]
     Volume(String),
-    /// A container waits for one that is not there, or for itself in a circle.
+    /// A container depends on a missing container, or the dependencies form a cycle.
     #[error("the container `{0}` waits for containers that never start")]
     Circle(String),
     /// A container shares the network of one that has none of its own.
@@ -368,7 +370,7 @@ impl Containers {
         all.check().map(|()| all)
     }
 
-    /// The text form, as a specification carries it.
+    /// The text form, as it is stored in a specification.
     ///
     /// # Errors
     /// They cannot be run, or are too long.
@@ -515,13 +517,13 @@ pub fn stop_grace<'a>(containers: impl IntoIterator<Item = &'a Container>) -> Du
     containers.into_iter().map(Container::stop_grace).sum::<Duration>().min(STOP_GRACE_MAX)
 }
 
-/// Whether this address belongs to containers, or to the board's end of their cables. It is the same on every board, and comes
-/// from a range that no LAN uses (RFC 2544): 198.19.0.0/16.
+/// Whether this address belongs to containers, or to the board's end of their veth pairs. The range is the same on
+/// every board, and no LAN uses it (RFC 2544): 198.19.0.0/16.
 pub fn is_inside(ip: &IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.octets()[..2] == [198, 19])
 }
 
-/// Whether this can be the name of a folder and of a computer.
+/// Whether this is valid as a folder name and as a host name.
 fn is_plain(name: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric();
     name.len() <= 63

@@ -42,20 +42,20 @@ impl ServiceSpec {
             _ if self.later.job.is_some() => None,
             Some(0) => None,
             Some(ms) => Some(Duration::from_millis(ms.into())),
-            None => self.containers()?.containers.iter().all(is_enclosed).then_some(EVERY),
+            None => self.containers()?.containers.iter().all(is_isolated).then_some(EVERY),
         }
     }
 }
 
-fn is_enclosed(container: &Container) -> bool {
+fn is_isolated(container: &Container) -> bool {
     let harmless = container.mounts.iter().all(|mount| match &mount.source {
         Source::Board(path) => mount.read_only && HARMLESS.iter().any(|it| path.starts_with(it)),
         Source::Volume(_) | Source::Tmpfs(_) => true,
     });
     // Such capabilities set the clock of the board, load modules or mount disks.
     let mut added = container.cap_add.iter().map(|name| name.to_uppercase());
-    let rules_board = added.any(|name| name == "ALL" || name.contains("SYS_"));
-    harmless && container.devices.is_empty() && !container.privileged && !rules_board
+    let controls_board = added.any(|name| name == "ALL" || name.contains("SYS_"));
+    harmless && container.devices.is_empty() && !container.privileged && !controls_board
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@ use serde::Serialize;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, thiserror::Error)]
 #[serde(tag = "exit", rename_all = "kebab-case")]
 pub enum Exit {
-    /// It ended by itself.
+    /// The instance ended by itself.
     #[error("it ended with exit code {code}{}", advice(*code))]
     Code {
         /// Its exit code.
         code: i32,
     },
-    /// A signal ended it that this node did not send.
+    /// The instance was killed by a signal that this node did not send.
     #[error("it was killed by signal {signal}")]
     Signal {
         /// The number of the signal.
@@ -22,23 +22,23 @@ pub enum Exit {
     // Other boards read the first words: see `ExitKind::decode`.
     #[error("its lease ran out, so it was killed")]
     Fenced,
-    /// This node stopped it.
+    /// This node stopped the instance.
     #[error("it was stopped")]
     Stopped,
-    /// It ended by itself with an error.
+    /// The instance ended by itself with an error.
     #[error("it ended with an error: {why}")]
     Error {
         /// The error that it gave.
         why: String,
     },
-    /// It could not be started.
+    /// The instance could not be started.
     // Other boards read the first words: see `ExitKind::decode`.
     #[error("it could not be started: {why}")]
     Failed {
         /// Why.
         why: String,
     },
-    /// It did not pass its health check, so this node killed it.
+    /// The instance did not pass its health check, so this node killed it.
     // Other boards read the first words: see `ExitKind::decode`.
     #[error("it did not pass its health check: {why}")]
     Unhealthy {

@@ -4,31 +4,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::interface::views::FsyncState;
 
-/// When an fsync of a service with the write log is answered. It always waits for the disk of its own board.
+/// When an fsync of a service with the write log returns. An fsync always waits for the disk of its own board.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Fsync {
-    /// When the ready standby has it. While no board could take over, it waits for none.
+    /// When the ready standby has the data. While no board could take over, the fsync waits for no other board.
     Standby,
-    /// When another board has it, however long that takes.
+    /// When another board has the data, however long that takes.
     Strict,
-    /// At once. A takeover may lose it.
+    /// Without a wait for another board. A takeover may lose the data.
     Local,
 }
 
-/// How the fsyncs of an instance do. Its active tells this to all members.
+/// The fsync status of an instance. The active announces it to all members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum FsyncStatus {
-    /// They are on the standby if the row says that it is ready.
+    /// Synced data is on the standby if the row marks the standby as ready.
     ByTheRow,
-    /// The standby may lack some, whatever the row says: the instance is on trial, or the standby has not caught up yet.
+    /// The standby may lack synced data, even if the row marks it as ready: the instance is on trial, or the standby
+    /// has not caught up yet.
     Alone,
-    /// They wait for another board.
+    /// Fsyncs are blocked until another board has the data.
     Waiting,
-    /// They never wait for another board.
+    /// Fsyncs never wait for another board.
     Local,
-    /// The board of the instance cannot see them.
+    /// The board of the instance cannot intercept fsyncs.
     Off,
 }
 

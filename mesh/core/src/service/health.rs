@@ -1,4 +1,4 @@
-//! The health check of a service that is a process: its board asks it again and again whether it works.
+//! The health check of a service that is a process: the board periodically checks whether the service works.
 //!
 //! A check names a port and no host, so no specification can make a board connect to another computer.
 
@@ -16,19 +16,19 @@ pub const TIME_MS_MIN: u32 = 100;
 /// How a board finds out whether a service works. Times are in milliseconds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Health {
-    /// What is asked.
+    /// The kind of check.
     pub check: Check,
     /// The time between two checks.
     pub every_ms: u32,
-    /// The time for an answer.
+    /// The timeout of one check.
     pub timeout_ms: u32,
     /// The service is killed after this number of failed checks, one after the other.
     pub fail_after: u16,
-    /// Failures do not count for so long after the start, or until the first check that is passed.
+    /// The grace period after the start, in which failures are ignored. It ends early with the first passed check.
     pub grace_ms: u32,
 }
 
-/// What is asked.
+/// The kind of a health check.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Check {
     /// Nothing.

@@ -12,7 +12,7 @@ use crate::trust::record::Name;
 pub const READS_MAX: usize = 8;
 /// The folder with the copies that a job reads, in the folder of the job.
 pub const READS: &str = "reads";
-/// A calendar counts at most so many due times that have passed.
+/// The most past due times that one answer counts.
 pub const PASSED_MAX: u32 = 1000;
 /// The next due time of a job that has none.
 pub const NEVER: u64 = u64::MAX;
@@ -71,9 +71,9 @@ pub struct Question {
 pub struct DueTimes {
     /// How many due times are later than `after` and not later than `now`, up to [`PASSED_MAX`].
     pub passed: u32,
-    /// The last one of them.
+    /// The latest of the passed due times.
     pub latest: u64,
-    /// The first due time that is later than both, or [`NEVER`].
+    /// The first due time that is later than both `after` and `now`, or [`NEVER`].
     pub next: u64,
 }
 

@@ -20,12 +20,13 @@ pub const NETWORKS_MAX: usize = 32;
 pub const USES_MAX: usize = 16;
 /// The most bindings of one service: each port may have one for TCP and one for UDP.
 pub const BINDINGS_MAX: usize = 2 * PORTS_MAX;
-/// A name that begins with this continues the name of its service: `_back` of `shop` is the network `shop_back`, as with docker.
+/// A network name with this prefix is appended to the name of its service: `_back` of `shop` is the network
+/// `shop_back`, as with docker.
 pub const OWN: char = '_';
 /// The network of a container that names none.
 pub const DEFAULT: &str = "_default";
 
-/// The place of a container in one network.
+/// The settings of a container in one network.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -165,8 +166,8 @@ impl Member {
         let name = &container.name;
         let usual = [name.clone(), format!("{name}.{service}"), format!("{service}-{name}-1")];
         let usual = usual.iter().chain(&container.aliases).chain(&container.hostname);
-        let names = |(network, place): (String, Attachment)| {
-            (network, usual.clone().chain(&place.aliases).map(|it| it.to_lowercase()).collect())
+        let names = |(network, attachment): (String, Attachment)| {
+            (network, usual.clone().chain(&attachment.aliases).map(|it| it.to_lowercase()).collect())
         };
         let networks: BTreeMap<_, _> = container.networks(service).into_iter().map(names).collect();
         (!networks.is_empty()).then(|| Self { name: name.clone(), networks })
@@ -180,10 +181,10 @@ impl Member {
     /// Whether the member has this name in this network. As with docker, the name of the network may follow.
     pub fn is_called(&self, network: &str, name: &str) -> bool {
         let short = name.rsplit_once('.').filter(|(_, end)| end.eq_ignore_ascii_case(network));
-        let is_its = |name: &str| {
+        let has_name = |name: &str| {
             self.networks.get(network).into_iter().flatten().any(|it| it.eq_ignore_ascii_case(name))
         };
-        is_its(name) || short.is_some_and(|(name, _)| is_its(name))
+        has_name(name) || short.is_some_and(|(name, _)| has_name(name))
     }
 
     pub(crate) fn hints(&self) -> impl Iterator<Item = u32> {
@@ -196,14 +197,14 @@ pub fn are_neighbours(one: &[Member], other: &[Member]) -> bool {
     one.iter().any(|one| other.iter().any(|other| one.shared(other).next().is_some()))
 }
 
-/// The address at which a process reaches a port that it [uses](Access::uses). It depends on nothing else, so it stays when the
-/// agent restarts. Its port is below those that the kernel gives out.
+/// The loopback address at which a process reaches a port that it [uses](Access::uses). The address depends only on the
+/// arguments, so it survives a restart of the agent. Its port is below the kernel's ephemeral range.
 pub fn entrance(instance: &str, (name, port): (&str, u16)) -> SocketAddrV4 {
     let [a, b, c, d] = hash(&[instance, name, &port.to_string()]);
     SocketAddrV4::new(Ipv4Addr::new(127, a | 128, b, c.clamp(1, 254)), 29_000 + u16::from(d))
 }
 
-/// The same bytes for the same texts, in each release.
+/// A short hash of the texts, which is stable across releases.
 pub fn hash(texts: &[&str]) -> [u8; 4] {
     let hash = blake3::hash(texts.join("\0").as_bytes());
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
@@ -219,11 +220,11 @@ impl Container {
         if options.networks.is_empty() {
             options.networks.insert(DEFAULT.to_owned(), Attachment::default());
         }
-        let whole = |name: String| match name.starts_with(OWN) {
+        let full_name = |name: String| match name.starts_with(OWN) {
             true => format!("{service}{name}"),
             false => name,
         };
-        options.networks.into_iter().map(|(name, place)| (whole(name), place)).collect()
+        options.networks.into_iter().map(|(name, attachment)| (full_name(name), attachment)).collect()
     }
 }
 

@@ -104,7 +104,7 @@ pub enum Action {
         /// The board that decides alone.
         alone: Option<NodeId>,
     },
-    /// Drain a board, so that it hosts and decides nothing. Or end that.
+    /// Drain a board, so that it hosts no service and does not vote. Or end the drain.
     Drain {
         /// The board.
         node: NodeId,
@@ -163,11 +163,11 @@ pub enum Action {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Pace {
-    /// It gets its stop signal and its grace period, and the last copy follows. A service that has nothing to save then
-    /// moves fast all the same.
+    /// The service gets its stop signal and its grace period, and the last copy follows. A service that has nothing to
+    /// save at its stop moves fast all the same.
     #[default]
     Graceful,
-    /// It is frozen, copied and killed.
+    /// The service is frozen, copied and killed.
     Fast,
 }
 
@@ -226,9 +226,10 @@ pub enum OrderError {
 }
 
 /// The ordinals of new instances, and the states with which they begin.
-type GivenStates = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
+type InitialStates = List<(u16, CheckpointId), { COUNT_MAX as usize }>;
 
-/// What precedes the given states and the extensions of an order. The byte is [`Pace::Fast`], or the first zero of the gap.
+/// What precedes the initial states and the extensions of an order. The byte is [`Pace::Fast`], or the first zero of
+/// the gap.
 type TrailerStart = (u8, Gap);
 
 impl Order {
@@ -237,8 +238,8 @@ impl Order {
     /// # Errors
     /// `Expired`.
     pub fn check_time(&self, unix: u64) -> Result<(), OrderError> {
-        let lasts = self.expires.saturating_sub(self.issued);
-        match unix >= self.expires || lasts > ORDER_SECONDS_MAX {
+        let lifetime = self.expires.saturating_sub(self.issued);
+        match unix >= self.expires || lifetime > ORDER_SECONDS_MAX {
             true => Err(OrderError::Expired),
             false => Ok(()),
         }
@@ -270,8 +271,9 @@ impl SignedOrder {
         }
     }
 
-    /// Signs an order to run a service whose new instances begin with [given](CheckpointId::given) states: for each one its
-    /// ordinal, and its state. The order is refused while a board of the mesh is below wire version 4.
+    /// Signs an order to run a service whose new instances begin with [uploaded](CheckpointId::given) states. `states`
+    /// has the ordinal and the initial state of each instance. The order is refused while a board of the mesh is below
+    /// wire version 4.
     ///
     /// # Errors
     /// As for [`SignedOrder::seal`].
@@ -282,14 +284,14 @@ impl SignedOrder {
         credential: Credential,
     ) -> Result<Self, CodecError> {
         let sealed = Self { order: Signed::seal_with(order, &(Gap, states), key)?, credential };
-        match sealed.given_states() == states {
+        match sealed.uploaded_states() == states {
             true => Ok(sealed),
             // The master would let the service begin empty.
             false => Err(CodecError::Malformed("the order cannot name these states".to_owned())),
         }
     }
 
-    /// Signs this order again with these extensions. Its pace and its given states stay.
+    /// Signs this order again with these extensions. Its pace and its initial states stay.
     ///
     /// # Errors
     /// The order is damaged, or becomes larger than [`ORDER_BYTES_MAX`].
@@ -299,7 +301,7 @@ impl SignedOrder {
         key: &Keypair,
     ) -> Result<Self, CodecError> {
         let (order, credential) = (self.order.peek()?, self.credential.clone());
-        let (pace, states) = (self.pace(), self.given_states());
+        let (pace, states) = (self.pace(), self.uploaded_states());
         if extensions.is_empty() {
             return match states.is_empty() {
                 true => Self::seal_at(pace, &order, key, credential),
@@ -318,13 +320,13 @@ impl SignedOrder {
         if self.order.peek_later::<TrailerStart>().is_err() {
             return Ok(Extensions::default());
         }
-        let (_, _, extensions): (TrailerStart, GivenStates, _) = self.order.peek_later()?;
+        let (_, _, extensions): (TrailerStart, InitialStates, _) = self.order.peek_later()?;
         Ok(extensions)
     }
 
     /// The states of [`SignedOrder::seal_with_states`]. The signature is not checked.
-    pub(crate) fn given_states(&self) -> Vec<(u16, CheckpointId)> {
-        let (_, states): (TrailerStart, GivenStates) = self.order.peek_later().unwrap_or_default();
+    pub(crate) fn uploaded_states(&self) -> Vec<(u16, CheckpointId)> {
+        let (_, states): (TrailerStart, InitialStates) = self.order.peek_later().unwrap_or_default();
         states.into_iter().filter(|(_, state)| state.is_given()).collect()
     }
 
@@ -442,8 +444,8 @@ pub struct Serving {
     pub why: Text<SERVING_WHY_BYTES_MAX>,
     /// The endpoint of each port.
     pub endpoints: List<Endpoint, PORTS_MAX>,
-    /// Fields that came later. A board of wire version 1 can read the report only if none is given, because they are then not
-    /// written.
+    /// Fields of later wire versions. They are not written if all are empty. Only then can a board of wire version 1
+    /// read the report.
     #[serde(default, skip_serializing_if = "ServingLater::is_empty")]
     pub later: ServingLater,
 }
@@ -459,7 +461,7 @@ pub struct ServingLater {
     pub update: Option<Update>,
     /// Whether the containers have no volume to write to, so that any board can start them.
     pub without_data: bool,
-    /// How its containers do. Wire version 4 added this field and the next ones.
+    /// The health of the containers. Wire version 4 added this field and the next ones.
     pub containers: Condition,
     /// What the instance needs of a board.
     #[serde(default)]
@@ -467,7 +469,7 @@ pub struct ServingLater {
     /// Its ports and its networks.
     #[serde(default)]
     pub offer: Offer,
-    /// How its fsyncs do. None: it has no write log.
+    /// The fsync status. None: the instance has no write log.
     #[serde(default)]
     pub fsync: Option<FsyncStatus>,
     /// How its `retire` command has ended. Or, for another shard: its standby has what that command has handed over.
@@ -488,11 +490,11 @@ impl Serialize for ServingLater {
     }
 }
 
-/// How the containers of a running service do.
+/// The health of the containers of a running service.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Condition {
-    /// Whether they still start, so that it is too early to say that they run.
+    /// Whether the containers are still starting.
     pub is_starting: bool,
     /// The containers that keep failing, each with its last exit, for people. Empty: none does.
     pub failing: Text<FAILING_BYTES_MAX>,
@@ -504,7 +506,7 @@ impl Condition {
         Self { is_starting, failing: Text::capped(failing) }
     }
 
-    /// Whether there is nothing to tell.
+    /// Whether all containers have started, and none keeps failing.
     pub fn is_fine(&self) -> bool {
         *self == Self::default()
     }
@@ -531,14 +533,14 @@ impl ServingLater {
     }
 }
 
-/// How clients reach a service that do not know which board runs it.
+/// How clients reach a service without knowing which board runs it.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Reach {
     /// The ports that every board answers on.
     pub published: List<Publish, PORTS_MAX>,
     /// The addresses that move with the service.
     pub addresses: List<FloatingAddress, FLOATING_MAX>,
-    /// Why an address does not lead to the service. Empty: each one does. For people.
+    /// Why an address does not lead to the service, for people. Empty: all addresses work.
     pub fault: Text<ADDRESS_FAULT_BYTES_MAX>,
 }
 

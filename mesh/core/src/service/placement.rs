@@ -15,9 +15,9 @@ pub const COUNT_MAX: u16 = 64;
 pub const SPARE_MAX: u8 = 8;
 /// The most constraints of one service.
 pub const CONSTRAINTS_MAX: usize = 8;
-/// An instance that finishes its clients before it stops gets this time for them.
+/// How long a stopping instance may take to finish its open client connections.
 pub const CLIENTS_TIME_MAX: core::time::Duration = core::time::Duration::from_secs(30);
-/// What an instance without `reserve` counts at least, MiB.
+/// The least memory that is counted for an instance without `reserve`, MiB.
 pub(crate) const MEMORY_MIN_MIB: u32 = 64;
 /// The longest name of a service with several instances: commands add `.63` to it.
 const NAME_WITH_COUNT_BYTES_MAX: usize = NAME_BYTES_MAX - 3;
@@ -34,7 +34,7 @@ pub struct Placement {
     pub reserve_bytes: u64,
     /// Whether each instance takes one of the 1, 2 or 4 slots of a board.
     pub is_heavy: bool,
-    /// For how many deaths boards keep capacity. None: for one. 0: the service gets no standby.
+    /// The number of board failures for which boards reserve capacity. None: one. 0: the service gets no standby.
     pub spare: Option<u8>,
     /// The service beside which this one should run.
     pub near: Name,
@@ -152,7 +152,7 @@ impl Need {
         Self { reserved_mib: mib(reserve_bytes), measured_mib, is_heavy, is_sharded, spare }
     }
 
-    /// The memory that counts, MiB.
+    /// The memory that placement counts for the instance, MiB.
     pub(crate) fn memory_mib(self) -> u32 {
         match self.reserved_mib {
             0 => self.measured_mib.max(MEMORY_MIN_MIB),
@@ -222,7 +222,7 @@ impl ServiceSpec {
         spec
     }
 
-    /// Checks whether this service can have so many instances.
+    /// Checks whether this service can have `count` instances.
     pub(crate) fn check_count(&self, count: u16) -> Result<(), PlacementError> {
         match count {
             1 => Ok(()),

@@ -10,10 +10,10 @@ use super::spec::{PORTS_MAX, Port};
 use crate::base::bounded::List;
 use crate::trust::record::Name;
 
-/// The weight of an instance that an operator has not named, while others have weights by hand.
+/// The weight of an instance without a manual weight, while other instances have one.
 pub const WEIGHT_UNNAMED: u8 = 1;
 
-/// The keys of a service file that steer the clients. The active tells them to all members.
+/// The load-balancing keys of a service file. The active announces them to all members.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Routing {
@@ -95,11 +95,11 @@ impl fmt::Display for Policy {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Steering {
-    /// The policy of the service's file counts again.
+    /// The policy of the service's file applies again.
     Auto,
-    /// This policy counts.
+    /// This policy applies.
     Policy(Policy),
-    /// Ordinals and their weights. Other instances keep their weights by hand, or get [`WEIGHT_UNNAMED`].
+    /// Ordinals and their weights. Other instances keep their manual weights, or get [`WEIGHT_UNNAMED`].
     Weights(List<(u16, u8), { COUNT_MAX as usize }>),
 }
 
@@ -107,9 +107,9 @@ pub enum Steering {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Weighing {
-    /// Each board computes it.
+    /// Each board computes the weight by this policy.
     By(Policy),
-    /// An operator has set it. 0: the instance gets no new clients.
+    /// A fixed weight, from an operator or a scaling policy. 0: the instance gets no new clients.
     Manual(u8),
 }
 

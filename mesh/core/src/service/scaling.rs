@@ -12,11 +12,11 @@ use crate::state::scales::Why;
 pub const POLICY_NAME_BYTES_MAX: usize = 32;
 /// The policy of a file that names none.
 pub const REACTIVE: &str = "reactive";
-/// The policy that also follows the last days.
+/// The policy that also forecasts the load from the last days.
 pub const PREDICTIVE: &str = "predictive";
 /// The policy that proposes nothing. Only operators change the count.
 pub const MANUAL: &str = "manual";
-/// No policy has this name. An operator says it to let the policy of the file count again.
+/// No policy has this name. An operator uses it to return to the policy of the file.
 pub const AUTO: &str = "auto";
 
 /// The name of a [policy](crate::policy::scaling::Policy).
@@ -36,17 +36,17 @@ pub struct Scaling {
     pub millicores: u32,
     /// The service grows above this use, percent.
     pub above_percent: u8,
-    /// It shrinks below this use, percent.
+    /// The service shrinks below this use, percent.
     pub below_percent: u8,
     /// How long the use must be high, milliseconds.
     pub grow_after_ms: u32,
     /// How long the use must be low, milliseconds.
     pub shrink_after_ms: u32,
-    /// The command that hands the data of a shard to the other shards. Empty: no shard goes by itself.
+    /// The command that hands the data of a shard to the other shards. Empty: no shard is removed automatically.
     pub retire: List<Word, COMMAND_WORDS_MAX>,
     /// A shard retires only while the memory and the disk of each shard are below this use, percent.
     pub retire_below_percent: u8,
-    /// The time for that command, milliseconds.
+    /// The timeout of the `retire` command, milliseconds.
     pub retire_within_ms: u32,
 }
 
@@ -85,7 +85,7 @@ pub enum ScalingError {
         "`{0}` cannot be a policy's name: write for instance `reactive` or `manual`. A name has up to {POLICY_NAME_BYTES_MAX} lower-case letters, digits, `-`, `_` and `.`"
     )]
     Name(String),
-    /// A program has a policy with the name of one of Hedgerow.
+    /// A custom policy has the name of a built-in policy.
     #[error("Hedgerow has a policy `{0}` itself: give yours another name")]
     Taken(String),
     /// The limits leave no count.
@@ -109,7 +109,7 @@ impl Scaling {
     /// Checks that a policy can have this name.
     ///
     /// # Errors
-    /// It cannot.
+    /// The name is invalid or reserved.
     pub fn check_name(name: &PolicyName) -> Result<(), ScalingError> {
         let fits = is_service_name(name) && **name != *AUTO;
         fits.then_some(()).ok_or_else(|| ScalingError::Name(name.to_string()))

@@ -63,7 +63,7 @@ pub struct ServiceSpec {
     /// The folder that is copied to the standby, relative to the service's own folder. `None`: the service
     /// has no state.
     pub state: Option<Text<255>>,
-    /// The fate of the service if nobody can renew its lease.
+    /// What happens to the service if no board can renew its lease.
     pub on_isolation: OnIsolation,
     /// The ports of the service.
     pub ports: List<Port, PORTS_MAX>,
@@ -79,15 +79,14 @@ pub struct ServiceSpec {
     pub limits: Limits,
     /// Environment variables that are added.
     pub env: List<(Name, Word), ENV_MAX>,
-    /// Fields that came later. A board of wire version 1 can read an order only if none is given, because they
-    /// are then not written.
+    /// Fields of later wire versions. They are not written if none is set. Only then can a board of wire version 1 read
+    /// the order.
     #[serde(default, skip_serializing_if = "Later::is_empty")]
     pub later: Later,
 }
 
-/// The fields that wire version 2 and later versions added, in the order in which they came. They are written
-/// all or not at all: the codec knows a field by its place only. A zero value means "not given". New settings go
-/// into `extensions`.
+/// The fields that wire version 2 and later versions added, oldest first. They are written all or not at all, because
+/// the codec identifies a field by its position only. A zero value means "not set". New settings go into `extensions`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 pub struct Later {
     /// The purpose of the service, in the operator's words.
@@ -106,13 +105,13 @@ pub struct Later {
     pub addresses: List<FloatingAddress, FLOATING_MAX>,
     /// The containers of the service ([`Containers`] as JSON). Empty: it has none, and `command` is its program.
     pub containers: Text<CONTAINERS_BYTES_MAX>,
-    /// How the board of the service finds out whether it works.
+    /// The health check.
     pub health: Health,
     /// The part that only the boards of the service can read.
     pub secrets: Option<Secrets>,
     /// The time between two [drills](super::drill), milliseconds. 0: no drills. None: see [`ServiceSpec::drill_every`].
     pub drill_ms: Option<u32>,
-    /// Whether the standby tries this specification, so that the one before can go on if this one fails.
+    /// Whether the standby tries this specification, so that the previous specification can resume if this one fails.
     pub update_by_move: bool,
     /// How many instances the service has, and where they run. Wire version 4 added this field and the next ones.
     #[serde(default)]
@@ -137,7 +136,7 @@ pub struct Later {
     pub extensions: Extensions,
 }
 
-/// The last fields are written only up to the last one that is given, so that other orders keep their bytes.
+/// The last fields are written only up to the last field that is set, so that other orders keep their bytes.
 impl Serialize for Later {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let has_extensions = !self.extensions.is_empty();
@@ -189,13 +188,13 @@ pub struct Publish {
     pub port: u16,
 }
 
-/// The fate of a running service if neither standby nor master renews its lease.
+/// What happens to a running service if neither standby nor master renews its lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum OnIsolation {
-    /// It is killed before its lease ends, so it never runs twice.
+    /// The service is killed before its lease ends, so it never runs twice.
     #[default]
     Fence,
-    /// It goes on. This is for services without state.
+    /// The service keeps running. This is for services without state.
     KeepRunning,
 }
 
@@ -275,7 +274,7 @@ pub enum SpecError {
     /// Older states of a service without state.
     #[error("`keep_states` needs `state`: name the folder whose older states are kept")]
     HistoryOfNothing,
-    /// A way to hold the state of a service without state.
+    /// A service without state names an engine.
     #[error("`engine` needs `state`: name the folder that is copied")]
     EngineOfNothing,
     /// Two ports have the same name.
@@ -368,8 +367,8 @@ impl ServiceSpec {
         Digest16(digest)
     }
 
-    /// The wire version that a board must speak to read this. A later field raises it only if the field is
-    /// given.
+    /// The wire version that a board must speak to read this specification. A later field raises the version only if
+    /// the field is set.
     pub fn wire_version(&self) -> u16 {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
@@ -419,7 +418,7 @@ impl ServiceSpec {
         self.command.first().is_some_and(|program| **program == *HOSTED_COMMAND)
     }
 
-    /// What an fsync waits for. A service that goes on in isolation cannot wait for another board.
+    /// What an fsync waits for. A service that keeps running in isolation cannot wait for another board.
     pub(crate) fn fsync(&self) -> Option<Fsync> {
         let keeps_running = self.on_isolation == OnIsolation::KeepRunning;
         self.later.log.map(|fsync| if keeps_running { Fsync::Local } else { fsync })
@@ -443,7 +442,7 @@ impl ServiceSpec {
         self.state.is_none() || self.containers().is_some_and(keeps_nothing)
     }
 
-    /// How often the service may end as it did now.
+    /// The restart limit that applies after this exit.
     pub(crate) fn restart_after(&self, exit: &Exit) -> Restart {
         let Restart { max, within_ms } = self.restart;
         // Each time, the board needs a while to notice that the service does not work. Without this, a slow check
@@ -492,7 +491,7 @@ impl ServiceSpec {
         self.check_published()?;
         self.check_placement()?;
         self.check_scaling()?;
-        // A container is asked in its own network, where no board answers.
+        // A container is checked in its own network, where published ports do not answer.
         let published = if self.later.containers.is_empty() { &*self.later.publish } else { &[] };
         self.later.health.check(&self.ports, published)?;
         if !self.later.containers.is_empty() {
@@ -551,7 +550,7 @@ mod tests {
     use super::*;
     use crate::service::order::samples::spec;
 
-    /// What a later version, with one field more, makes of `Later`.
+    /// `Later` in a future version with one more field.
     #[derive(Serialize, Deserialize)]
     struct Longer {
         later: Later,

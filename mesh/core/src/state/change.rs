@@ -28,7 +28,7 @@ pub enum ChangeOf {
     Row {
         /// The instance.
         instance: Instance,
-        /// The revision that the change was made for. `None`: there must be no such row.
+        /// The revision on which the change is based (compare-and-swap). `None`: there must be no such row.
         made_for: Option<u64>,
         /// The new row, whose revision is set later. `None`: remove the row.
         row: Option<Row>,
@@ -72,7 +72,7 @@ pub enum ChangeOf {
         /// The rows.
         rows: Vec<RowChange>,
     },
-    /// A board sleeps, wakes or is cycled.
+    /// A board sleeps, wakes or is power-cycled.
     Power {
         /// The board.
         node: NodeId,
@@ -133,13 +133,13 @@ impl ChangeOf {
 /// The result of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It is part of a chosen table.
+    /// The change is committed: a majority of the voters has stored it.
     Chosen,
     /// The row has changed since the change was made.
     Conflict,
     /// The table is full.
     Full,
-    /// This node is not master. Whether the change will be chosen is unknown.
+    /// This node is not master. Whether the change will be committed is unknown.
     Unknown,
     /// This order was already carried out.
     Repeated,

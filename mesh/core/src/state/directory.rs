@@ -1,11 +1,11 @@
 //! The directory: every board's copy of the table, and where services can be reached. Data without behaviour.
 //!
-//! A master announces each chosen table. Members pass it on and keep the newest one. This copy may be old. It
+//! A master announces each committed table. Members forward the table and keep the newest one. This copy may be old. It
 //! says which board to ask, and never which board may run a service.
 //!
-//! A table is believed if the voters that this board knows have signed it (rule `signed-tables`, in
-//! [`voters`](super::voters)).
-//! Where a service can be reached is believed only from the active of its row (rule `active-says-where`).
+//! A table is trusted if the voters that this board knows have signed it (rule `signed-tables`, in
+//! [`voters`](super::voters)). Otherwise the board asks for a *proof*: the signed changes that lead to the new voters.
+//! Only the active of a row is trusted about where its service can be reached (rule `active-put_report-where`).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub const SERVING_MAX: usize = 2 * ROWS_MAX;
 /// A board is asked for a proof at most once in this time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A chosen table and the master that announced it.
+/// A committed table and the master that announced it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Announcement {
     /// The master that announced it.
@@ -48,42 +48,42 @@ pub struct Directory {
     voters: KnownVoters,
     /// The voters of this board's own table, if it is a voter.
     own: Voters,
-    /// A newer table that this board does not believe.
+    /// A newer table that this board cannot verify.
     doubted: Option<Doubted>,
-    /// When this board last asked for the proof of a table that it does not believe.
+    /// When this board last asked for the proof of an unverified table.
     asked_at: Option<Time>,
     /// When this board last asked these boards for such a proof.
     asked: BTreeMap<NodeId, Time>,
     serving: BTreeMap<Instance, Statements>,
-    /// How clients reach each instance wherever it runs, as the last believed statement says. This stays while another board
-    /// takes over.
+    /// How clients reach each instance wherever it runs, according to the last trusted statement. The entry stays while
+    /// another board takes over.
     reach: BTreeMap<Instance, (Reach, Offer)>,
-    /// What each instance needs, as the last believed statement says. This stays for as long as its row.
+    /// What each instance needs, according to the last trusted statement. The entry stays for as long as the row.
     needs: BTreeMap<Instance, Need>,
     /// How often something changed that can lead clients to another address.
     moves: u64,
 }
 
-/// A table that this board does not believe.
+/// A table that this board cannot verify: the known voters have not signed it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Doubted {
     /// Its version.
     pub version: Version,
     /// The board that sent it.
     pub by: NodeId,
-    /// When this board heard of such a table for the first time since it last believed a newer one.
+    /// When this board received the first unverified table that is still unresolved.
     pub since: Time,
     /// Its voters, until this board asks them for the proof.
     unasked: BTreeSet<NodeId>,
 }
 
-/// What boards say about one instance. At least one of the two is there.
+/// The signed reports about one instance. At least one of the two is present.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 struct Statements {
-    /// The newest statement of the row's active, under the row's epoch. Only this one is believed.
+    /// The newest statement of the row's active, under the row's epoch. Only this statement is trusted.
     of_active: Option<Statement>,
-    /// A newer statement, or the only one. It counts if a later table says so: the news about that table may be
-    /// slower.
+    /// A newer statement, or the only one. It becomes trusted if a later table names its sender: that table may still
+    /// be in transit.
     other: Option<Statement>,
 }
 
@@ -138,12 +138,12 @@ impl Directory {
         &self.voters
     }
 
-    /// Whether this board believes this table: it is signed by the voters that this board knows.
+    /// Whether this board trusts the table: the voters that this board knows have signed it.
     pub fn believes(&self, received: &SignedTable) -> bool {
         self.voters.believes(&received.what(), &received.by)
     }
 
-    /// Takes the voters of a table that this board believes. Returns whether there is something to store.
+    /// Adopts the voters of a trusted table. Returns whether there is something to store.
     pub fn follow(&mut self, received: &SignedTable) -> bool {
         self.voters.follow(&received.what(), &received.by, &self.own)
     }
@@ -167,7 +167,7 @@ impl Directory {
         self.voters.recover(signed, order)
     }
 
-    /// Notes a newer table that this board does not believe.
+    /// Records a newer table that this board cannot verify.
     pub fn doubt(&mut self, table: &Table, by: NodeId, now: Time) {
         let known = self.doubted.as_ref();
         if known.is_none_or(|known| known.version < table.version) {
@@ -177,12 +177,12 @@ impl Directory {
         }
     }
 
-    /// The boards to ask now for the proof of the table that this board does not believe. Names them once for each
-    /// table, and not too often.
+    /// The boards to ask now for the proof of the unverified table. Returns them once for each table, with a rate
+    /// limit.
     pub fn to_ask(&mut self, now: Time) -> BTreeSet<NodeId> {
-        let rested = self.asked_at.is_none_or(|at| now.since(at) >= RETRY_INTERVAL);
+        let is_due = self.asked_at.is_none_or(|at| now.since(at) >= RETRY_INTERVAL);
         match &mut self.doubted {
-            Some(doubted) if rested && !doubted.unasked.is_empty() => {
+            Some(doubted) if is_due && !doubted.unasked.is_empty() => {
                 self.asked_at = Some(now);
                 core::mem::take(&mut doubted.unasked)
             }
@@ -190,7 +190,8 @@ impl Directory {
         }
     }
 
-    /// Whether this board may ask that one for a proof now. Everything that a peer sends can lead to this question.
+    /// Whether this board may ask `node` for a proof now. This is a rate limit, since any message of a peer can trigger
+    /// the request.
     pub fn may_ask(&mut self, node: NodeId, now: Time) -> bool {
         self.asked.retain(|_, at| now.since(*at) < RETRY_INTERVAL);
         let may = !self.asked.contains_key(&node);
@@ -200,7 +201,7 @@ impl Directory {
         may
     }
 
-    /// A newer table that this board does not believe.
+    /// A newer table that this board cannot verify.
     pub fn doubted(&self) -> Option<&Doubted> {
         self.doubted.as_ref()
     }
@@ -210,7 +211,7 @@ impl Directory {
         self.newest.as_ref().is_some_and(|newest| newest.open)
     }
 
-    /// Everything that another board needs to believe the newest table, and that table.
+    /// The newest table, preceded by everything that another board needs to verify it.
     pub fn news(&self) -> impl Iterator<Item = Fact> {
         let recovery = self.voters.recovery().map(|order| Fact::Recovered(Box::new(order.clone())));
         let changes = self.voters.changes().map(|change| Fact::Voters(Box::new(change.clone())));
@@ -227,13 +228,13 @@ impl Directory {
         self.newest().map_or_else(Version::default, |newest| newest.table.version)
     }
 
-    /// Whether a table of this version is news.
+    /// Whether a table of this version is newer than the known table, and not below `floor`.
     pub fn is_newer(&self, version: Version) -> bool {
         version > self.version() && version >= self.floor
     }
 
-    /// Keeps an announcement if it is newer than the known one. Returns whether it is. The caller has checked
-    /// that this board [believes](Self::believes) it.
+    /// Keeps an announcement if it is newer than the known one. Returns whether it is. The caller has checked that this
+    /// board [trusts](Self::believes) the announcement.
     pub fn put(&mut self, announcement: impl Into<SignedTable>) -> bool {
         let received = announcement.into();
         let newer = self.is_newer(received.announcement.table.version);
@@ -247,7 +248,7 @@ impl Directory {
         newer
     }
 
-    /// Judges the statements by the newest table.
+    /// Decides again which statements are trusted, by the newest table.
     fn judge_statements(&mut self) {
         let Some(SignedTable { announcement: Announcement { table, .. }, .. }) = &self.newest
         else {
@@ -397,8 +398,8 @@ mod tests {
     use crate::parts::call_context::samples::board;
     use crate::state::table::samples::row;
 
-    /// Tells the directory that `node` serves `kv` under that epoch. Returns whether that was news.
-    fn says(directory: &mut Directory, node: u8, epoch: u64) -> bool {
+    /// Reports to the directory that `node` serves `kv` under that epoch. Returns whether the report was new.
+    fn put_report(directory: &mut Directory, node: u8, epoch: u64) -> bool {
         let board = board(node, |_| ());
         let serving = Serving {
             instance: row("kv", board.id(), None).instance(),
@@ -433,7 +434,7 @@ mod tests {
     }
 
     /// A table in which `node` runs `kv` under that epoch.
-    fn chosen(directory: &mut Directory, node: u8, epoch: u64) {
+    fn put_table(directory: &mut Directory, node: u8, epoch: u64) {
         let active = board(node, |_| ()).id();
         let row = Row { epoch: Epoch(epoch), ..row("kv", active, None) };
         let mut table = Table { rows: vec![row], ..Table::default() };
@@ -450,14 +451,14 @@ mod tests {
     fn a_port_is_open_from_the_first_report_until_the_service_is_stopped() {
         let open = |directory: &Directory| directory.published().count();
         let mut directory = Directory::default();
-        chosen(&mut directory, 1, 3);
-        says(&mut directory, 9, 3);
+        put_table(&mut directory, 1, 3);
+        put_report(&mut directory, 9, 3);
         assert_eq!(open(&directory), 0, "another board cannot open it");
-        says(&mut directory, 1, 3);
+        put_report(&mut directory, 1, 3);
         assert_eq!(open(&directory), 1);
-        chosen(&mut directory, 2, 4);
+        put_table(&mut directory, 2, 4);
         assert_eq!(open(&directory), 1, "clients wait for the takeover");
-        says(&mut directory, 2, 4);
+        put_report(&mut directory, 2, 4);
         let active = board(2, |_| ()).id();
         let stopped = Row { epoch: Epoch(4), retiring: true, ..row("kv", active, None) };
         let mut table = Table { rows: vec![stopped], ..Table::default() };
@@ -469,32 +470,32 @@ mod tests {
     #[test]
     fn only_the_active_of_the_row_says_where_a_service_is() {
         let mut directory = Directory::default();
-        chosen(&mut directory, 1, 3);
-        says(&mut directory, 9, u64::MAX);
-        says(&mut directory, 9, 3);
+        put_table(&mut directory, 1, 3);
+        put_report(&mut directory, 9, u64::MAX);
+        put_report(&mut directory, 9, 3);
         assert_eq!(serves(&directory), None);
-        assert!(says(&mut directory, 1, 3), "the false statements do not hide the true one");
+        assert!(put_report(&mut directory, 1, 3), "the false statements do not hide the true one");
         assert_eq!(serves(&directory), Some(3));
-        says(&mut directory, 9, u64::MAX);
+        put_report(&mut directory, 9, u64::MAX);
         assert_eq!(serves(&directory), Some(3));
-        chosen(&mut directory, 2, 4);
+        put_table(&mut directory, 2, 4);
         assert_eq!(serves(&directory), None, "the former active no longer counts");
-        assert!(says(&mut directory, 2, 4));
+        assert!(put_report(&mut directory, 2, 4));
         assert_eq!(serves(&directory), Some(4));
     }
 
     #[test]
     fn a_statement_that_is_faster_than_the_table_counts_as_soon_as_the_table_is_there() {
         let mut directory = Directory::default();
-        chosen(&mut directory, 1, 3);
-        assert!(says(&mut directory, 1, 3) && says(&mut directory, 2, 4));
-        assert!(!says(&mut directory, 2, 4), "it is known");
+        put_table(&mut directory, 1, 3);
+        assert!(put_report(&mut directory, 1, 3) && put_report(&mut directory, 2, 4));
+        assert!(!put_report(&mut directory, 2, 4), "it is known");
         assert_eq!(serves(&directory), Some(3));
-        chosen(&mut directory, 2, 4);
+        put_table(&mut directory, 2, 4);
         assert_eq!(serves(&directory), Some(4));
         let mut other = Directory::default();
-        chosen(&mut other, 2, 4);
-        says(&mut other, 2, 4);
+        put_table(&mut other, 2, 4);
+        put_report(&mut other, 2, 4);
         assert_eq!(directory.hash(), other.hash(), "nothing else is left of the former epoch");
     }
 }

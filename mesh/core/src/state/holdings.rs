@@ -22,13 +22,13 @@ pub struct Holding {
     /// Complete, verified, durable states in this board's own store, and when each came there: unix seconds by
     /// the board's clock, 0 if that is not known.
     own: BTreeMap<CheckpointId, u64>,
-    /// Pinned states: an operator made them by `checkpoint`, or `restore` went back behind them.
+    /// Pinned states: an operator made them with `checkpoint`, or `restore` returned to an older state.
     pinned: BTreeSet<CheckpointId>,
     /// The newest state that each of the other boards has confirmed.
     confirmed: BTreeMap<NodeId, CheckpointId>,
     /// The generation of the newest table that had a row for this instance, since the last restart.
     seen: Option<Generation>,
-    /// Boards whose disk takes no state, and since when.
+    /// Boards that cannot store states, and since when.
     unable: BTreeMap<NodeId, Time>,
 }
 
@@ -54,7 +54,7 @@ impl Holdings {
     }
 
     /// A table of this generation has a row for the instance.
-    pub(crate) fn note_seen(&mut self, instance: &Instance, generation: Generation) {
+    pub(crate) fn record_seen(&mut self, instance: &Instance, generation: Generation) {
         if let Some(holding) = self.instances.get_mut(instance) {
             holding.seen = Some(generation);
         }
@@ -74,11 +74,11 @@ impl Holdings {
     /// whether the state is newly pinned.
     pub(crate) fn pin(&mut self, instance: &Instance, id: CheckpointId) -> bool {
         let Some(holding) = self.instances.get_mut(instance) else { return false };
-        let news = holding.own.contains_key(&id) && holding.pinned.insert(id);
+        let is_new = holding.own.contains_key(&id) && holding.pinned.insert(id);
         while holding.pinned.len() > PINNED_MAX {
             holding.pinned.pop_first();
         }
-        news
+        is_new
     }
 
     /// The states in this board's own store.
@@ -113,26 +113,26 @@ impl Holdings {
     /// state of the row's epoch or of the epoch before it, or the base that the row names. A state older than
     /// the base does not count.
     pub fn start_of(&self, row: &Row) -> Option<CheckpointId> {
-        let may = |id: &CheckpointId| {
+        let is_usable = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || id.epoch == row.previous;
-            // `previous` is 0 after a restore, like the epoch of every given state.
+            // `previous` is 0 after a restore, like the epoch of every uploaded state.
             let follows = follows && !id.is_given();
             *id >= row.base && (follows || *id == row.base)
         };
-        self.own(&row.instance()).rev().find(may)
+        self.own(&row.instance()).rev().find(is_usable)
     }
 
     /// The newest state in this board's store with which it could take `row` over: a state of the row's
     /// epoch, or the base. If the active has lost its state, a state of the epoch before counts too, since
     /// nothing newer exists (rule `lost-state-is-told`).
     pub fn take_from(&self, row: &Row) -> Option<CheckpointId> {
-        let may = |id: &CheckpointId| {
+        let is_usable = |id: &CheckpointId| {
             let follows = id.epoch == row.epoch || (row.lost && id.epoch == row.previous);
             let follows = follows && !id.is_given();
             *id >= row.base && (follows || *id == row.base)
         };
         // The default value names no state.
-        self.own(&row.instance()).rev().find(may).filter(|id| *id != CheckpointId::default())
+        self.own(&row.instance()).rev().find(is_usable).filter(|id| *id != CheckpointId::default())
     }
 
     /// The newest state that another board has confirmed.
@@ -140,20 +140,20 @@ impl Holdings {
         self.instances.get(instance)?.confirmed.get(by).copied()
     }
 
-    /// Since when the disk of another board takes no state. `None` if it does.
+    /// Since when another board cannot store states. `None` if it can.
     pub fn unable_since(&self, instance: &Instance, node: &NodeId) -> Option<Time> {
         self.instances.get(instance)?.unable.get(node).copied()
     }
 
-    /// The disk of another board takes no state. Returns whether this is new.
-    pub(crate) fn note_unable(&mut self, instance: &Instance, node: NodeId, now: Time) -> bool {
+    /// Records that another board cannot store states. Returns whether this is new.
+    pub(crate) fn record_unable(&mut self, instance: &Instance, node: NodeId, now: Time) -> bool {
         let Some(holding) = self.entry(instance) else { return false };
-        let news = !holding.unable.contains_key(&node);
+        let is_new = !holding.unable.contains_key(&node);
         holding.unable.entry(node).or_insert(now);
-        news
+        is_new
     }
 
-    /// Forgets that the disks of some boards took no state: they may have free space now.
+    /// Forgets that some boards could not store states: they may have free space now.
     pub(crate) fn forget_unable(&mut self, instance: &Instance, of: impl Fn(&NodeId) -> bool) {
         if let Some(holding) = self.instances.get_mut(instance) {
             holding.unable.retain(|node, _| !of(node));

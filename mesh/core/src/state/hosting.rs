@@ -9,26 +9,26 @@ use crate::interface::io::FsyncNeed;
 /// changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hosting {
-    /// The epoch under which it runs.
+    /// The epoch under which the instance runs.
     pub epoch: Epoch,
     /// The base that the row names, if nothing has started under this epoch yet. Other boards may already get
     /// this state.
     pub base: Option<CheckpointId>,
     /// The hash of its specification. After a restart the row may be known before any table is.
     pub spec: SpecHash,
-    /// The boards that get its states: the standby, and the board that is being filled.
+    /// The boards that get the states of the instance: the standby and the future standby.
     pub targets: Vec<NodeId>,
-    /// The board that will replace a ready standby as soon as it holds as much.
+    /// The board that will replace a ready standby as soon as it has caught up.
     pub successor: Option<NodeId>,
     /// The boards that must hold a state before a commit in it is answered. If there is none, no commit is
     /// answered.
     pub required: Vec<NodeId>,
-    /// The state that an operator wants to restore. It must be kept although it may be older than all others,
-    /// and the row names it only after the change is chosen.
+    /// The state that an operator wants to restore. It must be kept although it may be older than all others, and the
+    /// row names it only after the change is committed.
     pub restoring: Option<CheckpointId>,
     /// Whether the service runs, so that there is something to capture.
     pub runs: bool,
-    /// Whether it is a job between two runs. Its state is captured, but does not change.
+    /// Whether the instance is an idle job, between two runs. Its state is captured, but does not change.
     pub rests: bool,
     /// Whether it is durable that the service began (rule `began-before-capture`). A board that forgets it in
     /// a power cut would start again, and give another state the name of one that other boards hold.
@@ -50,8 +50,9 @@ pub struct HostedLog {
     pub(crate) wants_state: bool,
     /// Whether an fsync waits for that state.
     pub(crate) holds_fsyncs: bool,
-    /// A number that asks for one capture which begins after `need` holds (rule `needed-before-ready`).
-    pub(crate) proof: Option<u64>,
+    /// The number of a catch-up request: a joining board needs one capture that begins after `need` is in effect (rule
+    /// `needed-before-ready`).
+    pub(crate) catch_up: Option<u64>,
     /// Whether the folder may be captured although the service does not count as running.
     pub(crate) captures_anyway: bool,
 }

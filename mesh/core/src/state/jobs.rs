@@ -1,6 +1,7 @@
 //! The record of a job in the table: which due times are used up, which run is in progress, and how the last one ended.
 //!
-//! It stands beside the row of the job, so that a run changes no revision: a move or the replacement of a standby goes on.
+//! The record is separate from the row of the job, so that a run changes no revision. So a run does not interrupt a
+//! move or the replacement of a standby.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,13 +22,13 @@ const SPANS_MAX: usize = 8;
 pub struct JobRecord {
     /// The job.
     pub service: Name,
-    /// Since when the schedule counts. 0: the active has not said that yet.
+    /// The start of the schedule. 0: the active has not reported it yet.
     pub since: u64,
-    /// The next due time, or [`NEVER`]. 0: the active has not said that yet.
+    /// The next due time, or [`NEVER`]. 0: the active has not reported it yet.
     pub next: u64,
     /// The first and the last time of each span whose due times are used up, in their order.
     used: List<(u64, u64), SPANS_MAX>,
-    /// Whether a run is wanted beside the schedule.
+    /// Whether an extra run was requested, outside the schedule.
     pub is_asked: bool,
     /// The run in progress, and the only agent that may start it.
     pub running: Option<(Turn, Runner)>,
@@ -39,7 +40,7 @@ pub struct JobRecord {
     pub reads_all: bool,
 }
 
-/// An active, for as long as its agent lives and keeps one epoch.
+/// Identifies one agent process of an active, within one epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Runner {
@@ -145,7 +146,7 @@ impl JobRecord {
         self.used = List::capped(spans);
     }
 
-    /// Takes over what an order says. `before` is the job of the order before it.
+    /// Applies the settings of an order. `before` is the job of the previous order.
     fn follow(&mut self, job: &Job, before: Option<&Job>, is_stopped: bool) {
         self.reads = List::capped(job.reads.iter().map(|read| hash_of(&read.service)));
         self.reads_all = job.reads_all;

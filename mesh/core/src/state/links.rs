@@ -45,7 +45,7 @@ pub struct Link {
     /// When this phase began.
     since: Time,
     /// The rings want this link all the time.
-    standing: bool,
+    is_permanent: bool,
     /// Another part wants this link until then.
     requested_until: Time,
     /// An open link stays open until then, since the other side may want it. This is no reason to dial.
@@ -76,7 +76,7 @@ impl Link {
         Self {
             phase: Phase::Idle,
             since: now,
-            standing: false,
+            is_permanent: false,
             requested_until: Time::default(),
             linger_until: Time::default(),
             retry_at: now,
@@ -87,7 +87,7 @@ impl Link {
     }
 
     fn wanted(&self, now: Time) -> bool {
-        self.standing || now < self.requested_until
+        self.is_permanent || now < self.requested_until
     }
 
     fn open(&self) -> bool {
@@ -153,15 +153,15 @@ impl Links {
     /// [`Links::want_until`] stay.
     pub fn want_standing(&mut self, wanted: &BTreeSet<NodeId>, now: Time) {
         for (peer, link) in &mut self.peers {
-            let standing = wanted.contains(peer);
-            if link.standing && !standing {
+            let is_permanent = wanted.contains(peer);
+            if link.is_permanent && !is_permanent {
                 link.linger_until = now + LINGER;
             }
-            link.standing = standing;
+            link.is_permanent = is_permanent;
         }
         for peer in wanted {
             if let Some(link) = self.entry(*peer, now) {
-                link.standing = true;
+                link.is_permanent = true;
             }
         }
     }
@@ -237,7 +237,7 @@ impl Links {
     /// Does not dial `peer` before `until`. The link is no longer wanted.
     pub fn shun(&mut self, peer: &NodeId, until: Time) {
         if let Some(link) = self.peers.get_mut(peer) {
-            link.standing = false;
+            link.is_permanent = false;
             (link.requested_until, link.linger_until) = (Time::default(), Time::default());
             link.retry_at = until;
         }
@@ -286,12 +286,12 @@ impl Links {
         self.peers
             .values()
             .map(|link| match link.phase {
-                Phase::Idle if link.standing => link.retry_at,
+                Phase::Idle if link.is_permanent => link.retry_at,
                 Phase::Idle if link.retry_at < link.requested_until => link.retry_at,
                 Phase::Idle => link.retry_at.max(link.requested_until),
                 Phase::Dialling => link.since + DIAL_MAX,
                 Phase::Closing { .. } => link.since + LINGER,
-                Phase::Connected | Phase::Admitted if link.standing => Time::NEVER,
+                Phase::Connected | Phase::Admitted if link.is_permanent => Time::NEVER,
                 Phase::Connected | Phase::Admitted => link.requested_until.max(link.linger_until),
             })
             .filter(|at| *at != Time::NEVER)
@@ -302,7 +302,7 @@ impl Links {
     fn entry(&mut self, peer: NodeId, now: Time) -> Option<&mut Link> {
         if !self.peers.contains_key(&peer) && self.peers.len() >= PEERS_MAX {
             // Refused strangers are remembered for a while. They must not take the place of other peers.
-            let idle = |link: &Link| link.phase == Phase::Idle && !link.standing;
+            let idle = |link: &Link| link.phase == Phase::Idle && !link.is_permanent;
             let forgettable = self.peers.iter().filter(|(_, link)| idle(link));
             let oldest = *forgettable.min_by_key(|(_, link)| link.since)?.0;
             self.peers.remove(&oldest);
@@ -320,7 +320,8 @@ fn addresses_of(
     interleave(record.into_iter().flatten(), book.get(peer).into_iter().flatten())
 }
 
-/// Addresses of both lists, in turns. If a board has moved, one list is outdated; it must not take all places.
+/// The addresses of both lists, alternating. If a board has moved, one list is outdated, and must not displace the
+/// other list.
 fn interleave<'a>(
     mut record: impl Iterator<Item = &'a Address>,
     mut book: impl Iterator<Item = &'a Address>,

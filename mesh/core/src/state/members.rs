@@ -25,13 +25,13 @@ pub struct Member {
     pub record: NodeRecord,
     /// The same record with its signature.
     pub signed: Signed<NodeRecord>,
-    /// The chain of signatures that let the member in.
+    /// The chain of signatures that admits the member.
     pub credential: Credential,
-    /// The statement of the member that let this one in.
+    /// The statement of the member that admitted this one.
     pub admission: Option<Signed<Admission>>,
-    /// Up, down or left.
+    /// The status: up, down or left.
     pub standing: Standing,
-    /// Since when it has this state, on this node's clock.
+    /// Since when the member has this status, on this node's clock.
     pub since: Time,
 }
 
@@ -61,7 +61,7 @@ impl Member {
         self.record.incarnation
     }
 
-    /// The record and the proofs that another board needs to accept this member.
+    /// The record and the credentials that another board needs to accept this member.
     pub fn joined(&self) -> Joined {
         Joined {
             record: self.signed.clone(),
@@ -144,7 +144,7 @@ impl Members {
         Ok(())
     }
 
-    /// Changes the state of a member. Returns whether it was another one.
+    /// Sets the status of a member. Returns whether the status has changed.
     pub fn set_standing(&mut self, node: &NodeId, standing: Standing, now: Time) -> bool {
         let Some(member) = self.list.get_mut(node) else { return false };
         if member.standing == standing {
@@ -160,7 +160,7 @@ impl Members {
         true
     }
 
-    /// Lets a member count as left by an operator's order, until it has another record or standing.
+    /// Marks a member as left by an operator's order, until the member gets another record or status.
     pub(crate) fn forget(&mut self, node: NodeId, order: SignedOrder, now: Time) {
         self.set_standing(&node, Standing::Left, now);
         self.forgotten.insert(node, order);
@@ -171,7 +171,7 @@ impl Members {
         &self.forgotten
     }
 
-    /// Whether an operator has said that this member is gone permanently.
+    /// Whether an operator has declared this member permanently gone.
     pub(crate) fn is_forgotten(&self, node: &NodeId) -> bool {
         self.forgotten.contains_key(node)
     }
@@ -187,8 +187,8 @@ impl Members {
     /// Keeps a revocation. Returns whether it was new. Beyond [`REVOCATIONS_MAX`] it is not kept. If the operator
     /// revoked the same target twice, the earlier date counts on every board.
     ///
-    /// A revoked node no longer counts in the hashes. Newer members never hear of it, so the lists would
-    /// differ forever.
+    /// A revoked node no longer counts in the hashes. Newer members never receive its record, so the lists would differ
+    /// forever.
     pub fn revoke(&mut self, target: Revoked, signed: Signed<Revocation>) -> bool {
         if let Some(known) = self.revoked.get_mut(&target) {
             let earlier = date_of(&signed) < date_of(known);
@@ -301,8 +301,8 @@ fn hash_of(bytes: &[u8]) -> u64 {
     })
 }
 
-/// The finaliser of SplitMix64: it is cheap, reversible, and spreads every bit. It need not resist attacks: a
-/// member that forges collisions only delays its own news.
+/// The finaliser of SplitMix64: it is cheap, reversible, and spreads every bit. It need not resist attacks: a member
+/// that forges collisions only delays its own updates.
 fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,5 +1,5 @@
-//! The orders that the table remembers until they expire, so that none is carried out twice. Data without
-//! behaviour.
+//! Replay protection: the table records executed orders until they expire, so that no order is executed twice. Data
+//! without behaviour.
 
 use super::table::ORDERS_MAX;
 use crate::service::order::{ORDER_SECONDS_MAX, Order};
@@ -14,12 +14,12 @@ pub(crate) fn noted(order: &Order) -> Noted {
     (u64::from_le_bytes(half), order.expires)
 }
 
-/// Whether one more order can be noted at the time `unix`.
+/// Whether one more order can be recorded at the time `unix`.
 pub(crate) fn has_capacity(orders: &[Noted], unix: u64) -> bool {
     orders.len() < ORDERS_MAX || dated_ahead(orders, unix).is_some()
 }
 
-/// Notes an order. Returns false if the list is full.
+/// Records an order. Returns false if the list is full.
 pub(crate) fn note(orders: &mut Vec<Noted>, order: Noted, unix: u64) -> bool {
     if orders.len() >= ORDERS_MAX {
         let Some(ahead) = dated_ahead(orders, unix) else { return false };

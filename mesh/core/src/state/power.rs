@@ -1,7 +1,8 @@
 //! The part of the table that says which boards sleep, and which ones are being switched. Data without behaviour.
 //!
-//! A record is the decision, the command for the board that carries it out, and the explanation for people. So a new master goes on
-//! where the last one stopped, and a board runs a hook only for a table that the voters have signed. See `docs/design/power.md`.
+//! A record is the decision, the command for the board that executes it, and the explanation for people. So a new
+//! master continues where the last master stopped, and a board runs a hook only for a table that the voters have
+//! signed. See `docs/design/power.md`.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ pub const POWER_RECORDS_MAX: usize = 128;
 pub const FAULT_BYTES_MAX: usize = 160;
 /// The longest reason of a policy, bytes.
 const REASON_BYTES_MAX: usize = 100;
-/// How often a board is switched on or cycled before the master gives it up.
+/// How often a board is switched on or power-cycled before the master marks it as lost.
 pub(crate) const TRIES_MAX: u8 = 3;
 
 /// What an operator can order.
@@ -56,26 +57,26 @@ pub enum PowerPhase {
     Lost,
 }
 
-/// Why the master has decided so.
+/// The reason for a power decision.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Cause {
     Ordered,
-    /// The board has used at most this much of its processors, for so long.
+    /// The board has used at most `percent` of its CPU for `seconds`.
     Idle {
         percent: u8,
         seconds: u32,
     },
-    /// So many boards that could vote are awake.
+    /// Only this number of boards that could vote are awake.
     Voters(u8),
     /// This instance has no standby that could take over.
     Standby(Name),
-    /// This instance shares its board with so many others of its service.
+    /// This instance shares its board with this number of other instances of its service.
     Crowded(Name, u8),
     /// No board that is awake has capacity for this service.
     Capacity(Name),
     /// This instance belongs to the board.
     Named(Name),
-    /// The board has been down for so many seconds.
+    /// The board has been down for this number of seconds.
     Down(u32),
     /// The board has woken or fallen asleep without a decision.
     Unasked,
@@ -112,7 +113,7 @@ impl PowerRecord {
         self.phase
     }
 
-    /// Whether the board may be silent on purpose. One that the master has given up before is not.
+    /// Whether the board may be silent on purpose. That excludes a board that the master has marked as lost before.
     pub(crate) fn is_asleep(&self) -> bool {
         matches!(self.phase, PowerPhase::Suspending | PowerPhase::Asleep) || self.is_coming()
     }
@@ -151,16 +152,17 @@ impl Table {
         !self.electorate().contains(node) && !self.rows.iter().any(|row| row.needs(node))
     }
 
-    /// Replaces or removes the record of a board, if it still has the revision `made_for`.
+    /// Replaces or removes the record of a board, if it still has the revision `base_revision`.
     pub(crate) fn put_power(
         &mut self,
-        (node, made_for): (NodeId, Option<u32>),
+        (node, base_revision): (NodeId, Option<u32>),
         record: Option<PowerRecord>,
     ) -> Result<(), Verdict> {
-        // Each decision counts on all other boards that are awake (rule `sleep-keeps-spares`).
+        // Only one board falls asleep at a time, because each decision relies on all other boards that are awake (rule
+        // `sleep-keeps-spares`).
         let is_second = record.as_ref().is_some_and(PowerRecord::is_falling_asleep)
             && self.power.iter().any(|it| it.node != node && it.is_falling_asleep());
-        if self.power_of(&node).map(|it| it.revision) != made_for || is_second {
+        if self.power_of(&node).map(|it| it.revision) != base_revision || is_second {
             return Err(Verdict::Conflict);
         }
         self.power.retain(|it| it.node != node);
@@ -169,7 +171,7 @@ impl Table {
             let past = self.power.iter().position(|it| it.phase == PowerPhase::Awake);
             self.power.remove(past.ok_or(Verdict::Full)?);
         }
-        let revision = made_for.map_or(0, |it| it.wrapping_add(1));
+        let revision = base_revision.map_or(0, |it| it.wrapping_add(1));
         let at = self.power.partition_point(|it| it.node < node);
         self.power.insert(at, PowerRecord { revision, ..record });
         Ok(())

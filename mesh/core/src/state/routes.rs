@@ -1,6 +1,7 @@
 //! The weights that operators have set, as a part of the table.
 //!
-//! They stand beside the rows, so that an order changes no revision: nothing restarts, and a move goes on.
+//! The weights are separate from the rows, so that an order changes no revision. Nothing restarts, and no move is
+//! interrupted.
 
 use serde::{Deserialize, Serialize};
 

@@ -71,7 +71,7 @@ pub struct Decision {
     pub why: Why,
 }
 
-/// What a decision does.
+/// The action of a scaling decision.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Deed {
@@ -92,7 +92,7 @@ pub enum Deed {
 }
 
 impl ScaleRecord {
-    /// The policy that counts.
+    /// The policy in effect.
     pub fn policy(&self) -> &PolicyName {
         self.chosen.as_ref().unwrap_or(&self.of_file.0)
     }
@@ -110,7 +110,7 @@ impl ScaleRecord {
 }
 
 impl Retirement {
-    /// Of the last one of these rows.
+    /// The retirement of the last of these rows.
     pub(crate) fn of(live: &[&Row], attempt: u64) -> Option<Self> {
         let epochs = live.iter().fold(0_u64, |sum, row| sum.wrapping_add(row.epoch.0));
         live.last().map(|last| Self { ordinal: last.ordinal, attempt, epochs })
@@ -178,9 +178,9 @@ impl Table {
         let live = self.live_rows(service);
         if Retirement::of(&live, before.attempt) != Some(before) {
             let next = record.next();
-            let is_whole = live.len() == usize::from(before.ordinal) + 1;
+            let has_all_shards = live.len() == usize::from(before.ordinal) + 1;
             let again = Retirement::of(&live, next.revision);
-            let retirement = again.filter(|it| is_whole && it.ordinal == before.ordinal);
+            let retirement = again.filter(|it| has_all_shards && it.ordinal == before.ordinal);
             self.put_scale(ScaleRecord { retirement, ..next });
         }
     }

@@ -27,7 +27,7 @@ pub type SpecHash = [u8; 32];
 #[derive(Clone, Default, Debug)]
 pub struct Specs {
     known: BTreeMap<SpecHash, (SignedOrder, ServiceSpec)>,
-    /// The members of networks in each order that has some. Reading them from the order takes long.
+    /// A cache of the network members in each order that has some. Parsing them from the order is slow.
     members: BTreeMap<SpecHash, Arc<[Member]>>,
     /// The number of orders that have come.
     arrivals: u64,

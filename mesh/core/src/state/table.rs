@@ -91,12 +91,12 @@ pub struct CheckpointId {
 }
 
 impl CheckpointId {
-    /// The name of a state that an operator has given to the mesh. `number` is not 0.
+    /// The id of a state that an operator has uploaded. `number` is not 0.
     pub fn given(number: u64) -> Self {
         Self { epoch: Epoch(0), seq: number }
     }
 
-    /// Whether no board has captured this state: an operator has given it.
+    /// Whether an operator has uploaded this state, so that no board has captured it.
     pub fn is_given(self) -> bool {
         self.epoch == Epoch(0) && self.seq != 0
     }
@@ -119,7 +119,7 @@ pub struct Table {
     pub orders: Vec<(u64, u64)>,
     /// Boards that an operator is about to switch off, sorted by id. They run nothing and are not voters.
     pub drained: Vec<NodeId>,
-    /// Boards that said that they leave the mesh, sorted by id. The others no longer count on them.
+    /// Boards that have announced that they leave the mesh, sorted by id. The other boards no longer rely on them.
     pub leaving: Vec<NodeId>,
     /// The records of the services that are jobs, sorted by service.
     pub jobs: Vec<JobRecord>,
@@ -150,16 +150,15 @@ pub struct Row {
     pub previous: Epoch,
     /// Rises with every change of this row.
     pub revision: u64,
-    /// The board that runs it.
+    /// The board that runs the instance.
     pub active: NodeId,
     /// The board that holds a copy of the state and takes over.
     pub standby: Option<NodeId>,
     /// Whether the standby holds a complete state of this row's lineage.
     pub ready: bool,
-    /// Whether the standby has the program, so that it could start the instance. `None`: it has not said so
-    /// yet.
+    /// Whether the standby has the program, so that it could start the instance. `None`: not reported yet.
     pub able: Option<bool>,
-    /// The board that is being given the state so that it can become the standby.
+    /// The future standby: a board that receives its first copy of the state, and then replaces the standby.
     pub fill: Option<NodeId>,
     /// The former active gave up its epoch in a planned move.
     pub released: bool,
@@ -176,7 +175,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// The boards that have a part in the instance.
+    /// The boards that have a role for the instance.
     pub(crate) fn boards(&self) -> impl Iterator<Item = NodeId> {
         [Some(self.active), self.standby, self.fill].into_iter().flatten()
     }
@@ -196,7 +195,7 @@ impl Row {
         Instance { service: self.service.clone(), ordinal: self.ordinal }
     }
 
-    /// This row with that order. It is not known whether the standby has the program of another one.
+    /// This row with another order. `able` is reset if the order changes, since the standby may lack the new program.
     pub(crate) fn with_order(&self, order: [u8; 32]) -> Self {
         Self { spec: order, able: self.able.filter(|_| order == self.spec), ..self.clone() }
     }
@@ -247,7 +246,7 @@ impl Table {
         self.leaving.binary_search(node).is_ok()
     }
 
-    /// Whether this board is drained, leaving or resting: it should run nothing and be no voter.
+    /// Whether this board is drained, leaving or in a sleep phase. Such a board should run nothing and be no voter.
     pub fn is_draining_or_leaving(&self, node: &NodeId) -> bool {
         self.is_drained(node) || self.is_leaving(node) || self.is_resting(node)
     }
@@ -632,9 +631,9 @@ mod tests {
         let version = Version { generation: Generation(1 << 16), term: Term(1), number: 13 };
         let former = Row { epoch: Epoch(90), revision: 500, ..table().rows[0].clone() };
         let recovered = table().recovered(version, node(4));
-        let of_now = recovered.row(&former.instance()).unwrap();
-        assert!(of_now.age() > former.age());
-        assert_eq!((of_now.epoch, of_now.active), (Epoch(3), node(1)), "epoch and active stay");
+        let current = recovered.row(&former.instance()).unwrap();
+        assert!(current.age() > former.age());
+        assert_eq!((current.epoch, current.active), (Epoch(3), node(1)), "epoch and active stay");
         assert_eq!(recovered.electorate(), BTreeSet::from([node(4)]));
     }
 

@@ -1,9 +1,9 @@
-//! Which boards this node knows as the voters of the mesh, and the proofs that convince others (rule
+//! Which boards this node knows as the voters of the mesh, and the signatures that prove them to other boards (rule
 //! `signed-tables`). Data without behaviour.
 //!
-//! A voter signs each table that is durable on its disk. A board believes a table if a majority of the voters
-//! that it knows has signed it. So it can follow when the voters change: the table that names the next voters
-//! is signed by the present ones. A board that was away gets the last of these signed changes.
+//! A voter signs each table that is durable on its disk. A board trusts a table if a majority of the voters that it
+//! knows has signed the table. This forms a chain of trust: the present voters sign the table that names the next
+//! voters. A board that was away gets the last of these signed changes.
 
 use serde::{Deserialize, Serialize};
 
@@ -37,14 +37,14 @@ pub struct Confirmation {
     pub voters: Voters,
     /// The boards that replace them.
     pub incoming: Option<Voters>,
-    /// Whether one of these boards cannot sign, because it runs an older version. Then boards believe tables
-    /// without signatures too, until all voters can sign.
+    /// Whether one of these boards cannot sign, because it runs an older version. Then boards trust unsigned tables
+    /// too, until all voters can sign.
     pub open: bool,
     /// BLAKE3 of the table.
     pub table: [u8; 32],
 }
 
-/// A chosen table with its signatures.
+/// A committed table with its signatures.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SignedTable {
     /// The table, and the master that announced it.
@@ -85,7 +85,7 @@ pub struct KnownVoters {
 struct GenerationVoters {
     /// The newest table that confirmed them, as far as this node knows.
     since: Version,
-    /// The voters. Empty if this node believes every table: it is new in the mesh, or a voter cannot sign.
+    /// The voters. Empty if this node trusts every table: the node is new in the mesh, or a voter cannot sign.
     voters: Voters,
 }
 
@@ -98,7 +98,7 @@ impl Confirmation {
 
     fn about(table: &Table, master: NodeId, open: bool) -> Self {
         let mut bytes = codec::encode(table).expect("a table fits a frame");
-        // Zeros at the end are fields of a later version that are not given. An older one does not write them.
+        // Trailing zeros are unset fields of a later version. An older version does not write them.
         bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         Self {
             version: table.version,
@@ -163,7 +163,7 @@ impl From<Announcement> for SignedTable {
 }
 
 impl GenerationVoters {
-    /// Whether this node believes every table.
+    /// Whether this node trusts every table.
     fn is_open(&self) -> bool {
         self.voters.is_empty()
     }
@@ -172,25 +172,25 @@ impl GenerationVoters {
         self.voters.len() == others.len() && others.iter().all(|node| self.voters.contains(node))
     }
 
-    /// Takes the voters of a table that this node believes. Returns whether they are others than before.
+    /// Adopts the voters of a trusted table. Returns whether the voters have changed.
     fn follow(&mut self, what: &Confirmation, by: &Signatures, own: &Voters) -> bool {
         if what.version <= self.since {
             return false;
         }
         let next = what.next();
         if self.are(&next) {
-            // Nobody can repeat an older change from now on. While this node believes every table, the number
-            // stays: a false table could raise it so far that no true one counts.
+            // Raising `since` prevents the replay of an older change. While this node trusts every table, `since`
+            // stays: a forged table could raise it so far that no genuine table is accepted.
             if !self.is_open() {
                 self.since = what.version;
             }
             return false;
         }
-        // Boards begin to insist on signatures when a table has enough of them. A voter asks for those of the voters
-        // in its own table. Otherwise a false member could make itself the only voter that this node believes.
+        // Boards begin to require signatures when a table has enough of them. A voter requires those of the voters in
+        // its own table. Otherwise a malicious member could make itself the only voter that this node trusts.
         let signed = what.open || what.is_signed_by(&what.voters, by);
-        let is_false = self.is_open() && !own.is_empty() && !what.is_signed_by(own, by);
-        if !signed || is_false {
+        let is_forged = self.is_open() && !own.is_empty() && !what.is_signed_by(own, by);
+        if !signed || is_forged {
             return false;
         }
         *self = Self { since: what.version, voters: next };
@@ -204,12 +204,12 @@ impl KnownVoters {
         self.newest.since.generation
     }
 
-    /// Whether this node believes every table.
+    /// Whether this node trusts every table.
     pub fn is_open(&self) -> bool {
         self.newest.is_open()
     }
 
-    /// What convinces a board that knows only earlier voters.
+    /// The signed changes with which a board that knows only earlier voters can verify the present voters.
     pub fn changes(&self) -> impl Iterator<Item = &VoterChange> {
         self.changes.iter()
     }
@@ -249,8 +249,8 @@ impl KnownVoters {
         self.all().any(|known| known.is_open() || known.voters.contains(node))
     }
 
-    /// Takes the voters of a table that this node believes. `own`: the voters of this node's own table, if it is a
-    /// voter. Returns whether there is something to store.
+    /// Adopts the voters of a trusted table. `own`: the voters of this node's own table, if the node is a voter.
+    /// Returns whether there is something to store.
     pub fn follow(&mut self, what: &Confirmation, by: &Signatures, own: &Voters) -> bool {
         let generation = what.version.generation;
         let first = generation >= self.generation() && !self.earlier.is_empty();
@@ -284,8 +284,8 @@ impl KnownVoters {
             && self.follow(what, by, own)
     }
 
-    /// Forgets the voters, because an operator gave this board a new ticket: the boards that the ticket names are
-    /// right. So a board that was away for too long can follow again. Each ticket does that once.
+    /// Forgets the voters, because an operator gave this board a new ticket, and so declared the boards of that ticket
+    /// trustworthy. So a board that was away for too long can follow again. Each ticket does that once.
     pub fn reset(&mut self, ticket: Digest16) {
         if self.reset_by != Some(ticket) {
             *self = Self { reset_by: Some(ticket), ..Self::default() };
@@ -307,7 +307,7 @@ impl KnownVoters {
         if generation <= self.generation() {
             return false;
         }
-        // A board that believes every table goes on with that.
+        // A board that trusts every table keeps doing so.
         let voters = List::capped((!self.is_open()).then_some(*alone));
         let since = Version { generation, ..Version::default() };
         let before = core::mem::replace(&mut self.newest, GenerationVoters { since, voters });
@@ -356,7 +356,7 @@ mod tests {
         known
     }
 
-    fn hears(known: &mut KnownVoters, (what, by): (Confirmation, Signatures)) -> bool {
+    fn receive(known: &mut KnownVoters, (what, by): (Confirmation, Signatures)) -> bool {
         known.believes(&what, &by) && known.follow(&what, &by, &Voters::default())
     }
 
@@ -378,23 +378,23 @@ mod tests {
     fn a_board_follows_when_the_voters_change_and_convinces_one_that_was_away() {
         let mut known = knows();
         let mut away = known.clone();
-        assert!(hears(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
-        assert!(hears(&mut known, signed(8, &[2, 3, 4], &[4, 5, 6], &[2, 3, 4, 5])));
+        assert!(receive(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
+        assert!(receive(&mut known, signed(8, &[2, 3, 4], &[4, 5, 6], &[2, 3, 4, 5])));
         assert_eq!(known.newest.voters, ids(&[4, 5, 6]));
         let now = signed(10, &[4, 5, 6], &[], &[4, 5]);
         assert!(!away.believes(&now.0, &now.1));
         for change in known.changes() {
-            assert!(hears(&mut away, (change.what.clone(), change.by.clone())));
+            assert!(receive(&mut away, (change.what.clone(), change.by.clone())));
         }
         assert!(away.believes(&now.0, &now.1));
-        assert!(!hears(&mut away, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])), "it is repeated");
+        assert!(!receive(&mut away, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])), "it is repeated");
     }
 
     #[test]
     fn a_new_ticket_lets_a_board_believe_the_next_voters_once() {
         let mut known = knows();
         known.reset(Digest16([1; 16]));
-        assert!(hears(&mut known, signed(90, &[7, 8, 9], &[], &[7, 8])));
+        assert!(receive(&mut known, signed(90, &[7, 8, 9], &[], &[7, 8])));
         known.reset(Digest16([1; 16]));
         assert_eq!(known.newest.voters, ids(&[7, 8, 9]));
     }
@@ -405,7 +405,7 @@ mod tests {
         for number in 0..CHANGES_MAX as u64 + 5 {
             let (from, to) =
                 if number % 2 == 0 { ([1, 2, 3], [2, 3, 4]) } else { ([2, 3, 4], [1, 2, 3]) };
-            assert!(hears(&mut known, signed(6 + number, &from, &to, &[2, 3])));
+            assert!(receive(&mut known, signed(6 + number, &from, &to, &[2, 3])));
         }
         assert_eq!(known.changes().count(), CHANGES_MAX);
         assert_eq!(known.changes().last().map(|last| last.what.version), Some(known.newest.since));
@@ -417,8 +417,8 @@ mod tests {
         let recovery = |begins| {
             let action = Action::RecoverMesh { dead: List::new(), begins, alone: Some(alone) };
             let signed = order(begins.into(), action);
-            let said = signed.order.peek().unwrap();
-            (signed, said)
+            let decoded = signed.order.peek().unwrap();
+            (signed, decoded)
         };
         let mut known = knows();
         let (first, second) = (recovery(1), recovery(2));
@@ -435,7 +435,7 @@ mod tests {
         let order = order(1, Action::RecoverMesh { dead: List::new(), begins: 1, alone });
         let mut known = knows();
         assert!(known.recover(&order, &order.order.peek().unwrap()));
-        assert!(hears(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
+        assert!(receive(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
         let (what, by) = signed(7, &[2, 3, 4], &[], &[3, 4]);
         assert!(known.believes(&what, &by));
         let version = Version { generation: known.generation(), ..what.version };
@@ -443,16 +443,16 @@ mod tests {
         let next = Confirmation::of(&table, ids(&[7])[0], &Members::default());
         let sign = |number| next.sign(board(number, |_| ()).keypair());
         assert!(!known.believes(&next, &List::capped([(ids(&[2])[0], sign(2))])));
-        assert!(hears(&mut known, (next.clone(), List::capped([(ids(&[7])[0], sign(7))]))));
+        assert!(receive(&mut known, (next.clone(), List::capped([(ids(&[7])[0], sign(7))]))));
         assert!(!known.believes(&what, &by));
     }
 
     #[test]
     fn a_member_cannot_lead_a_voter_away_while_nobody_signs() {
-        let lie = signed(99, &[9], &[], &[9]);
+        let forged = signed(99, &[9], &[], &[9]);
         let mut known = KnownVoters::default();
-        assert!(known.believes(&lie.0, &lie.1));
-        assert!(!known.follow(&lie.0, &lie.1, &ids(&[1, 2, 3])));
+        assert!(known.believes(&forged.0, &forged.1));
+        assert!(!known.follow(&forged.0, &forged.1, &ids(&[1, 2, 3])));
         let (what, by) = signed(6, &[1, 2, 4], &[], &[1, 2]);
         assert!(known.follow(&what, &by, &ids(&[1, 2, 3])), "a voter was replaced meanwhile");
     }
@@ -461,7 +461,7 @@ mod tests {
     fn a_change_that_was_undone_cannot_be_repeated() {
         let mut known = knows();
         let change = signed(6, &[1, 2, 3], &[1, 2, 9], &[1, 2]);
-        hears(&mut known, signed(30, &[1, 2, 3], &[], &[1, 2]));
+        receive(&mut known, signed(30, &[1, 2, 3], &[], &[1, 2]));
         assert!(!known.learn(&VoterChange { what: change.0, by: change.1 }, &Voters::default()));
     }
 }

@@ -1,12 +1,12 @@
-//! Admission: only boards with a valid proof become members (rule `admission-chain`).
+//! Admission: only boards with a valid credential become members (rule `admission-chain`).
 //!
 //! The first message on every connection is `Hello`. Both sides show the chain of signatures root → ticket →
 //! node, and each side checks the other one offline. Until the peer has passed, it can use nothing else: the
 //! driver opens no other protocol before [`Effect::Admit`](crate::interface::io::Effect::Admit).
 //!
-//! A ticket must be unexpired only when its holder is let in for the first time. The member that lets it in
-//! signs an [`Admission`]. Later hellos need only that admission, or a peer that is already known. It also
-//! shows every board whether the ticket was revoked by then (rule `admission-is-shown`).
+//! A ticket must be unexpired only when its holder is admitted for the first time. The admitting member signs an
+//! [`Admission`]. Later hellos need only that admission, or a peer that is already known. The admission also shows
+//! every board whether the ticket was revoked by then (rule `admission-is-shown`).
 //!
 //! This part has no state.
 
@@ -30,9 +30,9 @@ const FIRST_RELEASE_UNIX: u64 = 1_795_219_200;
 pub struct Accepted {
     /// The peer's record, verified.
     pub record: NodeRecord,
-    /// The record with its proofs, so that other boards can check them.
+    /// The record with its credentials, so that other boards can check them.
     pub joined: Joined,
-    /// The statement that this node should sign, if this hello let the peer in for the first time.
+    /// The statement that this node should sign, if this hello admits the peer for the first time.
     pub first: Option<Admission>,
     /// When the peer's ticket was made (signed, so this time can be trusted).
     pub ticket_issued: u64,
@@ -71,7 +71,7 @@ pub fn judge(
     if members.get(peer).is_none() && members.len() >= MEMBERS_MAX {
         return Err(Refusal::Full);
     }
-    let first = match was_let_in_earlier(&joined, peer, &grant, me, members, unix) {
+    let first = match was_admitted_earlier(&joined, peer, &grant, me, members, unix) {
         Ok(()) => None,
         Err(refusal) => {
             unexpired(&joined.credential, members, unix).map_err(|now| match refusal {
@@ -97,7 +97,7 @@ pub fn came_in_time(
     let revoked = credential.ended_by().filter_map(|ended| members.revoked_at(&ended));
     let Some(revoked) = revoked.filter(|at| *at >= FIRST_RELEASE_UNIX).min() else { return true };
     let Some(signed) = admission else {
-        // Nobody has let the founder in, and its ticket names no contacts.
+        // The founder has no admission, and its ticket names no contacts.
         return credential.ticket.peek().is_ok_and(|ticket| ticket.bootstrap.is_empty());
     };
     let Ok(claimed) = signed.peek() else { return false };
@@ -108,8 +108,8 @@ pub fn came_in_time(
     is_theirs && in_time && signed.open(&claimed.by).is_ok()
 }
 
-/// The proofs of a member, for another board. Newer members never hear of a revoked board, so this node signs in
-/// place of one.
+/// The record and credentials of a member, for another board. Newer members do not know revoked boards. So if a revoked
+/// board has signed the admission, this node signs it instead.
 pub fn shown(member: &Member, me: &Myself, members: &Members) -> Joined {
     let joined = member.joined();
     let claimed = joined.admission.as_ref().and_then(|signed| signed.peek().ok());
@@ -157,7 +157,7 @@ pub fn verify(
 }
 
 /// Whether this peer was let in earlier, by a board that this node trusts.
-fn was_let_in_earlier(
+fn was_admitted_earlier(
     joined: &Joined,
     peer: &NodeId,
     grant: &Grant,

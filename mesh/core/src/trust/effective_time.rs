@@ -5,8 +5,8 @@
 //! signed counts for tickets, or the time of the build if that is later. Times that other members claim do
 //! not count.
 //!
-//! A clock that may be right counts alone. It may also be set back. So a wrong time, of this clock or of
-//! another one, does no harm after the clock was set (rule `own-clock-first`).
+//! If the board's clock is plausible, only that clock is used. The clock may also be set back. So a wrong time, of this
+//! clock or of another one, does no harm after the clock was set (rule `own-clock-first`).
 
 use crate::base::machine::Time;
 

@@ -1,5 +1,5 @@
-//! Judges orders: an order counts if an operator of this mesh signed it, may still give orders, and gave it
-//! just now.
+//! Validates orders. An order is valid if an operator of this mesh signed it, that operator is still authorized, and
+//! the order has not expired.
 //!
 //! Each board that an order passes checks the operator. The master alone decides whether the order is in
 //! time, so the clocks of other boards do not matter (rule `master-dates-orders`).
@@ -50,7 +50,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// The order, if it also is in time. For the board that decides.
+    /// The order, if it is authorized and has not expired. For the board that decides.
     pub(crate) fn timely(&self, signed: &SignedOrder) -> Result<Order, OrderError> {
         let order = self.authorised(signed)?;
         let unix = self.time.for_orders(self.now);
@@ -66,8 +66,8 @@ impl CallContext<'_> {
         Ok(order)
     }
 
-    /// The order, if it is not clearly too old. For the board that carries it out: the master has judged it,
-    /// and the two clocks may differ.
+    /// The order, if it is not clearly too old. For the board that executes the order: the master has checked the
+    /// expiry, and the two clocks may differ.
     pub(crate) fn passed_in_time(&self, signed: &SignedOrder) -> Result<Order, OrderError> {
         let order = self.authorised(signed)?;
         order.check_time(self.time.for_orders(self.now).saturating_sub(CLOCKS_APART_MAX))?;

@@ -1,4 +1,4 @@
-//! This node's own identity: its record, its incarnations, and the proof that it was let in.
+//! This node's own identity: its record, its incarnations, and its credentials.
 //!
 //! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
 //! blocks, so a refutation does not wait for a slow disk.
@@ -23,9 +23,9 @@ pub const INCARNATION_LEAP_MAX: u64 = 1 << 32;
 #[derive(Debug)]
 pub struct Myself {
     config: Config,
-    /// The mesh, and the chain of signatures that let this node in.
+    /// The mesh, and the chain of signatures that admits this node.
     pub belonging: Belonging,
-    /// The signed statement of a member that it let this node in.
+    /// The signed statement of the member that admitted this node.
     pub admission: Option<Signed<Admission>>,
     record: NodeRecord,
     signed: Signed<NodeRecord>,
@@ -159,7 +159,7 @@ impl Myself {
         true
     }
 
-    /// The first message on a connection. `answer`: the peer has connected again and said hello again.
+    /// The first message on a connection. `answer`: the peer has reconnected and sent its hello again.
     pub fn hello(&self, answer: bool) -> Hello {
         Hello {
             wire: self.record.board.wire,
@@ -190,7 +190,7 @@ impl Myself {
         Hello { record: seal(&self.config, &record), ..self.hello(false) }
     }
 
-    /// This node's record and proofs, for the other members.
+    /// This node's record and credentials, for the other members.
     pub fn joined(&self) -> Joined {
         Joined {
             record: self.signed.clone(),

@@ -8,7 +8,7 @@ use super::record::{NodeRecord, POWER};
 use crate::base::bounded::List;
 use crate::base::codec;
 
-/// The most boards that one board can switch. So many fit one extension of a record.
+/// The most boards whose power one board can switch. This number fits into one extension of a record.
 pub const SWITCHED_MAX: usize = 32;
 
 /// What the settings of a board allow.
@@ -17,15 +17,15 @@ pub const SWITCHED_MAX: usize = 32;
 pub struct PowerAbilities {
     /// Whether the board has a hook that suspends it.
     pub can_sleep: bool,
-    /// The board may sleep when it has been idle for so many seconds. None: only on an order.
+    /// The idle time after which the board may sleep, seconds. None: only on an order.
     pub sleep_after_s: Option<u32>,
-    /// The board is idle while it runs no instance and uses at most so many percent of its processors.
+    /// The board is idle while it runs no instance and its CPU usage is at most this percentage.
     pub idle_percent: u8,
     /// The network card that wakes the board on a magic packet.
     pub wake_mac: Option<[u8; 6]>,
     /// Its address and the length of its prefix, in the network where that packet must be sent.
     pub wake_network: Option<(Ipv4Addr, u8)>,
-    /// The board cycles another one that has been down for so many seconds. None: only on an order.
+    /// The downtime of another board after which this board power-cycles it, seconds. None: only on an order.
     pub cycle_after_s: Option<u32>,
     /// The boards that it can switch.
     pub switches: List<Switched, SWITCHED_MAX>,
@@ -46,7 +46,7 @@ pub(crate) struct PowerClaims {
     pub(crate) abilities: PowerAbilities,
     /// The highest use of the processors in percent, if the board has been idle for long enough.
     pub(crate) idle: Option<u8>,
-    /// The board runs its hook `suspend` next. Members count it as down at once, and tell nobody.
+    /// The board runs its hook `suspend` next. Members count the board as down at once, without an event.
     pub(crate) is_asleep: bool,
     /// The computer shuts down on purpose.
     pub(crate) is_off: bool,
@@ -73,7 +73,7 @@ impl NodeRecord {
         self.extension(POWER).is_some()
     }
 
-    /// What the board says about power. What cannot be read counts as not said.
+    /// The power claims of the board. Unreadable claims count as absent.
     pub(crate) fn power(&self) -> PowerClaims {
         self.extension(POWER).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
     }

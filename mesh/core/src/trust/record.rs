@@ -202,7 +202,8 @@ impl Signable for NodeRecord {
     const DOMAIN: Domain = Domain::Record;
 }
 
-/// The signed statement of a member that it let `node` in while its ticket was valid. Later hellos need it.
+/// The signed statement of a member that it admitted `node` while the ticket was valid. Later hellos need this
+/// statement.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Admission {
     /// The board that was let in.

@@ -1,7 +1,7 @@
 //! Remote commands: tasks that an operator has signed for one board.
 //!
-//! The signature covers the target and a random challenge of the target. So a command counts on one board, once,
-//! whatever the clocks show, and also after a restart (rule `commands-count-once`). It needs no master.
+//! The signature covers the target and a random challenge of the target. So a command is valid on one board, once,
+//! whatever the clocks show, and also after a restart (rule `commands-count-once`). A command needs no master.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub enum Task {
     Logs(#[serde(deserialize_with = "service_name")] Name),
     /// Run this program with these arguments.
     Exec(List<Text<REQUEST_BYTES_MAX>, WORDS_MAX>),
-    /// Tell about data, or remove it. The answer is JSON.
+    /// List or remove data. The answer is JSON.
     Data(DataTask),
     /// Do something with one service.
     Service(ServiceTask),
@@ -57,31 +57,31 @@ pub struct ServiceTask {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Verb {
-    /// Tell its containers, and how they do.
+    /// Send the containers of the service, and their health.
     Describe,
-    /// Send its output.
+    /// Send the output of the service.
     Logs,
-    /// End it, or one of its containers, and start it again.
+    /// Restart the service, or one of its containers.
     Restart,
-    /// Run a program inside it.
+    /// Run a program inside the service.
     Exec,
-    /// Send files out of it.
+    /// Copy files out of the service.
     GetFiles,
-    /// Put files into it.
+    /// Copy files into the service.
     PutFiles,
-    /// Send what operators have ordered for it, with the secrets.
+    /// Send the stored revisions of the service, with the secrets.
     GetRevisions,
-    /// Keep what an operator has ordered for it.
+    /// Store a revision of the service.
     PutRevision,
     /// Send one of its states.
     GetState,
-    /// Take a state with which it begins.
+    /// Receive an uploaded state, with which the service begins.
     PutState,
     /// Send a part of one of its images, or the archive of one of its imports.
     GetPart,
     /// Take such a part.
     PutPart,
-    /// Send the state that it has taken, to the board on which the service shall begin with it.
+    /// Send the uploaded state to the board on which the service begins.
     GetUpload,
     /// Send what the board has measured.
     GetTelemetry,
@@ -98,7 +98,7 @@ impl ServiceTask {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataTask {
-    /// Tell where a service has its data.
+    /// Report where a service has its data.
     Look {
         /// The service.
         #[serde(deserialize_with = "service_name")]

@@ -44,7 +44,7 @@ pub struct SecretsKey {
     bytes: [u8; 32],
 }
 
-/// The keys of one service on one board, newest first. An update that is taken back needs the second one.
+/// The keys of one service on one board, newest first. A rollback needs the second key.
 pub type KeptKeys = List<SecretsKey, 2>;
 
 /// The secrets do not fit into an order.

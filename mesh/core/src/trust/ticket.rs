@@ -140,7 +140,7 @@ pub struct Ticket {
     seed: Zeroizing<[u8; 32]>,
 }
 
-/// The proof that a key was let in: the chain of signatures, without the secret.
+/// The credential of an admitted key: the chain of signatures, without the secret.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Credential {
     /// The ticket that was used.
@@ -219,7 +219,7 @@ pub struct TicketRequest {
     pub bootstrap: List<Bootstrap, BOOTSTRAP_NODES_MAX>,
 }
 
-/// The host in a multiaddr, as it stands before a port. None if it has none, like an address in memory.
+/// The host of a multiaddr, formatted for `host:port`. None if there is no host, as in an in-memory address.
 pub fn host_in(address: &str) -> Option<String> {
     let mut parts = address.split('/').skip(1);
     match (parts.next(), parts.next()) {

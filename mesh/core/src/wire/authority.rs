@@ -41,7 +41,8 @@ pub struct VoteOk {
     pub granted: bool,
 }
 
-/// The master's heartbeat. It renews the master's lease, and brings the table to boards that lack it.
+/// The master's heartbeat, like `AppendEntries` in Raft. It renews the master's lease, and brings the table to boards
+/// that lack it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct App {
     /// The generation of the master's table. The receiver compares it before anything else.
@@ -52,7 +53,7 @@ pub struct App {
     pub sent: u64,
     /// The length of the lease that the master asks for, milliseconds.
     pub lease_ms: u32,
-    /// The newest version that is chosen.
+    /// The newest committed version.
     pub committed: Version,
     /// The newest table, if the receiver may not have it.
     pub table: Option<Box<Table>>,
@@ -91,11 +92,11 @@ pub struct Depart {
 /// The steps of a board that wants to leave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Intent {
-    /// It asks whether the others can decide without it. This changes nothing.
+    /// The board asks whether the other boards keep a quorum without it. This changes nothing.
     Asks,
-    /// It leaves. The others no longer count on it.
+    /// The board leaves. The other boards no longer rely on it.
     Leaves,
-    /// It stays after all.
+    /// The board stays after all.
     Stays,
 }
 
@@ -108,7 +109,7 @@ pub struct Departure {
     pub word: Word,
 }
 
-/// Whether a board may leave.
+/// The master's verdict on whether a board may leave or stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Word {
     /// Yes. To [`Intent::Asks`]: the board may begin to leave. To [`Intent::Leaves`]: the others now decide
@@ -126,7 +127,7 @@ pub enum Word {
 pub struct Handover {
     /// The term in which the receiver is to be master.
     pub term: Term,
-    /// The sender's last table. It is chosen.
+    /// The sender's last table, which is committed.
     pub last: Version,
     /// How long leases of the sender and of earlier masters may still run, milliseconds.
     pub binds_ms: u32,

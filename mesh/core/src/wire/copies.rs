@@ -16,7 +16,7 @@ pub struct Offer {
     pub id: CheckpointId,
 }
 
-/// The standby, or the board that is being filled, holds this state, verified and durable.
+/// The standby or the future standby holds this state, verified and durable.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stored {
     /// The instance.

@@ -134,8 +134,8 @@ pub struct Renew {
     pub epoch: Epoch,
     /// When it was sent, in nanoseconds on the active's clock. The grantor only sends it back.
     pub sent: u64,
-    /// `sent` of the newest request that this grantor has granted, 0 if there is none in this epoch. It
-    /// proves that the active hears the grantor (rule `round-trip-proof`).
+    /// `sent` of the newest request that this grantor has granted, 0 if there is none in this epoch. It proves that the
+    /// active receives the grants (rule `round-trip-proof`).
     pub acked: u64,
     /// How long the lease of this grantor still runs on the active's clock, milliseconds; 0 if it is over.
     /// From this a grantor that restarted knows what it has promised.
@@ -260,10 +260,10 @@ pub enum Claimed {
     },
     /// The active needs another standby: its own does not answer.
     NeedStandby,
-    /// The active says that the board that is being filled does not answer.
+    /// The active aborts the replacement of its standby, for example because the future standby does not answer.
     AbortFill,
-    /// The active says that the filled board holds at least what the standby holds. The active no longer
-    /// counts on the standby. Without a filled board, the instance wants no standby.
+    /// The future standby holds at least what the standby holds, and the active no longer relies on the standby. If the
+    /// row has no future standby, the instance wants no standby.
     Filled,
     /// The active says that the standby holds a complete state of this epoch.
     Ready,
@@ -289,7 +289,7 @@ pub enum Claimed {
     Begins(CheckpointId),
     /// The active cannot start the instance, and the board that it came from, now its standby, cannot either.
     NeedAnother,
-    /// The new specification has failed its trial. This order is to go on from the base.
+    /// The new specification has failed its trial. This order is to resume from the base state.
     Revert(SpecHash),
     /// The active wants to answer fsyncs without its standby, so that board must not take over. Wire version 4.
     Unready,

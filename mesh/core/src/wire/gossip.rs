@@ -44,8 +44,8 @@ pub struct ProbeAck {
     pub view: u64,
 }
 
-/// Asks another observer whether it heard `subject` itself. The question travels along `route`, and the
-/// [`Answer`] travels back.
+/// Asks another observer whether `subject` answers its probes. The question travels along `route`, and the [`Answer`]
+/// travels back.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ask {
     /// Sent back in the answer.
@@ -61,7 +61,7 @@ pub struct Ask {
     pub at: u8,
 }
 
-/// The answering observer heard `subject` itself. An observer never sends this because others said so.
+/// The sender has had an answer from `subject` directly. An observer never sends this from second-hand knowledge.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Answer {
     /// `seq` of the question.
@@ -76,15 +76,15 @@ pub struct Answer {
     pub at: u8,
 }
 
-/// News for a peer of wire version 1. That version cannot read a message if it does not know one fact in it.
+/// A batch of gossip updates for a peer of wire version 1. That version cannot read a message with an unknown fact.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Facts {
     /// Oldest first.
     pub facts: List<Fact, FACTS_MAX>,
 }
 
-/// News about members. Each fact has its own length, so a board skips kinds that it does not know, and each
-/// fact may grow at its end.
+/// A batch of gossip updates. Each fact has its own length, so a board skips kinds that it does not know, and each fact
+/// may grow at its end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct News {
     /// Oldest first.
@@ -137,14 +137,14 @@ impl<'de> Deserialize<'de> for Item {
     }
 }
 
-/// One fact about members. It is pushed at once, and comparing hashes repairs what was missed.
+/// One gossip update. It is pushed at once, and the comparison of hashes repairs a loss.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fact {
-    /// A board was let in. The fact carries everything that is needed to check this offline.
+    /// A board was admitted. The fact contains everything that is needed to check this offline.
     Joined(Box<Joined>),
     /// A known board signed its record again: it lives, or its record has changed.
     Alive(Box<Signed<NodeRecord>>),
-    /// `by` lost contact with `subject`, and no other observer vouched for it.
+    /// `by` lost contact with `subject`, and no other observer confirmed that `subject` is alive.
     Alert {
         /// The silent member.
         subject: NodeId,
@@ -164,22 +164,22 @@ pub enum Fact {
     Left(Box<Signed<Leave>>),
     /// A ticket or a board was revoked.
     Revoked(Box<Signed<Revocation>>),
-    /// A table was chosen: for a peer of wire version 1.
+    /// A table was committed: for a peer of wire version 1.
     Chosen(Box<Announcement>),
     /// An active says where its service can be reached.
     Serving(Box<Signed<Serving>>),
-    /// A table was chosen.
+    /// A table was committed.
     Table(Box<SignedTable>),
-    /// An earlier change of the voters. It convinces boards that were away.
+    /// An earlier signed change of the voters. Boards that were away need it to verify the table.
     Voters(Box<VoterChange>),
-    /// The order that began this generation of the table. It convinces boards that were away.
+    /// The order that began this generation of the table. Boards that were away need it to verify the table.
     Recovered(Box<SignedOrder>),
     /// The order by which a board that is gone permanently counts as left.
     Forgotten(Box<SignedOrder>),
 }
 
 impl Fact {
-    /// This fact for a peer of wire version 1, if that version has such news.
+    /// This fact for a peer of wire version 1, if that version has this kind of fact.
     pub fn for_version_1(self) -> Option<Self> {
         match self {
             Self::Table(signed) => Some(Self::Chosen(Box::new(signed.announcement))),
@@ -193,7 +193,7 @@ impl Fact {
 /// wire version has it.
 const FACT_KINDS: u8 = 12;
 
-/// A member's record and the proof that it was let in.
+/// A member's record and its credentials.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Joined {
     /// The member's own signed record.
@@ -239,8 +239,7 @@ pub struct Entry {
     pub standing: Standing,
 }
 
-/// The state of a member at one incarnation. Within an incarnation, a state further down replaces one further
-/// up.
+/// The status of a member at one incarnation. Within an incarnation, a later variant overrides an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Standing {
     /// The member is believed to be there.
@@ -275,15 +274,15 @@ mod tests {
         let fact = |n| Fact::Down { subject: PublicKey([n; 32]), incarnation: Incarnation(1) };
         let items = [Item::Known(fact(1)), Item::Later(FACT_KINDS), Item::Known(fact(2))];
         let sent = Message::from(News { facts: List::capped(items) });
-        let Ok(Message::News(news)) = decode(&encode(&sent).unwrap()) else { panic!("not news") };
-        assert_eq!(news.known().facts, List::capped([fact(1), fact(2)]));
+        let Ok(Message::News(batch)) = decode(&encode(&sent).unwrap()) else { panic!("not news") };
+        assert_eq!(batch.known().facts, List::capped([fact(1), fact(2)]));
     }
 
     #[test]
     fn the_last_kind_of_fact_is_known() {
         let last = Fact::Forgotten(Box::new(crate::service::order::samples::run(1)));
-        let news = News::from(Facts { facts: List::capped([last]) });
-        let bytes = codec::encode(&news).unwrap();
-        assert_eq!(codec::decode::<News>(&bytes).unwrap(), news);
+        let batch = News::from(Facts { facts: List::capped([last]) });
+        let bytes = codec::encode(&batch).unwrap();
+        assert_eq!(codec::decode::<News>(&bytes).unwrap(), batch);
     }
 }

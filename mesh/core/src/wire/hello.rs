@@ -1,4 +1,4 @@
-//! Messages that let a board in: the protocol `/hedgerow/hello/1`.
+//! Messages that admit a board: the protocol `/hedgerow/hello/1`.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ use crate::trust::ticket::Credential;
 /// The largest hello, bytes. Strangers can send one.
 pub const HELLO_BYTES_MAX: usize = 8 * 1024;
 
-/// The sender's record and the proof that it was let in.
+/// The sender's record and credentials.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// The lowest and the highest wire version that the sender speaks.
@@ -43,7 +43,7 @@ pub struct Refused {
 /// The sender lets the peer in.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Welcome {
-    /// The proof that lets the peer in again after its ticket has expired.
+    /// The signed admission, which stays valid after the peer's ticket has expired.
     pub admission: Signed<Admission>,
 }
 

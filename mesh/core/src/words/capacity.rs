@@ -1,4 +1,4 @@
-//! Sentences about capacity: what fills a board, and whether the mesh survives the next board failure.
+//! Messages about capacity: the load of a board, and whether the mesh survives the next board failure.
 
 use core::fmt;
 
@@ -6,7 +6,7 @@ use super::{Explain, Terms};
 use crate::interface::capacity::{BoardUse, InstanceUse, Shortage, Survival};
 use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource, SYSTEM_MIB};
 
-/// A sentence names so many instances or boards, and counts the others.
+/// The most instances or boards that a sentence names. The others are only counted.
 const NAMED_MAX: usize = 4;
 
 impl fmt::Display for InstanceUse {

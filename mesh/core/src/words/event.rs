@@ -11,7 +11,7 @@ pub fn sentence(event: &Event, name: &dyn Fn(&NodeId) -> String) -> String {
 
 /// As [`sentence`], with advice in these terms.
 pub fn sentence_in(event: &Event, name: &dyn Fn(&NodeId) -> String, terms: &Terms) -> String {
-    // What peers wrote must not steer a terminal.
+    // Text from peers must not contain terminal control characters.
     Names(name, terms).describe(event).chars().filter(|c| !c.is_control()).collect()
 }
 

@@ -67,8 +67,8 @@ impl Explain for Finding {
             Self::Answers(view) => {
                 write!(f, "it is the board that answers; its view of the mesh: {view}")
             }
-            Self::Watched(heard_ms, rtt_us) => {
-                write!(f, "this board watches it: heard {heard_ms} ms ago, round trip {rtt_us} µs")
+            Self::Watched(answered_ms, rtt_us) => {
+                write!(f, "this board watches it: heard {answered_ms} ms ago, round trip {rtt_us} µs")
             }
             Self::Power(why) => write!(f, "the last decision about its power: it {why}"),
             Self::Awake(why) => write!(f, "it {why}"),
@@ -104,8 +104,8 @@ impl fmt::Display for StandbyFinding {
             Self::Away => f.write_str("holds its state, but is not up, so it cannot take over"),
             Self::CarriesOn(active) => write!(f, "holds its state and takes over if {active} dies"),
             Self::Holds => f.write_str("holds its state"),
-            Self::Replaced(fill) => {
-                write!(f, "holds its state; {fill} is being given the state to replace it")
+            Self::Replaced(future_standby) => {
+                write!(f, "holds its state; {future_standby} is being given the state to replace it")
             }
             Self::Fetching => f.write_str("holds its state, and is getting its images ready"),
             Self::NotFilled => f.write_str("is the standby, but does not hold a usable state yet"),

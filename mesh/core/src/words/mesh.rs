@@ -10,7 +10,7 @@ use crate::policy::placement::NoCapacity;
 use crate::wire::hello::Refusal;
 use crate::words::shell::quote;
 
-/// A board that is down for so long is not merely restarting.
+/// A board that is down for this number of seconds is not merely restarting.
 const DOWN_FOR_LONG_SECONDS: u64 = 3600;
 
 impl Explain for MasterReason {

@@ -1,4 +1,4 @@
-//! Plain text: without characters that a terminal obeys, and dates.
+//! Plain text: removes terminal control characters, and formats dates.
 
 use jiff::Timestamp;
 use jiff::tz::Offset;

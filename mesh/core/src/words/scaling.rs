@@ -83,8 +83,8 @@ pub(crate) fn full((what, percent): (&str, u32), scaling: &Scaling) -> String {
     format!("the emptiest shard has its {what} at {percent} %, above {above} % for {time}")
 }
 
-pub(crate) fn fills(fills: &[Option<(&str, u32)>], scaling: &Scaling) -> String {
-    let each = fills.iter().map(|fill| match fill {
+pub(crate) fn usage_summary(usages: &[Option<(&str, u32)>], scaling: &Scaling) -> String {
+    let each = usages.iter().map(|usage| match usage {
         Some((what, percent)) => format!("{what} {percent} %"),
         None => "unknown".to_owned(),
     });

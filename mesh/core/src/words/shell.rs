@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-/// `word` as a shell reads it back. A plain word stays as it is.
+/// Quotes `word` for a shell. A plain word stays as it is.
 pub fn quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
     match !word.is_empty() && word.chars().all(plain) {
@@ -25,8 +25,8 @@ mod tests {
         for word in ["pi-3", "My Disk (1)/it's here", "", "$HOME `id` \\ \"", "~", "#a", "ä*?[x]"]
         {
             let command = format!("printf %s {}", quote(word));
-            let said = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
-            assert_eq!(String::from_utf8_lossy(&said.stdout), word);
+            let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), word);
         }
         assert_eq!(quote("/var/lib/hedgerow"), "/var/lib/hedgerow");
     }

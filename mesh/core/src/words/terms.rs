@@ -1,4 +1,4 @@
-//! Advice names a command for an operator, and a method for the author of an application.
+//! The vocabulary of advice in messages: commands for an operator, or methods for the author of an application.
 
 use core::fmt;
 
@@ -117,28 +117,28 @@ mod tests {
     #[test]
     fn applications_are_shown_methods_instead_of_commands() {
         let name = || "shop".to_owned();
-        let said = |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
+        let message = |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
         assert_eq!(
-            said(CommandError::NotServing(name())),
+            message(CommandError::NotServing(name())),
             "`shop` cannot be reached at the moment; `Mesh::services` says why"
         );
         assert_eq!(
-            said(CommandError::NoPorts(name())),
+            message(CommandError::NoPorts(name())),
             "`shop` runs, but it has no port: call `port(…)` before `host(…)`"
         );
         assert_eq!(
-            said(CommandError::StandbyUnable("barn".to_owned(), name())),
+            message(CommandError::StandbyUnable("barn".to_owned(), name())),
             "barn is the standby of `shop` but could not start it, so the service stays where it is; `Mesh::why` for \
              `shop` on barn says what is missing there"
         );
-        let other = said(CommandError::NoState("barn".to_owned(), None, name()));
+        let other = message(CommandError::NoState("barn".to_owned(), None, name()));
         assert!(other.contains("`hedgerow --home DATA_DIR states shop`"), "{other}");
     }
 
     #[test]
     fn a_name_that_looks_like_advice_stays_as_it_is() {
         let error = CommandError::NoService("hedgerow ps".to_owned());
-        let said = error.in_terms(Terms::METHODS).to_string();
-        assert!(said.starts_with("no service has the name `hedgerow ps`;"), "{said}");
+        let message = error.in_terms(Terms::METHODS).to_string();
+        assert!(message.starts_with("no service has the name `hedgerow ps`;"), "{message}");
     }
 }

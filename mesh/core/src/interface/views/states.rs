@@ -1,4 +1,4 @@
-//! Enums for the states that views carry as text.
+//! Enums for the statuses that views contain as text.
 //!
 //! The text fields are released, so they stay. Code reads them through the methods in this file.
 

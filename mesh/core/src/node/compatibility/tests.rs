@@ -93,7 +93,7 @@ fn an_optional_extension_changes_nothing_else_in_an_order() {
         assert_eq!(verify(&extended).unwrap(), verify(&plain).unwrap());
         assert_eq!(extended.extensions(), Ok(list(OPTIONAL)));
         assert_eq!(extended.pace(), plain.pace());
-        assert_eq!(extended.given_states(), plain.given_states());
+        assert_eq!(extended.uploaded_states(), plain.uploaded_states());
         assert_eq!(extended.with_extensions(&Extensions::default(), &operator()), Ok(plain));
     }
 }

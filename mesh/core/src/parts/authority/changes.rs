@@ -1,4 +1,5 @@
-//! Changes of the table. Other parts ask for them, and this part has them chosen.
+//! Changes of the table. Other parts request them, and this part gets them chosen: committed by a majority of the
+//! voters.
 //!
 //! All changes that wait go into the next version of the table (rule `batched-changes`). A change names the
 //! revision of the row that it was made for. If the row has changed since, the change is refused, never
@@ -53,7 +54,8 @@ impl Authority {
         self.propose_waiting(ctx);
     }
 
-    /// This board may have supported an active before it became master (rule `voters-extend-lease`).
+    /// Whether the change conflicts with a lease that this board extended as a voter, before it became master (rule
+    /// `voters-extend-lease`).
     fn breaks_promise(&self, ctx: &CallContext<'_>, change: &Change) -> bool {
         change.what.rows().into_iter().any(|(instance, _, next)| {
             self.table.row(instance).is_some_and(|row| self.must_keep(row, next, ctx.now))
@@ -143,8 +145,8 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
             // A takeover may have come first in the same version.
             table.follow_retirement(&record.service);
         }
-        ChangeOf::Power { node, made_for, record } => {
-            table.put_power((*node, *made_for), record.clone())?
+        ChangeOf::Power { node, made_for: base_revision, record } => {
+            table.put_power((*node, *base_revision), record.clone())?
         }
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
@@ -157,13 +159,13 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
 
 fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<(), Verdict> {
     let rows = change.rows();
-    for (instance, made_for, row) in &rows {
+    for (instance, base_revision, row) in &rows {
         let revision = table.row(instance).map(|known| known.revision);
-        if revision != *made_for || (revision.is_none() && row.is_none()) {
+        if revision != *base_revision || (revision.is_none() && row.is_none()) {
             return Err(Verdict::Conflict);
         }
     }
-    let added = rows.iter().filter(|(_, made_for, _)| made_for.is_none()).count();
+    let added = rows.iter().filter(|(_, base_revision, _)| base_revision.is_none()).count();
     let job_of = |row: Option<&Row>| specs.get(&row?.spec)?.later.job.as_ref();
     let is_new_job = |(instance, _, row): &&(&Instance, _, _)| {
         job_of(*row).is_some() && table.job(&instance.service).is_none()
@@ -193,7 +195,7 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
             (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
             (Err(_), None) => {}
         }
-        // A record stays if the master lacks the order of its row.
+        // The job and scaling records stay unchanged if the master lacks the order of their row.
         if instance.ordinal == 0 && row.is_none_or(|row| specs.get(&row.spec).is_some()) {
             table.follow_job(&instance.service, before, job_of(row));
             if is_other_order {

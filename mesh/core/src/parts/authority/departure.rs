@@ -1,9 +1,9 @@
 //! Departure: whether a board may leave the mesh (rule `leave-by-permission`).
 //!
-//! Of three voters, two decide. If two of them left at the same moment, each because it still sees the other
-//! one in the member list, the third would never have a majority again. So a board asks the master first. The
-//! master lists the board as leaving in a chosen table before it agrees. Then no later question, and no later
-//! master, counts on that board.
+//! Two of three voters are a quorum. If two voters left at the same moment, each because it still sees the other in the
+//! member list, the third would never have a majority again. So a board asks the master first. The master lists the
+//! board as leaving in a committed table before it agrees. Then no later decision, and no later master, relies on that
+//! board.
 
 use super::{Authority, Role};
 use crate::base::id::NodeId;
@@ -20,12 +20,12 @@ const NO_REQUEST: u64 = 0;
 impl Authority {
     /// A board wants to leave.
     pub(crate) fn on_depart(&mut self, ctx: &mut CallContext<'_>, from: NodeId, depart: Depart) {
-        if let Some(word) = self.judge_departure(ctx, from, depart.intent) {
-            ctx.send(from, Departure { sent: depart.sent, word });
+        if let Some(verdict) = self.judge_departure(ctx, from, depart.intent) {
+            ctx.send(from, Departure { sent: depart.sent, word: verdict });
         }
     }
 
-    /// Whether this board may leave. `None` if this node cannot say so.
+    /// Whether `node` may leave. `None` if this node cannot decide that.
     pub(crate) fn judge_departure(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -34,16 +34,16 @@ impl Authority {
     ) -> Option<Word> {
         self.leadership(ctx.now)?;
         let listed = self.table.is_leaving(&node);
-        // A change that is not chosen yet may still change the voters. And a master that was elected a moment
-        // ago does not know yet which boards answer.
+        // An uncommitted change may still change the voters. And a newly elected master does not know yet which boards
+        // answer.
         let settled = self.committed == self.table.version
             && self.table.incoming.is_none()
             && self.waiting.is_empty();
         let Role::Leader(leadership) = &self.role else { return None };
         if intent == Intent::Stays {
-            // The board may say this many times. One change is enough.
+            // The board may repeat this message many times. One change is enough.
             if listed && settled {
-                self.note_departure(ctx, node, false);
+                self.record_departure(ctx, node, false);
             }
             return None;
         }
@@ -53,7 +53,7 @@ impl Authority {
         let votes = self.table.voters.contains(&node);
         let replacing = self.new_voters(ctx).next().is_some();
         if votes && !self.can_do_without(ctx, &node) {
-            // A voter that has restarted may keep the newest table back for a moment (rule `voters-extend-lease`).
+            // A voter that has restarted may defer the newest table for a moment (rule `voters-extend-lease`).
             let catches_up = self.has_majority_without(ctx, &node, Version::default());
             return Some(if replacing || catches_up { Word::Wait } else { Word::Needed });
         }
@@ -61,7 +61,7 @@ impl Authority {
             return Some(Word::Go);
         }
         if !listed {
-            self.note_departure(ctx, node, true);
+            self.record_departure(ctx, node, true);
             return Some(Word::Wait);
         }
         // A master never removes itself: it first steps down, and another board becomes master.
@@ -78,16 +78,16 @@ impl Authority {
         let me = ctx.me.id();
         let Role::Leader(leadership) = &self.role else { return false };
         let recent = ctx.now - self.preset.heartbeat * 2;
-        let there = |other: &NodeId| {
+        let is_responsive = |other: &NodeId| {
             let peer = leadership.peer(other);
-            *other == me || (peer.durable >= durable && peer.heard > Some(recent))
+            *other == me || (peer.durable >= durable && peer.answered_at > Some(recent))
         };
         let stays =
             |other: &NodeId| !self.table.is_draining_or_leaving(other) && !has_left(ctx, other);
-        self.table.is_majority(|other| other != node && there(other) && stays(other))
+        self.table.is_majority(|other| other != node && is_responsive(other) && stays(other))
     }
 
-    /// Takes boards off the lists that have left, or that died while they were leaving.
+    /// Removes boards from the lists of drained and leaving boards, if they have left or have died while leaving.
     pub(super) fn forget_departed(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let drained = self.table.drained.iter().filter(|node| has_left(ctx, node));
         let leaving = self.table.leaving.iter();
@@ -113,7 +113,7 @@ impl Authority {
         !self.table.electorate().contains(node) && ctx.members.get(node).is_some_and(down)
     }
 
-    fn note_departure(&mut self, ctx: &mut CallContext<'_>, node: NodeId, leaving: bool) {
+    fn record_departure(&mut self, ctx: &mut CallContext<'_>, node: NodeId, leaving: bool) {
         let what = ChangeOf::Leave { node, leaving };
         self.submit(ctx, Change { id: NO_REQUEST, what, order: None });
     }

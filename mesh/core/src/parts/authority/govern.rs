@@ -28,15 +28,15 @@ impl Authority {
         if !settled || self.leadership(ctx.now).is_none() {
             return;
         }
-        self.note_drained_or_leaving(ctx);
+        self.record_drained_or_leaving(ctx);
         if self.should_step_down(ctx) {
             if !self.hand_over(ctx) {
                 self.step_down(ctx, "this board is to decide no more, and another can");
             }
             return;
         }
-        // New voters have promised earlier masters nothing, and could elect a master that inherits nothing.
-        // They know nothing of this board's support either.
+        // New voters have made no promise to earlier masters, and could elect a master that ignores the inherited
+        // leases. New voters do not know the leases that this board has extended as a voter either.
         if self.forget_departed(ctx) || self.inherits(ctx.now) || self.supports_any(ctx.now) {
             return;
         }
@@ -46,19 +46,19 @@ impl Authority {
         let Role::Leader(leadership) = &mut self.role else { return };
         let learners = fresh.iter().filter(|node| **node != me).copied().collect();
         leadership.set_learners(learners, ctx.now, self.preset.voter_grace);
-        // New voters must have the table and answer now, or the change would stop the mesh. This node may be
-        // one of them, if a joint table that ended its vote made it master.
+        // New voters must have the table and answer now, or the change would stop the mesh. This node may be a new
+        // voter itself: it may have been elected under a joint table (old and new voters) that ended its vote.
         let ready = |node: &NodeId| {
             if *node == me {
                 return self.durable >= self.table.version;
             }
             let peer = leadership.peer(node);
             let recent = ctx.now - self.preset.heartbeat * 2;
-            peer.durable >= self.table.version && peer.heard > Some(recent)
+            peer.durable >= self.table.version && peer.answered_at > Some(recent)
         };
         let is_same = fresh.is_empty() && wanted.len() == self.table.voters.len();
         if is_same {
-            return self.close(ctx);
+            return self.require_signatures(ctx);
         }
         if !fresh.iter().all(ready) {
             return;
@@ -67,9 +67,9 @@ impl Authority {
         self.propose(ctx, |table| table.incoming = Some(incoming));
     }
 
-    /// Proposes the same table again if the last one was chosen while a voter could not sign, and all can. From that
-    /// table on, every board insists on signatures (rule `signed-tables`).
-    fn close(&mut self, ctx: &mut CallContext<'_>) {
+    /// Proposes the same table again if a voter could not sign the last committed table, and all voters can sign now.
+    /// From that table on, every board requires signatures (rule `signed-tables`).
+    fn require_signatures(&mut self, ctx: &mut CallContext<'_>) {
         let signing = |node: &NodeId| can_sign(ctx.members, node);
         if ctx.directory.is_open() && self.table.voters.iter().all(signing) && signing(&ctx.me.id())
         {
@@ -77,7 +77,7 @@ impl Authority {
         }
     }
 
-    /// A joint table was chosen: from now on only the new voters count.
+    /// A joint table (old and new voters) was committed. From now on only the new voters count.
     pub(super) fn finish_voter_change(&mut self, ctx: &mut CallContext<'_>) {
         let Some(incoming) = self.table.incoming.clone() else { return };
         let names = incoming.iter().map(|node| ctx.name_of(node)).collect();
@@ -88,7 +88,7 @@ impl Authority {
         });
     }
 
-    fn note_drained_or_leaving(&mut self, ctx: &CallContext<'_>) {
+    fn record_drained_or_leaving(&mut self, ctx: &CallContext<'_>) {
         let is_draining_or_leaving = self.table.is_draining_or_leaving(&ctx.me.id());
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.drained_or_leaving_since =
@@ -106,12 +106,12 @@ impl Authority {
         let Role::Leader(leadership) = &self.role else { return false };
         let Some(since) = leadership.drained_or_leaving_since else { return false };
         let named = |row: &Row| row.active == me || row.standby == Some(me) || row.fill.is_some();
-        let rests = self.table.rows.iter().any(|row| !row.retiring && named(row));
+        let has_roles = self.table.rows.iter().any(|row| !row.retiring && named(row));
         let waited = ctx.now.since(since) >= SERVICES_MOVE_MAX;
-        (waited || !rests) && self.can_do_without(ctx, &me)
+        (waited || !has_roles) && self.can_do_without(ctx, &me)
     }
 
-    /// The boards that should be voters, as far as this node knows. Voters that are there stay.
+    /// The boards that should be voters, as far as this node knows. Present voters that still answer are kept.
     fn wanted_voters(&self, ctx: &CallContext<'_>) -> Vec<NodeId> {
         let me = ctx.me.id();
         let long_ago = ctx.now - self.preset.voter_grace;
@@ -119,7 +119,7 @@ impl Authority {
             matches!(&self.role, Role::Leader(leadership)
                 if leadership.learns_slowly(node, self.table.version, long_ago))
         };
-        // A voter that cannot sign opens the mesh to false tables (rule `signed-tables`).
+        // With a voter that cannot sign, the mesh cannot detect forged tables (rule `signed-tables`).
         let mut eligible: Vec<(bool, bool, bool, Rank, NodeId)> = ctx
             .members
             .up()
@@ -169,7 +169,7 @@ impl Authority {
     fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
         let left = ctx.members.get(node).is_none_or(|m| m.standing == Standing::Left);
-        let silent_since: Time = leadership.peer(node).heard.unwrap_or(leadership.since());
+        let silent_since: Time = leadership.peer(node).answered_at.unwrap_or(leadership.since());
         left || ctx.now.since(silent_since) >= self.preset.voter_grace
     }
 }

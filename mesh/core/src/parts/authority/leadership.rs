@@ -1,4 +1,4 @@
-//! The work of a master: it sends heartbeats, renews its lease, and has tables chosen.
+//! The work of a master: it sends heartbeats, renews its lease, and gets tables chosen (committed by a majority).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -50,11 +50,11 @@ pub(super) struct Peer {
     /// The peer's incarnation at that answer.
     pub(super) life: Option<Incarnation>,
     /// When the peer's last answer arrived.
-    pub(super) heard: Option<Time>,
+    pub(super) answered_at: Option<Time>,
     /// The newest table that is durable on that board.
     pub(super) durable: Version,
     table_sent: Option<(Version, Time)>,
-    /// Its signature of the newest table that it signed.
+    /// The peer's signature of the newest table that the peer has signed.
     signed: Option<Signed>,
 }
 
@@ -68,8 +68,8 @@ struct Signed {
 
 impl Peer {
     /// The signature of this statement.
-    fn signature(&self, what: &Confirmation) -> Option<Signature> {
-        let of = |signed: &Signed| (signed.version, signed.open) == (what.version, what.open);
+    fn signature(&self, confirmation: &Confirmation) -> Option<Signature> {
+        let of = |signed: &Signed| (signed.version, signed.open) == (confirmation.version, confirmation.open);
         self.signed.filter(of).map(|signed| signed.signature)
     }
 }
@@ -151,8 +151,8 @@ impl Leadership {
 impl Authority {
     /// Does what is due: steps down without a lease, sends heartbeats, proposes changes.
     pub(super) fn lead(&mut self, ctx: &mut CallContext<'_>) {
-        self.note_peers(ctx);
-        self.note_issued(ctx);
+        self.update_peers(ctx);
+        self.record_issued(ctx);
         let Role::Leader(leadership) = &mut self.role else { return };
         let end = leadership.lease_end(&self.table, ctx.now, self.preset.lease).unwrap_or_default();
         if ctx.now >= end.max(leadership.deadline) {
@@ -184,13 +184,13 @@ impl Authority {
         if Time(ok.sent) > ctx.now || ok.durable > self.table.version {
             return ctx.misbehaved(from, "an answer to a heartbeat that was never sent");
         }
-        peer.heard = Some(ctx.now);
+        peer.answered_at = Some(ctx.now);
         peer.durable = peer.durable.max(ok.durable);
         if ok.sent != 0 {
             peer.acked = peer.acked.max(Some(Time(ok.sent)));
-            peer.life = ctx.life_of(&from);
+            peer.life = ctx.incarnation_of(&from);
         }
-        self.note_issued(ctx);
+        self.record_issued(ctx);
         self.count_acks(ctx);
     }
 
@@ -201,23 +201,23 @@ impl Authority {
         if signs.version != self.table.version || self.committed >= signs.version {
             return;
         }
-        let what = Confirmation::of(&self.table, ctx.me.id(), ctx.members);
-        // A voter that has not heard yet that another one was updated signs something else. It signs again with the
-        // next heartbeat.
-        if what.is_signed(&from, &signs.signature) {
-            let (version, open, signature) = (what.version, what.open, signs.signature);
+        let confirmation = Confirmation::of(&self.table, ctx.me.id(), ctx.members);
+        // A voter that does not know yet that another voter was updated signs a different confirmation. The voter signs
+        // again with the next heartbeat.
+        if confirmation.is_signed(&from, &signs.signature) {
+            let (version, open, signature) = (confirmation.version, confirmation.open, signs.signature);
             peer.signed = Some(Signed { version, open, signature });
             self.count_acks(ctx);
         }
     }
 
     /// The signatures of the newest table.
-    fn signatures(&self, ctx: &CallContext<'_>, what: &Confirmation) -> Signatures {
+    fn signatures(&self, ctx: &CallContext<'_>, confirmation: &Confirmation) -> Signatures {
         let Role::Leader(leadership) = &self.role else { return Signatures::default() };
         let me = ctx.me.id();
         let signature = |node: &NodeId| match *node == me {
-            true => Some(what.sign(ctx.me.keypair())),
-            false => leadership.peer(node).signature(what),
+            true => Some(confirmation.sign(ctx.me.keypair())),
+            false => leadership.peer(node).signature(confirmation),
         };
         let voters = self.table.electorate().into_iter();
         Signatures::capped(voters.filter_map(|node| Some((node, signature(&node)?))))
@@ -232,13 +232,13 @@ impl Authority {
             return;
         }
         let signing = can_sign(ctx.members, &me);
-        let what = Confirmation::of(&self.table, me, ctx.members);
+        let confirmation = Confirmation::of(&self.table, me, ctx.members);
         let durable = |node: &NodeId| match *node == me {
             true => self.durable >= version,
             false => {
                 let peer = leadership.peer(node);
                 let must_sign = signing && can_sign(ctx.members, node);
-                peer.durable >= version && (!must_sign || peer.signature(&what).is_some())
+                peer.durable >= version && (!must_sign || peer.signature(&confirmation).is_some())
             }
         };
         if !self.table.is_majority(durable) {
@@ -252,10 +252,10 @@ impl Authority {
         });
         let announcement = Announcement { master: me, table: self.table.clone() };
         let announced = match signing {
-            true => SignedTable { announcement, open: what.open, by: self.signatures(ctx, &what) },
+            true => SignedTable { announcement, open: confirmation.open, by: self.signatures(ctx, &confirmation) },
             false => announcement.into(),
         };
-        // The proof that the next voters may decide is durable before the table in which they do.
+        // The signed table that authorizes the next voters must be durable before the first table of these voters.
         ctx.follow(&announced);
         self.announcement = Some(announced);
         self.settle_changes();
@@ -269,7 +269,7 @@ impl Authority {
         change(&mut self.table);
         self.table.version.number += 1;
         self.persist_table(ctx);
-        self.note_peers(ctx);
+        self.update_peers(ctx);
         self.send_heartbeats(ctx);
     }
 
@@ -278,8 +278,8 @@ impl Authority {
         let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
         for (node, peer) in &mut leadership.peers {
             ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
-            // A board that has the last version gets the next one at once. So tables do not pile up before a
-            // slow disk.
+            // Only a board that has stored the last version gets the next version at once. So tables do not queue up at
+            // a slow disk.
             let due = peer.table_sent.is_none_or(|(version, sent)| {
                 peer.durable >= version || ctx.now.since(sent) >= RESEND
             });
@@ -304,7 +304,7 @@ impl Authority {
     }
 
     /// Keeps one entry for each voter and each learner, and for no other board.
-    fn note_peers(&mut self, ctx: &CallContext<'_>) {
+    fn update_peers(&mut self, ctx: &CallContext<'_>) {
         let me = ctx.me.id();
         let mut wanted = self.table.electorate();
         let Role::Leader(leadership) = &mut self.role else { return };
@@ -316,7 +316,7 @@ impl Authority {
         }
     }
 
-    pub(super) fn note_issued(&mut self, ctx: &CallContext<'_>) {
+    pub(super) fn record_issued(&mut self, ctx: &CallContext<'_>) {
         let lease = self.preset.lease;
         let Role::Leader(leadership) = &mut self.role else { return };
         if let Some(end) = leadership.lease_end(&self.table, ctx.now, lease) {
@@ -331,12 +331,12 @@ mod tests {
     use super::*;
     use crate::base::bounded::List;
     use crate::base::promises::Preset;
-    use crate::parts::call_context::samples::{Surroundings, at};
+    use crate::parts::call_context::samples::{TestBoard, at};
 
     /// The master was elected by a joint table that ended its own vote. It replaces a voter that is gone.
     #[test]
     fn a_master_without_a_vote_can_get_one() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let me = around.joins();
         let (one, two) = (around.peer(1), around.peer(2));
         let gone = crate::base::id::PublicKey([9; 32]);
@@ -347,7 +347,7 @@ mod tests {
         authority.committed = version;
         let mut leadership = Leadership::new(me, at(0), Preset::LAN.lease);
         let answers =
-            Peer { acked: Some(at(90)), heard: Some(at(100)), durable: version, ..Peer::default() };
+            Peer { acked: Some(at(90)), answered_at: Some(at(100)), durable: version, ..Peer::default() };
         leadership.peers = BTreeMap::from([(one, answers), (two, answers)]);
         authority.role = Role::Leader(Box::new(leadership));
         authority.govern(&mut around.ctx(100));
@@ -355,10 +355,10 @@ mod tests {
         assert!([one, two, me].iter().all(|node| incoming.contains(node)), "{incoming:?}");
     }
 
-    /// The answer that chose the version before came so late that the master had no lease at that moment.
+    /// The answer that committed the previous version came so late that the master had no lease at that moment.
     #[test]
     fn a_waiting_change_is_proposed_as_soon_as_the_master_has_a_lease_again() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let me = around.joins();
         let (one, two) = (around.peer(1), around.peer(2));
         let mut table = Table { voters: List::capped([me, one, two]), ..Table::default() };
@@ -370,7 +370,7 @@ mod tests {
         let acked = |authority: &mut Authority, ms: u64| {
             let answers = Peer {
                 acked: Some(at(ms)),
-                heard: Some(at(ms)),
+                answered_at: Some(at(ms)),
                 durable: version,
                 ..Peer::default()
             };

@@ -61,11 +61,11 @@ pub fn place(table: &Table, members: &Members, node: &NodeId) -> u32 {
 mod tests {
     use super::*;
     use crate::base::bounded::List;
-    use crate::parts::call_context::samples::Surroundings;
+    use crate::parts::call_context::samples::TestBoard;
 
     #[test]
     fn each_voter_has_its_own_place_and_a_drained_one_has_the_last() {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let mut voters = [1, 2, 3].map(|number| board.peer(number));
         voters.sort();
         let mut table = Table { voters: List::capped(voters), ..Table::default() };
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn reachability_counts_first_then_class_then_memory_then_cores() {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let node = board.peer(1);
         let member = board.members.get(&node).expect("a member").clone();
         let rank = |change: fn(&mut crate::trust::record::NodeRecord)| {

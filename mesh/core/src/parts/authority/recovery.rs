@@ -1,9 +1,9 @@
 //! Forced recovery: an operator says that a majority of the voters is gone permanently (rule `forced-recovery`).
 //!
-//! The board on which the operator gives the order makes a table of the next *generation*, with itself as the
-//! only voter. Every version of that table is above every version of older generations, so boards that return
-//! accept it as soon as they hear of it. Until then a service may run twice, if boards that were called dead
-//! live on in another part of the network. The operator accepts this risk.
+//! The board on which the operator gives the order makes a table of the next *generation*, with itself as the only
+//! voter. Every version of that table is above every version of older generations, so returning boards accept the table
+//! as soon as they receive it. Until then a service may run twice, if boards that were declared dead still run in
+//! another partition. The operator accepts this risk.
 //!
 //! The board decides nothing at first. It asks all boards that are up for their newest table, because the
 //! last takeover may be known only to the board that took over. If two operators recover one mesh in two
@@ -54,15 +54,15 @@ impl Authority {
         if newest.is_majority(|node| !dead.contains(node)) {
             return Err(NotRecovered::EnoughLive);
         }
-        // This board may have heard of a recovery whose table has not come yet.
+        // This board may know of a recovery whose table has not arrived yet.
         let last = newest.version.generation.max(ctx.directory.voters().generation());
         let generation = last.next(&signed.hash());
-        // Boards that insist on signatures need an order that names this board and the generation.
-        let given = alone.is_some() || !ctx.directory.voters().is_open();
-        if given && (*begins, *alone) != (generation.number(), Some(ctx.me.id())) {
+        // Boards that require signatures need an order that names this board and the generation.
+        let must_match = alone.is_some() || !ctx.directory.voters().is_open();
+        if must_match && (*begins, *alone) != (generation.number(), Some(ctx.me.id())) {
             return Err(NotRecovered::OtherState);
         }
-        // The proof is durable before the table.
+        // The signed recovery order must be durable before the table.
         if ctx.directory.recover(signed, order) {
             ctx.remember_voters();
         }

@@ -25,14 +25,14 @@ use crate::state::table::Version;
 use crate::wire::WIRE_HANDS_OVER;
 use crate::wire::authority::{Handover, Word};
 
-/// What this board gave to a successor, or got as one.
+/// The state of a leadership transfer, as the former master or as the successor.
 #[derive(Default, Debug)]
 pub(super) struct Succession {
     /// The term for which this board has voted for a successor, and its last table as master.
-    given: Option<(Term, Version)>,
+    handed_over: Option<(Term, Version)>,
     /// The term for which this board is the successor.
-    taken: Option<Term>,
-    /// Until then, leases that earlier masters granted may run.
+    successor_in: Option<Term>,
+    /// Leases that earlier masters granted may run until this time.
     inherited_until: Time,
 }
 
@@ -43,22 +43,22 @@ impl Authority {
         let Role::Leader(_) = &self.role else {
             return self.has_handed_over() && ctx.directory.version().term < self.term;
         };
-        let has_hope = self.judge_withdrawal(ctx, &ctx.me.id()) != Word::Needed
+        let is_possible = self.judge_withdrawal(ctx, &ctx.me.id()) != Word::Needed
             && self.table.voters.iter().any(|node| self.could_inherit(ctx, node));
-        if has_hope && self.waiting.is_empty() {
+        if is_possible && self.waiting.is_empty() {
             self.hand_over(ctx);
         }
-        has_hope
+        is_possible
     }
 
     /// Steps down in favour of a successor. Returns false, and does nothing, if no voter could lead at once.
     pub(super) fn hand_over(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let Some(successor) = self.successor(ctx) else { return false };
-        self.note_issued(ctx);
+        self.record_issued(ctx);
         self.step_down(ctx, &format!("it hands its role over to {}", ctx.name_of(&successor)));
         self.term.0 += 1;
         self.vote = Some(successor);
-        self.succession.given = Some((self.term, self.table.version));
+        self.succession.handed_over = Some((self.term, self.table.version));
         self.persist_term(ctx, 0);
         true
     }
@@ -86,7 +86,7 @@ impl Authority {
         self.table.voters.iter().filter(is_ready).filter_map(order).min().map(|(.., node)| node)
     }
 
-    /// Whether that board may become master in this way.
+    /// Whether `node` may become the successor.
     fn could_inherit(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let board = ctx.members.get(node).map(|member| &member.record.board);
         *node != ctx.me.id()
@@ -97,12 +97,12 @@ impl Authority {
 
     /// Whether this board has voted for a successor in the present term.
     pub fn has_handed_over(&self) -> bool {
-        self.succession.given.is_some_and(|(term, _)| term == self.term)
+        self.succession.handed_over.is_some_and(|(term, _)| term == self.term)
     }
 
     /// Sends the vote for the successor, now that it is durable.
     pub(super) fn send_handover(&self, ctx: &mut CallContext<'_>, successor: NodeId) {
-        let Some((term, last)) = self.succession.given else { return };
+        let Some((term, last)) = self.succession.handed_over else { return };
         // The promise covers this board's leases as master, and those that it inherited itself.
         let binds_ms = self.promise.until().since(ctx.now).as_nanos().div_ceil(1_000_000);
         let binds_ms = u32::try_from(binds_ms).unwrap_or(u32::MAX);
@@ -114,22 +114,22 @@ impl Authority {
         let follows = self.master == Some(from) && self.term.0.checked_add(1) == Some(vote.term.0);
         let is_current = self.durable == vote.last && self.table.version == vote.last;
         // A forgotten promise may be one to another master (rule `restart-silence`).
-        let may = self.may_be_master(ctx) && ctx.now >= self.silent_until;
-        if !follows || !is_current || !may {
+        let is_eligible = self.may_be_master(ctx) && ctx.now >= self.silent_until;
+        if !follows || !is_current || !is_eligible {
             return;
         }
         let until = ctx.now + promised(Duration::from_millis(u64::from(vote.binds_ms)));
         self.succession.inherited_until = self.succession.inherited_until.max(until);
         self.promise.hold_until(until);
         self.enter_term(ctx, vote.term);
-        self.succession.taken = Some(vote.term);
+        self.succession.successor_in = Some(vote.term);
         self.become_candidate(ctx, BTreeSet::from([from]));
     }
 
     /// Whether this board is the successor in the present term. Its promise to the last master does not keep it from
     /// winning then.
     pub(super) fn is_successor(&self) -> bool {
-        self.succession.taken == Some(self.term)
+        self.succession.successor_in == Some(self.term)
     }
 
     /// Whether an active may still run on a lease of an earlier master.

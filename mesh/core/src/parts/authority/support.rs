@@ -1,9 +1,9 @@
 //! Support: while no master answers, a majority of the voters extends the leases of services (rule
 //! `voters-extend-lease`).
 //!
-//! Only a table can take a service from its active, and only a majority of the voters can choose a table. So a
-//! voter can promise something that needs no master: "I write no table that takes this instance from you". Any
-//! majority that chooses such a table has one voter of the majority that has promised.
+//! Only a table can take a service from its active, and only a majority of the voters can commit a table. So a voter
+//! can make a promise that needs no master: "I write no table that takes this instance from you". Any majority that
+//! commits such a table includes a voter of the majority that has promised.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::wire::failover::{Support, WantSupport};
 /// The promises of this voter. Each is to the active that its table names, so there is at most one for each row.
 pub(super) type Supported = BTreeMap<Instance, Promise>;
 
-/// The voters and the actives of the newest written table, as a hash, and the version from which on they are the same.
+/// A hash of the voters and the actives in the newest written table, and the version in which they last changed.
 #[derive(Debug)]
 pub(super) struct Holders {
     hash: blake3::Hash,
@@ -40,7 +40,7 @@ impl Holders {
         Self { hash: hasher.finalize(), since: table.version }
     }
 
-    /// This table is being written.
+    /// Updates the hash for a table that is being written.
     pub(super) fn follow(&mut self, table: &Table) {
         let next = Self::of(table);
         if next.hash != self.hash {
@@ -61,9 +61,10 @@ impl Authority {
         let row = self.table.row(&instance)?;
         let votes = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
         let is_active = row.active == from && row.epoch == epoch && !row.lost;
-        // A table that waits for the promises to end must not wait forever. If its master has died, nothing waits.
+        // A table that waits for the promises to end must not wait forever. The table no longer counts if its master
+        // has died.
         let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
-        // After a power cut, this voter knows only from its disk which tables it must keep back.
+        // After a power cut, this voter knows only from its disk which tables it must defer.
         let is_durable = self.durable >= self.holders.since;
         if !votes || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
             return None;

@@ -1,4 +1,4 @@
-//! The authority of one board alone, with a disk that writes at once.
+//! Tests of the authority part of a single board, with a disk that writes at once.
 
 mod candidate;
 mod master;
@@ -8,7 +8,7 @@ mod voter;
 
 use super::*;
 use crate::interface::io::Effect;
-use crate::parts::call_context::samples::{self, Surroundings};
+use crate::parts::call_context::samples::{self, TestBoard};
 use crate::state::table::{Row, Voters};
 use crate::state::voters::Confirmation;
 use crate::wire::Message;
@@ -16,15 +16,15 @@ use crate::wire::authority::{App, AppOk, PreVote, PreVoteOk, Signs, Vote, VoteOk
 
 /// All times here count from this one, in milliseconds. An answer with `sent` 0 does not count for a lease.
 const START: u64 = 1_000;
-/// The term in which the bench's first table was chosen.
+/// The term in which the first table of the fixture was committed.
 const BEFORE: Term = Term(4);
 
 fn at(ms: u64) -> Time {
     samples::at(START + ms)
 }
 
-struct Bench {
-    around: Surroundings,
+struct Fixture {
+    around: TestBoard,
     authority: Authority,
     me: NodeId,
     /// The other two voters.
@@ -32,10 +32,10 @@ struct Bench {
     two: NodeId,
 }
 
-impl Bench {
+impl Fixture {
     /// One of three voters, linked to the other two. It remembers their table, and that it promised a lease.
     fn remembering(lease_ms: u32, rows: Vec<Row>) -> Self {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let (me, one, two) = (around.joins(), around.peer(1), around.peer(2));
         let version = Version { term: BEFORE, number: 7, ..Version::default() };
         let voters = List::capped([me, one, two]);
@@ -49,7 +49,7 @@ impl Bench {
         Self::remembering(0, Vec::new())
     }
 
-    /// The master of the next term, elected at `ms`, with a chosen table.
+    /// The master of the next term, elected at `ms`, with a committed table.
     fn elected(ms: u64) -> Self {
         Self::elected_with(ms, Vec::new())
     }
@@ -69,9 +69,9 @@ impl Bench {
     fn act(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Authority, &mut CallContext<'_>),
+        call: impl FnOnce(&mut Authority, &mut CallContext<'_>),
     ) -> Vec<Effect> {
-        what(&mut self.authority, &mut self.around.ctx(START + ms));
+        call(&mut self.authority, &mut self.around.ctx(START + ms));
         let mut seen = Vec::new();
         loop {
             let effects = self.around.effects();
@@ -100,9 +100,9 @@ impl Bench {
     fn sent(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Authority, &mut CallContext<'_>),
+        call: impl FnOnce(&mut Authority, &mut CallContext<'_>),
     ) -> Vec<Message> {
-        let effects = self.act(ms, what).into_iter();
+        let effects = self.act(ms, call).into_iter();
         let sent = effects.filter_map(|effect| match effect {
             Effect::Send { message: Message::Signs(_), .. } => None,
             Effect::Send { message, .. } => Some(message),
@@ -112,13 +112,13 @@ impl Bench {
     }
 
     /// These boards confirm what the master has just sent.
-    fn answered_by(&mut self, ms: u64, those: &[NodeId]) -> Vec<Effect> {
+    fn answered_by(&mut self, ms: u64, peers: &[NodeId]) -> Vec<Effect> {
         let mut seen = Vec::new();
-        for node in those {
+        for node in peers {
             let (term, durable) = (self.authority.term, self.authority.table.version);
             let number = if *node == self.one { 1 } else { 2 };
-            let what = Confirmation::of(&self.authority.table, self.me, &self.around.members);
-            let signature = what.sign(samples::board(number, |_| ()).keypair());
+            let confirmation = Confirmation::of(&self.authority.table, self.me, &self.around.members);
+            let signature = confirmation.sign(samples::board(number, |_| ()).keypair());
             let signs = Signs { version: durable, signature };
             seen.extend(self.act(ms, |a, ctx| a.on_signs(ctx, *node, &signs)));
             let ok = AppOk { term, sent: at(ms).0, durable };
@@ -127,11 +127,11 @@ impl Bench {
         seen
     }
 
-    /// Heartbeats from `from` to `to`, which these boards answer.
-    fn beats(&mut self, from: u64, to: u64, those: &[NodeId]) {
+    /// Sends heartbeats from the time `from` to the time `to`. The boards in `peers` answer.
+    fn beats(&mut self, from: u64, to: u64, peers: &[NodeId]) {
         for ms in (from..=to).step_by(250) {
             self.act(ms, Authority::handle_timeout);
-            self.answered_by(ms, those);
+            self.answered_by(ms, peers);
         }
     }
 
@@ -161,7 +161,7 @@ fn a_candidate_with_a_slow_disk_waits_until_votes_can_be_durable() {
     let tries_again = |fsync_ms| {
         let mut authority = Authority::new(Preset::LAN, VoterState::default(), None, at(0));
         authority.slow_disk = Duration::from_millis(fsync_ms);
-        authority.schedule_retry(&mut Surroundings::new().ctx(START));
+        authority.schedule_retry(&mut TestBoard::new().ctx(START));
         authority.next_attempt
     };
     // The rank delay and the jitter add a little time.
@@ -176,8 +176,8 @@ fn a_candidate_with_a_slow_disk_waits_until_votes_can_be_durable() {
 
 #[test]
 fn a_slow_disk_is_noticed_at_once_and_forgotten_slowly() {
-    let mut bench = Bench::new();
-    let stored = |bench: &mut Bench, from, to| {
+    let mut bench = Fixture::new();
+    let stored = |bench: &mut Fixture, from, to| {
         bench.authority.persist_term(&mut bench.around.ctx(START + from), 0);
         let stored = DurableVote::Term(bench.authority.stored);
         bench.authority.on_stored(&mut bench.around.ctx(START + to), stored);
@@ -190,7 +190,7 @@ fn a_slow_disk_is_noticed_at_once_and_forgotten_slowly() {
 
 #[test]
 fn two_overlapping_writes_are_measured_from_the_first_one() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.authority.persist_table(&mut bench.around.ctx(START));
     bench.authority.persist_term(&mut bench.around.ctx(START + 300), 0);
     let stored = DurableVote::Table(bench.authority.table.version);
@@ -200,7 +200,7 @@ fn two_overlapping_writes_are_measured_from_the_first_one() {
 
 #[test]
 fn a_founder_is_the_only_voter_and_founds_only_once() {
-    let mut around = Surroundings::new();
+    let mut around = TestBoard::new();
     let me = around.joins();
     let mut authority = Authority::new(Preset::LAN, VoterState::default(), None, at(0));
     authority.found(&mut around.ctx(START));
@@ -213,7 +213,7 @@ fn a_founder_is_the_only_voter_and_founds_only_once() {
 
 #[test]
 fn a_former_master_is_bound_by_its_leases_and_waits_before_it_asks_for_votes() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let changed = VoteOk { term: Term(BEFORE.0 + 2), granted: false };
     let one = bench.one;
     let effects = bench.act(100, |a, ctx| a.on_vote_ok(ctx, one, changed));
@@ -228,7 +228,7 @@ fn a_former_master_is_bound_by_its_leases_and_waits_before_it_asks_for_votes() {
 
 #[test]
 fn a_board_without_a_vote_checks_only_now_and_then() {
-    let mut around = Surroundings::new();
+    let mut around = TestBoard::new();
     let (me, one) = (around.joins(), around.peer(1));
     let table = Table { voters: List::capped([one]), ..Table::default() };
     let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
@@ -242,9 +242,9 @@ fn a_board_without_a_vote_checks_only_now_and_then() {
 
 #[test]
 fn after_a_restart_a_voter_is_silent_for_its_longest_promise() {
-    let bench = Bench::remembering(1_500, Vec::new());
+    let bench = Fixture::remembering(1_500, Vec::new());
     let free = at(0) + promised(Duration::from_millis(1_500));
     assert_eq!((bench.authority.silent_until, bench.authority.next_attempt), (free, free));
-    let bench = Bench::remembering(0, Vec::new());
+    let bench = Fixture::remembering(0, Vec::new());
     assert!(bench.authority.silent_until <= at(0) && bench.authority.next_attempt == at(0));
 }

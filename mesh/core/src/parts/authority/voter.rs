@@ -1,5 +1,5 @@
-//! The voter: answers candidates and masters. Each of its promises is durable before the answer leaves, as
-//! far as a restart must not forget it (rule `durable-before-sent`).
+//! The voter: answers candidates and masters. Whatever a restart must not forget of a promise is durable before the
+//! answer is sent (rule `durable-before-sent`).
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -35,8 +35,8 @@ impl Authority {
         let newer_here = question.last < self.table.version;
         let free = !self.is_bound(ctx);
         let granted = free && !newer_here && question.term > self.term;
-        // A refusal carries this board's own term. Otherwise a candidate that is behind would ask for the
-        // same term forever.
+        // A refusal contains this board's own term. Otherwise a candidate that is behind would ask for the same term
+        // forever.
         let term = if granted { question.term } else { self.term };
         ctx.send(from, PreVoteOk { term, granted });
         if free && newer_here && self.may_ask_for_votes(ctx) {
@@ -89,7 +89,7 @@ impl Authority {
                 Some(table) if app.generation > generation => {
                     match ctx.directory.voters().are_those_of(&table) {
                         true => self.adopt(ctx, *table),
-                        false => ctx.ask_for_proof([from]),
+                        false => ctx.request_voter_changes([from]),
                     }
                 }
                 _ => {}
@@ -167,7 +167,7 @@ impl Authority {
         }
     }
 
-    /// Answers a heartbeat, and says which table is durable here. Signs that table until it is chosen.
+    /// Answers a heartbeat with the version of the table that is durable here. Signs that table until it is committed.
     fn confirm(&self, ctx: &mut CallContext<'_>, master: NodeId, sent: u64) {
         let durable = self.complete(ctx);
         let me = ctx.me.id();
@@ -175,26 +175,26 @@ impl Authority {
         let asked =
             durable == self.table.version && durable > self.committed && durable.term == self.term;
         if asked && can_sign(ctx.members, &me) && can_sign(ctx.members, &master) {
-            let what = Confirmation::of(&self.table, master, ctx.members);
-            let signature = what.sign(ctx.me.keypair());
+            let confirmation = Confirmation::of(&self.table, master, ctx.members);
+            let signature = confirmation.sign(ctx.me.keypair());
             ctx.send(master, Signs { version: durable, signature });
         }
         ctx.send(master, AppOk { term: self.term, sent, durable });
     }
 
-    /// Takes the table that the master of this term sent last, as soon as every order that it names is here
-    /// (rule `orders-with-table`). Otherwise the master's disk might be lost, and this board might be elected
-    /// with a table that no board can complete: no later master could have a table chosen.
+    /// Stores the table that the master of this term sent last, as soon as every order that the table names is here
+    /// (rule `orders-with-table`). Otherwise the master's disk might be lost, and this board might be elected with a
+    /// table whose orders no board has. No later master could then commit a table.
     pub(crate) fn take_offered(&mut self, ctx: &mut CallContext<'_>) {
-        let of_now = |(term, table): &(Term, Box<Table>)| {
+        let is_current = |(term, table): &(Term, Box<Table>)| {
             *term == self.term && table.version > self.table.version
         };
-        let Some((term, table)) = self.offered.take().filter(of_now) else { return };
+        let Some((term, table)) = self.offered.take().filter(is_current) else { return };
         // This board must know the voters of the table. Otherwise, if the master dies, nobody can prove to the
         // other boards that these are the voters (rule `signed-tables`).
         if !ctx.directory.voters().are_those_of(&table) {
             self.offered = Some((term, table));
-            ctx.ask_for_proof(self.master);
+            ctx.request_voter_changes(self.master);
             return;
         }
         if ctx.specs.missing(&table).next().is_some() {
@@ -212,8 +212,8 @@ impl Authority {
 
     /// The version of this board's durable table, if every order that it names is here too.
     fn complete(&self, ctx: &CallContext<'_>) -> Version {
-        let whole = ctx.specs.missing(&self.table).next().is_none();
-        if whole { self.durable } else { Version::default() }
+        let has_all_orders = ctx.specs.missing(&self.table).next().is_none();
+        if has_all_orders { self.durable } else { Version::default() }
     }
 
     /// The tables whose orders this board needs: its newest one, and one that waits for its orders.
@@ -248,15 +248,15 @@ impl Authority {
         }
     }
 
-    /// Whether that board may be master, as far as this one knows (rule `signed-tables`). If not, and its table is
-    /// newer, this board asks for the proof that the voters have changed. The other board repeats its message.
+    /// Whether `node` may be master, as far as this board knows (rule `signed-tables`). If not, and `node` has a newer
+    /// table, this board asks for the signed tables that prove the change of voters. `node` repeats its message.
     fn may_lead(&self, ctx: &mut CallContext<'_>, node: NodeId, table: Version) -> bool {
         let announced = ctx.directory.newest().map(|newest| newest.table.electorate());
         let may = ctx.directory.voters().may_vote(&node)
             || self.table.electorate().contains(&node)
             || announced.is_some_and(|voters| voters.contains(&node));
         if !may && table > self.table.version {
-            ctx.ask_for_proof([node]);
+            ctx.request_voter_changes([node]);
         }
         may
     }

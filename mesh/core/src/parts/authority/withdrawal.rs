@@ -14,27 +14,27 @@ use crate::parts::call_context::CallContext;
 use crate::state::members::Members;
 use crate::wire::authority::{Withdraw, Withdrawal, Word};
 
-/// A board that has said that it stops counts as stopped for this long, unless it restarts earlier.
+/// A board that has announced its stop counts as stopped for this long, unless it restarts earlier.
 const WITHDRAWN_FOR: Duration = Duration::from_secs(30);
 /// While a board withdraws, the heartbeat rate rises by this factor. The board waits for the voters' answers, and for
 /// fresh leases of actives that replace it as their standby.
 const HEARTBEAT_SPEEDUP: u32 = 8;
 
 impl Authority {
-    /// A board is about to stop. It may be this one.
+    /// Handles the announcement that a board is about to stop. The sender may be this board.
     pub(crate) fn on_withdraw(
         &mut self,
         ctx: &mut CallContext<'_>,
         from: NodeId,
         withdraw: Withdraw,
     ) {
-        // Every voter notes it, since it may be master in a moment.
+        // Every voter records the announcement, since any voter may be master in a moment.
         self.withdrawn.retain(|_, (_, until)| ctx.now < *until);
         self.withdrawn.insert(from, (withdraw.life, ctx.now + WITHDRAWN_FOR));
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.advance_heartbeat(self.preset.heartbeat / HEARTBEAT_SPEEDUP);
-        let word = self.judge_withdrawal(ctx, &from);
-        ctx.send(from, Withdrawal { sent: withdraw.sent, word });
+        let verdict = self.judge_withdrawal(ctx, &from);
+        ctx.send(from, Withdrawal { sent: withdraw.sent, word: verdict });
     }
 
     /// Whether this master, or its successor, keeps a lease without that board.
@@ -57,10 +57,10 @@ impl Authority {
     pub(super) fn supports(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
         let (peer, recent) = (leadership.peer(node), ctx.now - self.preset.heartbeat * 2);
-        peer.acked > Some(recent) && peer.life == ctx.life_of(node) && ctx.links.is_usable(node)
+        peer.acked > Some(recent) && peer.life == ctx.incarnation_of(node) && ctx.links.is_usable(node)
     }
 
-    /// Whether that board has said that it stops, and has not restarted since.
+    /// Whether that board has announced its stop, and has not restarted since.
     pub(super) fn withdraws(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         self.withdrawn(ctx.members, ctx.now).any(|withdrawn| withdrawn == *node)
     }
@@ -71,8 +71,8 @@ impl Authority {
         members: &'a Members,
         now: Time,
     ) -> impl Iterator<Item = NodeId> + 'a {
-        self.withdrawn.iter().filter_map(move |(node, (life, until))| {
-            (now < *until && members.get(node)?.incarnation() <= *life).then_some(*node)
+        self.withdrawn.iter().filter_map(move |(node, (incarnation, until))| {
+            (now < *until && members.get(node)?.incarnation() <= *incarnation).then_some(*node)
         })
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn history(
     keep: KeepStates,
 ) -> Vec<CheckpointId> {
     let (mut hours, mut days) = (BTreeSet::new(), BTreeSet::new());
-    let mut is_newest_of_its = |unix: u64| {
+    let mut is_newest_of_period = |unix: u64| {
         let new = |periods: &mut BTreeSet<u64>, seconds: u64, most: u16| {
             periods.len() < usize::from(most) && periods.insert(unix / seconds)
         };
@@ -27,7 +27,7 @@ pub(super) fn history(
         let of_day = new(&mut days, DAY, keep.daily);
         of_hour || of_day
     };
-    states.rev().filter(|(_, unix)| is_newest_of_its(*unix)).map(|(id, _)| id).collect()
+    states.rev().filter(|(_, unix)| is_newest_of_period(*unix)).map(|(id, _)| id).collect()
 }
 
 #[cfg(test)]
@@ -65,7 +65,7 @@ mod tests {
         let leap = 1_000 * 600;
         for ahead in [-400_000_i64, 3 * 365 * DAY as i64] {
             let clock = |unix: u64| match unix {
-                // It is wrong for an hour, and then right again.
+                // The clock is wrong for an hour, and then right again.
                 wrong if (leap..leap + HOUR).contains(&wrong) => wrong.saturating_add_signed(ahead),
                 right => right,
             };

@@ -1,4 +1,5 @@
-//! Captures of a service with the write log. They are rare, unless the log or a board that joins needs one.
+//! When to capture a service with the write log. Captures are rare, with two exceptions. A *repair* capture restarts a
+//! broken log. A *catch-up* capture gives a joining board all writes that were acknowledged without that board.
 
 use core::time::Duration;
 
@@ -14,11 +15,11 @@ const BACKOFF_EXPONENT_MAX: u32 = 6;
 /// The backoff is reset if the log stays intact for this long after a delay.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 
-/// What the captures of an instance have done for its log.
+/// The capture schedule of an instance with the write log.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
-    /// The newest [proof](HostedLog::proof) that has its state.
-    proved: Option<u64>,
+    /// The number of the newest [catch-up request](HostedLog::catch_up) whose capture has succeeded.
+    completed_catch_up: Option<u64>,
     /// Until then, targets that follow the log need no timed capture.
     fresh_until: Time,
     /// How many captures in a row were made for a log that no target could follow.
@@ -30,18 +31,19 @@ pub(super) struct Logged {
 }
 
 impl Logged {
-    /// The proof that still needs a capture.
-    pub(super) fn open_proof(&self, log: Option<&HostedLog>) -> Option<u64> {
-        log?.proof.filter(|proof| self.proved != Some(*proof))
+    /// The number of the catch-up request that still needs a capture.
+    pub(super) fn pending_catch_up(&self, log: Option<&HostedLog>) -> Option<u64> {
+        log?.catch_up.filter(|catch_up| self.completed_catch_up != Some(*catch_up))
     }
 
     /// Whether fsyncs or a claim may wait for the next capture.
-    pub(super) fn is_asking(&self, log: Option<&HostedLog>) -> bool {
+    pub(super) fn requests_capture(&self, log: Option<&HostedLog>) -> bool {
         let is_wanted = log.is_some_and(|log| log.wants_state) && self.paused_until(log).is_none();
-        is_wanted || self.open_proof(log).is_some()
+        is_wanted || self.pending_catch_up(log).is_some()
     }
 
-    /// When the log gets its next state, if it must wait for that. On a full disk, each state repairs it only for a moment.
+    /// The end of the backoff before the next repair, if a backoff applies. On a full disk, each repair lasts only for
+    /// a moment.
     pub(super) fn paused_until(&self, log: Option<&HostedLog>) -> Option<Time> {
         let may_wait = |log: &HostedLog| log.wants_state && !log.is_followed && !log.holds_fsyncs;
         (log.is_some_and(may_wait) && self.repairs > 1).then_some(self.repair_at)
@@ -73,16 +75,16 @@ impl Logged {
     pub(super) fn on_captured(
         &mut self,
         log: Option<&HostedLog>,
-        proof: Option<u64>,
+        catch_up: Option<u64>,
         (since, now): (Time, Time),
     ) -> Option<Time> {
-        self.proved = proof.or(self.proved);
+        self.completed_catch_up = catch_up.or(self.completed_catch_up);
         self.fresh_until = since + FOLLOWED_INTERVAL;
         if core::mem::take(&mut self.is_repairing) {
             self.repair_at = now + REPAIR_BACKOFF * (1 << (self.repairs - 1));
         }
-        let is_wanted = self.is_asking(log);
-        self.open_proof(log).map(|_| now).or(is_wanted.then_some(now + REPAIR_BACKOFF))
+        let is_wanted = self.requests_capture(log);
+        self.pending_catch_up(log).map(|_| now).or(is_wanted.then_some(now + REPAIR_BACKOFF))
     }
 
     /// The newest state cannot be read, or its capture has failed. The log may continue only after that state.

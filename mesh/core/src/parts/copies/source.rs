@@ -26,7 +26,7 @@ pub const COMMITS_MAX: usize = 64;
 const READERS_MAX: usize = 16;
 /// An offer without an answer is repeated after this time.
 pub(super) const OFFER_RETRY: Duration = Duration::from_millis(500);
-/// A board whose disk takes no state gets the next offer after this time.
+/// A board that cannot store states gets the next offer after this time.
 const UNABLE_RETRY: Duration = Duration::from_secs(5);
 /// An offer keeps the link to its target open for this long.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
@@ -45,7 +45,7 @@ const REPORT_EVERY_FAILURES: u32 = 60;
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two such waits.
 const SUCCESSOR_COOLDOWN: Duration = Duration::from_secs(40);
-/// Captures pause a service for at most 1/N of the time, unless it asks for commits.
+/// Captures pause a service for at most 1/N of the time, unless the service asks for commits.
 const INTERVAL_PER_PAUSE: u32 = 20;
 /// The shortest time between two captures, whatever a service file says.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -67,19 +67,19 @@ pub struct Source {
     /// When the next capture is due.
     next_at: Time,
     /// While the next capture waits for the standby's successor: the end of that wait.
-    waits: Option<Time>,
+    successor_wait_until: Option<Time>,
     /// The next capture does not wait for the successor before this time.
-    waits_again: Time,
+    next_successor_wait: Time,
     /// The state that each target is fetching, and when it was last offered.
     offered: BTreeMap<NodeId, (CheckpointId, Time)>,
     /// When each target was last asked for a state, or confirmed one. An idle service forgets this after a while.
     asked: BTreeMap<NodeId, Time>,
-    commits: Vec<Waiting>,
+    commits: Vec<PendingCommit>,
     /// The commands that wait for a capture, each with the number of that capture once it has begun.
     readers: Vec<(OpId, Option<u64>)>,
     /// True if the next capture is the last one before a handover. The service then stays frozen.
     closing: bool,
-    /// True after that capture. Another one would let the service continue.
+    /// True after the last capture before a handover. A further capture would thaw the service.
     closed: bool,
     /// True if an operator asked for the next capture. That state is pinned.
     is_manual: bool,
@@ -102,12 +102,12 @@ pub(super) struct Capturing {
     is_manual: bool,
     /// The state that is still the newest one if nothing has changed.
     unless: Option<CheckpointId>,
-    /// The [proof](HostedLog::proof) that it is made for.
-    proof: Option<u64>,
+    /// The number of the [catch-up request](HostedLog::catch_up) that this capture answers.
+    catch_up: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingCommit {
     ticket: u64,
     /// The number of the capture that contains this commit. `None`: that capture has not begun.
     part_of: Option<u64>,
@@ -124,8 +124,8 @@ impl Source {
             capturing: None,
             newest: None,
             next_at: now,
-            waits: None,
-            waits_again: now,
+            successor_wait_until: None,
+            next_successor_wait: now,
             offered: BTreeMap::new(),
             asked: BTreeMap::new(),
             commits: Vec::new(),
@@ -168,7 +168,7 @@ impl Source {
     pub(super) fn due(&self) -> Option<Time> {
         let offers = self.offered.values().map(|(_, at)| *at + OFFER_RETRY);
         let commits = self.commits.iter().filter_map(|commit| commit.until);
-        let next_at = self.capture_at().max(self.waits.unwrap_or_default());
+        let next_at = self.capture_at().max(self.successor_wait_until.unwrap_or_default());
         let capture = (self.wants_capture() && self.capturing.is_none()).then_some(next_at);
         offers.chain(commits).chain(capture).min()
     }
@@ -181,7 +181,7 @@ impl Source {
     fn is_awaited(&self) -> bool {
         let commits = self.commits.iter().any(|commit| commit.part_of.is_none());
         let asked = self.closing || self.is_manual || self.has_new_reader();
-        commits || asked || self.logged.is_asking(self.log())
+        commits || asked || self.logged.requests_capture(self.log())
     }
 
     fn capture_at(&self) -> Time {
@@ -194,8 +194,8 @@ impl Source {
         paused.map_or(at, |until| until.min(at))
     }
 
-    /// Whether a capture is worth it. Without a target, or while all targets still fetch the last state, it
-    /// would only wear the disk.
+    /// Whether a capture is useful. Without a target, or while all targets still fetch the last state, a capture would
+    /// only wear the disk.
     fn wants_capture(&self) -> bool {
         if !self.hosting.began_is_durable || self.closed {
             return false;
@@ -204,14 +204,14 @@ impl Source {
             return true;
         }
         let asked = self.closing || self.commits.iter().any(|commit| commit.part_of.is_none());
-        let asked = asked || self.logged.is_asking(self.log());
+        let asked = asked || self.logged.requests_capture(self.log());
         // A base of an earlier epoch does not count: the service has changed since.
         let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
-        let taken = newest.is_none_or(|(newest, _)| {
+        let has_free_target = newest.is_none_or(|(newest, _)| {
             let busy = |node: &NodeId| self.offered.get(node).is_some_and(|(id, _)| *id == newest);
             !self.hosting.targets.iter().all(busy)
         });
-        let worth_it = !self.hosting.targets.is_empty() && (taken || asked);
+        let worth_it = !self.hosting.targets.is_empty() && (has_free_target || asked);
         let anyway = self.log().is_some_and(|log| log.captures_anyway);
         (self.hosting.runs || self.closing || anyway) && (worth_it || self.is_manual)
     }
@@ -233,28 +233,27 @@ impl Source {
         }
     }
 
-    /// Whether the next capture waits for the standby's successor, which holds `confirmed`. If the standby
-    /// takes states faster, the successor would never hold as much and could never replace it (rule
+    /// Whether the next capture waits for the standby's successor, which holds `confirmed`. If the standby stores
+    /// states faster, the successor would never catch up, and could never replace the standby (rule
     /// `filled-holds-as-much`).
     fn waits_for_successor(&mut self, confirmed: Option<CheckpointId>, now: Time) -> bool {
         let newest = self.newest.map(|(newest, _)| newest);
-        // The first state that the successor fetches is a complete one and may take long, so nothing waits
-        // for it.
+        // The first transfer to the successor is a full copy and may take long, so no capture waits for it.
         let has_first = confirmed.is_some_and(|id| id.epoch == self.hosting.epoch);
-        let late = |commit: &Waiting| {
+        let late = |commit: &PendingCommit| {
             commit.until.is_some_and(|until| until <= now + SUCCESSOR_TIMEOUT * 2)
         };
-        let hurries = self.closing || self.is_manual || self.commits.iter().any(late);
-        let hurries = hurries || self.logged.is_asking(self.log());
-        if self.hosting.successor.is_none() || !has_first || confirmed >= newest || hurries {
-            self.waits = None;
-        } else if self.waits.is_none() && now >= self.waits_again {
-            self.waits = Some(now + SUCCESSOR_TIMEOUT);
-            self.waits_again = now + SUCCESSOR_TIMEOUT + SUCCESSOR_COOLDOWN;
-        } else if self.waits.is_some_and(|until| until <= now) {
-            self.waits = None;
+        let is_urgent = self.closing || self.is_manual || self.commits.iter().any(late);
+        let is_urgent = is_urgent || self.logged.requests_capture(self.log());
+        if self.hosting.successor.is_none() || !has_first || confirmed >= newest || is_urgent {
+            self.successor_wait_until = None;
+        } else if self.successor_wait_until.is_none() && now >= self.next_successor_wait {
+            self.successor_wait_until = Some(now + SUCCESSOR_TIMEOUT);
+            self.next_successor_wait = now + SUCCESSOR_TIMEOUT + SUCCESSOR_COOLDOWN;
+        } else if self.successor_wait_until.is_some_and(|until| until <= now) {
+            self.successor_wait_until = None;
         }
-        self.waits.is_some()
+        self.successor_wait_until.is_some()
     }
 
     /// Whether a message of `node` about a state counts in this epoch.
@@ -264,9 +263,9 @@ impl Source {
     }
 
     /// Makes captures rarer if the service is paused for too long.
-    fn stretch(&mut self, stood_ms: u32, since: Time) {
+    fn limit_pause_share(&mut self, stood_ms: u32, since: Time) {
         let least = Duration::from_millis(u64::from(stood_ms)) * INTERVAL_PER_PAUSE;
-        self.stretched = Some(least).filter(|least| *least > self.every());
+        self.stretched = Some(least).filter(|least| *least > self.interval());
         // A waiting request has set an earlier time.
         if !self.is_awaited() && !self.hosting.rests {
             self.next_at = self.next_at.max(since + least);
@@ -283,7 +282,7 @@ impl Source {
     }
 
     /// A capture has failed. Whatever waited for it waits for the next one.
-    fn try_again(&mut self, failed: &Capturing, now: Time) {
+    fn schedule_retry(&mut self, failed: &Capturing, now: Time) {
         self.next_at = now + CAPTURE_RETRY * (1 << self.failed.min(BACKOFF_EXPONENT_MAX));
         self.is_manual |= failed.is_manual;
         for commit in &mut self.commits {
@@ -293,30 +292,30 @@ impl Source {
         self.logged.on_no_state();
     }
 
-    /// Takes new facts about the same epoch.
+    /// Applies an update of the same epoch.
     fn follow(&mut self, hosting: Hosting, now: Time) {
-        let has_turned = self.hosting.rests != hosting.rests;
-        let (runs, was_asking) = (self.hosting.runs, self.logged.is_asking(self.log()));
+        let idle_changed = self.hosting.rests != hosting.rests;
+        let (runs, was_asking) = (self.hosting.runs, self.logged.requests_capture(self.log()));
         self.hosting = hosting;
-        if has_turned && !self.has_new_reader() {
+        if idle_changed && !self.has_new_reader() {
             // The state of a job is captured when its run ends, and during a long run.
-            let wait = if self.hosting.rests { Duration::ZERO } else { self.every() };
+            let wait = if self.hosting.rests { Duration::ZERO } else { self.interval() };
             self.next_at = now + if self.closing { Duration::ZERO } else { wait };
         }
-        // Captures of a folder at rest may fail, too.
+        // With the write log, the folder of a stopped service is captured too. These captures may fail as well.
         let is_new_run =
             if self.log().is_some() { runs != self.hosting.runs } else { !self.hosting.runs };
         if is_new_run {
             self.failed = 0;
             self.logged.on_another_run();
         }
-        let is_news = !was_asking || has_turned || is_new_run;
-        if is_news && self.failed == 0 && self.logged.is_asking(self.log()) {
+        let is_new_request = !was_asking || idle_changed || is_new_run;
+        if is_new_request && self.failed == 0 && self.logged.requests_capture(self.log()) {
             self.next_at = now;
         }
     }
 
-    fn every(&self) -> Duration {
+    fn interval(&self) -> Duration {
         let least = if self.hosting.rests { IDLE_JOB_INTERVAL } else { INTERVAL_MIN };
         Duration::from_millis(u64::from(self.replicate.every_ms)).max(least)
     }
@@ -371,7 +370,7 @@ impl Copies {
                 self.sources.insert(instance.clone(), source);
             }
         }
-        self.give_base(ctx, &instance);
+        self.use_base_as_newest(ctx, &instance);
         if retargeted && let Some(source) = self.sources.get(&instance) {
             let to = List::capped(source.hosting.targets.iter().copied());
             ctx.out.push(Effect::Serve { instance: instance.clone(), to });
@@ -385,7 +384,7 @@ impl Copies {
     }
 
     /// Until the service starts in this epoch, the base that the row names is the newest state.
-    fn give_base(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+    fn use_base_as_newest(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
         let Some(source) = self.sources.get_mut(instance) else { return };
         let base = source.hosting.base;
         let base = base.filter(|base| ctx.holdings.own(instance).any(|own| own == *base));
@@ -499,7 +498,7 @@ impl Copies {
         }
         let timeout = Duration::from_millis(u64::from(source.replicate.commit_timeout_ms));
         let until = (!timeout.is_zero()).then_some(ctx.now + timeout);
-        source.commits.push(Waiting { ticket, part_of: None, since: ctx.now, until });
+        source.commits.push(PendingCommit { ticket, part_of: None, since: ctx.now, until });
         source.next_at = ctx.now;
         self.proceed(ctx, instance);
     }
@@ -538,13 +537,13 @@ impl Copies {
                 let fetched = |id: &CheckpointId| source.offered.values().any(|(o, _)| o == id);
                 source.captured_at.retain(|id, _| fetched(id));
                 source.captured_at.insert(id, capturing.since);
-                source.stretch(capture.stood_ms, capturing.since);
+                source.limit_pause_share(capture.stood_ms, capturing.since);
                 let (log, times) = (source.hosting.log.as_ref(), (capturing.since, ctx.now));
-                if let Some(asked_at) = source.logged.on_captured(log, capturing.proof, times) {
+                if let Some(asked_at) = source.logged.on_captured(log, capturing.catch_up, times) {
                     source.next_at = source.next_at.min(asked_at);
                 }
-                let proof = |it| Notice::Proof(instance.clone(), (id.epoch, it), id);
-                self.notices.extend(capturing.proof.map(proof));
+                let catch_up = |it| Notice::Proof(instance.clone(), (id.epoch, it), id);
+                self.notices.extend(capturing.catch_up.map(catch_up));
                 if capture.unchanged {
                     source.asked.retain(|_, at| ctx.now < *at + QUERY_INTERVAL);
                     let mut targets = source.hosting.targets.iter();
@@ -560,7 +559,7 @@ impl Copies {
                 }
             }
             Err(why) => {
-                source.try_again(&capturing, ctx.now);
+                source.schedule_retry(&capturing, ctx.now);
                 if source.failed % REPORT_EVERY_FAILURES == REPORT_AFTER_FAILURES {
                     self.notices.push(Notice::Trouble(instance.clone(), why.clone()));
                 }
@@ -586,18 +585,18 @@ impl Copies {
         instance: &Instance,
         states: &[CheckpointId],
     ) {
-        let (spoilt, unpinned) = ctx.holdings.take(instance, states);
-        let Some(last) = spoilt.last() else { return };
+        let (corrupt, unpinned) = ctx.holdings.take(instance, states);
+        let Some(last) = corrupt.last() else { return };
         let why =
             format!("its state {}/{} here cannot be read: check the disk", last.epoch.0, last.seq);
         ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
         if unpinned {
-            Self::note_pins(ctx, instance);
+            Self::record_pins(ctx, instance);
         }
         if let Some(source) = self.sources.get_mut(instance) {
-            source.offered.retain(|_, (id, _)| !spoilt.contains(id));
+            source.offered.retain(|_, (id, _)| !corrupt.contains(id));
             let last_one = source.capturing.as_ref().is_some_and(|capturing| capturing.last);
-            let newest = source.newest.is_some_and(|(newest, _)| spoilt.contains(&newest));
+            let newest = source.newest.is_some_and(|(newest, _)| corrupt.contains(&newest));
             if newest {
                 source.logged.on_no_state();
             }
@@ -634,7 +633,7 @@ impl Copies {
         self.proceed(ctx, instance);
     }
 
-    /// The disk of another board takes no state.
+    /// Another board cannot store a state on its disk.
     pub(crate) fn on_unstorable(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -649,7 +648,7 @@ impl Copies {
         if let Some((_, at)) = source.offered.get_mut(&from) {
             *at = ctx.now + (UNABLE_RETRY - OFFER_RETRY);
         }
-        if ctx.holdings.note_unable(instance, from, ctx.now) {
+        if ctx.holdings.record_unable(instance, from, ctx.now) {
             let why = format!("{} cannot store it: {why}", ctx.name_of(&from));
             ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
         }
@@ -668,15 +667,15 @@ impl Copies {
             let last = source.closing;
             let is_manual = core::mem::take(&mut source.is_manual);
             let is_wanted = source.logged.on_capture(source.hosting.log.as_ref(), ctx.now);
-            let proof = source.logged.open_proof(source.log());
+            let catch_up = source.logged.pending_catch_up(source.log());
             let unless = source
                 .newest
                 .map(|(newest, _)| newest)
                 .filter(|newest| !last && !is_wanted && newest.epoch == id.epoch)
                 .filter(|newest| ctx.holdings.own(instance).any(|own| own == *newest));
             source.capturing =
-                Some(Capturing { id, since: ctx.now, last, is_manual, unless, proof });
-            source.next_at = ctx.now + source.every();
+                Some(Capturing { id, since: ctx.now, last, is_manual, unless, catch_up });
+            source.next_at = ctx.now + source.interval();
             for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
                 commit.part_of = Some(id.seq);
             }

@@ -93,7 +93,8 @@ impl Copies {
         }
     }
 
-    /// A newer table is known. Removes states that it no longer needs, and takes offers that came before it.
+    /// A newer table is known. Removes states that the table no longer needs, and accepts offers that arrived before
+    /// the table.
     pub(crate) fn on_table(&mut self, ctx: &mut CallContext<'_>) {
         let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
         for instance in held {
@@ -155,15 +156,15 @@ impl Copies {
             return self.keep(ctx, instance, Vec::new());
         };
         let row = row.clone();
-        ctx.holdings.note_seen(instance, generation);
+        ctx.holdings.record_seen(instance, generation);
         self.pin_abandoned_state(ctx, &row);
         let mut wanted = self.kept_by_source(ctx, instance);
         wanted.push(row.base);
         wanted.extend(ctx.holdings.pinned(instance));
         wanted.extend(older);
         wanted.extend(ctx.holdings.start_of(&row));
-        // The last two states of the lineage. If the newest one cannot be used, there is another. And the
-        // first state of a new epoch comes as a delta to one of the former epoch.
+        // Keep the last two states of the present and the previous epoch. If the newest state cannot be used, there is
+        // another. And the first state of a new epoch comes as a delta to a state of the previous epoch.
         let follows = |id: &CheckpointId| id.epoch == row.epoch || id.epoch == row.previous;
         wanted.extend(ctx.holdings.own(instance).rev().filter(follows).take(2));
         if !row.ready || row.lost {
@@ -194,8 +195,8 @@ impl Copies {
         let instance = row.instance();
         let is_manual = row.previous == Epoch::default() && row.base != CheckpointId::default();
         let before = |id: &CheckpointId| is_manual && id.epoch < row.epoch && *id > row.base;
-        let beside = |id: &CheckpointId| id.epoch > row.epoch;
-        let newest = ctx.holdings.own(&instance).rev().find(|id| before(id) || beside(id));
+        let is_later_epoch = |id: &CheckpointId| id.epoch > row.epoch;
+        let newest = ctx.holdings.own(&instance).rev().find(|id| before(id) || is_later_epoch(id));
         if let Some(id) = newest {
             Self::pin(ctx, &instance, id);
         }
@@ -204,26 +205,26 @@ impl Copies {
     /// Pins a state. It is then kept across restarts, until enough others are pinned.
     pub(crate) fn pin(ctx: &mut CallContext<'_>, instance: &Instance, id: CheckpointId) {
         if ctx.holdings.pin(instance, id) {
-            Self::note_pins(ctx, instance);
+            Self::record_pins(ctx, instance);
         }
     }
 
     /// Writes to the journal which states are pinned.
-    pub(super) fn note_pins(ctx: &mut CallContext<'_>, instance: &Instance) {
+    pub(super) fn record_pins(ctx: &mut CallContext<'_>, instance: &Instance) {
         let states = List::capped(ctx.holdings.pinned(instance));
         let record = Record::Pinned { instance: instance.clone(), states };
         ctx.persist(record, Purpose::Memory);
     }
 }
 
-/// The history of an instance that its specification wants, newest first. A board that has no part in the service
-/// any more keeps its older states, too: it may be the only one that has them.
+/// The history of an instance that its specification wants, newest first. A board without a role in the service keeps
+/// its older states, too: it may be the only board that has them.
 fn older_states(ctx: &CallContext<'_>, instance: &Instance) -> Vec<CheckpointId> {
     let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
     let Some(row) = row else { return Vec::new() };
     match ctx.specs.get(&row.spec) {
         Some(spec) => history(ctx.holdings.dated(instance), spec.later.keep_states),
-        // An operator has changed the specification. The new one may be in transit, and boards without a part in the
+        // An operator has changed the specification. The new one may be in transit, and boards without a role in the
         // service never get it.
         None => ctx.holdings.own(instance).rev().collect(),
     }
@@ -249,7 +250,7 @@ fn is_wanted(ctx: &CallContext<'_>, instance: &Instance, id: CheckpointId, from:
     row.is_some_and(|row| {
         let mine = row.standby == Some(me) || row.fill == Some(me);
         // Until the service starts in this epoch, the base is the newest state.
-        let of_now = row.epoch == id.epoch || row.base == id;
-        of_now && row.active == from && mine && row.active != me
+        let is_current = row.epoch == id.epoch || row.base == id;
+        is_current && row.active == from && mine && row.active != me
     })
 }

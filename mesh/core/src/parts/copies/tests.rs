@@ -6,7 +6,7 @@ use super::*;
 use crate::base::bounded::Text;
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::io::{Capture, CommitOutcome, Transferred};
-use crate::parts::call_context::samples::{Surroundings, at};
+use crate::parts::call_context::samples::{TestBoard, at};
 use crate::service::order::Action;
 use crate::service::order::samples::{order, spec};
 use crate::service::spec::{Commit, KeepStates, ServiceSpec};
@@ -17,7 +17,7 @@ use crate::wire::Message;
 use crate::wire::copies::Stored;
 
 /// The captures and the offers that the active has asked for.
-fn asked(board: &mut Surroundings) -> (Vec<CheckpointId>, Vec<CheckpointId>) {
+fn captures_and_offers(board: &mut TestBoard) -> (Vec<CheckpointId>, Vec<CheckpointId>) {
     let (mut captures, mut offers) = (Vec::new(), Vec::new());
     for effect in board.effects() {
         match effect {
@@ -30,7 +30,7 @@ fn asked(board: &mut Surroundings) -> (Vec<CheckpointId>, Vec<CheckpointId>) {
 }
 
 /// An active with two states. The standby holds the first one and has an offer for the second one.
-fn active(board: &mut Surroundings) -> (Copies, Instance, NodeId, [CheckpointId; 2]) {
+fn active(board: &mut TestBoard) -> (Copies, Instance, NodeId, [CheckpointId; 2]) {
     let (standby, hosting) = runs(board);
     let (instance, epoch) = (kv(), hosting.epoch);
     let mut copies = Copies::default();
@@ -41,12 +41,12 @@ fn active(board: &mut Surroundings) -> (Copies, Instance, NodeId, [CheckpointId;
     copies.on_stored(&mut board.ctx(20), standby, &stored);
     copies.handle_timeout(&mut board.ctx(60_000));
     copies.on_captured(&mut board.ctx(60_010), &instance, states[1], Ok(Capture::default()));
-    assert_eq!(asked(board), (states.to_vec(), states.to_vec()));
+    assert_eq!(captures_and_offers(board), (states.to_vec(), states.to_vec()));
     (copies, instance, standby, states)
 }
 
 /// The standby, and the description of an instance that runs in its third epoch.
-fn runs(board: &mut Surroundings) -> (NodeId, Hosting) {
+fn runs(board: &mut TestBoard) -> (NodeId, Hosting) {
     let standby = board.peer(1);
     let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
     spec.replicate.commit = Commit::Standby;
@@ -74,25 +74,25 @@ fn kv() -> Instance {
 
 #[test]
 fn a_rotten_state_is_no_longer_offered_and_the_next_capture_replaces_it() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     copies.handle_timeout(&mut board.ctx(120_000));
-    assert_eq!(asked(&mut board), (vec![], vec![states[1]]), "the offer is repeated");
+    assert_eq!(captures_and_offers(&mut board), (vec![], vec![states[1]]), "the offer is repeated");
     copies.on_spoilt(&mut board.ctx(120_010), &instance, &states[1..]);
     let next = CheckpointId { seq: 3, ..states[0] };
-    assert_eq!(asked(&mut board), (vec![next], vec![]));
+    assert_eq!(captures_and_offers(&mut board), (vec![next], vec![]));
     assert_eq!(board.holdings.own(&instance).collect::<Vec<_>>(), states[..1]);
     // A confirmation that was in transit is no misbehaviour: that state was captured.
     let stored = Stored { instance: instance.clone(), id: states[1] };
     copies.on_stored(&mut board.ctx(120_020), standby, &stored);
     assert_eq!(board.holdings.confirmed(&instance, &standby), Some(states[1]));
     copies.on_captured(&mut board.ctx(120_030), &instance, next, Ok(Capture::default()));
-    assert_eq!(asked(&mut board).1, [next]);
+    assert_eq!(captures_and_offers(&mut board).1, [next]);
 }
 
 #[test]
 fn a_commit_without_changes_is_answered_by_the_state_that_the_standby_holds() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     let stored = Stored { instance: instance.clone(), id: states[1] };
     copies.on_stored(&mut board.ctx(60_020), standby, &stored);
@@ -112,14 +112,14 @@ fn a_commit_without_changes_is_answered_by_the_state_that_the_standby_holds() {
     assert!(board.holdings.own(&instance).all(|own| own != next));
     // The standby may have lost its copies since.
     copies.handle_timeout(&mut board.ctx(91_000));
-    let next = asked(&mut board).0[0];
+    let next = captures_and_offers(&mut board).0[0];
     copies.on_captured(&mut board.ctx(91_010), &instance, next, Ok(unchanged));
-    assert_eq!(asked(&mut board).1, [states[1]]);
+    assert_eq!(captures_and_offers(&mut board).1, [states[1]]);
 }
 
 #[test]
 fn a_state_from_a_handover_that_was_given_up_is_not_the_last_one_of_the_next() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     copies.on_stored(
         &mut board.ctx(60_020),
@@ -127,38 +127,38 @@ fn a_state_from_a_handover_that_was_given_up_is_not_the_last_one_of_the_next() {
         &Stored { instance: instance.clone(), id: states[1] },
     );
     copies.close(&mut board.ctx(70_000), &instance, true);
-    let first = asked(&mut board).0[0];
+    let first = captures_and_offers(&mut board).0[0];
     copies.close(&mut board.ctx(73_000), &instance, false);
     copies.close(&mut board.ctx(73_200), &instance, true);
     copies.take_notices();
     copies.on_captured(&mut board.ctx(75_000), &instance, first, Ok(Capture::default()));
     assert!(!copies.take_notices().iter().any(|notice| matches!(notice, Notice::Final(..))));
-    assert_eq!(asked(&mut board).0.len(), 1, "the last state is captured anew");
+    assert_eq!(captures_and_offers(&mut board).0.len(), 1, "the last state is captured anew");
 }
 
 #[test]
 fn after_the_last_state_of_an_epoch_no_commit_lets_the_service_go_on() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, _, _) = active(&mut board);
     copies.close(&mut board.ctx(70_000), &instance, true);
-    let last = asked(&mut board).0[0];
+    let last = captures_and_offers(&mut board).0[0];
     // A connection of a hosted service is a task of its own, which is not frozen.
     copies.on_commit(&mut board.ctx(70_010), &instance, 7);
     copies.on_captured(&mut board.ctx(70_020), &instance, last, Ok(Capture::default()));
     copies.handle_timeout(&mut board.ctx(140_000));
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     copies.close(&mut board.ctx(150_000), &instance, false);
-    assert_eq!(asked(&mut board).0.len(), 1, "the handover was given up");
+    assert_eq!(captures_and_offers(&mut board).0.len(), 1, "the handover was given up");
 }
 
 #[test]
 fn a_service_is_paused_for_a_twentieth_of_the_time() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     let stored = Stored { instance: instance.clone(), id: states[1] };
     copies.on_stored(&mut board.ctx(60_020), standby, &stored);
     copies.handle_timeout(&mut board.ctx(70_000));
-    let next = asked(&mut board).0[0];
+    let next = captures_and_offers(&mut board).0[0];
     let slow = Capture { stood_ms: 300, ..Capture::default() };
     copies.on_captured(&mut board.ctx(70_400), &instance, next, Ok(slow));
     copies.on_stored(
@@ -167,48 +167,48 @@ fn a_service_is_paused_for_a_twentieth_of_the_time() {
         &Stored { instance: instance.clone(), id: next },
     );
     copies.handle_timeout(&mut board.ctx(75_999));
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     assert_eq!(copies.source(&instance).unwrap().stretched(), Some(Duration::from_secs(6)));
     copies.handle_timeout(&mut board.ctx(76_000));
-    assert_eq!(asked(&mut board).0.len(), 1);
+    assert_eq!(captures_and_offers(&mut board).0.len(), 1);
 }
 
 #[test]
 fn nothing_is_captured_until_it_is_durable_that_the_service_began() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (_, hosting) = runs(&mut board);
     let mut copies = Copies::default();
     let began = Hosting { began_is_durable: false, ..hosting.clone() };
     copies.on_hosting(&mut board.ctx(0), kv(), began);
     copies.handle_timeout(&mut board.ctx(60_000));
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     copies.on_hosting(&mut board.ctx(60_010), kv(), hosting.clone());
     copies.handle_timeout(&mut board.ctx(60_020));
-    assert_eq!(asked(&mut board).0, [CheckpointId { epoch: hosting.epoch, seq: 1 }]);
+    assert_eq!(captures_and_offers(&mut board).0, [CheckpointId { epoch: hosting.epoch, seq: 1 }]);
 }
 
 #[test]
 fn nothing_is_captured_while_the_standby_still_fetches_the_last_state() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     copies.handle_timeout(&mut board.ctx(120_000));
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     let stored = Stored { instance, id: states[1] };
     copies.on_stored(&mut board.ctx(120_010), standby, &stored);
     copies.handle_timeout(&mut board.ctx(180_000));
-    assert_eq!(asked(&mut board).0, [CheckpointId { seq: 3, ..states[0] }]);
+    assert_eq!(captures_and_offers(&mut board).0, [CheckpointId { seq: 3, ..states[0] }]);
 }
 
 #[test]
 fn a_commit_is_answered_if_the_standby_holds_the_state_that_is_rotten_here() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     copies.on_commit(&mut board.ctx(120_000), &instance, 7);
-    let (captures, _) = asked(&mut board);
+    let (captures, _) = captures_and_offers(&mut board);
     copies.on_captured(&mut board.ctx(120_010), &instance, captures[0], Ok(Capture::default()));
-    let spoilt = [states[0], states[1], captures[0]];
-    copies.on_spoilt(&mut board.ctx(120_020), &instance, &spoilt);
-    let answers = |board: &mut Surroundings| {
+    let corrupt = [states[0], states[1], captures[0]];
+    copies.on_spoilt(&mut board.ctx(120_020), &instance, &corrupt);
+    let answers = |board: &mut TestBoard| {
         board.effects().iter().filter(|effect| matches!(effect, Effect::Commit { .. })).count()
     };
     assert_eq!(answers(&mut board), 0, "no other board has the state");
@@ -219,7 +219,7 @@ fn a_commit_is_answered_if_the_standby_holds_the_state_that_is_rotten_here() {
 
 #[test]
 fn a_handover_learns_that_its_last_state_is_rotten() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, _, states) = active(&mut board);
     copies.take_notices();
     copies.on_spoilt(&mut board.ctx(60_020), &instance, &states[..1]);
@@ -233,36 +233,36 @@ fn a_handover_learns_that_its_last_state_is_rotten() {
 
 #[test]
 fn the_base_is_no_longer_offered_after_the_first_capture_of_the_epoch() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (_, hosting) = runs(&mut board);
     let base = CheckpointId { epoch: Epoch(2), seq: 9 };
     board.holdings.put(&kv(), base);
     let mut copies = Copies::default();
     let begins = Hosting { base: Some(base), runs: false, ..hosting.clone() };
     copies.on_hosting(&mut board.ctx(0), kv(), begins);
-    assert_eq!(asked(&mut board).1, [base]);
+    assert_eq!(captures_and_offers(&mut board).1, [base]);
     copies.on_hosting(&mut board.ctx(100), kv(), hosting.clone());
     copies.handle_timeout(&mut board.ctx(600));
-    let (captures, offers) = asked(&mut board);
+    let (captures, offers) = captures_and_offers(&mut board);
     assert_eq!(offers, [base], "no newer state exists");
     let first = CheckpointId { epoch: hosting.epoch, seq: 1 };
     assert_eq!(captures, [first]);
     copies.on_captured(&mut board.ctx(610), &kv(), first, Ok(Capture::default()));
     copies.handle_timeout(&mut board.ctx(1_200));
-    assert_eq!(asked(&mut board).1, [first]);
+    assert_eq!(captures_and_offers(&mut board).1, [first]);
 }
 
-/// A drained standby may take states faster than its successor, which would then never hold as much.
+/// A drained standby may store states faster than its successor, which would then never catch up.
 #[test]
 fn the_next_capture_waits_for_the_successor_of_the_standby_but_not_for_long() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     let (_, hosting) = runs(&mut board);
     let next = board.peer(2);
     let both = vec![standby, next];
-    let filling = Hosting { targets: both, successor: Some(next), ..hosting };
-    copies.on_hosting(&mut board.ctx(60_020), instance.clone(), filling);
-    let stored = |copies: &mut Copies, board: &mut Surroundings, ms, from, id| {
+    let with_successor = Hosting { targets: both, successor: Some(next), ..hosting };
+    copies.on_hosting(&mut board.ctx(60_020), instance.clone(), with_successor);
+    let stored = |copies: &mut Copies, board: &mut TestBoard, ms, from, id| {
         let stored = Stored { instance: kv(), id };
         copies.on_stored(&mut board.ctx(ms), from, &stored);
     };
@@ -271,32 +271,32 @@ fn the_next_capture_waits_for_the_successor_of_the_standby_but_not_for_long() {
     // The successor has no state yet, and the first one may take long.
     copies.on_commit(&mut board.ctx(60_040), &instance, 1);
     let third = CheckpointId { seq: 3, ..states[1] };
-    assert_eq!(asked(&mut board).0, [third]);
+    assert_eq!(captures_and_offers(&mut board).0, [third]);
     copies.on_captured(&mut board.ctx(60_050), &instance, third, Ok(Capture::default()));
     stored(&mut copies, &mut board, 60_060, standby, third);
     stored(&mut copies, &mut board, 60_070, next, states[1]);
-    assert_eq!(asked(&mut board).1, [third, third], "both get the newest state");
+    assert_eq!(captures_and_offers(&mut board).1, [third, third], "both get the newest state");
     copies.on_commit(&mut board.ctx(61_000), &instance, 2);
-    assert_eq!(asked(&mut board).0, [], "the capture waits, since the standby is ahead");
+    assert_eq!(captures_and_offers(&mut board).0, [], "the capture waits, since the standby is ahead");
     stored(&mut copies, &mut board, 62_000, next, third);
     let fourth = CheckpointId { seq: 4, ..third };
-    assert_eq!(asked(&mut board).0, [fourth], "both boards hold the same state");
+    assert_eq!(captures_and_offers(&mut board).0, [fourth], "both boards hold the same state");
     copies.on_captured(&mut board.ctx(62_010), &instance, fourth, Ok(Capture::default()));
     stored(&mut copies, &mut board, 62_020, standby, fourth);
     copies.on_commit(&mut board.ctx(110_000), &instance, 3);
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     let due = copies.poll_timeout().expect("offers are repeated").at;
     assert!(due <= at(115_000), "{due:?}");
     copies.handle_timeout(&mut board.ctx(114_999));
-    assert_eq!(asked(&mut board).0, []);
+    assert_eq!(captures_and_offers(&mut board).0, []);
     copies.handle_timeout(&mut board.ctx(115_000));
     let fifth = CheckpointId { seq: 5, ..third };
-    assert_eq!(asked(&mut board).0, [fifth], "the wait is over");
+    assert_eq!(captures_and_offers(&mut board).0, [fifth], "the wait is over");
     copies.on_captured(&mut board.ctx(115_010), &instance, fifth, Ok(Capture::default()));
     stored(&mut copies, &mut board, 115_020, standby, fifth);
     copies.on_commit(&mut board.ctx(120_000), &instance, 4);
     assert_eq!(
-        asked(&mut board).0,
+        captures_and_offers(&mut board).0,
         [CheckpointId { seq: 6, ..third }],
         "the next capture does not wait again so soon"
     );
@@ -305,7 +305,7 @@ fn the_next_capture_waits_for_the_successor_of_the_standby_but_not_for_long() {
 #[test]
 fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
     let captures = |timeout_ms: u32, is_manual| {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let (mut copies, instance, standby, states) = active(&mut board);
         let (_, hosting) = runs(&mut board);
         let next = board.peer(2);
@@ -313,8 +313,8 @@ fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
         (spec.replicate.commit, spec.replicate.commit_timeout_ms) = (Commit::Standby, timeout_ms);
         let spec = board.specs.put(order(2, Action::Run(Box::new(spec)))).unwrap();
         let targets = vec![standby, next];
-        let filling = Hosting { targets, successor: Some(next), spec, ..hosting };
-        copies.on_hosting(&mut board.ctx(60_020), instance.clone(), filling);
+        let with_successor = Hosting { targets, successor: Some(next), spec, ..hosting };
+        copies.on_hosting(&mut board.ctx(60_020), instance.clone(), with_successor);
         for (from, id) in [(next, states[0]), (standby, states[1])] {
             let stored = Stored { instance: kv(), id };
             copies.on_stored(&mut board.ctx(60_030), from, &stored);
@@ -324,7 +324,7 @@ fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
             true => copies.capture_now(&mut board.ctx(61_000), &instance),
             false => copies.on_commit(&mut board.ctx(61_000), &instance, 1),
         }
-        asked(&mut board).0.len()
+        captures_and_offers(&mut board).0.len()
     };
     assert_eq!(captures(0, false), 0, "a commit without a timeout waits");
     assert_eq!(captures(10_001, false), 0);
@@ -334,7 +334,7 @@ fn an_urgent_commit_and_an_operator_do_not_wait_for_the_successor() {
 
 #[test]
 fn the_age_of_a_copy_counts_from_its_capture_however_long_the_transfer_takes() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
     let confirmed_at = |copies: &Copies| copies.source(&kv()).unwrap().confirmed_at();
     assert_eq!(confirmed_at(&copies), Some(at(0)));
@@ -352,7 +352,7 @@ fn the_age_of_a_copy_counts_from_its_capture_however_long_the_transfer_takes() {
 /// A standby that stores a state each ten minutes.
 #[test]
 fn older_states_stay_until_the_disk_is_nearly_full() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let active = board.peer(1);
     let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
     spec.later.keep_states = KeepStates { hourly: 4, daily: 0 };
@@ -368,7 +368,7 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
         copies.on_fetched(&mut board.ctx(ms), kv(), id(seq), active, cost);
     }
     let held =
-        |board: &Surroundings| board.holdings.own(&kv()).map(|id| id.seq).collect::<Vec<_>>();
+        |board: &TestBoard| board.holdings.own(&kv()).map(|id| id.seq).collect::<Vec<_>>();
     // The hours end with the states 23, 29 and 35. The last two states always stay.
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
     assert_eq!(copies.evicted_at(&kv()), None);

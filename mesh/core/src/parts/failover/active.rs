@@ -69,7 +69,7 @@ impl Failover {
             .chain(self.found.keys())
             .filter(|instance| match newest.table.row(instance) {
                 None => true,
-                // Other boards may tell a restarted board an older table than the one that it remembers.
+                // Other boards may send a restarted board a table that is older than the row in its journal.
                 Some(row) => {
                     let known = self.assignments.get(*instance).map(|a| a.row.age());
                     row.active != me && known.is_none_or(|age| age < row.age())
@@ -89,7 +89,7 @@ impl Failover {
 
     fn drop_assignment(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let found = self.found.remove(instance).filter(|ran| ran.exit.is_none());
-        self.note_split(ctx, instance);
+        self.record_split(ctx, instance);
         let assigned = self.assignments.remove(instance).filter(Assignment::has_shim);
         let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.workload.epoch));
         if let Some(epoch) = alive {
@@ -105,7 +105,7 @@ impl Failover {
 
     /// Handles a service that kept running here in isolation, without a lease (rule `isolated-run`), while
     /// another board got a newer epoch: both copies may have written.
-    fn note_split(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+    fn record_split(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get(instance) else { return };
         let Some(newest) = ctx.directory.newest() else { return };
         let Some(row) = newest.table.row(instance) else { return };
@@ -154,7 +154,7 @@ impl Failover {
         }
         let kept = DurablePromise::Assigned(instance.clone(), row.epoch);
         ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(kept));
-        self.note_split(ctx, &instance);
+        self.record_split(ctx, &instance);
         let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let is_recovered = self.recoveries.has_led_to(&row);
         let assignment = self
@@ -163,8 +163,8 @@ impl Failover {
             .or_insert_with(|| Assignment::new(row.clone(), now));
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
         if moved {
-            let stood_by = self.abilities.get(&instance).map(|ability| ability.spec);
-            assignment.trial = core::mem::take(&mut assignment.trial).next(&row, stood_by);
+            let standby_spec = self.abilities.get(&instance).map(|ability| ability.spec);
+            assignment.trial = core::mem::take(&mut assignment.trial).next(&row, standby_spec);
         } else if changed {
             assignment.replace_trial(ctx);
         }
@@ -178,7 +178,7 @@ impl Failover {
             assignment.recall_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
-        // A handover that has killed the service, or has been persisted, is not taken back.
+        // A handover that has killed the service, or has been persisted, is not cancelled.
         let before = &assignment.row;
         let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
         let was_stopped = assignment.row.retiring && !row.retiring;
@@ -222,7 +222,7 @@ impl Failover {
         if self.assignments.contains_key(&instance) {
             self.adopt(ctx, instance, found);
         } else if self.found.len() < INSTANCES_MAX {
-            // If no row ever names it, it ends with its lease.
+            // If no row ever names the instance, the instance ends with its lease.
             self.found.insert(instance, FoundRunning { found, exit: None });
         }
     }
@@ -236,7 +236,7 @@ impl Failover {
             ctx.out.push(Effect::Stop { instance, kill: true });
             return;
         }
-        assignment.note_began(ctx, &instance);
+        assignment.record_began(ctx, &instance);
         // The former agent may have died during a handover: the service may still be frozen.
         ctx.out.push(Effect::Thaw { instance: instance.clone() });
         let spec = ctx.specs.get(&assignment.row.spec);
@@ -296,13 +296,13 @@ impl Failover {
         if !idle || !assignment.should_run() || lease_until < ctx.now + self.preset.kill_bound * 2 {
             return;
         }
-        // Own-vote rule: a promise of this board to a former active, remembered or forgotten, is a vote
-        // against this start. There are two exceptions: the promise to the board that gave this epoch up (it
-        // is the standby now), and an epoch under which the service has run here already. A promise to an
-        // earlier active still binds: that board has not said that it stopped.
-        let goes_on = assignment.data.began == Some(assignment.row.epoch);
+        // Own-vote rule: a promise of this board to a former active, remembered or forgotten, is a vote against this
+        // start. There are two exceptions: the promise to the board that gave this epoch up (that board is the standby
+        // now), and an epoch under which the service has run here already. A promise to an earlier active still binds,
+        // because that board has not reported its stop.
+        let resumes = assignment.data.began == Some(assignment.row.epoch);
         let bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
-        if !goes_on && (bound || (silent && !assignment.row.released)) {
+        if !resumes && (bound || (silent && !assignment.row.released)) {
             return;
         }
         if matches!(assignment.trial, Trial::Failed { .. }) || self.keys.wait(ctx, &assignment.row)
@@ -340,23 +340,23 @@ impl Failover {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         assignment.log.follow(&spec);
         let has_log = assignment.log.is_used;
-        let goes_on = assignment.data.began == Some(assignment.row.epoch);
+        let resumes = assignment.data.began == Some(assignment.row.epoch);
         // A service that commits relies on copies, not on its own syncs.
         let commits = spec.replicate.commit == Commit::Standby;
         let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
             (false, _) => Begin::Empty { anew: false },
             // This board captured states, and has none now, while the standby has a copy: the store of this
             // board is lost. So nothing shows whether the folder still has every acknowledged write.
-            (true, None) if goes_on && commits && assignment.has_acknowledged() => {
+            (true, None) if resumes && commits && assignment.has_acknowledged() => {
                 assignment.lost = true;
                 return;
             }
-            (true, own) if goes_on => {
+            (true, own) if resumes => {
                 let after_power_cut = own.filter(|_| commits);
                 Begin::GoOn { after_power_cut }
             }
             (true, Some(id)) => Begin::From(id),
-            // The driver fetches it (rule `given-state-or-no-start`).
+            // The driver fetches the state that an operator has uploaded (rule `given-state-or-no-start`).
             (true, None) if assignment.row.base.is_given() => return,
             // Only the very first epoch may begin with nothing.
             (true, None) if assignment.row.is_first() => {
@@ -400,7 +400,7 @@ impl Failover {
         }
     }
 
-    /// Handles what the runtime says about an instance.
+    /// Handles a report of the runtime about an instance.
     pub(crate) fn on_report(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -431,7 +431,7 @@ impl Failover {
             Report::Prepares { .. } => self.on_started(ctx, instance, None),
             Report::Started { ports, .. } => self.on_started(ctx, instance, Some(&ports)),
             Report::Ended { epoch, exit } => match self.found.get_mut(instance) {
-                // A row will say whether it is started again.
+                // The row decides later whether the instance is restarted.
                 Some(ran) if ran.found.epoch == epoch => ran.exit = Some(exit),
                 _ => self.on_ended(ctx, instance, exit),
             },
@@ -477,16 +477,16 @@ impl Failover {
         let since = *assignment.data.missing_since.get_or_insert(ctx.now);
         let row = &assignment.row;
         let able = row.ready && row.able != Some(false);
-        let carried_on = able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
-        assignment.lost |= carried_on && ctx.now.since(since) >= DISK_TIMEOUT;
+        let can_take_over = able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
+        assignment.lost |= can_take_over && ctx.now.since(since) >= DISK_TIMEOUT;
         assignment.run = Run::Waiting(ctx.now + DISK_POLL_INTERVAL);
         // Nothing was started.
         assignment.starts = assignment.starts.saturating_sub(1);
         assignment.claim_at = ctx.now;
         let exit = Exit::Failed { why };
-        let news = assignment.last_exit.as_ref() != Some(&exit);
+        let is_changed = assignment.last_exit.as_ref() != Some(&exit);
         assignment.last_exit = Some(exit);
-        if news {
+        if is_changed {
             self.announce_serving(ctx, instance, &List::new());
         }
         self.notify_copies(instance);
@@ -497,7 +497,7 @@ impl Failover {
         run_epoch.is_some_and(|run_epoch| run_epoch != epoch)
     }
 
-    /// The instance runs. `ports` is none until it can be reached.
+    /// The instance runs. `ports` is `None` until the instance can be reached.
     fn on_started(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -524,7 +524,7 @@ impl Failover {
         assignment.workload.runs_since = ctx.now;
         assignment.failures.count = 0;
         assignment.data.missing_since = None;
-        assignment.note_began(ctx, instance);
+        assignment.record_began(ctx, instance);
         let epoch = assignment.row.epoch.0;
         if !assignment.job.has_program() {
             ctx.event(Event::Runs { instance: instance.to_string(), epoch });
@@ -563,13 +563,13 @@ impl Failover {
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
         assignment.run = match stopping || exit == Exit::Fenced {
             true => Run::Idle,
-            false => Run::Waiting(assignment.note_end(ctx.now, restart)),
+            false => Run::Waiting(assignment.record_end(ctx.now, restart)),
         };
         let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
         // With the write log, the folder may hold answered fsyncs that no state has.
         assignment.data.only_base_state_left =
             assignment.keeps_failing() && !captured && !assignment.log.is_used;
-        let hopeless = !stopping && assignment.should_resign(restart);
+        let must_resign = !stopping && assignment.should_resign(restart);
         let epoch = assignment.row.epoch.0;
         ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
         self.announce_serving(ctx, instance, &List::new());
@@ -577,7 +577,7 @@ impl Failover {
         if let Some(assignment) = self.assignments.get_mut(instance) {
             assignment.claim_at = ctx.now;
         }
-        if hopeless {
+        if must_resign {
             self.resign(ctx, instance);
         }
         self.copy_what_was_saved(instance);
@@ -602,8 +602,8 @@ impl Failover {
         running.iter().for_each(|instance| self.ask_to_end(ctx, instance));
     }
 
-    /// Asks an instance to end. If another instance of its service serves, new clients go there, and this one first finishes its
-    /// own (rule `clients-finish-first`).
+    /// Asks an instance to end. If another instance of the service serves, new clients go there, and this instance
+    /// first finishes its open connections (rule `clients-finish-first`).
     pub(super) fn ask_to_end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&instance.service));
@@ -635,7 +635,8 @@ impl Failover {
         self.assignments.values().any(|it| it.is_saving(now))
     }
 
-    /// Gives the standby what a stopped instance has written when it ended. Its board may be gone before the next start.
+    /// Sends the standby the data that a stopped instance has written at its end. This board may be gone before the
+    /// next start.
     pub(super) fn copy_what_was_saved(&mut self, instance: &Instance) {
         let Some(it) = self.assignments.get(instance) else { return };
         let is_stopped = (it.row.retiring || self.is_closed) && !it.row.removing && !it.has_shim();
@@ -659,19 +660,19 @@ impl Failover {
             true => row.standby.into_iter().chain(row.fill).collect(),
             false => row.standby.filter(|_| row.ready).into_iter().collect(),
         };
-        let gives = assignment.data.only_base_state_left
+        let offers_base = assignment.data.only_base_state_left
             || assignment.cannot_begin()
             || assignment.handover.is_some();
         let hosting = Hosting {
             epoch: row.epoch,
             spec: row.spec,
-            base: (gives && assignment.has_base_only() && !assignment.base_lacks_tail())
+            base: (offers_base && assignment.has_base_only() && !assignment.base_lacks_tail())
                 .then_some(row.base),
             targets: row.targets().collect(),
             successor: row.fill.filter(|_| row.ready && !switches),
             required,
             restoring: assignment.data.restoring.map(|(at, _)| at),
-            // No board shall get a state with half a migration.
+            // A trial is not captured, so that no board gets a state with a half-finished migration.
             runs: assignment.run == Run::Running && !assignment.trial.is_pending()
                 || assignment.rests(),
             rests: assignment.rests(),
@@ -685,9 +686,9 @@ impl Failover {
 
 /// Emits an event if another standby protects the instance, or if none does any longer.
 fn report_protection(ctx: &mut CallContext<'_>, before: Option<&Row>, row: &Row) {
-    let guard = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
-    if before.map(guard) != Some(guard(row)) {
-        let (standby, epoch) = guard(row);
+    let protection = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
+    if before.map(protection) != Some(protection(row)) {
+        let (standby, epoch) = protection(row);
         let (instance, epoch) = (row.instance().to_string(), epoch.0);
         ctx.event(Event::Protected { instance, epoch, standby });
     }

@@ -59,7 +59,7 @@ impl Failover {
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
         self.advance_log(ctx, instance);
-        self.switch_if_filled(ctx, snapshot, instance);
+        self.switch_if_copied(ctx, snapshot, instance);
         self.advance_job(ctx, snapshot, instance);
         self.announce_fsync_status(ctx, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
@@ -93,14 +93,15 @@ impl Failover {
             // The shim of an earlier process may not have been found yet. After `former_until` its lease is
             // over.
             let found = ctx.now >= assignment.switch.former_until;
-            let rests = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
-            return (row.removing && rests).then_some(Claimed::Stopped);
+            let has_ended = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
+            return (row.removing && has_ended).then_some(Claimed::Stopped);
         }
         if let Some((epoch, to, last)) = assignment.released
             && epoch == row.epoch
         {
-            // This waits until it is durable: a master may act on the message long after it was sent (rule
-            // `durable-before-sent`). The next active of a job would not know the result of its run.
+            // The claim waits until the release is durable: a master may act on the message long after it was sent
+            // (rule `durable-before-sent`). The claim also waits for the result of a job's run, which the next active
+            // would not know.
             let is_done = assignment.handover.is_none() && !assignment.job.is_busy();
             return is_done.then_some(Claimed::Release { to, last });
         }
@@ -127,7 +128,7 @@ impl Failover {
         self.claim_about_copies(ctx, assignment)
     }
 
-    /// Whether the standby, or the board that is being filled, is of use.
+    /// The claim about the standby or the future standby (`fill`), if that board has become ready or unusable.
     fn claim_about_copies(
         &self,
         ctx: &CallContext<'_>,
@@ -135,8 +136,8 @@ impl Failover {
     ) -> Option<Claimed> {
         let row = &assignment.row;
         let instance = row.instance();
-        // If only this board does not hear the standby, its own link may be broken. So it waits twice as long
-        // as for a standby that was declared down. A standby that is not ready protects nothing, and is
+        // If only this board has lost contact with the standby, this board's own link may be broken. So it waits twice
+        // as long as for a standby that was declared down. A standby that is not ready protects nothing, and is
         // replaced sooner.
         let takeover = self.preset.lease + self.preset.grace;
         let dead = row.standby.is_some_and(|standby| !ctx.members.is_up(&standby));
@@ -169,8 +170,8 @@ impl Failover {
             id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
         };
         if let Some(fill) = row.fill {
-            // If the standby is useful again, the fill is aborted: the new board may never hold as much, if
-            // states are made faster than it fetches them.
+            // If the standby is usable again, its replacement is aborted. The future standby may never catch up, if
+            // states are captured faster than it fetches them.
             let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
             let back = back && !row.ready && row.able != Some(false);
             let back = back && assignment.could_join(ctx.now, &self.preset);
@@ -191,10 +192,10 @@ impl Failover {
         useless.then_some(Claimed::NeedStandby)
     }
 
-    /// Switches to the board that was filled, if it holds everything that the standby holds and the lease
-    /// also depends on the master. From then on the former standby does not count (rule `standby-replacement`).
-    /// An instance that wants no standby switches to none.
-    fn switch_if_filled(
+    /// Switches to the future standby, if that board holds everything that the standby holds and the master also grants
+    /// the lease. From then on the former standby does not count (rule `standby-replacement`). An instance that wants
+    /// no standby just drops its standby.
+    fn switch_if_copied(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -228,11 +229,11 @@ impl Failover {
         // held then (rule `filled-holds-as-much`).
         let held = held.or(assignment.data.newest_at_restart);
         let by_master = assignment.lease.until_without(&standby);
-        let carried =
+        let has_master_lease =
             by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
         let blank = assignment.is_blank();
         if (filled.is_some() && filled >= held || stateless || blank || sheds)
-            && (carried || is_stopped)
+            && (has_master_lease || is_stopped)
         {
             let revision = row.revision;
             assignment.switch.recording_for = Some(revision);

@@ -19,19 +19,20 @@ const EXECUTED_MAX: usize = 256;
 pub(super) struct ExecutedOrders(VecDeque<(Noted, Epoch)>);
 
 impl ExecutedOrders {
-    /// Whether to carry an order out for this epoch, at the time `unix`. The master repeats an order until the
-    /// table shows that it is done, so the same epoch is right again. A `checkpoint` is sent once.
+    /// Whether to execute an order for this epoch, at the time `unix`. The master repeats an order until the table
+    /// shows that the order is done, so a repetition for the same epoch is accepted. A `checkpoint` is accepted only
+    /// once.
     pub(super) fn takes(&mut self, order: &Order, epoch: Epoch, unix: u64) -> bool {
         // An entry stays as long as its order would be accepted as new.
         self.0.retain(|((_, expires), _)| expires.saturating_add(CLOCKS_APART_MAX) > unix);
-        let order_noted = noted(order);
-        if let Some((_, of)) = self.0.iter().find(|(known, _)| *known == order_noted) {
-            return *of == epoch && !matches!(order.action, Action::Checkpoint(_));
+        let id = noted(order);
+        if let Some((_, executed_for)) = self.0.iter().find(|(known, _)| *known == id) {
+            return *executed_for == epoch && !matches!(order.action, Action::Checkpoint(_));
         }
         if self.0.len() >= EXECUTED_MAX {
             self.0.pop_front();
         }
-        self.0.push_back((order_noted, epoch));
+        self.0.push_back((id, epoch));
         true
     }
 }

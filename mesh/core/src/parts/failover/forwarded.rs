@@ -25,7 +25,7 @@ impl Failover {
         from: NodeId,
         pass: &Pass,
     ) {
-        // A new master sends the order again. By then this board knows it.
+        // A new master repeats the order. By then this board knows the new master.
         if snapshot.master != Some(from) && !snapshot.electorate.contains(&from) {
             return;
         }
@@ -33,8 +33,8 @@ impl Failover {
             Ok(order) => {
                 // An older master forgets the new version before a slow service has stopped.
                 let is_trial = matches!(order.action, Action::Run(_));
-                let hurries = is_trial && !ctx.speaks(&from, WIRE_GRACEFUL);
-                let pace = if hurries { Pace::Fast } else { pass.order.pace() };
+                let must_be_fast = is_trial && !ctx.speaks(&from, WIRE_GRACEFUL);
+                let pace = if must_be_fast { Pace::Fast } else { pass.order.pace() };
                 self.execute(ctx, snapshot, (&order, pace), pass.epoch)
             }
             Err(error) => Progress::Failed(CommandError::Refused(error.to_string())),
@@ -94,7 +94,7 @@ impl Failover {
                 let stateless = spec.state.is_none();
                 let newest = ctx.holdings.own(&instance).next_back();
                 match newest.or(stateless.then(CheckpointId::default)) {
-                    Some(base) if self.recoveries.note(ctx, &row) => {
+                    Some(base) if self.recoveries.record_order(ctx, &row) => {
                         self.claim(ctx, snapshot, &row, Claimed::Recover(base));
                     }
                     Some(_) => {}
@@ -119,7 +119,7 @@ impl Failover {
         Progress::Silent
     }
 
-    /// Hands an instance over for an order, and tells how far that is.
+    /// Hands an instance over for an order, and returns the progress.
     fn move_for(
         &mut self,
         ctx: &mut CallContext<'_>,

@@ -1,9 +1,8 @@
 //! The grantor: promises an active that no other board will run its instance for a while.
 //!
-//! Standby and master grant in the same way. A board that is both keeps one promise for the two roles. A
-//! grant needs proof that the active hears this grantor (*round-trip proof*). Without it, an active that
-//! sends but does not hear would be granted leases forever. It could not use them, and no other board could
-//! take over.
+//! Standby and master grant in the same way. A board that is both keeps one promise for the two roles. The active must
+//! acknowledge earlier grants to get another grant (*round-trip proof*). Otherwise an active that can send but not
+//! receive would be granted leases forever. It could not use them, and no other board could take over.
 
 use core::time::Duration;
 
@@ -27,7 +26,7 @@ pub struct Granted {
     pub(super) epoch: Epoch,
     /// The newest grant that the active has confirmed.
     acked: u64,
-    /// When the active last proved that it hears this board, or asked for the first time.
+    /// When the active last acknowledged a grant of this board, or asked for the first time.
     pub(super) heard: Time,
     /// The last [`Renew::confirmed`] since the promise began to bind.
     confirmed: u64,
@@ -69,22 +68,23 @@ impl Failover {
         // The epoch may be about to change. Then no board gets a longer lease for the old one (rule
         // `batched-changes`).
         let moves = snapshot.changing.get(&renew.instance).is_some_and(|moves| *moves);
-        let stands = row.standby == Some(me);
+        let is_standby = row.standby == Some(me);
         let (lease, as_master) = match snapshot.reign {
-            // A grant as standby may outlive this board's leadership, so it comes first. While another board is
-            // being filled, the active needs grants of a master.
-            _ if stands && row.fill.is_none() && ctx.keeps_standby(&row) => (asked, false),
+            // A grant as standby may outlive this board's leadership, so that role is preferred. But while the standby
+            // is being replaced, the active needs grants of a master.
+            _ if is_standby && row.fill.is_none() && ctx.keeps_standby(&row) => (asked, false),
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
-            _ if stands => (asked, false),
+            _ if is_standby => (asked, false),
             _ => return,
         };
-        let silent = ctx.now < self.silent_until && stands && !self.still_binds(ctx, &renew);
+        let silent = ctx.now < self.silent_until && is_standby && !self.still_binds(ctx, &renew);
         let full =
             self.granted.len() >= INSTANCES_MAX && !self.granted.contains_key(&renew.instance);
         if lease < self.preset.heartbeat || silent || full {
             return;
         }
-        // No master counts while the active is too old for rule `master-confirms-dataless`. Its next agent may be newer.
+        // If the active is too old for rule `master-confirms-dataless`, each request counts as confirmed. Its next
+        // agent may be newer.
         let confirmed = if ctx.speaks(&from, WIRE_GRACEFUL) { renew.confirmed } else { renew.sent };
         let renew = Renew { confirmed, ..renew };
         if !self.accept(ctx.now, row.given_up_by(), from, &renew, lease) {
@@ -150,7 +150,7 @@ impl Failover {
         true
     }
 
-    /// Sets a promise, for tests of what else it forbids.
+    /// Sets a promise, for tests of what a promise forbids.
     #[cfg(test)]
     pub(super) fn has_promised(&mut self, instance: &Instance, to: NodeId, until: Time) {
         let mut promise = Promise::default();

@@ -1,8 +1,9 @@
 //! The keys for [secrets](crate::trust::secrets) go to the boards that the table names for a service, and to no others (rule
 //! `orders-for-their-boards`).
 //!
-//! A board asks the other boards of its row, those of other instances, and the board on which the order was given. So that board may be off once one
-//! board of the service has the key, and a board that joins later can still become the standby.
+//! A board asks the other boards of its row, the actives of other instances, and the origin: the board on which the
+//! order was given. So the origin may be off once one board of the service has the key, and a board that joins later
+//! can still become the standby.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -174,7 +175,7 @@ fn names(row: &Row, board: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::Bench;
+    use super::super::tests::Fixture;
     use super::*;
     use crate::base::bounded::{List, Text};
     use crate::interface::io::Effect;
@@ -186,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_standby_keeps_only_the_right_key_and_gives_it_only_to_the_boards_of_the_row() {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let (me, active, other) = (bench.me, bench.one, bench.two);
         let origin = board(1, |_| ());
         let env = List::capped([(Text::capped("PASSWORD"), Text::capped("tulip"))]);
@@ -207,7 +208,7 @@ mod tests {
         assert!(matches!(kept[..], [Effect::Persist { record: Record::Key(..), .. }]));
 
         let asks =
-            |bench: &mut Bench| bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()));
+            |bench: &mut Fixture| bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()));
         assert_eq!(asks(&mut bench), []);
         bench.follows(2, vec![Row { fill: Some(other), ..row.clone() }]);
         assert_eq!(asks(&mut bench), [(other, Message::Key(key("kv")))]);

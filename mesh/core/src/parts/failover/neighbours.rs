@@ -70,13 +70,13 @@ impl Failover {
         let own = self.assignments.keys().chain(self.standby_watches.keys());
         let own = own.filter_map(|it| ctx.specs.members(&newest.table.row(it)?.spec));
         let hints: BTreeSet<u32> = own.flat_map(|all| all.iter().flat_map(Member::hints)).collect();
-        let is_near = |offer: &Offer| offer.networks.iter().any(|hint| hints.contains(hint));
+        let shares_network = |offer: &Offer| offer.networks.iter().any(|hint| hints.contains(hint));
         let is_missing = |row: &&Row| {
             let instance = row.instance();
-            // A stopped service has no offer, but keeps its names.
+            // A stopped service has no current `Offer`, but keeps its names. So its last report is used.
             let last = || ctx.directory.serving(&instance).map(|it| &it.later.offer);
             ctx.specs.get(&row.spec).is_none()
-                && ctx.directory.offer(&instance).or_else(last).is_some_and(is_near)
+                && ctx.directory.offer(&instance).or_else(last).is_some_and(shares_network)
         };
         let rows = newest.table.rows.iter().take_while(|_| !hints.is_empty());
         rows.filter(is_missing).map(|row| row.spec).collect()

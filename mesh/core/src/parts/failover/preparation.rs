@@ -61,7 +61,7 @@ impl Failover {
         }
     }
 
-    /// Takes a preparation as far as possible now, and tells the master how far that is.
+    /// Advances a preparation as far as possible now, and reports the progress to the master.
     pub(super) fn prepare(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -171,7 +171,7 @@ pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &Change
         return Vec::new();
     };
     let (is_trial, placer) = (needs_move(ctx, order, change), placer(ctx, &[]));
-    // The program of a hosted service brings its new version along.
+    // A hosted service needs no preparation: its new version is part of the host program.
     let is_due = !newest.table.orders.contains(&noted(order)) && !spec.is_hosted();
     let board = |old: &Row| {
         // The active may have started a moment ago, before its report is here.

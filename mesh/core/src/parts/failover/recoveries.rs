@@ -1,7 +1,7 @@
 //! The instances that an operator recovers from this board.
 //!
-//! The row after `recover --from` looks like the row after `restore`, but only the first one starts with the log behind its
-//! state. So the board must remember the order (rule `recovery-is-remembered`).
+//! The row after `recover --from` looks like the row after `restore`, but only a recovery replays the write log that
+//! follows the state. So the board must remember the order (rule `recovery-is-remembered`).
 
 use std::collections::BTreeMap;
 
@@ -18,16 +18,18 @@ pub(super) struct Recoveries(BTreeMap<Instance, Recovery>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Recovery {
-    /// The epoch that it begins.
+    /// The epoch that the recovery begins.
     epoch: Epoch,
     is_in_journal: bool,
 }
 
 impl Recoveries {
-    /// Notes the order to recover this row. Returns whether the claim may leave; if not, the master repeats the order.
-    pub(super) fn note(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> bool {
+    /// Records the order to recover this row. Returns whether the claim may be sent. If not, the master repeats the
+    /// order.
+    pub(super) fn record_order(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> bool {
         let (instance, epoch) = (row.instance(), row.next_epoch(row.generation));
-        // Release 0.3.0 cannot read the record, and a board whose services have no log may go back to it.
+        // Release 0.3.0 cannot read the record, and a board whose services have no log may be downgraded to that
+        // release.
         let has_log = ctx.specs.get(&row.spec).is_some_and(|spec| spec.fsync().is_some());
         let is_in_journal = has_log || self.0.get(&instance).is_some_and(|it| it.is_in_journal);
         let recovery = Recovery { epoch, is_in_journal };
@@ -41,8 +43,8 @@ impl Recoveries {
 
     /// Whether a recovery from this board has led to the epoch of this row.
     pub(super) fn has_led_to(&self, row: &Row) -> bool {
-        let is_meant = self.0.get(&row.instance()).is_some_and(|it| it.epoch == row.epoch);
-        is_meant && row.previous == Epoch::default()
+        let has_epoch = self.0.get(&row.instance()).is_some_and(|it| it.epoch == row.epoch);
+        has_epoch && row.previous == Epoch::default()
     }
 
     pub(super) fn forget(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {

@@ -1,8 +1,8 @@
-//! The standby: counts the silence of the active, and takes over.
+//! The standby: measures how long the active has been silent, and takes over.
 //!
-//! Silence only *starts* a takeover. The standby asks the master when it has heard nothing for L + t and its
-//! own promise is over. The master agrees when its promise is over too. Only the row that the master then
-//! commits allows the start (rule `votes-decide`).
+//! Silence only *starts* a takeover. The standby asks the master when it has received no heartbeat for the lease time
+//! plus the grace time, and its own promise is over. The master agrees when its promise is over too. Only the row that
+//! the master then commits allows the start (rule `votes-decide`).
 
 pub(super) mod ability;
 
@@ -25,7 +25,7 @@ pub type Vigil = StandbyWatch;
 /// the former active may only be restarting.
 const UNABLE_DELAY: Duration = Duration::from_secs(30);
 /// A claim to take over reaches a master within this time: a dead connection is closed earlier.
-const TAKE_LASTS: Duration = Duration::from_secs(20);
+const TAKE_CLAIM_LIFETIME: Duration = Duration::from_secs(20);
 /// How long each check keeps the link to the master open.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 
@@ -33,8 +33,8 @@ const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 pub struct StandbyWatch {
     epoch: Epoch,
-    /// When this board learnt that it is the standby in this epoch. Earlier silence says nothing: the active
-    /// may have lived on leases of another standby (rule `former-standby-ignored`).
+    /// When this board learnt that it is the standby in this epoch. Earlier silence proves nothing: the active may have
+    /// had leases from another standby (rule `former-standby-ignored`).
     learnt: Time,
     pub(super) poll_at: Time,
     /// When this board last asked to take over.
@@ -48,12 +48,12 @@ impl Failover {
         let me = ctx.me.id();
         let Some(newest) = ctx.directory.newest() else { return false };
         // A service is only removed when its standby says that it promises nothing any more.
-        let stands = |row: &Row| row.standby == Some(me) && (!row.retiring || row.removing);
+        let is_standby = |row: &Row| row.standby == Some(me) && (!row.retiring || row.removing);
         let before = self.standby_watches.len();
-        self.standby_watches.retain(|instance, _| newest.table.row(instance).is_some_and(stands));
+        self.standby_watches.retain(|instance, _| newest.table.row(instance).is_some_and(is_standby));
         let mut changed = self.standby_watches.len() != before;
         let mut lacking: Vec<Row> = Vec::new();
-        for row in newest.table.rows.iter().filter(|row| stands(row)) {
+        for row in newest.table.rows.iter().filter(|row| is_standby(row)) {
             let known =
                 self.standby_watches.get_mut(&row.instance()).filter(|v| v.epoch == row.epoch);
             match known {
@@ -74,8 +74,8 @@ impl Failover {
                 }
             }
         }
-        let filled = |row: &Row| row.fill == Some(me);
-        changed |= newest.table.rows.iter().any(filled);
+        let is_future_standby = |row: &Row| row.fill == Some(me);
+        changed |= newest.table.rows.iter().any(is_future_standby);
         for row in lacking {
             want_spec(ctx, &row);
         }
@@ -118,8 +118,8 @@ impl Failover {
             if ctx.specs.get(&row.spec).is_none() {
                 want_spec(ctx, &row);
             }
-            let returns = !row.lost && ctx.now < free_at + UNABLE_DELAY;
-            let waits = returns && self.unable(&instance).is_some();
+            let may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
+            let waits = may_return && self.unable(&instance).is_some();
             let Some(from) = from.filter(|_| row.ready && !waits) else { continue };
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
             if watch.asked.replace(ctx.now).is_none() {
@@ -133,7 +133,7 @@ impl Failover {
     /// Whether this board has asked to take an instance over, and may still get it.
     pub(crate) fn may_be_given(&self, instance: &Instance, now: Time) -> bool {
         let asked = self.standby_watches.get(instance).and_then(|watch| watch.asked);
-        asked.is_some_and(|asked| now.since(asked) < TAKE_LASTS)
+        asked.is_some_and(|asked| now.since(asked) < TAKE_CLAIM_LIFETIME)
     }
 
     /// Tells the master that this board promises the active of a removed instance nothing any more.
@@ -154,14 +154,15 @@ impl Failover {
         }
     }
 
-    /// Whether this board, as standby, heard the active within the last two heartbeats. Then the active does
-    /// not count as gone before other boards miss it too.
-    pub(crate) fn hears_active(&self, row: &Row, now: Time) -> bool {
-        now.since(self.heard_active(row)) <= self.preset.heartbeat * 2
+    /// Whether this board, as standby, had contact with the active within the last two heartbeats. Then the active does
+    /// not count as gone before other boards lose contact too.
+    pub(crate) fn has_active_contact(&self, row: &Row, now: Time) -> bool {
+        now.since(self.last_contact(row)) <= self.preset.heartbeat * 2
     }
 
-    /// When this board last heard the active, or became its standby. `NEVER` if it is not the standby.
-    fn heard_active(&self, row: &Row) -> Time {
+    /// When this board last had contact with the active, or became its standby. `NEVER` if this board is not the
+    /// standby.
+    fn last_contact(&self, row: &Row) -> Time {
         let instance = row.instance();
         let learnt = self.standby_watches.get(&instance).map_or(Time::NEVER, |watch| watch.learnt);
         let granted = self.granted.get(&instance);
@@ -169,12 +170,12 @@ impl Failover {
         mine.map_or(learnt, |granted| granted.heard.max(learnt))
     }
 
-    /// When this board may ask for the instance. The active must have been silent for L + t, counted from
-    /// when it was last heard or from when this board became its standby. No promise of this board,
-    /// remembered or forgotten, may bind it.
+    /// When this board may ask for the instance. The active must have been silent for the lease time plus the grace
+    /// time, counted from the last contact or from when this board became its standby. No promise of this board,
+    /// remembered or forgotten, may still bind.
     fn may_take_at(&self, row: &Row) -> Time {
         let granted = self.granted.get(&row.instance());
-        let silence = self.heard_active(row) + self.preset.lease + self.preset.grace;
+        let silence = self.last_contact(row) + self.preset.lease + self.preset.grace;
         let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
         silence.max(promise).max(self.silent_until)
     }

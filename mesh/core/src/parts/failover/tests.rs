@@ -14,7 +14,7 @@ use crate::base::bounded::{List, Text};
 use crate::base::id::{Epoch, Incarnation, PublicKey};
 use crate::interface::io::{Effect, Event, Exit, Report};
 use crate::interface::journal::Record;
-use crate::parts::call_context::samples::{Surroundings, at};
+use crate::parts::call_context::samples::{TestBoard, at};
 use crate::parts::ops::DurablePromise;
 use crate::service::order::Action;
 use crate::service::order::samples::{order, spec};
@@ -24,8 +24,8 @@ use crate::state::table::samples::row;
 use crate::wire::Message;
 use crate::wire::failover::{Claim, Claimed, Grant, Renew};
 
-pub(super) struct Bench {
-    pub(super) around: Surroundings,
+pub(super) struct Fixture {
+    pub(super) around: TestBoard,
     pub(super) failover: Failover,
     pub(super) me: NodeId,
     pub(super) one: NodeId,
@@ -34,15 +34,15 @@ pub(super) struct Bench {
     pub(super) version: u64,
 }
 
-impl Bench {
+impl Fixture {
     /// A board of three. None of them is master, and this one promised nothing before its restart.
     pub(super) fn new() -> Self {
         Self::after(0)
     }
 
-    /// The same after a restart. A lease of that length may still bind it.
+    /// Like `new`, after a restart. A lease of that length may still bind the board.
     pub(super) fn after(grants_ms: u32) -> Self {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let (me, one, two) = (around.joins(), around.peer(1), around.peer(2));
         let failover = Failover::new(Preset::LAN, grants_ms, at(0));
         Self { around, failover, me, one, two, snapshot: AuthoritySnapshot::default(), version: 0 }
@@ -67,7 +67,7 @@ impl Bench {
         let mut effects = self.learns(ms, rows);
         for row in mine {
             let kept = DurablePromise::Assigned(row.instance(), row.epoch);
-            effects.extend(self.act(ms, |f, ctx, _| f.on_kept(ctx, kept)));
+            effects.extend(self.act(ms, |f, ctx, _| f.on_promise_durable(ctx, kept)));
         }
         effects
     }
@@ -82,18 +82,18 @@ impl Bench {
     pub(super) fn act(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
+        call: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
     ) -> Vec<Effect> {
-        what(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
+        call(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
         self.around.effects()
     }
 
     pub(super) fn sent(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
+        call: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
     ) -> Vec<(NodeId, Message)> {
-        what(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
+        call(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
         self.around.sent()
     }
 
@@ -187,7 +187,7 @@ fn claims_go_to_the_present_master_first_and_then_to_all_possible_masters() {
 
 #[test]
 fn the_boards_of_a_row_and_some_others_are_asked_for_its_order() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     for number in 3..10 {
         bench.around.peer(number);
     }
@@ -200,18 +200,18 @@ fn the_boards_of_a_row_and_some_others_are_asked_for_its_order() {
 
 #[test]
 fn an_instance_without_a_row_is_forgotten_once_no_promise_binds() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     let row = Row { fill: Some(two), ..row("kv", one, Some(two)) };
     bench.follows(0, vec![row.clone()]);
     bench.failover.has_promised(&kv(), one, at(1_000));
     bench.failover.skipped_boards.entry(kv()).or_default();
-    let fill = |node| FillingBoard { node, optional: true, able: None };
-    bench.failover.fills.insert(kv(), fill(two));
+    let fill = |node| FutureStandby { node, optional: true, able: None };
+    bench.failover.future_standbys.insert(kv(), fill(two));
     bench.follows(10, vec![row.clone()]);
-    assert_eq!((bench.failover.fills.len(), bench.failover.skipped_boards.len()), (1, 1));
+    assert_eq!((bench.failover.future_standbys.len(), bench.failover.skipped_boards.len()), (1, 1));
     bench.follows(20, vec![Row { fill: None, ..row }]);
-    assert_eq!((bench.failover.fills.len(), bench.failover.skipped_boards.len()), (0, 1));
+    assert_eq!((bench.failover.future_standbys.len(), bench.failover.skipped_boards.len()), (0, 1));
     bench.follows(999, vec![]);
     assert_eq!((bench.failover.granted.len(), bench.failover.skipped_boards.len()), (1, 0));
     assert_eq!(bench.failover.promise(&kv()), Some((one, at(1_000))));
@@ -221,13 +221,13 @@ fn an_instance_without_a_row_is_forgotten_once_no_promise_binds() {
 
 #[test]
 fn a_table_that_this_board_acted_on_is_remembered_after_a_restart() {
-    let acted = |row: &dyn Fn(&Bench) -> Row| {
-        let mut bench = Bench::new();
+    let acted = |row: &dyn Fn(&Fixture) -> Row| {
+        let mut bench = Fixture::new();
         let row = row(&bench);
         let effects = bench.follows(0, vec![row]);
-        let saw =
+        let is_recorded =
             |e: &Effect| matches!(e, Effect::Persist { record: Record::LastTableActedOn(_), .. });
-        effects.iter().any(saw)
+        effects.iter().any(is_recorded)
     };
     assert!(acted(&|b| row("kv", b.me, None)));
     assert!(acted(&|b| row("kv", b.one, Some(b.me))));
@@ -238,8 +238,8 @@ fn a_table_that_this_board_acted_on_is_remembered_after_a_restart() {
 
 #[test]
 fn the_next_timeout_is_the_earliest_thing_due() {
-    let mut bench = Bench::new();
-    let due = |bench: &Bench| bench.failover.poll_timeout().map(|t| (t.at, t.reason));
+    let mut bench = Fixture::new();
+    let due = |bench: &Fixture| bench.failover.poll_timeout().map(|t| (t.at, t.reason));
     bench.act(0, Failover::handle_timeout);
     assert_eq!(due(&bench), None, "nothing to do");
     let row = row("kv", bench.one, Some(bench.me));

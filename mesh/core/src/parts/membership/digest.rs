@@ -1,4 +1,5 @@
-//! The digest: two boards find out, in few bytes, which updates one of them missed (rule `news-is-repaired`).
+//! Anti-entropy: two boards compare digests to find out, in few bytes, which updates one of them missed (rule
+//! `news-is-repaired`).
 //!
 //! ```text
 //! A ── Summary: 64 hashes ──────────────────────▶ B   when their view hashes differ for a while,
@@ -42,9 +43,9 @@ pub(super) struct Compare {
 struct Difference {
     /// The hashes of both views.
     views: (u64, u64),
-    /// Since the last comparison, or since the views differ.
+    /// The time of the last comparison, or the time since which the views differ.
     since: Time,
-    /// Until the next comparison.
+    /// The delay until the next comparison.
     pause: Duration,
 }
 
@@ -188,7 +189,7 @@ impl Membership {
                 facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
             }
             Standing::Left if ctx.members.is_forgotten(node) => {
-                // The board itself refutes this if it lives, whichever version it has.
+                // If the forgotten board is alive, it refutes this `Down`, whichever version it runs.
                 facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
                 facts.push(Fact::Forgotten(Box::new(ctx.members.forgotten()[node].clone())));
             }
@@ -206,8 +207,8 @@ impl Membership {
         self.random_compare_at =
             ctx.now + interval - interval / 8 / 256 * (ctx.rng.next_u32() >> 24);
         let me = ctx.me.id();
-        // Takes the smaller of two random places, so members that changed recently are tried more often.
-        // Otherwise a board that has just come back would wait behind all that are gone for long.
+        // Takes the smaller of two random indexes, so members that changed recently are tried more often. Otherwise a
+        // board that has just come back would wait behind all boards that have been down for long.
         let pick = |standing: Standing, ctx: &mut CallContext<'_>| {
             let mut all: Vec<(Reverse<Time>, NodeId)> = ctx
                 .members

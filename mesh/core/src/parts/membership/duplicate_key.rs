@@ -1,8 +1,8 @@
 //! Finds two boards that use one key (rule `duplicate-key-refused`).
 //!
-//! A copy of a board's SD card or data folder makes two boards with one identity. Both can prove it, nobody
-//! can tell which one is right, and a message to one may reach the other. So both are refused with the reason,
-//! until only one of them has come for a while.
+//! A copy of a board's SD card or data folder makes two boards with one identity. Both can prove that identity, nobody
+//! can tell which board is the original, and a message to one board may reach the other. So both are refused with the
+//! reason, until only one of them has connected for a while.
 //!
 //! One process sends over one connection at a time, and its messages arrive in order. So the numbers of its
 //! probes rise, and start at one when it begins to observe a member again. If the numbers fall to other values
@@ -28,9 +28,9 @@ const FALLS_WITHIN: Duration = Duration::from_secs(30);
 /// `n` about once in `n` seconds. With numbers above this one, it hardly reaches [`FALLS`] within
 /// [`FALLS_WITHIN`]. Limit: a copy that crashes as often is noticed only when it stays up.
 const RESTART_SEQ_MAX: u64 = FALLS_WITHIN.as_secs() / FALLS as u64;
-/// Both boards are refused until only one has come for this long.
+/// Both boards are refused until only one of them has connected for this long.
 pub(super) const REFUSED_FOR: Duration = Duration::from_secs(40);
-/// The most refused identities. If there are more, the one that would be free first is let in.
+/// The most refused identities. If there are more, the refusal that would end first is dropped.
 pub const TWINS_MAX: usize = 64;
 
 /// The name in release 0.1.0.
@@ -138,8 +138,8 @@ mod tests {
     fn found(probes: impl IntoIterator<Item = (u64, u64)>) -> Option<u64> {
         let (mut duplicate_keys, peer) = (DuplicateKeys::default(), board(1, |_| ()).id());
         duplicate_keys.begins(peer, at(0));
-        let mut two = |(second, seq): &(u64, u64)| duplicate_keys.on_probe(peer, *seq, at(*second));
-        probes.into_iter().find(|probe| two(probe)).map(|(second, _)| second)
+        let mut is_duplicate = |(second, seq): &(u64, u64)| duplicate_keys.on_probe(peer, *seq, at(*second));
+        probes.into_iter().find(|probe| is_duplicate(probe)).map(|(second, _)| second)
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
         for second in (0..300).step_by(20) {
             assert!(refuses(second, &one) && refuses(second + 10, &other), "{second}");
         }
-        // The other board came last at 290 s.
+        // The other board last connected at 290 s.
         assert!(refuses(300, &one) && refuses(339, &one));
         assert!(!refuses(340, &one));
         assert!(!refuses(341, &other), "the refusal is forgotten");

@@ -1,6 +1,6 @@
-//! Members that an operator has called gone permanently (docs/design/membership.md#forgotten-boards).
+//! Members that an operator has declared permanently gone, with `forget` (docs/design/membership.md#forgotten-boards).
 //!
-//! The order stands in for the board's own `Leave`, and like that one it holds for one incarnation. So a board that returns is a
+//! The order replaces the board's own `Leave`, and likewise applies to one incarnation. So a board that returns is a
 //! member again, and learns what was decided without it.
 
 use super::{Membership, Notice};
@@ -12,7 +12,7 @@ use crate::trust::judge::is_revoked;
 use crate::wire::gossip::{Fact, Joined};
 
 impl Membership {
-    /// Takes an order to forget a board, from a peer or from this board as master.
+    /// Handles an order to forget a board, from a peer or from this board as master.
     pub(crate) fn on_forgotten(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -47,8 +47,8 @@ impl Membership {
         Some((node, joined))
     }
 
-    /// Boards that a revoked operator has forgotten are down again. A new member refuses such an order, and all must agree
-    /// (rule `operators-end`).
+    /// Boards that a revoked operator has forgotten count as down again. A new member would refuse such an order, and
+    /// all members must agree (rule `operators-end`).
     pub(super) fn undo_revoked_orders(&mut self, ctx: &mut CallContext<'_>) {
         let orders = ctx.members.forgotten().iter();
         let void = orders.filter(|(_, order)| is_revoked(ctx.members, order));
@@ -56,7 +56,7 @@ impl Membership {
             // A board that had left or was revoked needs no order.
             if !self.leaves.contains_key(&node)
                 && ctx.members.is_welcome(&node)
-                && let Some(incarnation) = ctx.life_of(&node)
+                && let Some(incarnation) = ctx.incarnation_of(&node)
             {
                 self.mark_down(ctx, node, incarnation, 0);
             }

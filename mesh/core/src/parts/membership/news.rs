@@ -1,7 +1,6 @@
-//! News: facts about members and the table, which every board passes on once.
+//! Gossip: updates (`Fact`) about members and the table, which every board forwards once.
 //!
-//! A new fact goes over every link except the one that it came from. The digest repairs what gets lost on the
-//! way.
+//! A new fact goes over every link except the link that it came from. The module `digest` repairs lost updates.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -72,7 +71,7 @@ impl Membership {
         self.flood(ctx, &Fact::Alive(signed), None);
     }
 
-    /// Another board tells about a table. This board believes it if the voters that it knows have signed it.
+    /// Another board sends a table. This board accepts the table if the voters that it knows have signed it.
     fn on_table(&mut self, ctx: &mut CallContext<'_>, signed_table: SignedTable, from: NodeId) {
         let table = &signed_table.announcement.table;
         if !ctx.directory.is_newer(table.version) {
@@ -85,7 +84,7 @@ impl Membership {
         resolve_doubt(ctx);
     }
 
-    /// A table was chosen. Keeps it if it is newer, and tells everyone.
+    /// A table was committed. Keeps the table if it is newer, and announces it to all members.
     pub(crate) fn announce(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -128,18 +127,18 @@ impl Membership {
     }
 
     /// Sends the newest table to a peer whose message was based on an older one.
-    pub(crate) fn tell_table(&mut self, ctx: &mut CallContext<'_>, to: NodeId) {
+    pub(crate) fn send_table(&mut self, ctx: &mut CallContext<'_>, to: NodeId) {
         let version = ctx.directory.version();
         let Some(fact) = ctx.directory.newest_fact() else { return };
         let known = self.tables_sent.get(&to).is_some_and(|(sent, at)| {
             *sent == version && ctx.now.since(*at) < super::RESEND_INTERVAL
         });
-        if !known && ctx.tell(to, Facts { facts: List::capped([fact]) }) {
+        if !known && ctx.send_facts(to, Facts { facts: List::capped([fact]) }) {
             self.tables_sent.insert(to, (version, ctx.now));
         }
     }
 
-    /// An active says where its service can be reached.
+    /// An active reports where its service can be reached.
     pub(crate) fn on_serving(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -175,7 +174,7 @@ impl Membership {
         let fact = Fact::Left(Box::new(ctx.me.leave()));
         let peers: Vec<NodeId> = ctx.links.usable().copied().collect();
         for peer in peers {
-            ctx.tell(peer, Facts { facts: List::capped([fact.clone()]) });
+            ctx.send_facts(peer, Facts { facts: List::capped([fact.clone()]) });
         }
     }
 
@@ -202,7 +201,7 @@ impl Membership {
         let Ok(claimed) = signed.peek() else {
             return ctx.misbehaved(from, "a record that cannot be read");
         };
-        // New members come as `Joined`. If this fact came first, the digest fetches the other one.
+        // New members come as `Joined`. If this fact came first, the next comparison of digests fetches the `Joined`.
         let Some(member) = ctx.members.get(&claimed.node) else { return };
         if claimed.node == ctx.me.id() || member.incarnation() >= claimed.incarnation {
             return;
@@ -224,8 +223,7 @@ impl Membership {
     ) {
         let node = record.node;
         let before = ctx.members.get(&node);
-        // A revoked board may still run, and members that have not heard of the revocation pass on its
-        // records.
+        // A revoked board may still run, and members that have not received the revocation forward its records.
         if before.is_some_and(|m| m.incarnation() >= record.incarnation)
             || ctx.members.is_revoked(&Revoked::Node(node))
         {
@@ -295,14 +293,14 @@ impl Membership {
         joined: Joined,
     ) -> bool {
         let (node, power) = (record.node, record.power());
-        // A board that only says whether it is idle has been up all the time.
-        let is_same_life = |it: &&Member| {
+        // A board that only reports a change of its idle status has been up all the time.
+        let has_stayed_up = |it: &&Member| {
             it.standing == Standing::Up
                 && it.record.board == record.board
                 && it.record.power().idle != power.idle
                 && !power.is_asleep
         };
-        let since = ctx.members.get(&node).filter(is_same_life).map_or(ctx.now, |it| it.since);
+        let since = ctx.members.get(&node).filter(has_stayed_up).map_or(ctx.now, |it| it.since);
         let member = Member {
             record,
             signed: joined.record,
@@ -365,7 +363,7 @@ impl Membership {
         self.flood(ctx, &Fact::Revoked(Box::new(signed.clone())), from);
     }
 
-    /// Drops the members that came in after their ticket was revoked, at boards that had not heard of it.
+    /// Drops the members that joined after their ticket was revoked, through boards that lacked the revocation.
     fn drop_latecomers(&mut self, ctx: &mut CallContext<'_>, signed: &Signed<Revocation>) {
         let me = ctx.me.id();
         // A dropped member may have admitted others.
@@ -386,7 +384,7 @@ impl Membership {
         }
     }
 
-    /// `from` has passed on a board that came in with a revoked ticket: perhaps `from` has not heard of that.
+    /// `from` has forwarded a board that joined with a revoked ticket. So `from` may lack the revocation.
     fn send_revocation(&mut self, ctx: &CallContext<'_>, from: Option<NodeId>, joined: &Joined) {
         let signed =
             joined.credential.ended_by().find_map(|it| ctx.members.revocation(&it).cloned());
@@ -414,9 +412,9 @@ fn came_too_late(
     is_member: impl Fn(&NodeId) -> bool,
 ) -> bool {
     let Joined { credential, admission, .. } = joined;
-    let decides = |newest: &Announcement| newest.table.electorate().contains(node);
+    let is_voter = |newest: &Announcement| newest.table.electorate().contains(node);
     if !credential.ended_by().any(|ended| ctx.members.is_revoked(&ended))
-        || ctx.directory.newest().is_some_and(decides)
+        || ctx.directory.newest().is_some_and(is_voter)
     {
         return false;
     }
@@ -429,11 +427,11 @@ fn came_too_late(
 /// The boards of rows that are new or changed in a table, without this node.
 fn concerned(ctx: &CallContext<'_>, table: &Table) -> BTreeSet<NodeId> {
     let Some(before) = ctx.directory.newest() else { return BTreeSet::new() };
-    let is_news =
+    let is_changed =
         |row: &&Row| before.table.row(&row.instance()).is_none_or(|known| known.age() != row.age());
-    let parties = |row: &Row| [Some(row.active), row.standby, row.fill].into_iter().flatten();
+    let boards = |row: &Row| [Some(row.active), row.standby, row.fill].into_iter().flatten();
     let mut concerned: BTreeSet<NodeId> =
-        table.rows.iter().filter(is_news).flat_map(parties).collect();
+        table.rows.iter().filter(is_changed).flat_map(boards).collect();
     // The next voters confirm nothing until they know that they are voters.
     if before.table.electorate() != table.electorate() {
         concerned.extend(table.electorate());
@@ -442,13 +440,13 @@ fn concerned(ctx: &CallContext<'_>, table: &Table) -> BTreeSet<NodeId> {
     concerned
 }
 
-/// This board may have missed a change of the voters. The voters of the table that it does not believe can prove it.
+/// This board may have missed a change of the voters. Asks the voters of the unverified table to prove that change.
 pub(super) fn resolve_doubt(ctx: &mut CallContext<'_>) {
     let voters = ctx.directory.to_ask(ctx.now);
     for node in voters.iter().filter(|node| ctx.members.is_welcome(node)) {
         ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
     }
-    ctx.ask_for_proof(voters);
+    ctx.request_voter_changes(voters);
 }
 
 /// An operator recovered the mesh by force. From now on the board that the order names decides.

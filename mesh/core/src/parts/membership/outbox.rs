@@ -1,4 +1,4 @@
-//! The outbox collects the news for each link for a moment, so that one message carries many facts.
+//! The outbox batches the gossip updates (facts) for each link for a moment, so that one message contains many facts.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,17 +11,17 @@ use crate::wire::gossip::{FACTS_MAX, Fact, Facts};
 
 /// Facts that wait for one link. If there are more, the oldest ones are dropped, and the digest repairs that.
 pub const QUEUE_MAX: usize = 2048;
-/// The shortest time between two messages to one link, for urgent news too. Otherwise each fact would cost a
-/// message.
+/// The shortest time between two messages to one link, for urgent facts too. Otherwise each fact would cost a message.
 const URGENT_PAUSE: Duration = Duration::from_millis(10);
 /// The most large facts in one message. A `Joined` takes up to 12 KiB, and the message must fit a frame.
 const LARGE_MAX: usize = 8;
-/// A table with more rows than this is large. A link carries only the newest large table, and only after a pause of
-/// [`PAUSE_PER_ROW`] for each further row. Otherwise a burst of changes would send each board the whole table hundreds of times.
+/// A table with more rows than this is large. Only the newest large table is sent over a link, and only after a pause
+/// of [`PAUSE_PER_ROW`] for each further row. Otherwise a burst of changes would send each board the whole table
+/// hundreds of times.
 const SMALL_ROWS_MAX: usize = 64;
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 
-/// The news that waits to be sent.
+/// The facts that wait to be sent.
 #[derive(Default, Debug)]
 pub struct Outbox {
     links: BTreeMap<NodeId, Queue>,
@@ -57,8 +57,8 @@ impl Queue {
     }
 }
 
-/// Whether others wait for this fact: which board runs a service, and where it can be reached. In a planned
-/// move both follow directly after other news.
+/// Whether other boards wait for this fact: which board runs a service, and where the service can be reached. In a
+/// planned move both facts follow directly after other updates.
 fn is_urgent(fact: &Fact) -> bool {
     matches!(fact, Fact::Table(_) | Fact::Serving(_))
 }
@@ -181,14 +181,14 @@ mod tests {
 
     #[test]
     fn urgent_news_waits_only_for_a_short_pause() {
-        let rumour = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
-        let chosen = || {
+        let down_fact = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
+        let table_fact = || {
             let table = Default::default();
             Fact::Table(Box::new(Announcement { master: LINK, table }.into()))
         };
-        for (fact, due) in [(rumour(), 100), (chosen(), 10)] {
+        for (fact, due) in [(down_fact(), 100), (table_fact(), 10)] {
             let mut outbox = Outbox::default();
-            outbox.push(LINK, rumour(), at(0));
+            outbox.push(LINK, down_fact(), at(0));
             assert_eq!(outbox.flush(at(0), COALESCE).len(), 1, "the link was quiet");
             outbox.push(LINK, fact, at(1));
             assert_eq!(outbox.due(), Some(at(due)));
@@ -199,27 +199,27 @@ mod tests {
 
     #[test]
     fn a_lost_link_drops_its_facts_and_a_full_queue_drops_the_oldest() {
-        let rumour = |n| Fact::Down { subject: LINK, incarnation: Incarnation(n) };
+        let down_fact = |n| Fact::Down { subject: LINK, incarnation: Incarnation(n) };
         let mut outbox = Outbox::default();
-        outbox.push(LINK, rumour(0), at(0));
+        outbox.push(LINK, down_fact(0), at(0));
         outbox.drop_link(&LINK);
         assert_eq!((outbox.flush(at(0), COALESCE).len(), outbox.due()), (0, None));
         for n in 0..=QUEUE_MAX as u64 {
-            outbox.push(LINK, rumour(n), at(0));
+            outbox.push(LINK, down_fact(n), at(0));
         }
         let messages = outbox.flush(at(0), COALESCE);
-        assert_eq!(messages[0].1.facts[0], rumour(1));
+        assert_eq!(messages[0].1.facts[0], down_fact(1));
         assert_eq!(messages[0].1.facts.len(), FACTS_MAX);
         assert_eq!(outbox.due(), Some(at(100)), "the rest follows");
     }
 
     #[test]
     fn a_message_holds_eight_large_facts_or_one_table() {
-        let mut around = crate::parts::call_context::samples::Surroundings::new();
+        let mut around = crate::parts::call_context::samples::TestBoard::new();
         let node = around.peer(1);
         let joined = around.members.get(&node).expect("a member").joined();
         let joined = || Fact::Joined(Box::new(joined.clone()));
-        let chosen = || {
+        let table_fact = || {
             let table = Default::default();
             Fact::Table(Box::new(Announcement { master: LINK, table }.into()))
         };
@@ -234,9 +234,9 @@ mod tests {
             sizes
         };
         assert_eq!(sizes((0..20).map(|_| joined()).collect()), [8, 8, 4]);
-        let rumour = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
-        assert_eq!(sizes(vec![rumour(), chosen(), joined(), rumour()]), [2, 2]);
-        assert_eq!(sizes(vec![chosen(), chosen()]), [1, 1]);
+        let down_fact = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
+        assert_eq!(sizes(vec![down_fact(), table_fact(), joined(), down_fact()]), [2, 2]);
+        assert_eq!(sizes(vec![table_fact(), table_fact()]), [1, 1]);
     }
 
     #[test]

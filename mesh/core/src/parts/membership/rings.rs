@@ -66,13 +66,13 @@ impl Rings {
         self.watched_by(node).iter().chain(self.observers_of(node)).copied().collect()
     }
 
-    /// The shortest route from `from` to `to` over ring links that avoids `around`. It includes both ends.
-    /// `None` if it would have more than `nodes_max` nodes.
+    /// The shortest route from `from` to `to` over ring links that avoids the node `avoided`. The route includes both
+    /// ends. `None` if it would have more than `nodes_max` nodes.
     pub fn route(
         &self,
         from: NodeId,
         to: NodeId,
-        around: &NodeId,
+        avoided: &NodeId,
         nodes_max: usize,
     ) -> Option<Vec<NodeId>> {
         let mut came_from: BTreeMap<NodeId, NodeId> = BTreeMap::new();
@@ -90,7 +90,7 @@ impl Rings {
                 continue;
             }
             for next in self.neighbours(&node) {
-                if next != *around && next != from && !came_from.contains_key(&next) {
+                if next != *avoided && next != from && !came_from.contains_key(&next) {
                     came_from.insert(next, node);
                     queue.push_back((next, length + 1));
                 }
@@ -112,8 +112,8 @@ pub fn covered_by(
     for ring in 0..RINGS {
         let order = order(ring, &up, members);
         let after = order.iter().skip_while(|other| *other != node).skip(1);
-        let around = after.chain(&order).take_while(|other| *other != node);
-        for other in around.take(COVERED_MAX) {
+        let following = after.chain(&order).take_while(|other| *other != node);
+        for other in following.take(COVERED_MAX) {
             covered.insert(*other);
             if !suspected.contains(other) {
                 break;
@@ -203,19 +203,19 @@ mod tests {
                 rings.observers.entry(node(one)).or_default().push(node(observer));
             }
         }
-        let route = |around, most| rings.route(node(1), node(4), &node(around), most);
+        let route = |avoided, most| rings.route(node(1), node(4), &node(avoided), most);
         assert_eq!(route(9, 4), Some([1, 2, 4].map(node).to_vec()));
         assert_eq!(route(2, 4), Some([1, 3, 5, 4].map(node).to_vec()));
         assert_eq!(route(2, 3), None, "it would have four nodes");
     }
 
     use crate::base::bounded::{List, Text};
-    use crate::parts::call_context::samples::Surroundings;
+    use crate::parts::call_context::samples::TestBoard;
     use crate::wire::gossip::Standing;
 
     #[test]
     fn up_to_nine_members_observe_all_others_and_more_observe_four_each() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let mut nodes: Vec<NodeId> = (1..=9).map(|number| around.peer(number)).collect();
         let rings = Rings::of(&around.members);
         for node in &nodes {
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn a_board_observes_past_suspected_members_up_to_the_next_unsuspected_one() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let nodes: Vec<NodeId> = (1..=30).map(|number| around.peer(number)).collect();
         let circles: Vec<Vec<NodeId>> =
             (0..RINGS).map(|ring| order(ring, &nodes, &around.members)).collect();
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn every_ring_is_one_circle_with_its_own_order() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let nodes: Vec<NodeId> = (1..=30).map(|number| around.peer(number)).collect();
         let rings = Rings::of(&around.members);
         let circle = |ring: usize| {
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn boards_of_one_site_are_neighbours_on_the_first_ring() {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let mut site_of = BTreeMap::new();
         for number in 1..=30 {
             let site = ["north", "south", "west"][usize::from(number) % 3];

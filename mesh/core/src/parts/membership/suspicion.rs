@@ -117,14 +117,14 @@ impl Suspicions {
         self.open.iter().map(until).min()
     }
 
-    /// Starts every wait again, because this node has not heard well.
+    /// Restarts every wait, because this node's own links have been unreliable.
     pub fn restart(&mut self, now: Time) {
         for suspicion in self.open.values_mut() {
             suspicion.first = now;
         }
     }
 
-    /// Starts the wait for one member again, because this node hears it.
+    /// Restarts the wait for one member, because that member still answers this node.
     pub fn postpone(&mut self, subject: &NodeId, now: Time) {
         if let Some(suspicion) = self.open.get_mut(subject) {
             suspicion.first = now;

@@ -7,7 +7,7 @@ mod watching;
 
 use super::*;
 use crate::interface::io::Effect;
-use crate::parts::call_context::samples::{Surroundings, at, board, guest};
+use crate::parts::call_context::samples::{TestBoard, at, board, guest};
 use crate::trust::myself::Myself;
 use crate::wire::Message;
 use crate::wire::gossip::{Entries, Facts};
@@ -15,19 +15,19 @@ use crate::wire::gossip::{Entries, Facts};
 /// The incarnation of every board at the start.
 const FIRST: Incarnation = Incarnation(1);
 
-struct Bench {
-    around: Surroundings,
+struct Fixture {
+    around: TestBoard,
     membership: Membership,
     me: NodeId,
     /// The other boards, by their numbers from 1.
     peers: Vec<NodeId>,
 }
 
-impl Bench {
-    /// A board that observes `peers` others and has a link to each. The first probes have left, and no news
-    /// waits.
+impl Fixture {
+    /// A board that observes `peers` other boards and has a link to each. The first probes are sent, and the outbox is
+    /// empty.
     fn new(peers: u8) -> Self {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let mut membership = Membership::new(MembershipTiming::default(), at(0));
         membership.announce_self(&mut around.ctx(0));
         let me = around.ctx(0).me.id();
@@ -42,9 +42,9 @@ impl Bench {
     fn act(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Membership, &mut CallContext<'_>),
+        call: impl FnOnce(&mut Membership, &mut CallContext<'_>),
     ) -> Vec<Effect> {
-        what(&mut self.membership, &mut self.around.ctx(ms));
+        call(&mut self.membership, &mut self.around.ctx(ms));
         self.around.effects()
     }
 
@@ -52,14 +52,14 @@ impl Bench {
     fn sent(
         &mut self,
         ms: u64,
-        what: impl FnOnce(&mut Membership, &mut CallContext<'_>),
+        call: impl FnOnce(&mut Membership, &mut CallContext<'_>),
     ) -> Vec<(NodeId, Message)> {
-        what(&mut self.membership, &mut self.around.ctx(ms));
+        call(&mut self.membership, &mut self.around.ctx(ms));
         self.around.sent()
     }
 
-    /// The facts that wait, for each link.
-    fn news(&mut self) -> Vec<(NodeId, Fact)> {
+    /// Flushes the outbox. Returns each fact with its receiver.
+    fn flush_outbox(&mut self) -> Vec<(NodeId, Fact)> {
         let messages = self.membership.outbox.flush(at(1_000_000), Duration::ZERO);
         let each = |(to, facts): (NodeId, Facts)| facts.facts.into_iter().map(move |f| (to, f));
         messages.into_iter().flat_map(each).collect()
@@ -80,7 +80,7 @@ impl Bench {
     }
 
     fn seq(&self, node: NodeId) -> u64 {
-        // It was probed only once.
+        // The member was probed only once.
         assert!(self.membership.watch(&node).is_some());
         1
     }
@@ -104,16 +104,16 @@ fn misbehaved(effects: &[Effect]) -> Option<NodeId> {
 
 #[test]
 fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
-    let admitted = |bench: &mut Bench, as_what: Myself| {
-        let (record, joined) = (as_what.record().clone(), as_what.joined());
+    let admitted = |bench: &mut Fixture, identity: Myself| {
+        let (record, joined) = (identity.record().clone(), identity.joined());
         bench.act(2_000, |m, ctx| m.on_admitted(ctx, peer, record, joined))
     };
     bench.around.members.set_standing(&peer, Standing::Down, at(1_500));
     admitted(&mut bench, board(1, |_| ()));
     assert_eq!(bench.standing(peer), Standing::Down, "only the board itself can refute that");
-    let reported = bench.news();
+    let reported = bench.flush_outbox();
     assert!(
         reported.contains(&(peer, Fact::Down { subject: peer, incarnation: FIRST })),
         "{reported:?}"
@@ -126,8 +126,8 @@ fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
 
 #[test]
 fn one_side_of_a_new_link_compares_and_both_if_one_is_a_new_member() {
-    let mut bench = Bench::new(9);
-    let compares = |bench: &mut Bench, number: u8| {
+    let mut bench = Fixture::new(9);
+    let compares = |bench: &mut Fixture, number: u8| {
         let other = board(number, |_| ());
         let (record, joined, node) = (other.record().clone(), other.joined(), other.id());
         bench.around.links(node);
@@ -145,7 +145,7 @@ fn one_side_of_a_new_link_compares_and_both_if_one_is_a_new_member() {
 
 #[test]
 fn the_next_timeout_is_always_later_than_now() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let mut now = at(1_000);
     while now < at(8_000) {
         let due = bench.membership.poll_timeout().expect("it probes").at;
@@ -156,7 +156,7 @@ fn the_next_timeout_is_always_later_than_now() {
         now = at(ms);
         bench.act(ms, Membership::handle_timeout);
     }
-    let mut alone = Bench::new(0);
+    let mut alone = Fixture::new(0);
     alone.act(1_001, Membership::handle_timeout);
     let due = alone.membership.poll_timeout().expect("it wanders");
     assert_eq!((due.at, due.reason), (at(15_000), "wander"));

@@ -7,18 +7,18 @@
 //!                        └─somebody vouches──▶ calm (until the next probe is missed)
 //! ```
 //!
-//! Only the answer to an own probe counts as having heard the member, because it proves both directions. The
-//! answers of others only postpone the alert. This file knows nothing of the mesh and sends no messages.
+//! Only the answer to this node's own probe counts as contact with the member, because it proves both directions.
+//! Another observer can confirm that the member is alive (it "vouches"), but that only postpones the alert. This file
+//! knows nothing of the mesh and sends no messages.
 //!
-//! Another observer may have heard the member before it was asked. That counts if its probe left well after
-//! the one that was missed here: a member that was dead at that time has answered none of the later probes.
-//! So an observer mostly has its answer ready, which helps where a fifth of the packets is lost.
+//! Another observer may have had contact with the member before the question. That counts if its probe was sent well
+//! after the probe that timed out here: a member that was dead at that time has answered no later probe. So an observer
+//! mostly has its confirmation ready, which helps where a fifth of the packets is lost.
 //!
-//! The wait for a vouch depends on how many other observers miss the member too (rule `observers-confirm`). A
-//! dead member is missed by all its observers within a second, and each asks the others. A link that stalls
-//! is missed by one, and seldom by two at once. Its alert would travel through the whole mesh, and so would
-//! the refutation. So an observer waits longer if no other one or only one other misses the member. The third
-//! alert decides.
+//! The wait for a confirmation depends on how many other observers have lost contact too (rule `observers-confirm`).
+//! All observers of a dead member lose contact within a second, and each asks the others. A stalled link affects one
+//! observer, and seldom two at once. A false alert would travel through the whole mesh, and so would the refutation. So
+//! an observer waits longer if at most one other observer has lost contact. The third alert decides.
 
 use core::time::Duration;
 
@@ -36,9 +36,9 @@ const NAT_TIMEOUT: Duration = Duration::from_secs(15);
 /// How slowly the slowest round trip is forgotten: half of it after 22 answers. If a fifth of the packets is
 /// lost, one probe in thirty takes ten times as long as the others.
 const SLOWEST_DECAY: u32 = 32;
-/// Another observer that missed the member counts for this long, since the observers of a dead member notice
-/// it within a second.
-const DOUBT_LASTS: Duration = Duration::from_secs(1);
+/// Another observer's loss of contact counts for this long, since all observers of a dead member lose contact within a
+/// second.
+const MISS_REPORT_LIFETIME: Duration = Duration::from_secs(1);
 /// The last probes whose times are kept, so that a late answer still shows how slow the link is.
 const RECENT: usize = 8;
 
@@ -53,19 +53,19 @@ pub struct Watch {
     seq: u64,
     recent: [(u64, Time); RECENT],
     asked: Option<Time>,
-    /// If another observer heard the member at most this long before it was asked, that was after the missed
-    /// probe.
+    /// The maximum age of another observer's contact that still confirms the member. Such a contact came after the
+    /// missed probe.
     fresh: Duration,
-    /// The last two other observers that missed the member, and when.
+    /// The last two other observers that have lost contact with the member, and when.
     doubted: [Option<(NodeId, Time)>; 2],
-    /// When no other observer was left that could vouch for the member.
-    forsaken: Option<Time>,
+    /// When no other observer was left that could confirm the member.
+    sole_observer_at: Option<Time>,
     alerted: bool,
-    /// When another observer last heard the member.
-    vouched: Option<Time>,
+    /// When another observer last had contact with the member.
+    confirmed_at: Option<Time>,
     /// When the last answer came.
     pub heard: Option<Time>,
-    /// When the newest answered probe was sent. The member was there after that.
+    /// When the newest answered probe was sent. The member was alive after that time.
     pub proven: Option<Time>,
     /// True until the first answer, if this node observes the member because its observers are suspected.
     covers: bool,
@@ -82,9 +82,9 @@ pub struct Watch {
 pub enum Step {
     /// Send a probe with this number.
     Probe(u64),
-    /// Ask the other observers whether they hear the member.
+    /// Ask the other observers whether the member answers them.
     Ask,
-    /// No observer hears the member: tell everyone.
+    /// The member answers no observer: alert all members.
     Alert,
 }
 
@@ -100,9 +100,9 @@ impl Watch {
             asked: None,
             fresh: Duration::ZERO,
             doubted: [None; 2],
-            forsaken: None,
+            sole_observer_at: None,
             alerted: false,
-            vouched: None,
+            confirmed_at: None,
             heard: None,
             proven: None,
             covers: false,
@@ -112,13 +112,13 @@ impl Watch {
         }
     }
 
-    /// Begins to observe a member whose observers are suspected. The first probe leaves at once. The member
-    /// may be dead too, so its first answer may take less long than that of a new member.
+    /// Begins to observe a member whose observers are suspected. The first probe is sent at once. The member may be
+    /// dead too, so the first timeout is shorter than for a new member.
     pub fn covering(now: Time) -> Self {
         Self { covers: true, ..Self::new(now, Duration::ZERO) }
     }
 
-    /// Gives the first answer the time for a new link across NATs, if `is_far`.
+    /// If `is_far`, the first probe gets the longer timeout of a new link across NATs.
     pub(super) fn far(self, is_far: bool) -> Self {
         Self { is_far, ..self }
     }
@@ -132,13 +132,13 @@ impl Watch {
             self.outstanding = None;
             if !self.alerted && self.asked.is_none() {
                 self.asked = Some(now);
-                // A probe that left this much later reached the member after the missed one should have.
+                // A probe that was sent this recently reached the member later than the missed probe would have.
                 self.fresh = timeout * 3 / 4;
                 return Some(Step::Ask);
             }
         }
         if let Some(asked) = self.asked
-            && now >= asked + self.wait_for_vouch(asked, timing)
+            && now >= asked + self.confirmation_timeout(asked, timing)
         {
             self.asked = None;
             self.alerted = true;
@@ -155,12 +155,12 @@ impl Watch {
     /// The time when [`Watch::step`] next has something to do.
     pub fn due(&self, timing: &MembershipTiming) -> Time {
         let miss = self.outstanding.map(|sent| sent + self.timeout(timing));
-        let verdict = self.asked.map(|asked| asked + self.wait_for_vouch(asked, timing));
+        let verdict = self.asked.map(|asked| asked + self.confirmation_timeout(asked, timing));
         let probe = self.outstanding.is_none().then_some(self.next_probe);
         [miss, verdict, probe].into_iter().flatten().min().unwrap_or(Time::NEVER)
     }
 
-    /// Sends an extra probe because another observer asked. `None` if one left a moment ago.
+    /// Sends an extra probe because another observer asked. `None` if a probe was sent a moment ago.
     pub fn probe_now(&mut self, now: Time) -> Option<u64> {
         let fresh =
             self.outstanding.is_some_and(|sent| now.since(sent) < Duration::from_millis(200));
@@ -193,21 +193,21 @@ impl Watch {
         true
     }
 
-    /// Another observer misses the member too: it asked about it, or raised an alert.
+    /// Another observer has lost contact too: it asked about the member, or raised an alert.
     pub fn on_doubted(&mut self, now: Time, by: NodeId) {
         let other = self.doubted.into_iter().flatten().find(|(who, _)| *who != by);
         self.doubted = [Some((by, now)), other];
     }
 
-    /// No other observer is left that could vouch for the member.
+    /// No other observer is left that could confirm the member.
     pub fn on_forsaken(&mut self, now: Time) {
-        self.forsaken = Some(now);
+        self.sole_observer_at = Some(now);
     }
 
-    /// Another observer heard the member, `ago` before now.
+    /// Another observer confirms the member: it had contact `ago` before now.
     pub fn on_vouched(&mut self, now: Time, ago: Duration) {
-        self.vouched = self.vouched.max(Some(now - ago));
-        if self.vouched >= self.asked || ago <= self.fresh {
+        self.confirmed_at = self.confirmed_at.max(Some(now - ago));
+        if self.confirmed_at >= self.asked || ago <= self.fresh {
             self.asked = None;
         }
     }
@@ -234,7 +234,7 @@ impl Watch {
         self.reset(now);
     }
 
-    /// This node had lost its own links. Forgets what it missed, and keeps what it knows of the link's speed.
+    /// This node had lost its own links. Forgets the missed probes, and keeps the measured round trips.
     pub fn reset(&mut self, now: Time) {
         self.asked = None;
         self.alerted = false;
@@ -248,7 +248,7 @@ impl Watch {
         self.reset(now);
     }
 
-    /// Whether the member has missed a probe and nobody has vouched for it.
+    /// Whether the member has missed a probe, and no other observer has confirmed it.
     pub fn is_silent(&self) -> bool {
         self.alerted || self.asked.is_some()
     }
@@ -264,12 +264,12 @@ impl Watch {
         self.answer_timeout(timing)
     }
 
-    /// How long after the question another observer may still vouch for the member.
-    fn wait_for_vouch(&self, asked: Time, timing: &MembershipTiming) -> Duration {
-        let counts = |at: Time| at + DOUBT_LASTS >= asked;
+    /// How long after the question this node waits for a confirmation by another observer.
+    fn confirmation_timeout(&self, asked: Time, timing: &MembershipTiming) -> Duration {
+        let counts = |at: Time| at + MISS_REPORT_LIFETIME >= asked;
         let others = self.doubted.into_iter().flatten().filter(|(_, at)| counts(*at)).count();
         match others {
-            _ if self.forsaken.is_some_and(counts) => timing.ask_wait,
+            _ if self.sole_observer_at.is_some_and(counts) => timing.ask_wait,
             0 => timing.ask_wait_alone,
             1 => timing.ask_wait * 2,
             _ => timing.ask_wait,
@@ -305,7 +305,7 @@ mod tests {
         Time(ms * 1_000_000)
     }
 
-    /// Two other observers miss the member.
+    /// Two other observers have lost contact with the member.
     fn doubted(watch: &mut Watch, now: Time) {
         for other in [1, 2] {
             watch.on_doubted(now, PublicKey([other; 32]));
@@ -361,9 +361,9 @@ mod tests {
         alone.next_probe = at(99_000);
         assert_eq!(alone.due(&TIMING()), at(24_500));
         assert_eq!(alone.step(at(24_500), &TIMING()), Some(Step::Alert));
-        let mut forsaken = watch.clone();
-        forsaken.on_forsaken(at(21_900));
-        assert_eq!(forsaken.step(at(21_900), &TIMING()), Some(Step::Alert));
+        let mut sole_observer = watch.clone();
+        sole_observer.on_forsaken(at(21_900));
+        assert_eq!(sole_observer.step(at(21_900), &TIMING()), Some(Step::Alert));
         for _ in 0..2 {
             watch.on_doubted(at(21_900), PublicKey([3; 32]));
         }
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_that_vouches_postpones_the_alert_to_the_next_missed_probe() {
+    fn a_confirmation_postpones_the_alert_to_the_next_missed_probe() {
         let mut watch = probed();
         assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
         watch.on_vouched(at(21_300), Duration::from_millis(100));
@@ -388,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn a_vouch_counts_if_its_probe_left_late_enough_after_the_missed_one() {
-        let vouched = |ago| {
+    fn a_confirmation_counts_if_its_probe_was_sent_well_after_the_missed_one() {
+        let is_confirmed = |ago| {
             let mut watch = probed();
             doubted(&mut watch, at(21_000));
             assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
@@ -398,7 +398,7 @@ mod tests {
             watch.next_probe = at(99_000);
             watch.step(at(21_600), &TIMING()) != Some(Step::Alert)
         };
-        assert_eq!([vouched(750), vouched(751)], [true, false], "the missed probe left at 20 s");
+        assert_eq!([is_confirmed(750), is_confirmed(751)], [true, false], "the missed probe left at 20 s");
     }
 
     #[test]
@@ -482,7 +482,7 @@ mod tests {
         let mut met = watch.clone();
         met.renew(at(21_000));
         assert_eq!(watch.step(at(22_000), &TIMING()), Some(Step::Ask));
-        // Its hello came. It is probed at once, and the timeout stays the same.
+        // The member's hello has arrived. The member is probed at once, and the timeout stays the same.
         assert_eq!(met.step(at(21_000), &TIMING()), Some(Step::Probe(2)));
         assert_eq!(met.step(at(22_999), &TIMING()), None);
         assert_eq!(met.clone().step(at(23_000), &TIMING()), Some(Step::Ask));

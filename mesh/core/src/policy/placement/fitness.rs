@@ -4,7 +4,7 @@ use crate::service::spec::ServiceSpec;
 use crate::state::members::Member;
 use crate::trust::record::{Board, Fidelity};
 
-/// Whether a board meets what the file of a service asks for, apart from keeping its memory.
+/// Whether a board meets the requirements of a service file, apart from the capture of process memory.
 pub(crate) fn meets_conditions(spec: &ServiceSpec, member: &Member) -> bool {
     Requirements { spec, keeps_memory: false, beside: None }.unfit(member).is_none()
 }
@@ -13,7 +13,7 @@ pub(crate) fn meets_conditions(spec: &ServiceSpec, member: &Member) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct Requirements<'a> {
     spec: &'a ServiceSpec,
-    /// Whether its memory is kept.
+    /// Whether the process memory of the service is captured (`keep = "memory"`).
     pub(super) keeps_memory: bool,
     /// The board of the active, if another board is chosen.
     beside: Option<&'a Board>,
@@ -24,7 +24,7 @@ impl<'a> Requirements<'a> {
         Self { spec, keeps_memory: spec.containers().is_some_and(|all| all.memory), beside }
     }
 
-    /// The same for the standby of an active on this board.
+    /// The requirements for the standby of an active on `board`.
     pub(super) fn of_partner(self, board: &'a Board) -> Self {
         Self { beside: Some(board), ..self }
     }

@@ -9,9 +9,9 @@ use crate::state::members::Member;
 
 /// Why one board was not chosen.
 pub(super) enum Refusal {
-    /// Words that follow a number of boards.
+    /// The board does not meet a requirement. In messages, the text follows a number of boards.
     Unfit(String),
-    /// The board lacks so much of a resource, and keeps so many MiB for takeovers.
+    /// The board lacks the amount `missing` of a resource, and reserves `kept_mib` for takeovers.
     Full { resource: Resource, missing: u64, kept_mib: u64 },
 }
 

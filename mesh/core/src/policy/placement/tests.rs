@@ -1,6 +1,6 @@
 use super::*;
 use crate::base::bounded::{List, Text};
-use crate::parts::call_context::samples::Surroundings;
+use crate::parts::call_context::samples::TestBoard;
 use crate::policy::rebalance::{self, Why};
 use crate::service::containers::{Container, Containers};
 use crate::service::order::Action;
@@ -11,7 +11,7 @@ use crate::trust::record::{Board, Fidelity};
 
 #[test]
 fn a_board_that_is_built_without_services_gets_none() {
-    let mut around = Surroundings::new();
+    let mut around = TestBoard::new();
     let active = around.member(1, |_| ());
     around.member(2, |config| {
         let runtime = (Text::capped(Board::NO_RUNTIME), Fidelity::DiskOnly);
@@ -25,7 +25,7 @@ fn a_board_that_is_built_without_services_gets_none() {
 
 #[test]
 fn a_board_that_takes_no_log_stands_by_only_if_no_fsync_waits_for_it() {
-    let mut around = Surroundings::new();
+    let mut around = TestBoard::new();
     let active = around.member(1, |_| ());
     let older = around.member(2, |config| config.board.wire.1 = WIRE_LOG - 1);
     let (me, row) = (around.me.id(), row("a", active, None));
@@ -40,7 +40,7 @@ fn a_board_that_takes_no_log_stands_by_only_if_no_fsync_waits_for_it() {
 
 #[test]
 fn memory_goes_only_to_boards_that_can_restore_it() {
-    let mut around = Surroundings::new();
+    let mut around = TestBoard::new();
     let mut board = |number, arch: &str, page_bytes, keeps| {
         around.member(number, |config| {
             (config.board.arch, config.board.page_bytes) = (Text::capped(arch), page_bytes);
@@ -71,14 +71,14 @@ fn memory_goes_only_to_boards_that_can_restore_it() {
 
 /// Boards with 256 MiB for the system and 1,024 MiB for services, and the services that are placed on them.
 struct Site {
-    around: Surroundings,
+    around: TestBoard,
     boards: Vec<NodeId>,
     rows: Vec<Row>,
 }
 
 impl Site {
     fn new(classes: &[Class]) -> Self {
-        let mut around = Surroundings::new();
+        let mut around = TestBoard::new();
         let board = |(number, class): (u8, &Class)| {
             around.member(number, |config| {
                 (config.board.class, config.board.memory_bytes) = (*class, 1280 << 20)
@@ -90,7 +90,7 @@ impl Site {
     }
 
     fn placer(&self) -> Placer<'_> {
-        let Surroundings { members, specs, directory, .. } = &self.around;
+        let TestBoard { members, specs, directory, .. } = &self.around;
         let mut placer = Placer::of(members, specs, directory).unwrap();
         self.rows.iter().for_each(|row| placer.put(row.clone()));
         placer
@@ -100,11 +100,11 @@ impl Site {
     fn run(
         &mut self,
         without: &[NodeId],
-        wish: impl FnOnce(&mut Placement),
+        configure: impl FnOnce(&mut Placement),
     ) -> Result<Row, NoCapacity> {
         let mut spec =
             ServiceSpec { name: Text::capped(&format!("s{}", self.rows.len())), ..spec() };
-        wish(&mut spec.later.placement);
+        configure(&mut spec.later.placement);
         let signed = order(self.rows.len() as u64, Action::Run(Box::new(spec.clone())));
         let mut row = Row {
             spec: self.around.specs.put(signed).unwrap(),
@@ -121,19 +121,19 @@ impl Site {
 
 #[test]
 fn actives_cannot_take_the_memory_that_is_kept_for_takeovers() {
-    let fill = |spare| {
+    let place_until_full = |spare| {
         let mut site = Site::new(&[Class::Med; 3]);
-        let wish = |it: &mut Placement| (it.reserve_bytes, it.spare) = (160 << 20, Some(spare));
-        let refusal = (0..20).find_map(|_| site.run(&[], wish).err()).unwrap();
+        let configure = |it: &mut Placement| (it.reserve_bytes, it.spare) = (160 << 20, Some(spare));
+        let refusal = (0..20).find_map(|_| site.run(&[], configure).err()).unwrap();
         (site.rows.iter().filter(|row| row.standby.is_some()).count(), refusal.reasons)
     };
-    let (protected, reasons) = fill(1);
+    let (protected, reasons) = place_until_full(1);
     assert_eq!(protected, 12, "each board runs four, and would take two over");
     assert!(
         reasons.starts_with("3 full (it needs 160 MiB, and n1 has 64 MiB free beside 320 MiB"),
         "{reasons}"
     );
-    assert_eq!(fill(2).0, 9);
+    assert_eq!(place_until_full(2).0, 9);
 }
 
 #[test]

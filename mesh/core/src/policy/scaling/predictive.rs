@@ -1,4 +1,4 @@
-//! The policy `predictive`: a service has the instances that it needed at this time of the last days, before it needs them again.
+//! The policy `predictive`: adds instances ahead of time, based on the demand at the same time of the last days.
 //!
 //! It changes only the limits within which [`Reactive`] works. So `reactive` corrects each wrong forecast.
 
@@ -8,12 +8,12 @@ use crate::words::scaling as words;
 
 const DAY: u64 = 86_400;
 const DAYS: u64 = 7;
-/// How far the forecast looks, seconds. It covers the time to wake a board, and a peak that comes some minutes early.
+/// The horizon of the forecast, seconds. It covers the time to wake a board, and a peak that comes some minutes early.
 const AHEAD: u64 = 20 * 60;
 /// The finest step of a history that is read, seconds.
 const STEP_MIN: u64 = 60;
 
-/// See the module.
+/// The policy `predictive`: adds instances ahead of a daily peak.
 #[derive(Clone, Debug, Default)]
 pub struct Predictive(Reactive);
 
@@ -70,8 +70,9 @@ impl Forecast {
         let count = u32::from(service.count().max(1));
         let scaling = &mut service.scaling;
         scaling.min = scaling.min.max(self.count);
-        // `below` is low because `reactive` cannot know whether the load comes back. With a forecast, a replica goes as soon as the
-        // others can carry its part. For a shard, `below` also says how much data it may hand over.
+        // `below` is low because `reactive` cannot know whether the load comes back. With a forecast, a replica is
+        // removed as soon as the other replicas can handle its load. For a shard, `below` also says how much data the
+        // shard may hand over.
         if !service.is_sharded {
             let spared = u8::try_from(u32::from(self.percent) * (count - 1) / count).unwrap_or(0);
             scaling.below_percent = scaling.below_percent.max(spared);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::base::id::NodeId;
 use crate::service::scaling::Scaling;
 
-/// Without `cores`, an instance has at least one of so many parts of its board. So a busy neighbour does not make an idle
-/// instance look full.
+/// Without `cores`, the CPU available to an instance is at least the board's CPU divided by this number. So a busy
+/// neighbour does not make an idle instance look saturated.
 const BOARD_PARTS: u32 = 10;
 
 /// The mesh at one moment.
@@ -69,14 +69,14 @@ pub struct InstanceLoad {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Readiness {
-    /// It does.
+    /// The instance takes clients.
     #[default]
     Serves,
-    /// It starts, moves or gets a new version.
+    /// The instance starts, moves or gets a new version.
     Starts,
     /// Its board is down.
     Down,
-    /// It is a shard that hands its data over.
+    /// The instance is a shard that hands its data over.
     Retires,
 }
 
@@ -88,15 +88,15 @@ pub struct BoardLoad {
     pub node: Option<NodeId>,
     /// Its name.
     pub name: String,
-    /// Thousandths of a core.
+    /// CPU usage, thousandths of a core.
     pub cpu: Option<Fill>,
-    /// Bytes.
+    /// Memory usage, bytes.
     pub memory: Option<Fill>,
     /// The file system of its data folder, bytes.
     pub disk: Option<Fill>,
 }
 
-/// How much of something is in use.
+/// The utilization of a resource: the used amount and the total.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fill {
     /// The part in use. It may exceed the total.

@@ -44,7 +44,7 @@ pub struct Options {
     /// The targets of mounts of docker's socket that get the read-only API in its place.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub docker_api: BTreeSet<String>,
-    /// Whether its first process is one that passes on signals and collects ended processes.
+    /// Whether the container gets an init process, which forwards signals and reaps zombies.
     #[serde(skip_serializing_if = "is_false")]
     pub init: bool,
     /// Whether its program gets a terminal.
@@ -101,7 +101,7 @@ pub enum Propagation {
 }
 
 impl Propagation {
-    /// The mode that `mount` and compose call so.
+    /// The mode with this name in `mount` and compose.
     pub fn named(name: &str) -> Option<Self> {
         [Self::Slave, Self::RSlave, Self::Shared, Self::RShared]
             .into_iter()

@@ -6,15 +6,15 @@ const NEXT: Term = Term(BEFORE.0 + 1);
 
 #[test]
 fn a_board_asks_then_gets_votes_then_is_master_with_one_other_vote() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, last) = (bench.one, bench.authority.durable);
-    let asks = Message::PreVote(PreVote { term: NEXT, last });
-    assert_eq!(bench.sent(0, Authority::handle_timeout), [asks.clone(), asks]);
+    let pre_vote = Message::PreVote(PreVote { term: NEXT, last });
+    assert_eq!(bench.sent(0, Authority::handle_timeout), [pre_vote.clone(), pre_vote]);
     assert_eq!(bench.authority.term, BEFORE, "the question changes nothing");
     let granted = PreVoteOk { term: NEXT, granted: true };
-    let stands = Message::Vote(Vote { term: NEXT, last });
+    let vote_request = Message::Vote(Vote { term: NEXT, last });
     let sent = bench.sent(1, |a, ctx| a.on_pre_vote_ok(ctx, one, granted));
-    assert_eq!(sent, [stands.clone(), stands]);
+    assert_eq!(sent, [vote_request.clone(), vote_request]);
     let granted = VoteOk { term: NEXT, granted: true };
     let sent = bench.sent(2, |a, ctx| a.on_vote_ok(ctx, one, granted));
     let table = bench.authority.table.clone();
@@ -23,16 +23,16 @@ fn a_board_asks_then_gets_votes_then_is_master_with_one_other_vote() {
         (NEXT, 8),
         "its own table is proposed again in the new term"
     );
-    let lacks =
+    let has_table =
         |m: &Message| matches!(m, Message::App(app) if app.table == Some(Box::new(table.clone())));
-    assert_eq!(sent.iter().filter(|message| lacks(message)).count(), 2);
+    assert_eq!(sent.iter().filter(|message| has_table(message)).count(), 2);
     assert_eq!(bench.authority.master(), (Some(bench.me), NEXT));
     assert_eq!(bench.authority.leadership(at(2)), None, "nothing is chosen yet");
 }
 
 #[test]
 fn refusals_and_answers_of_another_term_elect_nobody() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     bench.act(0, Authority::handle_timeout);
     for (term, granted) in [(NEXT, false), (Term(NEXT.0 + 1), true), (BEFORE, true)] {
@@ -58,7 +58,7 @@ fn refusals_and_answers_of_another_term_elect_nobody() {
 
 #[test]
 fn a_board_that_hears_of_a_later_term_follows_in_it() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let one = bench.one;
     bench.act(0, Authority::handle_timeout);
     let later = PreVoteOk { term: Term(9), granted: false };
@@ -73,7 +73,7 @@ fn a_board_that_hears_of_a_later_term_follows_in_it() {
 
 #[test]
 fn a_candidate_whose_promise_binds_is_not_elected() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     bench.act(0, Authority::handle_timeout);
     let granted = PreVoteOk { term: NEXT, granted: true };
@@ -89,22 +89,22 @@ fn a_candidate_whose_promise_binds_is_not_elected() {
 
 #[test]
 fn a_board_without_a_durable_disk_asks_for_no_votes() {
-    let stands = |durable| {
-        let mut around = Surroundings::of(|config| config.board.durable = durable);
+    let requests_sent = |durable| {
+        let mut around = TestBoard::of(|config| config.board.durable = durable);
         let (me, one) = (around.joins(), around.peer(1));
         let table = Table { voters: List::capped([me, one]), ..Table::default() };
         let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
         authority.handle_timeout(&mut around.ctx(START));
         around.sent().len()
     };
-    assert_eq!((stands(true), stands(false)), (1, 0));
+    assert_eq!((requests_sent(true), requests_sent(false)), (1, 0));
 }
 
 #[test]
 fn voters_stay_linked() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.authority.keep_links(&mut bench.around.ctx(START + 1_000));
-    let wanted = |bench: &Bench| {
+    let wanted = |bench: &Fixture| {
         [bench.one, bench.two].map(|node| bench.around.links.requested_until(&node))
     };
     assert_eq!(wanted(&bench), [at(31_000); 2]);
@@ -116,17 +116,17 @@ fn voters_stay_linked() {
 
 #[test]
 fn a_drained_board_lets_the_others_try_first() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.authority.table.drained = vec![bench.me];
     bench.authority.schedule(&mut bench.around.ctx(START), at(0));
-    // It is the last of three, and waits for one retry of the others too.
-    let stands = bench.authority.next_attempt;
-    assert!(stands >= at(2_000) && stands < at(2_100), "{stands:?}");
+    // The board is the last of three, and also waits for one retry of the other boards.
+    let next_attempt = bench.authority.next_attempt;
+    assert!(next_attempt >= at(2_000) && next_attempt < at(2_100), "{next_attempt:?}");
 }
 
 #[test]
 fn a_single_voter_elects_itself() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.authority.table.voters = List::capped([bench.me]);
     let effects = bench.act(0, Authority::handle_timeout);
     assert!(bench.is_leader());

@@ -22,7 +22,7 @@ fn apps(effects: &[Effect]) -> Vec<&App> {
 
 #[test]
 fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     assert_eq!(apps(&bench.act(249, Authority::handle_timeout)).len(), 0);
     let effects = bench.act(250, Authority::handle_timeout);
     let committed = bench.authority.table.version;
@@ -31,7 +31,7 @@ fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
     assert_eq!(bench.around.links.requested_until(&bench.one), at(30_250));
     bench.answered_by(250, &[bench.two]);
     let leads_until =
-        |bench: &Bench, ms| bench.authority.leadership(at(ms)).map(|(_, until)| until);
+        |bench: &Fixture, ms| bench.authority.leadership(at(ms)).map(|(_, until)| until);
     assert_eq!(leads_until(&bench, 1_749), Some(at(1_750)), "one other voter is enough");
     assert_eq!(leads_until(&bench, 1_750), None);
     assert!(bench.authority.is_bound(&bench.around.ctx(START + 1_749)));
@@ -40,7 +40,7 @@ fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
 
 #[test]
 fn a_master_that_nobody_answers_steps_down() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     bench.act(1_499, Authority::handle_timeout);
     assert!(bench.is_leader());
     bench.act(2_999, Authority::handle_timeout);
@@ -51,7 +51,7 @@ fn a_master_that_nobody_answers_steps_down() {
 
 #[test]
 fn a_table_is_repeated_after_a_pause_until_it_is_confirmed() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let node = bench.one;
     let drain = change(1, ChangeOf::Drain { node, drained: true });
     let first = bench.act(100, |a, ctx| a.submit(ctx, drain));
@@ -71,7 +71,7 @@ fn a_table_is_repeated_after_a_pause_until_it_is_confirmed() {
 
 #[test]
 fn a_table_is_chosen_and_announced_when_a_majority_has_it() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (node, before) = (bench.two, bench.authority.committed);
     assert!(
         bench.authority.take_announcement().is_some()
@@ -95,18 +95,18 @@ fn a_table_is_chosen_and_announced_when_a_majority_has_it() {
 
 #[test]
 fn answers_to_heartbeats_that_were_never_sent_are_reported() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, stranger) = (bench.one, bench.around.peer(9));
     let durable = bench.authority.table.version;
     let ok = |term, sent_ms| AppOk { term: Term(term), sent: at(sent_ms).0, durable };
-    let mut says = |from, ok| bench.act(500, |a, ctx| a.on_app_ok(ctx, from, ok));
-    assert!(misbehaved(&says(one, ok(TERM, 501))));
-    assert!(misbehaved(&says(
+    let mut receive = |from, ok| bench.act(500, |a, ctx| a.on_app_ok(ctx, from, ok));
+    assert!(misbehaved(&receive(one, ok(TERM, 501))));
+    assert!(misbehaved(&receive(
         one,
         AppOk { durable: Version { number: 99, ..durable }, ..ok(TERM, 500) }
     )));
-    assert!(!misbehaved(&says(one, ok(TERM - 1, 501))), "it belongs to an earlier term");
-    assert!(!misbehaved(&says(stranger, ok(TERM, 501))), "nobody asked it");
+    assert!(!misbehaved(&receive(one, ok(TERM - 1, 501))), "it belongs to an earlier term");
+    assert!(!misbehaved(&receive(stranger, ok(TERM, 501))), "nobody asked it");
     let leads_until = bench.authority.leadership(at(500)).map(|(_, until)| until);
     assert_eq!(leads_until, Some(at(1_500)), "none of them extends the lease");
     bench.act(500, |a, ctx| a.on_app_ok(ctx, one, AppOk { sent: 0, ..ok(TERM, 0) }));
@@ -121,7 +121,7 @@ fn answers_to_heartbeats_that_were_never_sent_are_reported() {
 
 #[test]
 fn while_the_voters_change_a_lease_needs_both_sides() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let new = bench.around.peer(3);
     bench.authority.table.incoming = Some(List::capped([bench.one, bench.two, new]));
     assert_eq!(bench.authority.leadership(at(1)).map(|(_, until)| until), Some(at(1_500)));
@@ -146,7 +146,7 @@ fn row_of(revision: u64) -> Row {
 }
 
 /// The verdict on a change, and the number of rows after it.
-fn decided(bench: &mut Bench, ms: u64, change: Change) -> (Verdict, usize) {
+fn decided(bench: &mut Fixture, ms: u64, change: Change) -> (Verdict, usize) {
     bench.act(ms, |a, ctx| a.submit(ctx, change));
     bench.answered_by(ms, &[bench.one]);
     let verdicts = bench.authority.take_verdicts();
@@ -156,21 +156,21 @@ fn decided(bench: &mut Bench, ms: u64, change: Change) -> (Verdict, usize) {
 
 #[test]
 fn a_row_changes_only_if_the_change_names_its_revision() {
-    let mut bench = Bench::elected(0);
-    let mut says = |made_for, row| decided(&mut bench, 1, row_change(1, made_for, row));
-    assert_eq!(says(None, None), (Verdict::Conflict, 0));
-    assert_eq!(says(Some(1), Some(row_of(0))), (Verdict::Conflict, 0), "there is no such row");
-    assert_eq!(says(None, Some(row_of(5))), (Verdict::Chosen, 1));
-    assert_eq!(says(None, Some(row_of(5))), (Verdict::Conflict, 1), "the row exists");
-    assert_eq!(says(Some(2), Some(row_of(5))), (Verdict::Conflict, 1));
-    assert_eq!(says(Some(1), Some(row_of(5))), (Verdict::Chosen, 1));
-    assert_eq!(says(Some(1), None), (Verdict::Conflict, 1), "the row has revision 2 now");
-    assert_eq!(says(Some(2), None), (Verdict::Chosen, 0));
+    let mut bench = Fixture::elected(0);
+    let mut submit = |made_for, row| decided(&mut bench, 1, row_change(1, made_for, row));
+    assert_eq!(submit(None, None), (Verdict::Conflict, 0));
+    assert_eq!(submit(Some(1), Some(row_of(0))), (Verdict::Conflict, 0), "there is no such row");
+    assert_eq!(submit(None, Some(row_of(5))), (Verdict::Chosen, 1));
+    assert_eq!(submit(None, Some(row_of(5))), (Verdict::Conflict, 1), "the row exists");
+    assert_eq!(submit(Some(2), Some(row_of(5))), (Verdict::Conflict, 1));
+    assert_eq!(submit(Some(1), Some(row_of(5))), (Verdict::Chosen, 1));
+    assert_eq!(submit(Some(1), None), (Verdict::Conflict, 1), "the row has revision 2 now");
+    assert_eq!(submit(Some(2), None), (Verdict::Chosen, 0));
 }
 
 #[test]
 fn a_drained_board_is_listed_once_and_the_list_has_a_limit() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let node = |n: usize| crate::base::id::PublicKey([n as u8; 32]);
     for (number, drained, listed) in
         [(9, true, 1), (8, true, 2), (9, true, 2), (7, false, 2), (9, false, 1)]
@@ -188,7 +188,7 @@ fn a_drained_board_is_listed_once_and_the_list_has_a_limit() {
 
 #[test]
 fn an_order_is_carried_out_once_until_it_expires() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let node = bench.two;
     let by =
         |order| Change { order: Some(order), ..change(1, ChangeOf::Drain { node, drained: true }) };
@@ -201,9 +201,9 @@ fn an_order_is_carried_out_once_until_it_expires() {
     assert_eq!(decided(&mut bench, 1, by((78, soon))).0, Verdict::Repeated);
     bench.authority.table.orders = (0..ORDERS_MAX as u64).map(|n| (1_000 + n, soon)).collect();
     assert_eq!(decided(&mut bench, 1, by((77, soon))).0, Verdict::Full);
-    let of_nobody = change(1, ChangeOf::Drain { node, drained: false });
+    let without_order = change(1, ChangeOf::Drain { node, drained: false });
     assert_eq!(
-        decided(&mut bench, 1, of_nobody).0,
+        decided(&mut bench, 1, without_order).0,
         Verdict::Chosen,
         "a change without an order takes no room"
     );
@@ -211,7 +211,7 @@ fn an_order_is_carried_out_once_until_it_expires() {
 
 #[test]
 fn orders_from_a_clock_that_is_ahead_never_fill_the_table() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let node = bench.two;
     let by =
         |order| Change { order: Some(order), ..change(1, ChangeOf::Drain { node, drained: true }) };
@@ -224,7 +224,7 @@ fn orders_from_a_clock_that_is_ahead_never_fill_the_table() {
 
 #[test]
 fn changes_wait_for_the_version_in_flight_and_then_share_the_next_one() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let drain = |id, node| change(id, ChangeOf::Drain { node, drained: true });
     let (one, two) = (bench.one, bench.two);
     let before = bench.authority.table.version.number;
@@ -241,7 +241,7 @@ fn changes_wait_for_the_version_in_flight_and_then_share_the_next_one() {
 
 #[test]
 fn a_former_master_does_not_know_whether_its_changes_are_chosen() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let node = bench.two;
     let drain = |id| change(id, ChangeOf::Drain { node, drained: true });
     for id in [1, 2] {
@@ -251,7 +251,7 @@ fn a_former_master_does_not_know_whether_its_changes_are_chosen() {
     assert_eq!(bench.authority.take_verdicts(), [(3, Verdict::Unknown)], "its lease is over");
     bench.act(3_000, Authority::handle_timeout);
     assert_eq!(bench.authority.take_verdicts(), [(1, Verdict::Unknown), (2, Verdict::Unknown)]);
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     bench.authority.waiting = (0..CHANGES_MAX as u64).map(drain).collect();
     bench.act(1, |a, ctx| a.submit(ctx, drain(5_000)));
     assert_eq!(bench.authority.take_verdicts(), [(5_000, Verdict::Unknown)], "too many wait");
@@ -260,7 +260,7 @@ fn a_former_master_does_not_know_whether_its_changes_are_chosen() {
 #[test]
 fn changing_rows_are_known_and_whether_their_epoch_changes() {
     let known = |changed: Option<Row>| {
-        let mut bench = Bench::elected_with(0, vec![row_of(9)]);
+        let mut bench = Fixture::elected_with(0, vec![row_of(9)]);
         bench.act(1, |a, ctx| a.submit(ctx, row_change(1, Some(9), changed.clone())));
         let in_flight: Vec<bool> = bench.authority.changing().map(|(_, moves)| moves).collect();
         bench.act(1, |a, ctx| a.submit(ctx, row_change(2, Some(10), changed)));
@@ -272,13 +272,13 @@ fn changing_rows_are_known_and_whether_their_epoch_changes() {
     assert_eq!(known(None), (vec![true], 2));
 }
 
-/// The master's answer to a board.
-fn says(bench: &mut Bench, ms: u64, node: NodeId, intent: Intent) -> Option<Word> {
+/// The master's answer to a `Depart` request of `node`.
+fn depart(bench: &mut Fixture, ms: u64, node: NodeId, intent: Intent) -> Option<Word> {
     let sent = bench.sent(ms, |a, ctx| a.on_depart(ctx, node, Depart { sent: 3, intent }));
     sent.into_iter().find_map(|message| match message {
-        Message::Departure(Departure { sent, word }) => {
+        Message::Departure(Departure { sent, word: verdict }) => {
             assert_eq!(sent, 3, "the answer names the question");
-            Some(word)
+            Some(verdict)
         }
         _ => None,
     })
@@ -286,79 +286,79 @@ fn says(bench: &mut Bench, ms: u64, node: NodeId, intent: Intent) -> Option<Word
 
 #[test]
 fn a_board_leaves_when_that_is_part_of_a_chosen_table() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let host = bench.around.peer(3);
     let (one, two) = (bench.one, bench.two);
     assert_eq!(
-        says(&mut bench, 499, host, Intent::Asks),
+        depart(&mut bench, 499, host, Intent::Asks),
         Some(Word::Wait),
         "the master was elected a moment ago"
     );
     bench.beats(250, 500, &[one, two]);
-    assert_eq!(says(&mut bench, 500, host, Intent::Asks), Some(Word::Go));
+    assert_eq!(depart(&mut bench, 500, host, Intent::Asks), Some(Word::Go));
     assert_eq!(bench.authority.table.leaving, [], "asking changes nothing");
-    assert_eq!(says(&mut bench, 501, host, Intent::Leaves), Some(Word::Wait));
+    assert_eq!(depart(&mut bench, 501, host, Intent::Leaves), Some(Word::Wait));
     assert_eq!(bench.authority.table.leaving, [host]);
-    assert_eq!(says(&mut bench, 502, host, Intent::Leaves), Some(Word::Wait), "not chosen yet");
+    assert_eq!(depart(&mut bench, 502, host, Intent::Leaves), Some(Word::Wait), "not chosen yet");
     bench.answered_by(503, &[one, two]);
-    assert_eq!(says(&mut bench, 504, host, Intent::Leaves), Some(Word::Go));
-    assert_eq!(says(&mut bench, 505, host, Intent::Stays), None);
+    assert_eq!(depart(&mut bench, 504, host, Intent::Leaves), Some(Word::Go));
+    assert_eq!(depart(&mut bench, 505, host, Intent::Stays), None);
     assert_eq!(bench.authority.table.leaving, []);
     bench.answered_by(506, &[one, two]);
     let before = bench.authority.table.version;
-    assert_eq!(says(&mut bench, 507, host, Intent::Stays), None);
+    assert_eq!(depart(&mut bench, 507, host, Intent::Stays), None);
     assert_eq!(bench.authority.table.version, before, "the table says so already");
 }
 
 #[test]
 fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.beats(250, 500, &[one, two]);
-    assert_eq!(says(&mut bench, 500, one, Intent::Asks), Some(Word::Go), "two of three are left");
+    assert_eq!(depart(&mut bench, 500, one, Intent::Asks), Some(Word::Go), "two of three are left");
     let own = bench.authority.judge_departure(&mut bench.around.ctx(START + 500), me, Intent::Asks);
     assert_eq!(own, Some(Word::Go));
     bench.beats(750, 1_250, &[one]);
     assert_eq!(
-        says(&mut bench, 1_250, one, Intent::Asks),
+        depart(&mut bench, 1_250, one, Intent::Asks),
         Some(Word::Needed),
         "the third voter is silent"
     );
     bench.around.members.set_standing(&two, Standing::Left, at(1_250));
     bench.around.peer(3);
     assert_eq!(
-        says(&mut bench, 1_251, one, Intent::Asks),
+        depart(&mut bench, 1_251, one, Intent::Asks),
         Some(Word::Wait),
         "another board will become a voter"
     );
     assert_eq!(
-        Bench::new().authority.judge_departure(&mut bench.around.ctx(START + 1), one, Intent::Asks),
+        Fixture::new().authority.judge_departure(&mut bench.around.ctx(START + 1), one, Intent::Asks),
         None
     );
 }
 
 #[test]
 fn a_master_that_leaves_steps_down_first() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.beats(250, 500, &[one, two]);
     assert_eq!(
-        says(&mut bench, 501, me, Intent::Leaves),
+        depart(&mut bench, 501, me, Intent::Leaves),
         None,
         "a board sends no message to itself"
     );
     bench.answered_by(502, &[one, two]);
-    let word =
+    let verdict =
         bench.authority.judge_departure(&mut bench.around.ctx(START + 503), me, Intent::Leaves);
-    assert_eq!(word, Some(Word::Wait));
+    assert_eq!(verdict, Some(Word::Wait));
     bench.act(750, Authority::handle_timeout);
     assert!(!bench.is_leader(), "another board can be master");
 }
 
 #[test]
 fn a_drained_master_waits_for_its_services_to_move_but_not_for_ever() {
-    let steps_down = |row: fn(&Bench) -> Row, ms| {
-        let mut bench = Bench::elected(0);
+    let steps_down = |row: fn(&Fixture) -> Row, ms| {
+        let mut bench = Fixture::elected(0);
         let (one, two) = (bench.one, bench.two);
         bench.authority.table.drained = vec![bench.me];
         bench.authority.table.rows = vec![row(&bench)];
@@ -366,7 +366,7 @@ fn a_drained_master_waits_for_its_services_to_move_but_not_for_ever() {
         bench.beats(250, ms, &[one, two]);
         !bench.is_leader()
     };
-    let mine = |bench: &Bench| row("kv", bench.me, None);
+    let mine = |bench: &Fixture| row("kv", bench.me, None);
     assert!(!steps_down(mine, 20_000));
     assert!(steps_down(mine, 20_250));
     assert!(!steps_down(|bench| row("kv", bench.one, Some(bench.me)), 1_000));
@@ -380,7 +380,7 @@ fn a_drained_master_waits_for_its_services_to_move_but_not_for_ever() {
 
 #[test]
 fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
     let new = bench.around.peer(3);
     bench.around.members.set_standing(&two, Standing::Down, at(1_000));
@@ -399,13 +399,13 @@ fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
     );
 }
 
-/// For instance, it cannot verify who the voters are, or its disk is broken.
+/// For example, the board cannot verify who the voters are, or its disk is broken.
 #[test]
 fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
     let new = [bench.around.peer(3), bench.around.peer(4)];
-    let learns = |bench: &Bench| new.map(|node| bench.authority.is_learner(&node));
+    let learns = |bench: &Fixture| new.map(|node| bench.authority.is_learner(&node));
     bench.around.members.set_standing(&two, Standing::Down, at(1_000));
     bench.beats(250, 10_000, &[one]);
     let first = learns(&bench);
@@ -421,7 +421,7 @@ fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
 
 #[test]
 fn the_table_forgets_boards_that_left_or_died_while_leaving() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
     let [left, dead, drained_dead] = [3, 4, 5].map(|number| bench.around.peer(number));
     let mut listed = vec![left, dead];
@@ -446,23 +446,23 @@ fn the_table_forgets_boards_that_left_or_died_while_leaving() {
 
 #[test]
 fn the_next_timeout_is_a_heartbeat_or_an_election() {
-    let due = |bench: &Bench| bench.authority.poll_timeout().map(|t| (t.at, t.reason));
-    assert_eq!(due(&Bench::elected(0)), Some((at(250), "heartbeat")));
-    let mut bench = Bench::new();
+    let due = |bench: &Fixture| bench.authority.poll_timeout().map(|t| (t.at, t.reason));
+    assert_eq!(due(&Fixture::elected(0)), Some((at(250), "heartbeat")));
+    let mut bench = Fixture::new();
     bench.authority.next_attempt = at(700);
     assert_eq!(due(&bench), Some((at(700), "election")));
 }
 
 #[test]
 fn a_mesh_has_one_voter_until_three_durable_boards_are_there_to_stay() {
-    let decide = |others: &[bool], drained: Option<usize>| {
-        let mut around = Surroundings::new();
+    let voter_count = |others: &[bool], drained: Option<usize>| {
+        let mut around = TestBoard::new();
         let me = around.joins();
         let durable = |config: &mut crate::interface::config::Config, durable| {
             config.board.durable = durable;
         };
-        let peers = others.iter().zip(1..).map(|(lasting, number)| {
-            let peer = around.member(number, |config| durable(config, *lasting));
+        let peers = others.iter().zip(1..).map(|(is_durable, number)| {
+            let peer = around.member(number, |config| durable(config, *is_durable));
             around.links(peer);
             peer
         });
@@ -471,14 +471,14 @@ fn a_mesh_has_one_voter_until_three_durable_boards_are_there_to_stay() {
         let table = Table { voters: List::capped([me]), drained, ..Table::default() };
         let stored = VoterState::default();
         let authority = Authority::new(Preset::LAN, stored, Some(table), at(0));
-        let mut bench = Bench { around, authority, me, one: me, two: me };
+        let mut bench = Fixture { around, authority, me, one: me, two: me };
         bench.act(0, Authority::handle_timeout);
         bench.beats(250, 2_000, &peers);
         bench.authority.table.voters.len()
     };
-    assert_eq!(decide(&[true], None), 1, "of two voters both would have to live");
-    assert_eq!(decide(&[true, true], None), 3);
-    assert_eq!(decide(&[true, false], None), 1, "one board has no durable disk");
-    assert_eq!(decide(&[true, true], Some(0)), 1);
-    assert_eq!(decide(&[true, true, true], Some(0)), 3);
+    assert_eq!(voter_count(&[true], None), 1, "of two voters both would have to live");
+    assert_eq!(voter_count(&[true, true], None), 3);
+    assert_eq!(voter_count(&[true, false], None), 1, "one board has no durable disk");
+    assert_eq!(voter_count(&[true, true], Some(0)), 1);
+    assert_eq!(voter_count(&[true, true, true], Some(0)), 3);
 }

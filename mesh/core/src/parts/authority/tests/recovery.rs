@@ -7,25 +7,25 @@ use crate::service::order::{Action, SignedOrder};
 use crate::state::directory::Announcement;
 use crate::state::table::Generation;
 
-/// An order as release 0.1.0 gives it.
-fn gone(dead: &[NodeId]) -> SignedOrder {
+/// A recovery order in the format of release 0.1.0.
+fn recovery_order(dead: &[NodeId]) -> SignedOrder {
     let dead = List::capped(dead.iter().copied());
     order(1, Action::RecoverMesh { dead, begins: 0, alone: None })
 }
 
 fn next(dead: &[NodeId]) -> Generation {
-    Generation::default().next(&gone(dead).hash())
+    Generation::default().next(&recovery_order(dead).hash())
 }
 
-fn recover(bench: &mut Bench, ms: u64, dead: &[NodeId]) -> Result<(), NotRecovered> {
-    let signed = gone(dead);
-    let said = signed.order.peek().unwrap();
-    bench.authority.recover_by_force(&mut bench.around.ctx(START + ms), &signed, &said)
+fn recover(bench: &mut Fixture, ms: u64, dead: &[NodeId]) -> Result<(), NotRecovered> {
+    let signed = recovery_order(dead);
+    let decoded = signed.order.peek().unwrap();
+    bench.authority.recover_by_force(&mut bench.around.ctx(START + ms), &signed, &decoded)
 }
 
 #[test]
 fn a_forced_recovery_is_refused_if_it_is_not_needed() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (me, one, two) = (bench.me, bench.one, bench.two);
     let asks = recover;
     assert_eq!(asks(&mut bench, 0, &[one]), Err(NotRecovered::EnoughLive));
@@ -39,31 +39,31 @@ fn a_forced_recovery_is_refused_if_it_is_not_needed() {
         (BEFORE, 8)
     );
 
-    let mut leads_until = Bench::elected(0);
-    assert_eq!(asks(&mut leads_until, 1, &[one, two]), Err(NotRecovered::MasterKnown));
-    let mut knows_none = Bench::new();
+    let mut master = Fixture::elected(0);
+    assert_eq!(asks(&mut master, 1, &[one, two]), Err(NotRecovered::MasterKnown));
+    let mut knows_none = Fixture::new();
     knows_none.authority.table = Table::default();
     assert_eq!(asks(&mut knows_none, 0, &[]), Err(NotRecovered::NoTable));
-    let mut forgets = Bench::new();
-    forgets.around = Surroundings::of(|config| config.board.durable = false);
-    assert_eq!(asks(&mut forgets, 0, &[one, two]), Err(NotRecovered::Volatile));
+    let mut volatile = Fixture::new();
+    volatile.around = TestBoard::of(|config| config.board.durable = false);
+    assert_eq!(asks(&mut volatile, 0, &[one, two]), Err(NotRecovered::Volatile));
 }
 
 #[test]
 fn leases_of_a_lost_master_run_out_before_the_recovered_mesh_decides() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let dead = [bench.one, bench.two];
     recover(&mut bench, 0, &dead).unwrap();
     bench.act(0, |_, _| ());
     assert!(bench.authority.promise.binds(at(4_999)) && !bench.authority.promise.binds(at(5_000)));
     assert!(bench.authority.next_attempt >= at(5_000));
-    let mut slow = Bench::new();
+    let mut slow = Fixture::new();
     slow.authority.preset = Preset { lease: Duration::from_secs(20), ..Preset::LAN };
     recover(&mut slow, 0, &dead).unwrap();
     assert_eq!(slow.authority.promise.until(), at(0) + promised(Duration::from_secs(20)));
 }
 
-fn announced(bench: &mut Bench, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
+fn announced(bench: &mut Fixture, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
     let voters = List::capped([bench.one]);
     let table = Table { version, voters, drained, ..Table::default() };
     assert!(bench.around.directory.put(Announcement { master: bench.one, table }), "it is newer");
@@ -72,7 +72,7 @@ fn announced(bench: &mut Bench, version: Version, drained: Vec<NodeId>) -> Vec<E
 
 #[test]
 fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, me) = (bench.one, bench.me);
     let dead = [bench.one, bench.two];
     recover(&mut bench, 0, &dead).unwrap();
@@ -82,8 +82,8 @@ fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows()
     announced(&mut bench, earlier(20), vec![one]);
     assert_eq!(bench.authority.table.drained, [one]);
     assert_eq!(bench.authority.table.voters, Voters::capped([me]));
-    let gone_on = Version { generation: next(&dead), ..earlier(21) };
-    assert_eq!((bench.authority.table.version, bench.authority.durable), (gone_on, gone_on));
+    let continued = Version { generation: next(&dead), ..earlier(21) };
+    assert_eq!((bench.authority.table.version, bench.authority.durable), (continued, continued));
     bench.act(6_000, Authority::handle_timeout);
     assert!(bench.is_leader());
     announced(&mut bench, earlier(30), vec![]);
@@ -92,7 +92,7 @@ fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows()
 
 #[test]
 fn a_later_generation_ends_a_leadership_and_two_recoveries_are_reported() {
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let later = Version { generation: next(&[]), ..Version::default() };
     let effects = announced(&mut bench, later, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::SteppedDown { .. })]), "{effects:?}");
@@ -100,7 +100,7 @@ fn a_later_generation_ends_a_leadership_and_two_recoveries_are_reported() {
     let other = Version { generation: Generation(next(&[]).0 + 1), ..Version::default() };
     let effects = announced(&mut bench, other, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::RecoveredTwice { generation: 1 })]));
-    let mut stranger = Bench::new();
+    let mut stranger = Fixture::new();
     stranger.authority.table = Table::default();
     announced(&mut stranger, later, vec![]);
     assert_eq!(
@@ -112,8 +112,8 @@ fn a_later_generation_ends_a_leadership_and_two_recoveries_are_reported() {
 
 #[test]
 fn a_heartbeat_of_another_generation_counts_only_with_a_later_table() {
-    let heard = |generation, with_table: bool| {
-        let mut bench = Bench::new();
+    let is_adopted = |generation, with_table: bool| {
+        let mut bench = Fixture::new();
         bench.authority.table.version.generation = Generation(5 << 16);
         let one = bench.one;
         let version = Version { generation, term: Term(5), number: 1 };
@@ -125,7 +125,7 @@ fn a_heartbeat_of_another_generation_counts_only_with_a_later_table() {
     };
     let [earlier, later] = [4 << 16, 6 << 16].map(Generation);
     assert_eq!(
-        [heard(earlier, true), heard(later, false), heard(later, true)],
+        [is_adopted(earlier, true), is_adopted(later, false), is_adopted(later, true)],
         [false, false, true]
     );
 }

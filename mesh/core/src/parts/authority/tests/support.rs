@@ -7,8 +7,8 @@ use crate::state::table::samples::row;
 use crate::wire::failover::WantSupport;
 
 /// A voter that has restarted at 0, and whose silence ends at 1,531 ms. `two` is the active of `kv` under epoch 3.
-fn voter() -> (Bench, Row) {
-    let mut bench = Bench::remembering(1_500, Vec::new());
+fn voter() -> (Fixture, Row) {
+    let mut bench = Fixture::remembering(1_500, Vec::new());
     let spec = bench.around.specs.put(run(1)).unwrap();
     let kv = Row { spec, ..row("kv", bench.two, Some(bench.one)) };
     bench.authority.table.rows = vec![kv.clone()];
@@ -16,13 +16,13 @@ fn voter() -> (Bench, Row) {
 }
 
 /// The length of the promise that the active of this row gets.
-fn supported(bench: &mut Bench, ms: u64, row: &Row) -> Option<u32> {
+fn supported(bench: &mut Fixture, ms: u64, row: &Row) -> Option<u32> {
     let want = WantSupport { instance: row.instance(), epoch: row.epoch, sent: 1, lease_ms: 5_000 };
     bench.authority.support(&bench.around.ctx(START + ms), row.active, want).map(|it| it.lease_ms)
 }
 
 /// Whether the voter writes a table of the master `one` with this change.
-fn writes(bench: &mut Bench, ms: u64, change: impl FnOnce(&mut Table)) -> bool {
+fn writes(bench: &mut Fixture, ms: u64, change: impl FnOnce(&mut Table)) -> bool {
     let mut table = bench.authority.table.clone();
     table.version.number += 1;
     change(&mut table);

@@ -7,7 +7,7 @@ use crate::state::table::samples::row;
 
 const NEXT: u64 = BEFORE.0 + 1;
 
-fn asked(bench: &mut Bench, ms: u64, term: u64, last: Version) -> PreVoteOk {
+fn asked(bench: &mut Fixture, ms: u64, term: u64, last: Version) -> PreVoteOk {
     let one = bench.one;
     let sent = bench.sent(ms, |a, ctx| a.on_pre_vote(ctx, one, PreVote { term: Term(term), last }));
     let [Message::PreVoteOk(ok)] = sent[..] else { panic!("{sent:?}") };
@@ -16,7 +16,7 @@ fn asked(bench: &mut Bench, ms: u64, term: u64, last: Version) -> PreVoteOk {
 
 #[test]
 fn a_voter_says_whether_it_would_vote() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let last = bench.authority.table.version;
     let older = Version { number: 6, ..last };
     let (yes, no) = (
@@ -34,7 +34,7 @@ fn a_voter_says_whether_it_would_vote() {
 
 #[test]
 fn a_voter_with_a_newer_table_than_the_candidate_soon_asks_for_votes_itself() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let last = bench.authority.table.version;
     bench.authority.next_attempt = at(9_000);
     asked(&mut bench, 100, NEXT, last);
@@ -49,36 +49,36 @@ fn a_voter_with_a_newer_table_than_the_candidate_soon_asks_for_votes_itself() {
     assert_eq!(bench.authority.next_attempt, at(200), "an earlier time stays");
 }
 
-fn voted(bench: &mut Bench, from: NodeId, term: u64, last: Version) -> Vec<Message> {
+fn voted(bench: &mut Fixture, from: NodeId, term: u64, last: Version) -> Vec<Message> {
     bench.sent(10, |a, ctx| a.on_vote(ctx, from, Vote { term: Term(term), last }))
 }
 
 #[test]
 fn a_voter_votes_once_in_a_term_for_a_candidate_with_as_new_a_table() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two, last) = (bench.one, bench.two, bench.authority.table.version);
-    let says = |term, granted| [Message::VoteOk(VoteOk { term: Term(term), granted })];
+    let answer = |term, granted| [Message::VoteOk(VoteOk { term: Term(term), granted })];
     assert_eq!(
         voted(&mut bench, one, BEFORE.0 - 1, last),
-        says(BEFORE.0, false),
+        answer(BEFORE.0, false),
         "the term is over"
     );
     assert_eq!(
         voted(&mut bench, one, NEXT, Version::default()),
-        says(NEXT, false),
+        answer(NEXT, false),
         "the candidate's table is older"
     );
-    assert_eq!(voted(&mut bench, one, NEXT, last), says(NEXT, true));
+    assert_eq!(voted(&mut bench, one, NEXT, last), answer(NEXT, true));
     assert!(bench.authority.next_attempt >= at(1_510), "it lets the candidate try");
-    assert_eq!(voted(&mut bench, two, NEXT, last), says(NEXT, false));
+    assert_eq!(voted(&mut bench, two, NEXT, last), answer(NEXT, false));
     assert_eq!(
         voted(&mut bench, one, NEXT, last),
-        says(NEXT, true),
+        answer(NEXT, true),
         "the answer may have been lost"
     );
-    assert_eq!(voted(&mut bench, two, NEXT + 1, last), says(NEXT + 1, true));
+    assert_eq!(voted(&mut bench, two, NEXT + 1, last), answer(NEXT + 1, true));
     bench.authority.promise.hold_until(at(11));
-    assert_eq!(voted(&mut bench, one, NEXT + 2, last), says(NEXT + 1, false), "there is a master");
+    assert_eq!(voted(&mut bench, one, NEXT + 2, last), answer(NEXT + 1, false), "there is a master");
     assert_eq!(bench.authority.term, Term(NEXT + 1));
     let beyond = Vote { term: Term(NEXT + 2 + (1 << 32)), last };
     assert!(misbehaved(&bench.act(20, |a, ctx| a.on_vote(ctx, one, beyond))));
@@ -86,7 +86,7 @@ fn a_voter_votes_once_in_a_term_for_a_candidate_with_as_new_a_table() {
 
 #[test]
 fn a_term_that_is_too_far_ahead_is_reported() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, last) = (bench.one, bench.authority.table.version);
     for (ahead, plausible) in [(1_u64 << 32, true), ((1 << 32) + 1, false)] {
         let question = PreVote { term: Term(BEFORE.0 + ahead), last };
@@ -97,7 +97,7 @@ fn a_term_that_is_too_far_ahead_is_reported() {
 
 #[test]
 fn a_vote_that_is_durable_too_late_is_not_sent() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, last) = (bench.one, bench.authority.table.version);
     bench.authority.on_vote(&mut bench.around.ctx(START), one, Vote { term: Term(NEXT), last });
     let record = bench.around.effects();
@@ -112,7 +112,7 @@ fn a_vote_that_is_durable_too_late_is_not_sent() {
 
 #[test]
 fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, durable) = (bench.one, bench.authority.durable);
     bench.authority.on_app(&mut bench.around.ctx(START + 100), one, heartbeat(NEXT, 90));
     let written = bench.around.effects();
@@ -128,15 +128,15 @@ fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
     assert_eq!(bench.authority.promise.until(), until);
     assert!(bench.authority.next_attempt >= until);
     let stored = DurableVote::Term(VoterState { term: Term(NEXT), vote: None, lease_ms: 1_500 });
-    let says = |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
-    assert_eq!(bench.sent(110, |a, ctx| a.on_stored(ctx, stored)), says(90));
-    assert_eq!(bench.sent(350, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 340))), says(340));
+    let answer = |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
+    assert_eq!(bench.sent(110, |a, ctx| a.on_stored(ctx, stored)), answer(90));
+    assert_eq!(bench.sent(350, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 340))), answer(340));
     assert_eq!(bench.around.links.requested_until(&bench.two), at(30_350));
 }
 
 #[test]
 fn a_longer_lease_than_any_before_is_durable_before_it_is_promised() {
-    let mut bench = Bench::remembering(1_500, Vec::new());
+    let mut bench = Fixture::remembering(1_500, Vec::new());
     let one = bench.one;
     let mut app = heartbeat(BEFORE.0, 90);
     app.lease_ms = 1_501;
@@ -157,7 +157,7 @@ fn a_longer_lease_than_any_before_is_durable_before_it_is_promised() {
 
 #[test]
 fn after_a_restart_the_answers_of_a_voter_do_not_count_for_a_lease() {
-    let mut bench = Bench::remembering(1_500, Vec::new());
+    let mut bench = Fixture::remembering(1_500, Vec::new());
     let one = bench.one;
     let free = bench.authority.silent_until.since(at(0)).as_millis() as u64 + 1;
     for (ms, counts) in [(free - 2, 0), (free, at(5).0)] {
@@ -171,7 +171,7 @@ fn after_a_restart_the_answers_of_a_voter_do_not_count_for_a_lease() {
 
 #[test]
 fn a_master_of_an_earlier_term_hears_of_the_present_one() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, durable) = (bench.one, bench.authority.durable);
     let sent = bench.sent(0, |a, ctx| a.on_app(ctx, one, heartbeat(BEFORE.0 - 1, 0)));
     assert_eq!(sent, [Message::AppOk(AppOk { term: BEFORE, sent: 0, durable })]);
@@ -195,12 +195,12 @@ fn heartbeats_that_contradict_the_protocol_are_reported() {
         (with(1_500, Some(of_now)), false),
         (with(1_500, Some(later)), true),
     ] {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let one = bench.one;
         let effects = bench.act(0, |a, ctx| a.on_app(ctx, one, app.clone()));
         assert_eq!(misbehaved(&effects), wrong, "{app:?}");
     }
-    let mut bench = Bench::elected(0);
+    let mut bench = Fixture::elected(0);
     let one = bench.one;
     let effects = bench.act(1, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 0)));
     assert!(misbehaved(&effects) && bench.is_leader(), "a second master in one term");
@@ -208,7 +208,7 @@ fn heartbeats_that_contradict_the_protocol_are_reported() {
 
 #[test]
 fn a_candidate_that_hears_a_master_follows_it() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let one = bench.one;
     bench.act(0, Authority::handle_timeout);
     bench.act(1, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 0)));
@@ -216,7 +216,7 @@ fn a_candidate_that_hears_a_master_follows_it() {
 }
 
 /// A table of the next term that names an order.
-fn naming(bench: &Bench, spec: [u8; 32], named: [NodeId; 2]) -> Box<Table> {
+fn naming(bench: &Fixture, spec: [u8; 32], named: [NodeId; 2]) -> Box<Table> {
     let mut table = bench.authority.table.clone();
     (table.version.term, table.version.number) = (Term(NEXT), 8);
     table.rows = vec![Row { spec, ..row("kv", named[0], Some(named[1])) }];
@@ -225,9 +225,9 @@ fn naming(bench: &Bench, spec: [u8; 32], named: [NodeId; 2]) -> Box<Table> {
 
 #[test]
 fn a_table_is_confirmed_only_when_all_its_orders_are_here() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, before) = (bench.one, bench.authority.durable);
-    let others = [8, 9].map(|number| bench.around.remembers(number));
+    let others = [8, 9].map(|number| bench.around.add_member(number));
     let signed = run(1);
     let table = naming(&bench, signed.hash(), others);
     let version = table.version;
@@ -249,7 +249,7 @@ fn a_table_is_confirmed_only_when_all_its_orders_are_here() {
 
 #[test]
 fn a_missing_order_is_asked_for_at_most_once_in_half_a_heartbeat() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, before) = (bench.one, bench.authority.durable);
     let table = naming(&bench, run(1).hash(), [one; 2]);
     let mut asks = |ms| {
@@ -265,7 +265,7 @@ fn a_missing_order_is_asked_for_at_most_once_in_half_a_heartbeat() {
 
 #[test]
 fn a_table_of_another_term_or_an_older_one_is_not_taken() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     let mut older = Box::new(bench.authority.table.clone());
     older.version.number -= 1;
@@ -284,7 +284,7 @@ fn a_table_of_another_term_or_an_older_one_is_not_taken() {
 
 #[test]
 fn a_table_whose_orders_are_missing_confirms_nothing() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     bench.authority.table.rows = vec![row("kv", one, Some(two))];
     let sent = bench.sent(0, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 0)));
@@ -297,7 +297,7 @@ fn a_table_whose_orders_are_missing_confirms_nothing() {
 
 #[test]
 fn a_version_counts_as_chosen_only_if_its_table_is_here() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, here) = (bench.one, bench.authority.table.version);
     let later = Version { number: 8, ..here };
     for (committed, known) in

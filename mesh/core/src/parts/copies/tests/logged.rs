@@ -6,7 +6,7 @@ use crate::interface::io::FsyncNeed;
 use crate::state::hosting::HostedLog;
 
 /// An active whose standby holds its first state and follows the log.
-fn followed(board: &mut Surroundings) -> (Copies, Hosting) {
+fn followed(board: &mut TestBoard) -> (Copies, Hosting) {
     let (standby, hosting) = runs(board);
     let spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
     let spec = board.specs.put(order(2, Action::Run(Box::new(spec)))).unwrap();
@@ -31,7 +31,7 @@ fn due(copies: &Copies) -> Option<Time> {
 
 #[test]
 fn captures_are_rare_only_while_all_targets_follow_the_log() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
     assert_eq!(due(&copies), Some(at(60_000)));
     copies.on_hosting(&mut board.ctx(30), kv(), with(&hosting, HostedLog::default()));
@@ -40,7 +40,7 @@ fn captures_are_rare_only_while_all_targets_follow_the_log() {
 
 #[test]
 fn a_broken_log_gets_a_new_state_at_once_and_a_pause_after_a_failure() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
     let log = HostedLog { wants_state: true, is_followed: true, ..HostedLog::default() };
     copies.on_hosting(&mut board.ctx(30), kv(), with(&hosting, log));
@@ -51,16 +51,16 @@ fn a_broken_log_gets_a_new_state_at_once_and_a_pause_after_a_failure() {
 
 #[test]
 fn a_capture_that_began_before_a_board_was_needed_proves_nothing() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
     copies.handle_timeout(&mut board.ctx(60_000));
-    let early = asked(&mut board).0[0];
+    let early = captures_and_offers(&mut board).0[0];
     let need = FsyncNeed::Boards(List::capped(hosting.targets.clone()));
-    let log = HostedLog { need, proof: Some(7), is_followed: true, ..HostedLog::default() };
+    let log = HostedLog { need, catch_up: Some(7), is_followed: true, ..HostedLog::default() };
     copies.on_hosting(&mut board.ctx(60_005), kv(), with(&hosting, log));
     assert!(matches!(board.effects()[..], [Effect::Fsyncs { .. }]));
     copies.on_captured(&mut board.ctx(60_010), &kv(), early, Ok(Capture::default()));
-    let next = asked(&mut board).0[0];
+    let next = captures_and_offers(&mut board).0[0];
     let unchanged = Capture { unchanged: true, ..Capture::default() };
     let is_proof = |notice: &Notice| matches!(notice, Notice::Proof(..));
     assert!(!copies.take_notices().iter().any(is_proof));
@@ -70,7 +70,7 @@ fn a_capture_that_began_before_a_board_was_needed_proves_nothing() {
 
 #[test]
 fn a_log_that_stays_broken_gets_ever_fewer_states_unless_an_fsync_waits() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
     let broken = HostedLog { wants_state: true, ..HostedLog::default() };
     copies.on_hosting(&mut board.ctx(1_000), kv(), with(&hosting, broken.clone()));

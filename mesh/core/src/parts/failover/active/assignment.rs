@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// After this many failed starts in a row, another board is asked to try (rule `resign-after-failures`).
 const FAILURES_MAX: u32 = 3;
 /// A service that was moved here and cannot be started is given back after this time at the earliest.
-const GIVEN_BACK_AFTER: Duration = Duration::from_secs(60);
+const HAND_BACK_DELAY: Duration = Duration::from_secs(60);
 /// A service that was asked to end keeps its lease for this long: more than the time after which its shim kills it.
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// A drained board keeps a service for this long if its standby has given it back unstarted.
@@ -90,7 +90,7 @@ pub(in crate::parts::failover) struct Workload {
     pub(super) runs_since: Time,
     /// Whether the ports of the instance are announced. A hosted service may run for some time before that.
     pub(super) serves: bool,
-    /// Why a floating address does not lead to the instance. Empty: it does.
+    /// Why a floating address does not lead to the instance. Empty: all addresses work.
     pub(super) address_fault: String,
     /// The condition of the containers.
     pub(super) containers: Condition,
@@ -144,7 +144,7 @@ pub(in crate::parts::failover) struct StandbySwitch {
     pub(in crate::parts::failover) recording_for: Option<u64>,
 }
 
-/// Earlier handovers, which limit the next one.
+/// Earlier handovers, which limit the next handover.
 #[derive(Debug, Default)]
 pub(in crate::parts::failover) struct MoveHistory {
     /// The board that handed the instance over to this one.
@@ -153,7 +153,7 @@ pub(in crate::parts::failover) struct MoveHistory {
     pub(in crate::parts::failover) has_settled: bool,
     /// The order for which the last handover began.
     pub(in crate::parts::failover) last_order: Option<Noted>,
-    /// How many handovers have stopped the instance, and have failed then.
+    /// How many handovers have failed after they had stopped the instance.
     pub(super) failed_stops: u32,
     /// Until then, a service whose handover failed is not handed over again, unless an operator orders it.
     pub(in crate::parts::failover) not_before: Time,
@@ -173,13 +173,13 @@ pub(super) struct Failures {
 pub enum Run {
     /// Nothing: it has no lease, state or specification, or is not to run.
     Idle,
-    /// The shim was asked to start it.
+    /// The shim was asked to start the instance.
     Starting,
-    /// It runs.
+    /// The instance runs.
     Running,
-    /// The shim was asked to stop it.
+    /// The shim was asked to stop the instance.
     Stopping,
-    /// It has ended, and is started again at this time.
+    /// The instance has ended, and is restarted at this time.
     Waiting(Time),
 }
 
@@ -321,7 +321,8 @@ impl Assignment {
         self.failures.count >= FAILURES_MAX && matches!(self.run, Run::Idle | Run::Waiting(_))
     }
 
-    /// Whether the present standby has given the instance back without starting it: it cannot run there.
+    /// Whether the present standby has handed the instance back without starting it. The instance cannot run on that
+    /// standby.
     pub(in crate::parts::failover) fn standby_gave_it_back(&self, now: Time) -> bool {
         let row = &self.row;
         let unused = row.base.epoch < row.previous && row.base != CheckpointId::default();
@@ -335,8 +336,8 @@ impl Assignment {
     pub(super) fn was_just_handed_over(&self, now: Time) -> bool {
         let failed = matches!(self.last_exit, Some(Exit::Failed { .. }));
         let back = self.row.standby == self.moves.handed_over_by;
-        let goes_on = failed && (!back || now.since(self.appointed) >= GIVEN_BACK_AFTER);
-        self.row.released && !self.moves.has_settled && !goes_on
+        let may_move_on = failed && (!back || now.since(self.appointed) >= HAND_BACK_DELAY);
+        self.row.released && !self.moves.has_settled && !may_move_on
     }
 
     /// Whether the shim of the last start may still be there. It will report its end.
@@ -388,9 +389,9 @@ impl Assignment {
         }
     }
 
-    /// Notes that the instance has ended, and returns when to start it again. After `restart.max` ends within
-    /// `restart.within`, the pauses are long.
-    pub(super) fn note_end(&mut self, now: Time, restart: Restart) -> Time {
+    /// Records that the instance has ended, and returns when to restart it. After `restart.max` exits within
+    /// `restart.within`, the backoff is at its maximum.
+    pub(super) fn record_end(&mut self, now: Time, restart: Restart) -> Time {
         let within = Duration::from_millis(u64::from(restart.within_ms));
         while self.failures.recent_exits.front().is_some_and(|at| now.since(*at) > within) {
             self.failures.recent_exits.pop_front();
@@ -437,13 +438,13 @@ impl Assignment {
         }
     }
 
-    /// Notes that it is durable that this board has this epoch.
-    pub(super) fn note_assigned_durable(&mut self, epoch: Epoch) {
+    /// Records that the assignment of this epoch is durable.
+    pub(super) fn record_assigned_durable(&mut self, epoch: Epoch) {
         self.durable.assigned = self.durable.assigned.max(Some(epoch));
     }
 
-    /// Notes that from now on the folder of this instance may hold writes that no other board has.
-    pub(super) fn note_began(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+    /// Records that from now on the folder of this instance may hold writes that no other board has.
+    pub(super) fn record_began(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         self.data.only_base_state_left = false;
         if self.data.began != Some(self.row.epoch) {
             self.data.began = Some(self.row.epoch);

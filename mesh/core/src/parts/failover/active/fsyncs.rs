@@ -1,7 +1,8 @@
 //! The active of a service with the write log: which boards an fsync needs, and when another board may become ready.
 //!
-//! Every board that could take over must have each answered fsync (rule `alone-only-when-unready`). So a board is needed from
-//! before the claim that makes it ready until the row says that it is not ready.
+//! Every board that could take over must have each acknowledged fsync (rule `alone-only-when-unready`). So fsyncs wait
+//! for a board from before the claim that makes the board ready, until the row says that the board is not ready. A
+//! board *joins* when fsyncs begin to wait for it. It is *close* when its lag is small.
 //!
 //! ```text
 //! alone ─▶ X is close ─▶ X is needed ─▶ X holds a later state ─▶ journal ─▶ Ready, Filled ─▶ ready
@@ -59,25 +60,25 @@ pub(in crate::parts::failover) struct Log {
     joins: u64,
     /// The revision of the row for which a claim that makes the standby ready may be in transit.
     pub(in crate::parts::failover) vouched: Option<u64>,
-    /// The revision for which this process has made that durable.
+    /// The revision for which this process has made `Record::Vouched` durable.
     pub(super) vouch_durable: Option<u64>,
     stall: Option<Stall>,
     /// The last value that was passed to `copies`.
     reported: Option<HostedLog>,
     /// Since when fsyncs need the present boards.
     need_since: Time,
-    earlier: Earlier,
+    earlier: EarlierFsyncs,
 }
 
-/// Whether a ready standby has the fsyncs from before it was needed. A row stays ready through a trial, and through a change of
-/// the setting.
+/// Whether a ready standby has the data of earlier fsyncs, which did not wait for it. A row stays ready through a
+/// trial, and through a change of the setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Earlier {
+enum EarlierFsyncs {
     /// The epoch or the agent is new.
     #[default]
     Unknown,
     /// Fsyncs are answered without the standby.
-    Passing,
+    Bypassing,
     /// Fsyncs were answered without the standby until this time.
     Lacking(Time),
     Held,
@@ -87,7 +88,7 @@ enum Earlier {
 #[derive(Clone, Copy, Debug)]
 struct Joining {
     node: NodeId,
-    /// A state with all that was answered without that board, as soon as there is one.
+    /// The catch-up state, once it is captured. It contains all writes that were acknowledged without that board.
     state: Option<CheckpointId>,
 }
 
@@ -96,11 +97,11 @@ struct Joining {
 struct Stall {
     node: NodeId,
     backoff_until: Time,
-    doubled: u32,
+    backoff_exponent: u32,
 }
 
 impl Log {
-    /// Takes the setting of a process that starts, or was found.
+    /// Adopts the fsync setting of a process that starts, or was found.
     pub(in crate::parts::failover) fn follow(&mut self, spec: &ServiceSpec) {
         self.fsync = spec.fsync();
         self.is_used |= self.fsync.is_some();
@@ -127,13 +128,13 @@ impl Log {
         matches!(self.fsync, Some(Fsync::Standby | Fsync::Strict)) && !self.report.off
     }
 
-    fn note_stall(&mut self, node: NodeId, now: Time) {
+    fn record_stall(&mut self, node: NodeId, now: Time) {
         let before = self.stall.filter(|it| it.node == node);
         if before.is_none_or(|it| now >= it.backoff_until) {
             let before = before.filter(|it| now < it.backoff_until + BACKOFF_RESET_AFTER);
-            let doubled = before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.doubled + 1));
+            let backoff_exponent = before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.backoff_exponent + 1));
             self.stall =
-                Some(Stall { node, backoff_until: now + BACKOFF_MIN * (1 << doubled), doubled });
+                Some(Stall { node, backoff_until: now + BACKOFF_MIN * (1 << backoff_exponent), backoff_exponent });
         }
     }
 }
@@ -144,18 +145,19 @@ impl Assignment {
         holdings.start_of(&self.row).is_some_and(|start| self.continues_log_of(start))
     }
 
-    /// Whether this epoch continues the tail of that state. After a takeover, a state from before the previous epoch is one that
-    /// this epoch has only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
+    /// Whether this epoch continues the log that follows `state`. After a takeover, a state from before the previous
+    /// epoch is only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
     fn continues_log_of(&self, state: CheckpointId) -> bool {
         self.row.is_taken_over() && state.epoch == self.row.previous || self.log.is_recovered
     }
 
-    /// Whether no other board may continue from the base (rule `base-lacks-the-tail`).
+    /// Whether the base state is incomplete without this board's log, so that no other board may start from it (rule
+    /// `base-lacks-the-tail`).
     pub(in crate::parts::failover) fn base_lacks_tail(&self) -> bool {
         self.log.is_used && self.continues_log_of(self.row.base)
     }
 
-    /// Whether a process of this epoch may be there.
+    /// Whether a process of this epoch may be running.
     fn may_write(&self) -> bool {
         self.has_shim() && self.workload.epoch == self.row.epoch
     }
@@ -165,7 +167,7 @@ impl Assignment {
         !self.log.is_used || self.log.report.off && self.may_write()
     }
 
-    /// Whether the row says that the standby may take over, or may still come to say so.
+    /// Whether the row marks the standby as ready, or a claim in transit may still do so.
     fn standby_may_take(&self) -> bool {
         self.row.ready || self.log.vouched == Some(self.row.revision)
     }
@@ -176,7 +178,8 @@ impl Assignment {
         if fsync == Fsync::Local || self.trial.is_pending() {
             return FsyncNeed::Nobody;
         }
-        // After a power cut, this board would put a stored state in the place of the folder (rule `began-before-fsync`).
+        // Until the start is durable, a power cut would make this board replace the folder with a stored state (rule
+        // `began-before-fsync`).
         if self.durable.began != Some(row.epoch) {
             return FsyncNeed::Wait;
         }
@@ -199,21 +202,21 @@ impl Assignment {
     pub(in crate::parts::failover) fn hosted_log(&self) -> Option<HostedLog> {
         let log = &self.log;
         let logs = log.fsync.is_some() && self.may_write() && !log.report.off;
-        // A service that starts or stops is captured only if it could not continue without.
-        let is_held_up = log.report.waits_ms > 0 && !self.is_unused() && !self.trial.is_pending();
+        // A service that starts or stops is captured only if one of its fsyncs waits for the capture.
+        let is_blocked = log.report.waits_ms > 0 && !self.is_unused() && !self.trial.is_pending();
         let wants_state = logs && log.report.wants_state;
-        let proof = log.joining.filter(|it| it.state.is_none()).map(|_| log.joins);
+        let catch_up = log.joining.filter(|it| it.state.is_none()).map(|_| log.joins);
         log.is_used.then(|| HostedLog {
             need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
             is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
             wants_state,
             holds_fsyncs: wants_state && log.report.waits_ms > 0,
-            proof,
-            captures_anyway: wants_state && is_held_up || proof.is_some() && self.is_at_rest(),
+            catch_up,
+            captures_anyway: wants_state && is_blocked || catch_up.is_some() && self.is_at_rest(),
         })
     }
 
-    /// Whether this board has all that was answered, and is needed for all that follows (rule `needed-before-ready`).
+    /// Whether `node` has all acknowledged fsyncs, and all further fsyncs wait for it (rule `needed-before-ready`).
     pub(in crate::parts::failover) fn has_all_fsyncs(
         &self,
         ctx: &CallContext<'_>,
@@ -224,8 +227,8 @@ impl Assignment {
         self.is_plain() || state.is_some() && held >= state
     }
 
-    /// Whether a claim may make the standby ready: no later process of this board would answer alone (rule
-    /// `vouched-before-claimed`).
+    /// Whether a claim may make the standby ready. The journal must ensure that this board, even after a restart,
+    /// acknowledges no fsync without the standby (rule `vouched-before-claimed`).
     pub(in crate::parts::failover) fn has_vouched(&self) -> bool {
         !self.log.is_used || self.log.vouch_durable == Some(self.row.revision)
     }
@@ -240,14 +243,14 @@ impl Assignment {
         let Some(standby) = row.standby.filter(|_| self.standby_may_take()) else { return false };
         // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
         let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
-        let is_dead = !ctx.members.is_up(&standby) && !self.hears(standby, ctx.now, preset);
+        let is_dead = !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
         // The fsync may have waited for other boards, and may have its answer by now.
-        let is_news = log.reported_at >= log.need_since + preset.heartbeat * 2;
-        let is_late = is_news && log.waits() >= (preset.lease + preset.grace) * 2;
+        let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
+        let is_late = is_fresh && log.waits() >= (preset.lease + preset.grace) * 2;
         may && self.may_write() && (is_late || is_dead && log.report.waits_ms > 0)
     }
 
-    fn hears(&self, standby: NodeId, now: Time, preset: &Preset) -> bool {
+    fn has_recent_grant(&self, standby: NodeId, now: Time, preset: &Preset) -> bool {
         self.lease.sent(&standby).is_some_and(|sent| now.since(sent) <= preset.heartbeat * 2)
     }
 
@@ -256,11 +259,12 @@ impl Assignment {
         self.may_write() && self.log.waits_for_boards()
     }
 
-    /// Whether a standby that holds a state could become ready again. After `Unready` it holds one, dead or alive.
+    /// Whether a standby that holds a state could become ready again. The state alone is not enough: after `Unready`,
+    /// even a dead standby holds one.
     pub(in crate::parts::failover) fn could_join(&self, now: Time, preset: &Preset) -> bool {
         let must_be_close = self.needs_followers();
         let is_reached =
-            |node| self.hears(node, now, preset) && (!must_be_close || self.log.is_close(node));
+            |node| self.has_recent_grant(node, now, preset) && (!must_be_close || self.log.is_close(node));
         self.is_plain() || self.row.standby.is_some_and(is_reached)
     }
 
@@ -280,35 +284,35 @@ impl Assignment {
             || !self.row.ready && log.waits() >= takeover * 2;
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
         if stalls {
-            self.log.note_stall(node, now);
+            self.log.record_stall(node, now);
         }
         if stalls || has_left || self.candidate() != Some(node) {
             self.log.joining = None;
         }
     }
 
-    /// Begins to wait for the candidate, unless that would hold the service up.
+    /// Lets fsyncs wait for the candidate from now on, unless that would stall the service.
     fn begin_joining(&mut self, ctx: &CallContext<'_>) {
         let Some(node) = self.candidate().filter(|_| self.log.joining.is_none()) else { return };
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
         let held = held.filter(|id| self.belongs_to_epoch(ctx.holdings, *id));
         let log = &self.log;
-        let rests = log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
+        let is_backing_off = log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
         let is_due = match self.may_write() {
             _ if self.is_unused() => held.is_some(),
             true if log.waits_for_boards() => log.is_close(node) && held.is_some(),
             true => held.is_some(),
             false => ctx.members.is_up(&node),
         };
-        if is_due && !rests {
-            // Nothing is answered before the instance has begun, so the base has all.
+        if is_due && !is_backing_off {
+            // No fsync is acknowledged before the instance has begun, so the base state is complete.
             self.log.joining = Some(Joining { node, state: held.filter(|_| self.is_unused()) });
             self.log.joins += 1;
         }
     }
 
     /// Persists that the standby may become ready under this revision of the row.
-    fn vouch(&mut self, ctx: &mut CallContext<'_>) {
+    fn persist_ready_intent(&mut self, ctx: &mut CallContext<'_>) {
         let (row, revision) = (&self.row, self.row.revision);
         let is_joined = |node| !row.ready && self.has_all_fsyncs(ctx, node);
         let is_due = self.lost || row.fill.is_none() && row.standby.is_some_and(is_joined);
@@ -321,23 +325,23 @@ impl Assignment {
 
     /// Finds out whether the standby has the fsyncs that have not waited for it.
     fn follow_earlier(&mut self, now: Time) {
-        let passes = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
+        let bypasses = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
         // A board that becomes ready from now on needs a newer state.
         let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
         let log = &mut self.log;
         let behind = self.row.standby.and_then(|node| log.behind_ms(node));
         let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
         log.earlier = match (log.earlier, behind) {
-            _ if passes => Earlier::Passing,
-            (Earlier::Passing, _) => {
+            _ if bypasses => EarlierFsyncs::Bypassing,
+            (EarlierFsyncs::Bypassing, _) => {
                 log.joining = None;
-                Earlier::Lacking(now)
+                EarlierFsyncs::Lacking(now)
             }
-            _ if is_unready => Earlier::Held,
-            (Earlier::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
-                Earlier::Held
+            _ if is_unready => EarlierFsyncs::Held,
+            (EarlierFsyncs::Lacking(at), Some(behind)) if behind + REPORT_AGE < now.since(at) => {
+                EarlierFsyncs::Held
             }
-            (Earlier::Unknown, Some(behind)) if behind < WAIT_SHOWN => Earlier::Held,
+            (EarlierFsyncs::Unknown, Some(behind)) if behind < WAIT_SHOWN => EarlierFsyncs::Held,
             (earlier, _) => earlier,
         };
     }
@@ -345,10 +349,10 @@ impl Assignment {
     /// Whether a ready standby may lack an answered fsync.
     fn may_lack_earlier(&self) -> bool {
         match self.log.earlier {
-            // The process may turn out to have no file server.
-            Earlier::Unknown => self.may_write(),
-            Earlier::Passing | Earlier::Lacking(_) => true,
-            Earlier::Held => false,
+            // The process may turn out to run in a plain folder, where fsyncs are not intercepted.
+            EarlierFsyncs::Unknown => self.may_write(),
+            EarlierFsyncs::Bypassing | EarlierFsyncs::Lacking(_) => true,
+            EarlierFsyncs::Held => false,
         }
     }
 
@@ -396,8 +400,8 @@ impl Failover {
                 (it.log.fsync, it.log.is_used) = (Some(Fsync::Standby), true);
             }
             if matches!(it.run, Run::Starting | Run::Stopping) {
-                // Its start, or a stop during its start, may end only after this fsync.
-                it.note_began(ctx, instance);
+                // The start of the service, or a stop during that start, may be blocked by this fsync.
+                it.record_began(ctx, instance);
             }
         }
         if !gave_up && it.gives_standby_up(ctx, &self.preset) {
@@ -406,20 +410,21 @@ impl Failover {
         self.advance_log(ctx, instance);
     }
 
-    /// The folder holds the base and the log behind it. From now on it counts, also if the service never starts here.
+    /// The folder holds the base state and the replayed log. From now on the folder is the valid state, even if the
+    /// service never starts here.
     pub(super) fn on_replayed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let assignment = self.assignments.get_mut(instance);
         if let Some(it) = assignment.filter(|it| it.may_write() && it.log.is_used) {
-            it.note_began(ctx, instance);
+            it.record_began(ctx, instance);
             self.notify_copies(instance);
         }
     }
 
-    /// The capture for the board that joins has ended with this state.
-    pub(crate) fn on_proof(&mut self, instance: &Instance, proof: (Epoch, u64), id: CheckpointId) {
+    /// The catch-up capture for the joining board has ended with this state.
+    pub(crate) fn on_catch_up(&mut self, instance: &Instance, catch_up: (Epoch, u64), id: CheckpointId) {
         let Some(it) = self.assignments.get_mut(instance) else { return };
         if let Some(joining) = &mut it.log.joining
-            && proof == (it.row.epoch, it.log.joins)
+            && catch_up == (it.row.epoch, it.log.joins)
         {
             joining.state = Some(id);
         }
@@ -442,11 +447,11 @@ impl Failover {
             return;
         }
         if let Some(standby) = it.row.standby.filter(|_| it.gives_standby_up(ctx, &self.preset)) {
-            it.log.note_stall(standby, ctx.now);
+            it.log.record_stall(standby, ctx.now);
         }
         it.end_joining(ctx.now, &self.preset);
         it.begin_joining(ctx);
-        it.vouch(ctx);
+        it.persist_ready_intent(ctx);
         let hosted = it.hosted_log();
         let need = |log: &Option<HostedLog>| log.as_ref().map(|log| log.need.clone());
         if need(&hosted) != need(&it.log.reported) {
@@ -464,7 +469,8 @@ impl Failover {
         instance: &Instance,
     ) {
         let status = self.assignments.get(instance).and_then(Assignment::fsync_status);
-        // No other report of this moment may be taken for an old one, whether it comes before or after.
+        // This report must not make another report of the same moment look outdated, whether that report comes before
+        // or after.
         let is_quiet = || !self.notices.iter().any(|it| matches!(it, Notice::Serving(_)));
         let stamp = ctx.now.0.saturating_sub(1);
         let reported = ctx.directory.serving(instance).filter(|reported| reported.stamp < stamp);

@@ -86,11 +86,11 @@ impl Assignment {
             return Err("it is being moved already");
         }
         if self.trial.is_pending() {
-            // The next board would not know the order to go back to.
+            // The next board would not know which order to roll back to.
             return Err("its new version is on trial");
         }
         if self.run == Run::Starting {
-            // Its folder may still hold the state of another epoch.
+            // The folder may still hold the state of another epoch.
             return Err("it is being started");
         }
         let row = &self.row;
@@ -119,7 +119,7 @@ impl Assignment {
         }
     }
 
-    /// Whether the standby has granted a lease within that time, and its disk takes states.
+    /// Whether the standby has granted a lease within that time, and can store states.
     fn is_taking_copies(&self, ctx: &CallContext<'_>, standby: NodeId, within: Duration) -> bool {
         let answers = self.lease.sent(&standby).is_some_and(|sent| ctx.now.since(sent) <= within);
         answers && ctx.holdings.unable_since(&self.row.instance(), &standby).is_none()
@@ -159,12 +159,12 @@ impl Failover {
             self.ask_to_end(ctx, instance);
         }
         if let Some(assignment) = self.assignments.get_mut(instance) {
-            let lasts = if stage == Stage::Stopping {
+            let timeout = if stage == Stage::Stopping {
                 assignment.stop_time_max()
             } else {
                 self.preset.lease * 2
             };
-            assignment.handover = Some(Handover { to, stage, until: ctx.now + lasts, pace });
+            assignment.handover = Some(Handover { to, stage, until: ctx.now + timeout, pace });
         }
         self.enter_stage(instance, stage);
         self.hand_over(ctx, instance);
@@ -189,9 +189,9 @@ impl Failover {
         ctx: &mut CallContext<'_>,
         instance: &Instance,
     ) {
-        // A service that was just handed over stays here, and goes on failing visibly.
-        let came = |a: &Assignment| a.was_just_handed_over(ctx.now);
-        if self.assignments.get(instance).is_some_and(came) {
+        // A service that was just handed over stays here, and keeps failing visibly.
+        let is_new_here = |a: &Assignment| a.was_just_handed_over(ctx.now);
+        if self.assignments.get(instance).is_some_and(is_new_here) {
             return;
         }
         // An error means that no other board could run it either.
@@ -227,10 +227,10 @@ impl Failover {
         // newest earlier capture is all that is left.
         let counts = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
         let newest = ctx.holdings.own(instance).rev().find(counts);
-        let is_left = state.is_none() && assignment.keeps_failing();
-        let state = state.or(newest.filter(|_| is_left && !assignment.log.is_used));
+        let is_unusable = state.is_none() && assignment.keeps_failing();
+        let state = state.or(newest.filter(|_| is_unusable && !assignment.log.is_used));
         let Some(handover) = &mut assignment.handover else { return };
-        if is_left && assignment.log.is_used && handover.stage == Stage::Capturing {
+        if is_unusable && assignment.log.is_used && handover.stage == Stage::Capturing {
             // The standby has more than that capture: it takes over with its log (rule `base-lacks-the-tail`).
             assignment.lost |= ctx.members.is_up(&handover.to);
         }
@@ -243,7 +243,7 @@ impl Failover {
         self.hand_over(ctx, instance);
     }
 
-    /// Takes a handover as far as possible now.
+    /// Advances a handover as far as possible now.
     pub(in crate::parts::failover) fn hand_over(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -252,7 +252,7 @@ impl Failover {
         self.copy_after_end(ctx, instance);
         // The successor would not know of this board's own promise to a former active, and must not start
         // before that promise is over.
-        let owes = self.promised_to(ctx, instance).is_some() || ctx.now < self.silent_until;
+        let is_bound = self.promised_to(ctx, instance).is_some() || ctx.now < self.silent_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let is_hopeless =
             assignment.handover.is_some_and(|Handover { to, pace, until, .. }| {
@@ -274,7 +274,7 @@ impl Failover {
             }
         }
         match handover.stage {
-            Stage::Killing(_) if owes && assignment.data.began != Some(assignment.row.epoch) => {}
+            Stage::Killing(_) if is_bound && assignment.data.began != Some(assignment.row.epoch) => {}
             Stage::Killing(last) if matches!(assignment.run, Run::Idle | Run::Waiting(_)) => {
                 handover.stage = Stage::Recording;
                 let (epoch, to) = (assignment.row.epoch, handover.to);
@@ -312,28 +312,28 @@ impl Failover {
     fn give_up_handover(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         if let Some(handover) = assignment.handover.take_if(|handover| handover.can_be_undone()) {
-            let doubled = assignment.moves.failed_stops.min(BACKOFF_EXPONENT_MAX);
-            assignment.moves.not_before = ctx.now + BACKOFF_MIN * (1 << doubled);
-            assignment.moves.failed_stops = doubled + u32::from(handover.pace == Pace::Graceful);
+            let exponent = assignment.moves.failed_stops.min(BACKOFF_EXPONENT_MAX);
+            assignment.moves.not_before = ctx.now + BACKOFF_MIN * (1 << exponent);
+            assignment.moves.failed_stops = exponent + u32::from(handover.pace == Pace::Graceful);
             self.notices.push(Notice::Close(instance.clone(), false));
             ctx.out.push(Effect::Thaw { instance: instance.clone() });
             self.notify_copies(instance);
         }
     }
 
-    /// A promise of this board as active is durable: now the master may hear of it.
-    pub(crate) fn on_kept(&mut self, ctx: &mut CallContext<'_>, kept: DurablePromise) {
+    /// A promise of this board as active is durable. Now it may be sent to the master.
+    pub(crate) fn on_promise_durable(&mut self, ctx: &mut CallContext<'_>, promise: DurablePromise) {
         let (DurablePromise::Assigned(instance, _)
         | DurablePromise::Began(instance, _)
         | DurablePromise::Released(instance, _)
         | DurablePromise::TrialFailed(instance, _)
         | DurablePromise::Vouched(instance, _)
         | DurablePromise::Recovers(instance, _)
-        | DurablePromise::Switching(instance, _)) = &kept;
+        | DurablePromise::Switching(instance, _)) = &promise;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        match kept {
+        match promise {
             DurablePromise::Assigned(ref instance, epoch) => {
-                assignment.note_assigned_durable(epoch);
+                assignment.record_assigned_durable(epoch);
                 self.start_if_allowed(ctx, instance);
             }
             DurablePromise::Began(ref instance, epoch) => {
@@ -341,7 +341,7 @@ impl Failover {
                 self.notify_copies(instance);
             }
             DurablePromise::TrialFailed(_, epoch) => {
-                assignment.note_failed_trial_is_durable(epoch);
+                assignment.record_failed_trial_is_durable(epoch);
                 assignment.claim_at = ctx.now;
             }
             DurablePromise::Vouched(_, revision) => {

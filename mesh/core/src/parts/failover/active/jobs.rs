@@ -44,7 +44,7 @@ const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 pub(in crate::parts::failover) struct JobState {
     /// The record in the newest table.
     record: Option<JobRecord>,
-    /// This agent, since its first claim.
+    /// The identity under which this agent claims runs. Set at the first claim.
     runner: Option<Runner>,
     phase: Phase,
     /// The order for which the folder is prepared.
@@ -52,7 +52,7 @@ pub(in crate::parts::failover) struct JobState {
     /// The number of the last run that this agent has started or found.
     started: u64,
     /// The result that the table lacks.
-    result: Option<Ending>,
+    result: Option<RunResult>,
     /// When the newest state was captured that another board holds.
     copied: Option<Time>,
     asked_at: Option<Time>,
@@ -76,7 +76,7 @@ pub(super) enum Phase {
 }
 
 #[derive(Clone, Debug)]
-struct Ending {
+struct RunResult {
     outcome: Outcome,
     why: String,
     took: Duration,
@@ -89,7 +89,7 @@ pub(in crate::parts::failover) struct Jobs {
     /// The number of the next result of each job. None: no table is known.
     awaited: Option<BTreeMap<Name, u64>>,
     /// The runs that have ended while no agent was here: the epoch, the number, the exit and its time.
-    ended_alone: BTreeMap<Instance, (Epoch, u64, Exit, u64)>,
+    ended_offline: BTreeMap<Instance, (Epoch, u64, Exit, u64)>,
 }
 
 impl JobState {
@@ -141,7 +141,8 @@ impl JobState {
 }
 
 impl Assignment {
-    /// Whether this is a job that is ready for its due times. To other boards, it runs all that time.
+    /// Whether this is a job that is ready for its due times. Other boards see such a job as running, also between its
+    /// runs.
     pub(super) fn is_prepared_job(&self) -> bool {
         self.job.prepared == Some(self.row.spec) && self.should_run()
     }
@@ -156,7 +157,7 @@ impl Assignment {
         *self.job.runner.get_or_insert(Runner { epoch, life, appointed: self.appointed.0 })
     }
 
-    /// The next step of a job that rests, and has no run in the table.
+    /// The next step of an idle job that has no run in the table.
     fn begin_step(&mut self, ctx: &mut CallContext<'_>, record: &JobRecord) -> Option<JobStep> {
         let schedule = schedule_of(ctx.specs.get(&self.row.spec)?).cloned();
         if self.job.fault(ctx, schedule.as_ref()).is_some() {
@@ -185,7 +186,7 @@ impl Assignment {
         Some(JobStep::Due { turn, runner: is_in_time.then(|| self.runner(ctx)), next })
     }
 
-    /// The answer to a question, if the last one still holds. If not, the driver is asked.
+    /// The cached due times, if they still answer `question`. Otherwise asks the driver.
     fn due_times(&mut self, ctx: &mut CallContext<'_>, question: Question) -> Option<DueTimes> {
         if let Some((asked, Ok(due))) = &self.job.calendar
             && (&asked.schedule, asked.after) == (&question.schedule, question.after)
@@ -202,7 +203,7 @@ impl Assignment {
 
     /// Whether the result waits for the copy of what the run has written. A standby that takes over then never finds a
     /// success in the table and the state from before it.
-    fn awaits_copy(&self, ctx: &CallContext<'_>, result: &Ending) -> bool {
+    fn awaits_copy(&self, ctx: &CallContext<'_>, result: &RunResult) -> bool {
         let has_state = ctx.specs.get(&self.row.spec).is_some_and(|spec| spec.state.is_some());
         let is_copied = self.job.copied >= Some(result.at);
         let has_standby = self.row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
@@ -219,7 +220,7 @@ impl Assignment {
             (Outcome::Stopped, why) if is_late => (Outcome::TimedOut, why),
             other => other,
         };
-        self.job.result = Some(Ending { outcome, why, took: now.since(since), at: now });
+        self.job.result = Some(RunResult { outcome, why, took: now.since(since), at: now });
         // After a failed start, the preparation shows whether this board can run the job at all.
         self.job.prepared.take_if(|_| matches!(exit, Exit::Failed { .. }));
     }
@@ -280,7 +281,7 @@ impl Failover {
             (assignment.job.prepared, assignment.data.missing_since) =
                 (Some(assignment.workload.started_by), None);
             assignment.forget_failures();
-            assignment.note_began(ctx, instance);
+            assignment.record_began(ctx, instance);
         } else {
             return false;
         }
@@ -378,10 +379,10 @@ impl Failover {
             if it.should_run() && !it.is_moving() && !self.is_closed {
                 return None;
             }
-            // This claim may be chosen, so the run must never start.
+            // The master may commit the claim of this result, so the run must never start.
             it.job.started = turn.number;
             let (outcome, why, at) = (Outcome::Stopped, "it had not begun".to_owned(), ctx.now);
-            it.job.result = Some(Ending { outcome, why, took: Duration::ZERO, at });
+            it.job.result = Some(RunResult { outcome, why, took: Duration::ZERO, at });
         }
         let is_own = runner.epoch == it.row.epoch && [0, turn.number].contains(&it.job.started);
         if let Some(result) = it.job.result.as_ref().filter(|_| is_own) {
@@ -393,7 +394,7 @@ impl Failover {
         {
             return None;
         }
-        match self.jobs.ended_alone.get(instance) {
+        match self.jobs.ended_offline.get(instance) {
             Some((epoch, number, exit, at)) if (*epoch, *number) == (runner.epoch, turn.number) => {
                 run(outcome_of(exit), Duration::from_secs(at.saturating_sub(turn.started)))
             }
@@ -415,8 +416,8 @@ impl Failover {
 
     /// The runtime has found the exit of a run that no agent has seen.
     pub(super) fn on_ended_alone(&mut self, instance: &Instance, run: (Epoch, u64, Exit, u64)) {
-        if self.jobs.ended_alone.len() < JOBS_MAX {
-            self.jobs.ended_alone.insert(instance.clone(), run);
+        if self.jobs.ended_offline.len() < JOBS_MAX {
+            self.jobs.ended_offline.insert(instance.clone(), run);
         }
     }
 

@@ -50,7 +50,7 @@ impl Assignment {
     pub(in crate::parts::failover) fn need(&self, ctx: &CallContext<'_>) -> Need {
         let Peak { present_mib, earlier_mib, .. } = self.peak(ctx);
         match ctx.specs.get(&self.row.spec) {
-            // These boards could not read where the instance serves.
+            // Older boards could not decode a report that contains resource needs.
             _ if ctx.members.below(WIRE_GROWS).next().is_some() => Need::default(),
             Some(spec) => {
                 let need = Need::of(spec, present_mib.max(earlier_mib));

@@ -30,7 +30,7 @@ pub struct Lease {
     grants: BTreeMap<NodeId, Granted>,
     /// Until when each of these voters supports the instance.
     supports: (Voters, BTreeMap<NodeId, Time>),
-    /// Until when a majority of the voters does (rule `voters-extend-lease`).
+    /// Until when a majority of the voters supports the instance (rule `voters-extend-lease`).
     supported_until: Time,
     pub(super) renew_at: Time,
     /// When the link to the standby last came up.
@@ -89,7 +89,8 @@ impl Lease {
         self.grants.get(grantor).map(|granted| granted.sent)
     }
 
-    /// Whether the grants of the standby count only for some time after one of a master (rule `master-confirms-dataless`).
+    /// Whether the grants of the standby are valid only for a limited time after the last grant of a master (rule
+    /// `master-confirms-dataless`).
     fn needs_master(&mut self, ctx: &CallContext<'_>, row: &Row) -> bool {
         if self.lacks_data.is_none_or(|(order, _)| order != row.spec) {
             self.lacks_data = ctx.specs.get(&row.spec).map(|spec| (row.spec, spec.may_lack_data()));
@@ -98,8 +99,8 @@ impl Lease {
         is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
     }
 
-    /// Notes that the service of this order has data, although its file names none.
-    pub(in crate::parts::failover) fn note_data(&mut self, order: SpecHash) {
+    /// Records that the service of this order has data, although its file names none.
+    pub(in crate::parts::failover) fn record_data(&mut self, order: SpecHash) {
         self.lacks_data = Some((order, false));
     }
 
@@ -121,7 +122,7 @@ impl Lease {
         self.linked.is_some_and(|linked| now < linked + heartbeat * 2 && !granted(linked))
     }
 
-    /// How long the instance may still run by the grants of this board alone.
+    /// How long the instance may still run by the grants of `grantor` alone.
     fn left(&self, grantor: &NodeId, now: Time) -> Duration {
         self.grants.get(grantor).map_or(Duration::ZERO, |granted| granted.until.since(now))
     }
@@ -262,8 +263,8 @@ impl Failover {
         let heartbeat = self.preset.heartbeat;
         for assignment in self.assignments.values_mut() {
             // A peer that connects repeatedly is not asked each time.
-            let rests = assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
-            if assignment.row.standby == Some(peer) && !rests {
+            let is_throttled = assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
+            if assignment.row.standby == Some(peer) && !is_throttled {
                 (assignment.lease.renew_at, assignment.lease.linked) = (now, Some(now));
             }
         }
@@ -291,7 +292,8 @@ impl Failover {
         }
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
-        // No master counts while the standby is too old for the rule, so the rule begins with the last grant of that time.
+        // While the standby is too old for `master-confirms-dataless`, its grants count as confirmations. So the rule
+        // starts from the last such grant.
         let confirms = grant.as_master || !ctx.speaks(&from, WIRE_GRACEFUL);
         let confirmed = if confirms { sent } else { Time(grant.confirmed) };
         if confirmed.0 != 0 && confirmed <= sent {

@@ -45,13 +45,13 @@ mod tests {
     use super::*;
     use crate::base::promises::Preset;
     use crate::interface::io::{Effect, Exit, Report};
-    use crate::parts::call_context::samples::{Surroundings, at};
+    use crate::parts::call_context::samples::{TestBoard, at};
     use crate::service::order::samples::run;
     use crate::state::table::Row;
     use crate::state::table::samples::row;
 
-    fn running(retiring: bool) -> (Surroundings, Failover, Row) {
-        let mut board = Surroundings::new();
+    fn running(retiring: bool) -> (TestBoard, Failover, Row) {
+        let mut board = TestBoard::new();
         let (standby, spec) = (board.peer(1), board.specs.put(run(1)).unwrap());
         let row = Row { spec, retiring, ..row("kv", board.ctx(0).me.id(), Some(standby)) };
         board.knows(1, vec![row.clone()]);

@@ -23,7 +23,7 @@ const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
 
 impl Failover {
     /// Announces why the state of a local instance is not copied. An empty reason clears the fault.
-    pub(crate) fn on_trouble(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
+    pub(crate) fn on_copy_fault(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
             assignment.data.captures_fail = !why.is_empty();
         }
@@ -56,7 +56,8 @@ impl Failover {
         }
     }
 
-    /// As standby: tells the active about the last drill, unless all members know it. The runtime repeats its report.
+    /// As standby: reports the last drill to the active, unless the drill is already announced. The runtime repeats its
+    /// report.
     pub(super) fn on_own_drill(
         &self,
         ctx: &mut CallContext<'_>,
@@ -84,7 +85,7 @@ impl Failover {
         }
     }
 
-    /// Tells all members a changed report about an instance that runs here.
+    /// Changes the report about an instance that runs here, and announces the new report.
     pub(in crate::parts::failover) fn amend_serving(
         &mut self,
         ctx: &CallContext<'_>,
@@ -146,7 +147,8 @@ impl Failover {
                     Text::default()
                 }
                 Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
-                // An operator has stopped or restarted it. With a reason, its next start would look like a failure.
+                // An operator has stopped or restarted the instance. If a reason were reported, the next start would
+                // look like a failure.
                 Some(Exit::Stopped)
                     if matches!(assignment.run, Run::Idle | Run::Starting)
                         && (assignment.should_run() || assignment.row.retiring)
@@ -155,7 +157,7 @@ impl Failover {
                     Text::default()
                 }
                 Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
-                // It may run for a while, and be killed again.
+                // An unhealthy instance may run for a while, and be killed again.
                 Some(exit @ Exit::Unhealthy { .. }) if !assignment.workload.serves => {
                     Text::capped(&exit.to_string())
                 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::base::bounded::Text;
 use crate::base::promises::Preset;
-use crate::parts::call_context::samples::{Surroundings, at};
+use crate::parts::call_context::samples::{TestBoard, at};
 use crate::service::order::Action;
 use crate::service::order::samples::{order, spec};
 use crate::service::spec::ServiceSpec;
@@ -11,7 +11,7 @@ use crate::wire::failover::Grant;
 #[test]
 fn a_service_that_ran_in_isolation_beside_a_newer_epoch_is_reported_and_its_state_kept_aside() {
     let set_aside = |on_isolation| {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let other = board.peer(1);
         let spec = ServiceSpec { on_isolation, state: Some(Text::capped("data")), ..spec() };
         let spec = board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
@@ -34,7 +34,7 @@ fn a_service_that_ran_in_isolation_beside_a_newer_epoch_is_reported_and_its_stat
 #[test]
 fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_own() {
     let begins = |released| {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let standby = board.peer(1);
         let spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
         let spec = board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
@@ -45,7 +45,7 @@ fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_
         board.knows(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
-        failover.on_kept(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+        failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
         let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
         let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
         failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);
@@ -61,7 +61,7 @@ fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_
 #[test]
 fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
     let starts = |promised: u8| {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let [giver, _] = [1, 2].map(|number| board.peer(number));
         let to = board.peer(promised);
         let spec = board.specs.put(order(1, Action::Run(Box::new(spec())))).unwrap();
@@ -70,7 +70,7 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
         board.knows(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
-        failover.on_kept(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+        failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
         failover.has_promised(&instance, to, at(5_000));
         let mut starts_at = |ms: u64| {
             let (sent, lease_ms, as_master) = (at(ms - 10).0, 1500, false);
@@ -97,7 +97,7 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
 
 #[test]
 fn an_instance_that_waits_for_its_specification_starts_when_that_arrives() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let standby = board.peer(1);
     let signed = order(1, Action::Run(Box::new(spec())));
     let hash = signed.hash();
@@ -106,11 +106,11 @@ fn an_instance_that_waits_for_its_specification_starts_when_that_arrives() {
     board.knows(1, vec![row]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
-    failover.on_kept(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+    failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
     let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
     let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
     failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);
-    let starts = |board: &mut Surroundings| {
+    let starts = |board: &mut TestBoard| {
         board.effects().iter().filter(|e| matches!(e, Effect::Start { .. })).count()
     };
     assert_eq!(starts(&mut board), 0);

@@ -6,9 +6,10 @@
 //!                                                      └─▶ ends ─▶ Revert ─▶ epoch + 2, old order, same base
 //! ```
 //!
-//! Going back drops the writes of the new version. That is safe only if no client was led to it, and only the process that has
-//! started it knows this. So an open trial is not in the journal: after a crash, the new specification stays. A failed trial is
-//! in the journal before the master hears of it (rule `durable-before-sent`).
+//! A rollback discards the writes of the new version. That is safe only if no client was routed to the new version, and
+//! only the agent process that has started it knows this. So an open trial is not in the journal: after a crash, the
+//! new specification stays. A failed trial is in the journal before it is reported to the master (rule
+//! `durable-before-sent`).
 
 use super::assignment::Assignment;
 use crate::base::bounded::Text;
@@ -32,9 +33,9 @@ pub(in crate::parts::failover) enum Trial {
     None,
     /// The new specification has not served yet. The hash names the order that it replaces.
     Open(SpecHash),
-    /// Nothing starts until the master has taken the trial back.
+    /// Nothing starts until the master has rolled the trial back.
     Failed { trial: FailedTrial, exit: Exit, is_durable: bool },
-    /// The old specification runs, because the new one has ended in this way.
+    /// The old specification runs, because the new specification has ended with this exit.
     Reverted(Exit),
 }
 
@@ -46,9 +47,9 @@ impl Trial {
         failed.map_or(Self::None, |trial| Self::Failed { trial, exit, is_durable: true })
     }
 
-    /// The trial under a row with another epoch. `stood_by` is the order for which this board was the standby.
-    pub(in crate::parts::failover) fn next(self, row: &Row, stood_by: Option<SpecHash>) -> Self {
-        match (self, stood_by) {
+    /// The trial under a row with another epoch. `standby_spec` is the order for which this board was the standby.
+    pub(in crate::parts::failover) fn next(self, row: &Row, standby_spec: Option<SpecHash>) -> Self {
+        match (self, standby_spec) {
             (Self::Failed { trial, exit, .. }, _) if trial.old == row.spec => Self::Reverted(exit),
             (_, Some(old)) if row.released && old != row.spec => Self::Open(old),
             _ => Self::None,
@@ -66,7 +67,7 @@ impl Trial {
         Some(if row.spec == trial.tried { trial.old } else { row.spec })
     }
 
-    /// The trial as all members learn of it.
+    /// The status of the trial, as it is announced to all members.
     pub(in crate::parts::failover) fn reported(&self) -> Option<Update> {
         match self {
             Self::None => None,
@@ -96,7 +97,8 @@ impl Assignment {
         ctx.persist(Record::TrialFailed(instance, trial), Purpose::Promise(promise));
     }
 
-    /// An operator gives another order. That order must not find half a migration in the state.
+    /// An operator gives another order. The trial fails, so that the new order finds no half-finished migration in the
+    /// state.
     pub(super) fn replace_trial(&mut self, ctx: &mut CallContext<'_>) {
         match self.trial {
             Trial::Reverted(_) => self.trial = Trial::None,
@@ -104,7 +106,7 @@ impl Assignment {
         }
     }
 
-    pub(super) fn note_failed_trial_is_durable(&mut self, epoch: Epoch) {
+    pub(super) fn record_failed_trial_is_durable(&mut self, epoch: Epoch) {
         if let Trial::Failed { trial, is_durable, .. } = &mut self.trial {
             *is_durable |= trial.epoch == epoch;
         }

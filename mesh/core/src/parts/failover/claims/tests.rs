@@ -5,12 +5,12 @@ mod master;
 use std::collections::BTreeSet;
 
 use super::super::master::standby_choice::*;
-use super::super::{FillingBoard, Notice, SkipReason, SkippedBoard};
+use super::super::{FutureStandby, Notice, SkipReason, SkippedBoard};
 use super::*;
 use crate::base::id::{Epoch, Term};
 use crate::base::promises::Preset;
 use crate::interface::io::Effect;
-use crate::parts::call_context::samples::{Surroundings, at};
+use crate::parts::call_context::samples::{TestBoard, at};
 use crate::service::order::samples::run;
 use crate::state::change::ChangeOf;
 use crate::state::table::samples::row;
@@ -18,7 +18,7 @@ use crate::wire::failover::Grant;
 use crate::wire::gossip::Standing;
 
 /// How the master changes the row for this claim of its active, if it does.
-fn judged(board: &mut Surroundings, row: &Row, claim: Claimed) -> Option<Row> {
+fn judged(board: &mut TestBoard, row: &Row, claim: Claimed) -> Option<Row> {
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     let snapshot =
         AuthoritySnapshot { reign: Some((Term(1), at(60_000))), ..AuthoritySnapshot::default() };
@@ -36,7 +36,7 @@ fn judged(board: &mut Surroundings, row: &Row, claim: Claimed) -> Option<Row> {
 
 #[test]
 fn an_active_begins_only_with_a_newer_state_of_the_previous_epoch() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let row = row("kv", board.peer(1), Some(board.peer(2)));
     board.knows(1, vec![row.clone()]);
     let mut begins = |epoch, seq| {
@@ -53,7 +53,7 @@ fn an_active_begins_only_with_a_newer_state_of_the_previous_epoch() {
 
 #[test]
 fn a_standby_without_the_last_state_is_not_ready_for_the_next_epoch() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let [active, standby, former] = [1, 2, 3].map(|number| board.peer(number));
     let row = row("kv", active, Some(standby));
     board.knows(1, vec![row.clone()]);
@@ -73,7 +73,7 @@ fn a_standby_without_the_last_state_is_not_ready_for_the_next_epoch() {
 
 #[test]
 fn a_master_removes_a_service_without_a_standby_once_its_active_is_not_bound() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let row = Row { retiring: true, removing: true, ..row("kv", board.peer(1), None) };
     board.knows(1, vec![row.clone()]);
     let mut snapshot =
@@ -88,12 +88,12 @@ fn a_master_removes_a_service_without_a_standby_once_its_active_is_not_bound() {
     assert_eq!(removes(&snapshot), 0, "the removal is being decided");
 }
 
-/// The switch removes the standby's grants. If the active hears too late that the new row was chosen, and has
-/// no lease of the master, the service ends.
+/// The switch removes the standby's grants. If the active learns too late that the new row was committed, and has no
+/// lease of the master, the service ends.
 #[test]
 fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
     let switches = |ms| {
-        let mut board = Surroundings::new();
+        let mut board = TestBoard::new();
         let [standby, fill, master] = [1, 2, 3].map(|number| board.peer(number));
         let row = Row {
             fill: Some(fill),
@@ -111,7 +111,7 @@ fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
         let grant =
             Grant { instance: instance.clone(), epoch, sent, lease_ms, as_master, confirmed: 0 };
         failover.on_grant(&mut board.ctx(110), &snapshot, master, &grant);
-        failover.switch_if_filled(&mut board.ctx(ms), &snapshot, &instance);
+        failover.switch_if_copied(&mut board.ctx(ms), &snapshot, &instance);
         let switching = |record: &Record| matches!(record, Record::Switching { .. });
         let effects = board.effects();
         effects.iter().any(|e| matches!(e, Effect::Persist { record, .. } if switching(record)))
@@ -121,14 +121,14 @@ fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
     assert!(!switches(1_150));
 }
 
-fn rest(began_ms: u64, why: SkipReason) -> SkippedBoard {
-    let lasts = Duration::from_secs(10);
-    SkippedBoard { until: at(began_ms) + lasts, lasts, why }
+fn skipped_at(began_ms: u64, why: SkipReason) -> SkippedBoard {
+    let duration = Duration::from_secs(10);
+    SkippedBoard { until: at(began_ms) + duration, duration, why }
 }
 
 #[test]
 fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let peer = board.peer(1);
     let spec = board.specs.put(run(1)).unwrap();
     let row = Row { spec, ..row("kv", board.ctx(0).me.id(), None) };
@@ -138,9 +138,9 @@ fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
         .skipped_boards
         .entry(row.instance())
         .or_default()
-        .insert(peer, rest(1_000, SkipReason::Silent));
+        .insert(peer, skipped_at(1_000, SkipReason::Silent));
     let unable = Row { able: Some(false), ..row.clone() };
-    let tried = |board: &mut Surroundings, row, ms| {
+    let tried = |board: &mut TestBoard, row, ms| {
         failover.choose_untried(&board.ctx(ms), &AuthoritySnapshot::default(), row, |_| true)
     };
     assert_eq!(tried(&mut board, &row, 10_999), None);
@@ -155,29 +155,29 @@ fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
 
 #[test]
 fn a_standby_that_is_able_now_is_not_skipped_any_more() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let [standby, unable, silent] = [1, 2, 3].map(|number| board.peer(number));
     let row = row("kv", board.ctx(0).me.id(), Some(standby));
     board.knows(1, vec![row.clone()]);
-    let able = |failover: &mut Failover, board: &mut Surroundings| {
+    let able = |failover: &mut Failover, board: &mut TestBoard| {
         let ctx = board.ctx(2_000);
         failover.judge_ability(&ctx, &AuthoritySnapshot::default(), &row, (standby, true));
         failover.skipped_boards[&row.instance()].keys().copied().collect::<BTreeSet<_>>()
     };
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
-    let of = failover.skipped_boards.entry(row.instance()).or_default();
-    of.insert(standby, rest(1_000, SkipReason::Unable));
-    of.insert(unable, rest(1_000, SkipReason::Unable));
-    of.insert(silent, rest(1_000, SkipReason::Silent));
+    let skipped = failover.skipped_boards.entry(row.instance()).or_default();
+    skipped.insert(standby, skipped_at(1_000, SkipReason::Unable));
+    skipped.insert(unable, skipped_at(1_000, SkipReason::Unable));
+    skipped.insert(silent, skipped_at(1_000, SkipReason::Silent));
     assert_eq!(able(&mut failover, &mut board), BTreeSet::from([unable, silent]));
-    let of = failover.skipped_boards.entry(row.instance()).or_default();
-    of.insert(standby, rest(1_000, SkipReason::Failed));
+    let skipped = failover.skipped_boards.entry(row.instance()).or_default();
+    skipped.insert(standby, skipped_at(1_000, SkipReason::Failed));
     assert_eq!(able(&mut failover, &mut board), BTreeSet::from([standby, unable, silent]));
 }
 
 #[test]
 fn a_claim_asks_for_the_link_that_it_needs() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let master = board.peer(1);
     board.links.on_disconnected(&master, "closed".to_owned(), at(1));
     let snapshot = AuthoritySnapshot { master: Some(master), ..AuthoritySnapshot::default() };
@@ -192,13 +192,13 @@ fn a_claim_asks_for_the_link_that_it_needs() {
 
 #[test]
 fn a_silent_standby_is_replaced_sooner_if_it_was_declared_down() {
-    let mut board = Surroundings::new();
+    let mut board = TestBoard::new();
     let standby = board.peer(1);
     let row = row("kv", board.ctx(0).me.id(), Some(standby));
     board.knows(1, vec![row.clone()]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
-    let claims = |board: &mut Surroundings, ms| {
+    let claims = |board: &mut TestBoard, ms| {
         failover.claim_of(&board.ctx(ms), None, &failover.assignments[&row.instance()])
     };
     // A lease and the grace are 1.8 s.

@@ -1,8 +1,10 @@
 //! The master's decisions about the rows of the table: on the claims of actives and standbys, and on rows
 //! that lack a standby or could have a better one.
 //!
-//! The master compares a claim with the row that is chosen *now*. It answers a claim about an older revision
-//! with the newest table.
+//! The master compares a claim with the row that is committed *now*. It answers a claim about an older revision with
+//! the newest table.
+//!
+//! `Row::fill` is the future standby: a board that gets its first copy, and then replaces the standby.
 
 use core::time::Duration;
 
@@ -10,7 +12,7 @@ use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::active::trial;
-use crate::parts::failover::{AuthoritySnapshot, Failover, FillingBoard, Notice, SkipReason};
+use crate::parts::failover::{AuthoritySnapshot, Failover, FutureStandby, Notice, SkipReason};
 use crate::state::change::{Change, ChangeOf};
 use crate::state::noted::{Noted, has_capacity};
 use crate::state::power::PowerRecord;
@@ -55,8 +57,8 @@ impl Failover {
             }
             Claimed::Recover(base) => self.judge_recovery(from, next, base),
             Claimed::Stopped => {
-                let over = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
-                if row.removing && over {
+                let has_ended = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
+                if row.removing && has_ended {
                     self.change(&row, None);
                 }
                 None
@@ -77,7 +79,7 @@ impl Failover {
                 self.skip_if_unusable(ctx, &row, row.fill);
                 Some(Row { fill: None, ..row.clone() })
             }
-            Claimed::Filled if row.fill.is_some() => Some(self.judge_filled(ctx, &row)),
+            Claimed::Filled if row.fill.is_some() => Some(self.decide_switch(ctx, &row)),
             // The active has given its standby up. That holds even if the reason has gone since.
             Claimed::Filled => Some(Row { standby: None, ready: false, able: None, ..row.clone() }),
             Claimed::Ready => row.standby.map(|_| Row { ready: true, ..row.clone() }),
@@ -106,9 +108,8 @@ impl Failover {
         }
     }
 
-    /// Whether nothing of an instance can run any more, whatever its active says: `by` is its standby and
-    /// says that it has promised nothing, and no promise binds this master. Without a standby, the master
-    /// decides alone.
+    /// Whether no process of an instance can run any more, whatever its active reports. The standby `by` must report
+    /// that it has promised nothing, and no promise may bind this master. Without a standby, the master decides alone.
     fn is_unbound(
         &self,
         ctx: &CallContext<'_>,
@@ -155,9 +156,9 @@ impl Failover {
             lost: false,
             ..next
         };
-        // The silent board is most likely dead, and commits would wait for it. So another board is filled at
-        // once. Only the new active can make that board the standby. If the master did it here, the board
-        // could take over from an active that never learnt of its epoch.
+        // The silent board is most likely dead, and commits would wait for it. So a future standby is named at once.
+        // Only the new active can make that board the standby. If the master did so here, the board could take over
+        // from an active that never learnt of its epoch.
         let able = row.able != Some(false) || row.lost;
         let fill = match able {
             true => self.choose(ctx, snapshot, &next),
@@ -171,9 +172,9 @@ impl Failover {
         Some(Row { fill, ..next })
     }
 
-    /// The filled board becomes the standby.
-    fn judge_filled(&mut self, ctx: &CallContext<'_>, row: &Row) -> Row {
-        let fill = self.fills.get(&row.instance()).filter(|f| row.fill == Some(f.node));
+    /// The future standby has its first copy, and becomes the standby.
+    fn decide_switch(&mut self, ctx: &CallContext<'_>, row: &Row) -> Row {
+        let fill = self.future_standbys.get(&row.instance()).filter(|f| row.fill == Some(f.node));
         let able = fill.and_then(|fill| fill.able);
         if !fill.is_some_and(|fill| fill.optional) {
             self.skip_if_unusable(ctx, row, row.standby);
@@ -194,7 +195,7 @@ impl Failover {
         // program.
         let unable = Row { able: Some(false), ..row.clone() };
         let node = self.choose_untried(ctx, snapshot, &unable, |_| true)?;
-        self.fills.insert(row.instance(), FillingBoard { node, optional: true, able: None });
+        self.future_standbys.insert(row.instance(), FutureStandby { node, optional: true, able: None });
         Some(Row { fill: Some(node), ..row.clone() })
     }
 
@@ -212,7 +213,7 @@ impl Failover {
             self.skip_with_backoff(ctx, row, row.active, SkipReason::Failed);
         }
         let blank = row.is_first() && !row.ready && last == CheckpointId::default();
-        // The next epoch begins with no less than the row named.
+        // The next epoch must not begin with a state that is older than the base of the row.
         let base = last.max(row.base);
         let previous = if blank { Epoch::default() } else { row.epoch };
         let next = Row { previous, base, ..next };
@@ -268,9 +269,9 @@ impl Failover {
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
         self.replace_lost_pairs(ctx, snapshot);
         let Some(newest) = ctx.directory.newest() else { return };
-        let over = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
-        let over: Vec<Row> = newest.table.rows.iter().filter(over).cloned().collect();
-        for row in over.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
+        let has_ended = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
+        let has_ended: Vec<Row> = newest.table.rows.iter().filter(has_ended).cloned().collect();
+        for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
         }
         self.find_better_standbys(ctx, snapshot);
@@ -281,7 +282,7 @@ impl Failover {
         self.govern_power(ctx, snapshot);
     }
 
-    /// A standby, or a board that is being filled, says whether it could start the instance.
+    /// A standby or a future standby reports whether it could start the instance.
     pub(in crate::parts::failover) fn judge_ability(
         &mut self,
         ctx: &CallContext<'_>,
@@ -292,17 +293,17 @@ impl Failover {
         if ![row.standby, row.fill].contains(&Some(from)) {
             return None;
         }
-        let of = self.skipped_boards.entry(row.instance()).or_default();
-        let rest = of.get(&from).copied();
+        let skipped = self.skipped_boards.entry(row.instance()).or_default();
+        let skip = skipped.get(&from).copied();
         if able {
             // A failed start still counts, although the program is there.
-            of.retain(|node, rest| *node != from || rest.why == SkipReason::Failed);
+            skipped.retain(|node, skip| *node != from || skip.why == SkipReason::Failed);
         } else if snapshot.suspected.contains(&from) {
-            // It is about to stop. When it is back, it is as good as any other board.
-        } else if rest.is_none_or(|rest| rest.until <= ctx.now || rest.why == SkipReason::Silent) {
+            // The board is about to stop. When it is back, it is as good as any other board.
+        } else if skip.is_none_or(|skip| skip.until <= ctx.now || skip.why == SkipReason::Silent) {
             self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
         }
-        let fill = self.fills.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
+        let fill = self.future_standbys.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
         let optional = fill.is_some_and(|fill| fill.optional);
         if row.standby == Some(from) {
             // The standby is able now: the board that was to replace it is not needed.
@@ -310,7 +311,7 @@ impl Failover {
             let fill = row.fill.filter(|_| !drops);
             return Some(Row { able: Some(able), fill, ..row.clone() });
         }
-        self.fills.insert(row.instance(), FillingBoard { node: from, optional, able: Some(able) });
+        self.future_standbys.insert(row.instance(), FutureStandby { node: from, optional, able: Some(able) });
         // If there is no other board, one that only keeps the state is better than none.
         // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
         let table = ctx.directory.newest().map(|newest| &newest.table);

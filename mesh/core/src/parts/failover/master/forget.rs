@@ -1,4 +1,5 @@
-//! Whether a board may be forgotten, and which rows must let it go (docs/design/membership.md#forgotten-boards).
+//! Whether `forget` may remove a dead board from the mesh, and which rows must drop that board
+//! (docs/design/membership.md#forgotten-boards).
 
 use crate::base::id::{Incarnation, NodeId};
 use crate::interface::reason::CommandError;
@@ -21,7 +22,7 @@ pub(super) fn all_can_forget(ctx: &CallContext<'_>, node: &NodeId) -> Result<(),
     }
 }
 
-/// As master: whether the mesh can do without a board. `pending`: the rows that are about to be chosen.
+/// As master: whether the mesh can do without a board. `pending`: the rows that are about to be committed.
 pub(super) fn may_forget(
     ctx: &CallContext<'_>,
     pending: &[Row],
@@ -43,13 +44,13 @@ pub(super) fn may_forget(
     }
     let unix = ctx.time.for_orders(ctx.now);
     let open: Vec<_> = table.orders.iter().copied().filter(|(_, ends)| *ends > unix).collect();
-    // The news does not wait for the table, so the table must not refuse the order.
+    // The order is announced to all members before the table records it. So the table must not refuse the order.
     if has_capacity(&open, unix) { Ok(()) } else { Err(CommandError::TableFull) }
 }
 
 impl Failover {
     /// As active: finds the rows that name a forgotten board.
-    pub(crate) fn note_forgotten(&mut self, ctx: &CallContext<'_>) {
+    pub(crate) fn record_forgotten(&mut self, ctx: &CallContext<'_>) {
         for assignment in self.assignments.values_mut() {
             let Row { standby, fill, .. } = assignment.row;
             assignment.names_forgotten = ctx.is_forgotten(standby) || ctx.is_forgotten(fill);

@@ -1,5 +1,5 @@
-//! How an order changes the newest chosen table, and which board carries it out. `run_decisions` has the orders that place
-//! instances.
+//! How an order changes the newest committed table, and which board executes the order. `run_decisions` has the orders
+//! that place instances.
 
 use super::orders::{Done, Forwarded};
 use crate::base::id::NodeId;
@@ -16,7 +16,7 @@ use crate::trust::record::Name;
 /// The change, or the reason why there is none.
 pub(super) type Decided = Result<ChangeOf, CommandError>;
 
-fn chosen(ctx: &CallContext<'_>) -> Table {
+fn committed_table(ctx: &CallContext<'_>) -> Table {
     ctx.directory.newest().map(|newest| newest.table.clone()).unwrap_or_default()
 }
 
@@ -26,7 +26,7 @@ pub(super) fn decide_rows(
     name: &Name,
     change: impl Fn(Row) -> Option<Row>,
 ) -> Decided {
-    let table = chosen(ctx);
+    let table = committed_table(ctx);
     let Some(found) = table.find(name) else {
         return Err(CommandError::NoService(name.to_string()));
     };
@@ -97,7 +97,7 @@ pub(super) fn executor_of(
     let Some(service) = service_of(action) else {
         return Err(CommandError::NotHere);
     };
-    let table = chosen(ctx);
+    let table = committed_table(ctx);
     let Some(row) = table.find(service) else {
         return Err(CommandError::NoService(service.to_string()));
     };
@@ -138,7 +138,7 @@ pub(super) fn executor_of(
 }
 
 pub(super) fn decide_job_run(ctx: &CallContext<'_>, name: &Name) -> Decided {
-    let table = chosen(ctx);
+    let table = committed_table(ctx);
     match table.rows_of(name).first() {
         None => Err(CommandError::NoService(name.to_string())),
         Some(row) if row.retiring => Err(CommandError::Stopped(name.to_string())),
@@ -150,7 +150,7 @@ pub(super) fn decide_job_run(ctx: &CallContext<'_>, name: &Name) -> Decided {
 }
 
 pub(super) fn decide_route(ctx: &CallContext<'_>, service: &Name, steering: &Steering) -> Decided {
-    let table = chosen(ctx);
+    let table = committed_table(ctx);
     let found = table.find(service).ok_or_else(|| CommandError::NoService(service.to_string()))?;
     let refuse = |why| Err(CommandError::Refused(why));
     if found.service != *service {
@@ -182,7 +182,7 @@ pub(super) fn decide_route(ctx: &CallContext<'_>, service: &Name, steering: &Ste
 }
 
 pub(super) fn decide_drain(ctx: &CallContext<'_>, node: NodeId, drained: bool) -> Decided {
-    let table = chosen(ctx);
+    let table = committed_table(ctx);
     if ctx.members.get(&node).is_none() {
         return Err(CommandError::NoBoard(node));
     }

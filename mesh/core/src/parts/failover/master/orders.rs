@@ -99,7 +99,7 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
     let power = Text::capped("power");
     let (service, wire) = match &order.action {
         // An older master would let the service begin empty.
-        Action::Run(spec) if !signed.given_states().is_empty() => (&spec.name, WIRE_PLACES),
+        Action::Run(spec) if !signed.uploaded_states().is_empty() => (&spec.name, WIRE_PLACES),
         Action::Restore { service, at } if at.is_given() => (service, WIRE_PLACES),
         Action::Run(spec) => (&spec.name, spec.wire_version()),
         Action::Scale { service, .. } | Action::MoveTo { service, .. } => (service, WIRE_PLACES),
@@ -177,15 +177,15 @@ impl Failover {
         }
     }
 
-    /// Another board says that it still works on an order.
+    /// Another board reports that it still works on an order.
     pub(crate) fn on_working(&mut self, ctx: &mut CallContext<'_>, from: NodeId, seq: u64) {
         if self.order_queue.open.get(&seq).is_some_and(|open| open.stage.with() == Some(from)) {
             self.order_queue.on_progress(ctx, seq, Progress::Working);
         }
     }
 
-    /// An order is durable here. Decides about it if it waited for that.
-    pub(crate) fn on_spec_kept(
+    /// An order is durable here. Continues with the decisions and starts that have waited for that.
+    pub(crate) fn on_spec_durable(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -271,14 +271,14 @@ impl Failover {
             return send_answer(ctx, requester, Err(refusal));
         }
         if snapshot.reign.is_some() {
-            return self.keep_order(ctx, snapshot, requester, order, &signed);
+            return self.store_and_decide(ctx, snapshot, requester, order, &signed);
         }
         self.order_queue.open(ctx, requester, Stage::Waiting(Box::new(signed)));
-        self.pass_on(ctx, snapshot);
+        self.send_to_master(ctx, snapshot);
     }
 
     /// Sends waiting orders to the master, if there is a link to it.
-    pub(in crate::parts::failover) fn pass_on(
+    pub(in crate::parts::failover) fn send_to_master(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -288,10 +288,10 @@ impl Failover {
         }
         if ctx.now >= self.order_queue.retry_at {
             self.order_queue.retry_at = ctx.now + ORDER_RETRY;
-            self.pass_again(ctx, snapshot);
+            self.forward_again(ctx, snapshot);
             for id in self.order_queue.open.keys().copied().collect::<Vec<_>>() {
                 self.ask_to_prepare(ctx, id);
-                self.approach_target(ctx, snapshot, id);
+                self.prepare_move_target(ctx, snapshot, id);
             }
             let again = |(id, open): (&u64, &Open)| {
                 matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
@@ -302,7 +302,7 @@ impl Failover {
             }
         }
         if snapshot.reign.is_some() {
-            return self.take_what_waits(ctx, snapshot);
+            return self.decide_waiting_orders(ctx, snapshot);
         }
         let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) else { return };
         for (seq, open) in &mut self.order_queue.open {
@@ -318,7 +318,7 @@ impl Failover {
     }
 
     /// This board has become master: decides about the waiting orders.
-    fn take_what_waits(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+    fn decide_waiting_orders(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         let waits = |(id, open): (&u64, &Open)| match &open.stage {
             Stage::Waiting(signed) => Some((*id, open.asked_by, (**signed).clone())),
             _ => None,
@@ -337,7 +337,7 @@ impl Failover {
     ) {
         for (id, passed) in self.order_queue.passed() {
             match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
-                Some(row) if row.epoch == passed.epoch => self.order_queue.note_row(id, row),
+                Some(row) if row.epoch == passed.epoch => self.order_queue.record_row(id, row),
                 Some(row) if passed.is_done(row) => self.order_queue.close(ctx, id, Ok(())),
                 _ => {
                     let error = CommandError::Conflict(Conflict::Moved);
@@ -378,7 +378,7 @@ impl Failover {
             seq = self.order_queue.open(ctx, requester, stage);
         }
         if !is_due {
-            self.approach_target(ctx, snapshot, seq);
+            self.prepare_move_target(ctx, snapshot, seq);
         } else if by == ctx.me.id() {
             let progress = self.execute(ctx, snapshot, (order, signed.pace()), epoch);
             self.order_queue.on_progress(ctx, seq, progress);
@@ -406,7 +406,7 @@ impl Failover {
     }
 
     /// Makes the board to which an order moves an instance the standby. Only then does the active get the order.
-    fn approach_target(
+    fn prepare_move_target(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -442,7 +442,7 @@ impl Failover {
     }
 
     /// Sends the orders that other boards carry out once more.
-    fn pass_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
+    fn forward_again(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
         let me = ctx.me.id();
         let mut mine = Vec::new();
         for (seq, open) in &self.order_queue.open {
@@ -470,7 +470,7 @@ impl Failover {
     }
 
     /// As master, makes an order durable if a row will name it by its hash. Then decides about it.
-    fn keep_order(
+    fn store_and_decide(
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -523,7 +523,7 @@ impl Failover {
         self.order_queue.on_progress(ctx, id, Progress::Working);
     }
 
-    /// Turns an order into a change of the newest chosen table.
+    /// Turns an order into a change of the newest committed table.
     fn decide(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -536,7 +536,7 @@ impl Failover {
         if let Action::Run(spec) = &order.action {
             // Failures with the old specification say nothing about the new one.
             self.skipped_boards.retain(|instance, _| instance.service != spec.name);
-            self.fills.retain(|instance, _| instance.service != spec.name);
+            self.future_standbys.retain(|instance, _| instance.service != spec.name);
         }
         if let Action::Power { node, verb } = order.action {
             let order = Some(noted(order));

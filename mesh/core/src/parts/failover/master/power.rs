@@ -1,4 +1,4 @@
-//! The master's decisions about power: which board sleeps, which one is woken, and which one is cycled.
+//! The master's decisions about power: which board sleeps, which is woken, and which is power-cycled.
 //!
 //! ```text
 //! awake ─▶ clearing ─▶ suspending ─▶ asleep ─▶ waking ─▶ awake        down ─▶ cycling ─▶ awake
@@ -31,11 +31,12 @@ use crate::state::table::{Row, Table, VOTERS_MAX};
 use crate::wire::WIRE_POWER;
 use crate::wire::gossip::Standing;
 
-/// After a failure, the master does not try the same with that board for this long.
+/// After a failure, the master does not repeat the action with that board for this long.
 const FAULT_COOLDOWN: Duration = Duration::from_secs(600);
-/// The pause before the first further try with a sleeper that has not come back. Its switch may have been out of reach only briefly.
+/// The first backoff for a sleeping board that has failed to wake. Its power switch may have been unreachable only
+/// briefly.
 const WAKE_PAUSE_MIN: Duration = Duration::from_secs(20);
-/// A board that was woken for an instance may get it at once, for this long.
+/// For this long after it was woken for an instance, a board may get the instance without the usual wait.
 const JUST_WOKEN: Duration = Duration::from_secs(60);
 /// How long the master keeps a link to a board that it waits for.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(5);
@@ -70,7 +71,7 @@ impl PowerClocks {
         self.since = records.map(since).collect();
     }
 
-    /// Whether the mesh has just woken that board, because it needs it.
+    /// Whether that board was just woken because the mesh needs it.
     pub(super) fn has_just_woken(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let record = ctx.directory.newest().and_then(|it| it.table.power_of(node));
         record.is_some_and(|it| {
@@ -96,7 +97,7 @@ impl Failover {
             return;
         }
         for record in table.power.iter().filter(|it| it.phase == PowerPhase::Waking) {
-            // The boards that it knows may all sleep by now.
+            // The master dials, because all boards that the waking board knows may be asleep by now.
             ctx.links.want_until(record.node, ctx.now + LINK_HOLD_TIME, ctx.now);
         }
         let changes = self.in_round(ctx, snapshot, |round| {
@@ -136,8 +137,8 @@ impl Round<'_> {
 
     /// The change that gives a board this record.
     fn put(&self, record: PowerRecord) -> ChangeOf {
-        let made_for = self.table.power_of(&record.node).map(|it| it.revision);
-        ChangeOf::Power { node: record.node, made_for, record: Some(record) }
+        let base_revision = self.table.power_of(&record.node).map(|it| it.revision);
+        ChangeOf::Power { node: record.node, made_for: base_revision, record: Some(record) }
     }
 
     /// The record with which a board begins a phase.
@@ -146,7 +147,7 @@ impl Round<'_> {
         PowerRecord { node, revision: 0, phase, cause, life, by: None, tries: 0, fault }
     }
 
-    /// The record that lets the next board switch this one. None: no board can.
+    /// The record that asks the next capable board to switch the power of `member`. None: no board can.
     fn next_try(&self, member: &Member, record: PowerRecord) -> Option<PowerRecord> {
         let able = match record.phase {
             PowerPhase::Cycling => {
@@ -160,11 +161,11 @@ impl Round<'_> {
             _ => self.planner.wakers(member),
         };
         let by = *able.get(usize::from(record.tries).checked_rem(able.len())?)?;
-        let by = Some((by, self.ctx.life_of(&by)?));
+        let by = Some((by, self.ctx.incarnation_of(&by)?));
         Some(PowerRecord { by, tries: record.tries.saturating_add(1), ..record })
     }
 
-    /// Begins to wake a board. One that was given up gets one more try, and the mesh does not count on it.
+    /// Begins to wake a board. A board in the phase `Lost` gets only one more try, and the mesh does not rely on it.
     fn wake(&self, node: &NodeId, cause: Cause) -> Option<ChangeOf> {
         let (member, known) = (self.ctx.members.get(node)?, self.table.power_of(node));
         let lost = known.filter(|it| it.phase == PowerPhase::Lost && cause != Cause::Ordered);
@@ -196,7 +197,7 @@ impl Round<'_> {
         self.wake(&node, cause)
     }
 
-    /// Wakes a board that has fallen asleep on a decision which the master had taken back.
+    /// Wakes a board that has fallen asleep although the master had cancelled that decision.
     fn unasked_sleeper(&self) -> Option<ChangeOf> {
         self.down().find_map(|member| {
             let known = self.table.power_of(&member.record.node);
@@ -213,15 +214,15 @@ impl Round<'_> {
 
     /// Whether a board that is down may be cycled without an order (rule `cycle-only-the-dead`).
     fn is_dead(&self, member: &Member) -> bool {
-        let is_meant = |it: &Member| {
+        let is_intended = |it: &Member| {
             let claims = it.record.power();
             claims.is_asleep || claims.is_off || self.table.is_draining_or_leaving(&it.record.node)
         };
         // This many boards are unlikely to hang at once: their network or their power has failed.
         let are_few =
-            || self.down().filter(|it| !is_meant(it)).count() < self.ctx.members.up().count();
+            || self.down().filter(|it| !is_intended(it)).count() < self.ctx.members.up().count();
         member.standing == Standing::Down
-            && !is_meant(member)
+            && !is_intended(member)
             && are_few()
             && has_unique_name(self.ctx.members, &member.record)
     }
@@ -271,16 +272,16 @@ impl Round<'_> {
 
     /// Whether a board runs no instance, nobody waits for it, and its last sleep has not failed.
     fn is_unused(&self, node: &NodeId) -> bool {
-        let rests = self.table.power_of(node).is_some_and(|it| {
+        let is_blocked = self.table.power_of(node).is_some_and(|it| {
             it.phase != PowerPhase::Awake
                 || it.tries == 0 && !it.fault.is_empty() && self.age(it) < FAULT_COOLDOWN
         });
         let runs = self.table.rows.iter().any(|row| row.active == *node && row.needs(node));
         // An operator works on a board that is drained.
-        !rests && !runs && !self.table.is_draining_or_leaving(node) && !self.is_held(node)
+        !is_blocked && !runs && !self.table.is_draining_or_leaving(node) && !self.is_held(node)
     }
 
-    /// Whether the mesh has no other trouble to attend to: three voters are up, and no standby is being filled or checked.
+    /// Whether the mesh is stable: three voters are up, and no standby is being replaced or checked.
     fn is_protected(&self) -> bool {
         let is_settled = |row: &Row| {
             let is_checked = |it: NodeId| row.able.is_some() || !self.ctx.members.is_up(&it);

@@ -1,4 +1,5 @@
-//! The provisioner: as master, checks what a policy proposes, and turns it into a change of the table.
+//! The provisioner (autoscaler): as master, checks what a policy proposes, and turns the proposal into a change of the
+//! table.
 //!
 //! It trusts no policy (rule `proposals-are-checked`). It keeps nothing that a new master would need: the rows are the count, and the
 //! [record](ScaleRecord) has the rest.
@@ -47,7 +48,7 @@ pub(in crate::parts::failover) struct ScaleHistory {
     search: Search,
 }
 
-/// A service as the chosen table has it.
+/// A scaling service, as it is in the committed table.
 struct Subject {
     record: ScaleRecord,
     spec: ServiceSpec,
@@ -68,9 +69,9 @@ impl Failover {
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
-        news: Provision,
+        update: Provision,
     ) -> Result<(), CommandError> {
-        let step = match news {
+        let step = match update {
             Provision::Retired(retiring, result) => {
                 self.on_retired(ctx, &retiring, result);
                 None
@@ -80,7 +81,7 @@ impl Failover {
                 let is_recorded = record.last.as_ref().is_some_and(|it| {
                     it.deed == Deed::Fails && it.why == why && it.policy == *record.policy()
                 });
-                // Nothing would end the weights of that policy.
+                // The weights are cleared, because the failed policy cannot update them any more.
                 let next = ScaleRecord { weights: List::new(), ..record.next() };
                 (!is_recorded).then(|| (decided(ctx, next, Deed::Fails, &why), Vec::new()))
             }
@@ -188,7 +189,8 @@ impl Subject {
         self.live.last().expect("a subject has a row")
     }
 
-    /// Each order about the whole service changes the first row. With this change, a step and an order exclude each other.
+    /// A change that only raises the revision of the first row. Each order about the whole service changes that row
+    /// too, so a scaling step and a concurrent order conflict.
     fn first_unchanged(&self) -> RowChange {
         RowChange::of(&self.live[0], Some(self.live[0].clone()))
     }
@@ -205,7 +207,7 @@ impl Subject {
     }
 }
 
-/// The change for an operator's choice of a policy. None: that of the file counts again.
+/// The change for an operator's choice of a policy. None: the policy of the service file applies again.
 pub(super) fn decide_policy(
     ctx: &CallContext<'_>,
     service: &Name,
@@ -246,8 +248,8 @@ fn weigh(
         .then(|| (decided(ctx, next, Deed::Weighs, why), Vec::new())))
 }
 
-fn decided(ctx: &CallContext<'_>, next: ScaleRecord, deed: Deed, why: &str) -> ScaleRecord {
-    next.deciding(ctx.time.shown(ctx.now), deed, plain(why))
+fn decided(ctx: &CallContext<'_>, next: ScaleRecord, action: Deed, why: &str) -> ScaleRecord {
+    next.deciding(ctx.time.shown(ctx.now), action, plain(why))
 }
 
 fn plain(text: &str) -> Why {

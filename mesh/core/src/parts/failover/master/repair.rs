@@ -4,7 +4,10 @@
 //! the board is filled ─▶ it becomes the standby ─▶ the active hands over
 //! ```
 //!
-//! Each step is one that the mesh also takes for other reasons. So a move that is interrupted leaves nothing to clean up.
+//! "Filled" means that the board gets its first copy of the state.
+//!
+//! Each step is one that the mesh also takes for other reasons. So a move that is interrupted leaves nothing to clean
+//! up.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -27,8 +30,8 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// A board must be up for this long before a repair moves anything to it: a board that has just come back may go again.
 const STEADY_AFTER: Duration = Duration::from_secs(45);
 /// How long the master waits for the copy of a state.
-const FILL_MAX: Duration = Duration::from_secs(3600);
-/// How long it asks the active to hand over.
+const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long the master asks the active to hand over.
 const HANDOVER_MAX: Duration = Duration::from_secs(120);
 
 /// As master: the repair in progress, and when to scan for the next one.
@@ -77,12 +80,12 @@ impl Failover {
         }
         *was_named |= names(row, to);
         let is_standby = row.standby == Some(to);
-        // The active gives a fill up when a standby becomes ready.
-        let is_filling =
+        // The present standby must get ready first: the active aborts a replacement when the standby becomes ready.
+        let awaits_first_copy =
             !row.ready && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
         let is_checking = is_standby && row.able.is_none();
         if row.fill.is_some()
-            || is_filling
+            || awaits_first_copy
             || is_checking
             || snapshot.changing.contains_key(&instance)
         {
@@ -156,7 +159,7 @@ impl Failover {
                 !is_steady(ctx, node) && !self.power_clocks.has_just_woken(ctx, node)
             };
             let fresh = ctx.members.up().map(|(node, _)| *node).filter(is_fresh);
-            let mut excluded = self.no_targets(ctx, snapshot, row)?;
+            let mut excluded = self.excluded_targets(ctx, snapshot, row)?;
             excluded.extend(fresh);
             (ctx.speaks(&row.active, WIRE_PLACES) && can_be_spared(ctx, row)).then_some(excluded)
         };
@@ -165,7 +168,7 @@ impl Failover {
         Some(Repair {
             shift: Shift { instance, epoch, to },
             was_named: false,
-            until: ctx.now + FILL_MAX,
+            until: ctx.now + FIRST_COPY_TIMEOUT,
         })
     }
 
@@ -176,11 +179,11 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
     ) -> Vec<Move> {
         let Some(placer) = placer(ctx, &self.pending(snapshot)) else { return Vec::new() };
-        rebalance::plan(placer, &|row| self.no_targets(ctx, snapshot, row))
+        rebalance::plan(placer, &|row| self.excluded_targets(ctx, snapshot, row))
     }
 
     /// The boards to which an instance should not move. None: it cannot move now.
-    fn no_targets(
+    fn excluded_targets(
         &self,
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
@@ -202,10 +205,10 @@ impl Failover {
         shift: &Shift,
     ) {
         let Some(assignment) = self.assignments.get(&shift.instance) else { return };
-        let is_meant = assignment.row.epoch == shift.epoch
+        let matches_row = assignment.row.epoch == shift.epoch
             && assignment.row.standby == Some(shift.to)
             && !assignment.job.is_busy();
-        if snapshot.masters().contains(&from) && is_meant && ctx.now >= assignment.moves.not_before
+        if snapshot.masters().contains(&from) && matches_row && ctx.now >= assignment.moves.not_before
         {
             // After an error, the master asks again.
             let _ = self.begin_handover(ctx, &shift.instance, Pace::Graceful);
@@ -213,7 +216,7 @@ impl Failover {
     }
 }
 
-/// Whether the row names that board as its standby, or to become that.
+/// Whether the row names that board as its standby or future standby.
 pub(in crate::parts::failover) fn names(row: &Row, board: NodeId) -> bool {
     [row.standby, row.fill].contains(&Some(board))
 }

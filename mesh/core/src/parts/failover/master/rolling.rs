@@ -19,12 +19,12 @@ use crate::state::table::Row;
 const PROVEN_AFTER: Duration = Duration::from_secs(5);
 
 /// As master: the last report of each instance that serves with a new version, and when this board first saw that report.
-pub(in crate::parts::failover) type Proving = BTreeMap<Instance, ((Epoch, Incarnation, u64), Time)>;
+pub(in crate::parts::failover) type ServingSince = BTreeMap<Instance, ((Epoch, Incarnation, u64), Time)>;
 
 impl Failover {
-    /// As master: takes each update that is in progress to its next instance, if that is due.
+    /// As master: advances each rolling update to its next instance, if that is due.
     pub(super) fn roll(&mut self, ctx: &CallContext<'_>, snapshot: &AuthoritySnapshot) {
-        let before = core::mem::take(&mut self.proving);
+        let before = core::mem::take(&mut self.serving_since);
         let Some(newest) = ctx.directory.newest() else { return };
         for rows in newest.table.rows.chunk_by(|one, two| one.service == two.service) {
             let order = rows[0].spec;
@@ -37,14 +37,14 @@ impl Failover {
             };
             // A board that is down says nothing about the version.
             let updated = live().filter(|row| row.spec == order && ctx.members.is_up(&row.active));
-            let is_proven = |row: &Row| {
+            let is_stable = |row: &Row| {
                 let Some(serving) = serves(ctx, row) else { return false };
                 let known = before.get(&serving.instance).filter(|(age, _)| *age == serving.age());
                 let since = known.map_or(ctx.now, |(_, since)| *since);
-                self.proving.insert(row.instance(), (serving.age(), since));
+                self.serving_since.insert(row.instance(), (serving.age(), since));
                 ctx.now.since(since) >= PROVEN_AFTER
             };
-            let proven: Vec<bool> = updated.map(is_proven).collect();
+            let proven: Vec<bool> = updated.map(is_stable).collect();
             let is_changing =
                 rows.iter().any(|row| snapshot.changing.contains_key(&row.instance()));
             if !proven.is_empty() && proven.iter().all(|is| *is) && !is_changing {

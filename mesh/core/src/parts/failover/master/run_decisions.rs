@@ -23,9 +23,9 @@ use crate::trust::record::Name;
 /// The change, or the reason why there is none. `None` while the search for boards is in progress.
 pub(super) type Searched = Result<Option<ChangeOf>, CommandError>;
 
-/// The inputs of a decision, besides the chosen table.
+/// The inputs of a decision, besides the committed table.
 pub(in crate::parts::failover) struct Basis<'a> {
-    /// Rows that are not chosen yet.
+    /// Rows that are not committed yet.
     pub(in crate::parts::failover) pending: Vec<Row>,
     /// Boards that get no new role.
     pub(in crate::parts::failover) suspected: &'a BTreeSet<NodeId>,
@@ -39,7 +39,7 @@ struct Wanted<'a> {
     order: SpecHash,
     count: u16,
     /// The states with which new instances begin, by ordinal.
-    given: &'a [(u16, CheckpointId)],
+    initial_states: &'a [(u16, CheckpointId)],
 }
 
 pub(in crate::parts::failover) fn decide_run(
@@ -68,15 +68,16 @@ pub(in crate::parts::failover) fn decide_run(
         ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec)) && !revoked
     };
     let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
-    let given = ctx.specs.order(&hash).map(SignedOrder::given_states).unwrap_or_default();
+    let initial_states = ctx.specs.order(&hash).map(SignedOrder::uploaded_states).unwrap_or_default();
     let mut count = spec.later.placement.instances();
     if spec.later.scaling.is_some() {
-        // The load has set the count, and each shard has data. After `stop`, the rows still show it.
+        // The count is kept, because autoscaling has set it and each shard has data. After `stop`, the rows still show
+        // the count.
         let is_stopped = rows.iter().all(|row| row.retiring);
         let last = rows.iter().rfind(|row| !row.removing && (is_stopped || !row.retiring));
         count = count.max(last.map_or(0, |row| row.ordinal + 1));
     }
-    resize(ctx, basis, Wanted { spec, order, count, given: &given })
+    resize(ctx, basis, Wanted { spec, order, count, initial_states: &initial_states })
 }
 
 pub(super) fn decide_scale(
@@ -86,7 +87,7 @@ pub(super) fn decide_scale(
     count: u16,
 ) -> Searched {
     let (spec, order) = check_scale(ctx, &basis.pending, service, count)?;
-    resize(ctx, basis, Wanted { spec: &spec, order, count, given: &[] })
+    resize(ctx, basis, Wanted { spec: &spec, order, count, initial_states: &[] })
 }
 
 /// The present version of a service and its order, if the service can have this many instances now.
@@ -99,11 +100,11 @@ pub(super) fn check_scale(
     let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
     let (rows, name) = (table.rows_of(service), service.to_string());
     let Some(first) = rows.first() else {
-        let whole =
+        let hint =
             |row: &Row| format!("`{name}` is one instance of a service: scale `{}`", row.service);
         return Err(table
             .find(service)
-            .map(whole)
+            .map(hint)
             .map_or(CommandError::NoService(name.clone()), CommandError::Refused));
     };
     if first.removing {
@@ -132,7 +133,7 @@ pub(super) fn check_scale(
     {
         return Err(refused(&PlacementError::ReplicasWithData));
     }
-    match clashing_name(table, pending, Wanted { spec: &spec, order, count, given: &[] }) {
+    match clashing_name(table, pending, Wanted { spec: &spec, order, count, initial_states: &[] }) {
         Some(name) => Err(CommandError::NameClash(name)),
         None => Ok((spec, order)),
     }
@@ -149,8 +150,8 @@ pub(super) fn decide_start(
     if found.removing {
         return Err(CommandError::BeingRemoved(name.to_string()));
     }
-    let is_whole = found.service == *name;
-    let rows = if is_whole { table.rows_of(name) } else { core::slice::from_ref(found) };
+    let is_service_name = found.service == *name;
+    let rows = if is_service_name { table.rows_of(name) } else { core::slice::from_ref(found) };
     let mut changes = Vec::new();
     for row in rows.iter().filter(|row| !row.removing) {
         let started = Row { retiring: false, ..row.clone() };
@@ -166,7 +167,7 @@ pub(super) fn decide_start(
                 ctx,
                 &basis,
                 row,
-                Wanted { spec, order: row.spec, count: row.ordinal + 1, given: &[] },
+                Wanted { spec, order: row.spec, count: row.ordinal + 1, initial_states: &[] },
             )?;
             basis.pending.push(started.clone());
         }
@@ -222,7 +223,7 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
             return Ok(None);
         };
         let mut row = first_row(instance, active, wanted.order, version);
-        if let Some((_, state)) = wanted.given.iter().find(|(of, _)| *of == ordinal) {
+        if let Some((_, state)) = wanted.initial_states.iter().find(|(of, _)| *of == ordinal) {
             row.base = *state;
         }
         // Instances with a fixed port need all their boards before any board stands by.
@@ -243,7 +244,7 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
 /// An existing row after the order.
 fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, CommandError> {
     if row.ordinal >= wanted.count {
-        // A shard that goes keeps its data.
+        // A surplus shard is only stopped, so that it keeps its data.
         let is_shard = ctx.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.is_sharded);
         return Ok(Row { retiring: true, removing: row.removing || !is_shard, ..row.clone() });
     }
@@ -254,14 +255,15 @@ fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, 
     Ok(Row { retiring: false, ..row.with_order(order) })
 }
 
-/// An existing row as it takes capacity from the instances that the order adds (rule `capacity-for-takeovers`).
+/// An existing row, in the form in which it counts against the capacity for new instances (rule
+/// `capacity-for-takeovers`).
 fn counted(ctx: &CallContext<'_>, pending: &[Row], changed: Row, wanted: Wanted<'_>) -> Row {
     // Until the update reaches an instance, it needs what its present version asks for.
     let shrinks =
         |it: &ServiceSpec| asks_for_more(it, wanted.spec) && !asks_for_more(wanted.spec, it);
     let spec =
         if ctx.specs.get(&changed.spec).is_some_and(shrinks) { changed.spec } else { wanted.order };
-    // A change that is not chosen yet may give it other boards.
+    // An uncommitted change may give the instance other boards.
     let newest = pending.iter().rfind(|row| row.instance() == changed.instance());
     Row { spec, retiring: changed.retiring, ..newest.cloned().unwrap_or(changed) }
 }

@@ -83,7 +83,7 @@ fn is_reached(ctx: &CallContext<'_>, node: &NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parts::call_context::samples::Surroundings;
+    use crate::parts::call_context::samples::TestBoard;
 
     /// Chooses the first of these boards that is not excluded.
     fn first_of(
@@ -97,16 +97,16 @@ mod tests {
 
     #[test]
     fn a_board_without_a_link_is_tried_and_skipped_if_it_cannot_be_reached() {
-        let mut around = Surroundings::new();
-        let remembered: Vec<NodeId> = (1..=9).map(|number| around.remembers(number)).collect();
+        let mut around = TestBoard::new();
+        let remembered: Vec<NodeId> = (1..=9).map(|number| around.add_member(number)).collect();
         let here = around.peer(20);
         let boards: Vec<NodeId> = remembered.iter().copied().chain([here]).collect();
         let mut search = Search::default();
-        let mut poll = |around: &mut Surroundings, ms| {
+        let mut poll = |around: &mut TestBoard, ms| {
             search.poll(&mut around.ctx(ms), first_of(&boards)).expect("one is there")
         };
         assert_eq!(poll(&mut around, 0), None);
-        let tried = |around: &Surroundings| {
+        let tried = |around: &TestBoard| {
             remembered.iter().filter(|node| around.links.get(node).is_some()).count()
         };
         assert_eq!(tried(&around), AT_ONCE);
@@ -118,8 +118,8 @@ mod tests {
 
     #[test]
     fn the_best_board_is_taken_as_soon_as_there_is_a_link_to_it() {
-        let mut around = Surroundings::new();
-        let best = around.remembers(1);
+        let mut around = TestBoard::new();
+        let best = around.add_member(1);
         let here = around.peer(20);
         let mut search = Search::default();
         let boards = [best, here];
@@ -130,8 +130,8 @@ mod tests {
 
     #[test]
     fn where_no_board_is_there_it_says_so() {
-        let mut around = Surroundings::new();
-        let boards = [around.remembers(1)];
+        let mut around = TestBoard::new();
+        let boards = [around.add_member(1)];
         let mut search = Search::default();
         assert_eq!(search.poll(&mut around.ctx(0), first_of(&boards)), Ok(None));
         assert!(search.poll(&mut around.ctx(2000), first_of(&boards)).is_err());

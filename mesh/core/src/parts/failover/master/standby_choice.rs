@@ -6,35 +6,35 @@ use std::collections::BTreeSet;
 use crate::base::id::NodeId;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{
-    AuthoritySnapshot, Failover, FillingBoard, Notice, SkipReason, SkippedBoard,
+    AuthoritySnapshot, Failover, FutureStandby, Notice, SkipReason, SkippedBoard,
 };
 use crate::policy::placement::{Placer, voters_support};
 use crate::state::table::Row;
 
 /// How long a board that was unusable as a standby is tried last.
 pub(in crate::parts::failover) const SKIPPED_FOR: Duration = Duration::from_secs(300);
-/// The same, if the present standby cannot start the instance.
+/// Replaces `SKIPPED_FOR` if the present standby cannot start the instance.
 pub(in crate::parts::failover) const SKIPPED_FOR_UNABLE: Duration = Duration::from_secs(30);
-/// The same, for a board that says for the first time that it cannot start the instance. An application says so before it
-/// ends, and may be back soon.
+/// The backoff for a board that reports for the first time that it cannot start the instance. An application reports
+/// this before it ends, and may be back soon.
 pub(in crate::parts::failover) const UNABLE_FIRST: Duration = Duration::from_secs(5);
-/// The same, for a board that says so again. Doubled each time, up to `UNABLE_FOR_MAX`.
+/// The backoff for a board that reports this again. Doubled each time, up to `UNABLE_FOR_MAX`.
 pub(in crate::parts::failover) const UNABLE_FOR: Duration = Duration::from_secs(60);
 /// The limit for `UNABLE_FOR`.
 pub(in crate::parts::failover) const UNABLE_FOR_MAX: Duration = Duration::from_secs(1800);
 /// A board must be up for this long before a standby moves to it from the master's board.
 const STEADY_AFTER: Duration = Duration::from_secs(30);
-/// How many such boards are remembered for one instance.
+/// How many unusable boards are remembered for one instance.
 pub(super) const SKIPPED_MAX: usize = 32;
 
 impl Failover {
-    /// The rows that this master has decided on, and that are not chosen yet. They take capacity, too.
+    /// The rows that this master has decided on, and that are not committed yet. They take capacity, too.
     pub(in crate::parts::failover) fn pending(&self, snapshot: &AuthoritySnapshot) -> Vec<Row> {
         let unsent = self.notices.iter().flat_map(|notice| match notice {
             Notice::Change(change) => change.what.rows(),
             _ => Vec::new(),
         });
-        // All changes are made for the chosen table, so only the first one of a row will count.
+        // All changes are based on the committed table, so only the first change of a row will succeed.
         let mut seen = BTreeSet::new();
         let rows = snapshot.pending.iter().chain(unsent.filter_map(|(.., row)| row));
         rows.filter(|row| seen.insert(row.instance())).cloned().collect()
@@ -75,7 +75,7 @@ impl Failover {
         choose_without(ctx, &mut placer(ctx, &self.pending(snapshot))?, &without, row)
     }
 
-    /// The boards that are not worth a try. None: no board is.
+    /// The boards to skip. None: all boards are to be skipped.
     fn to_skip(
         &self,
         ctx: &CallContext<'_>,
@@ -95,25 +95,25 @@ impl Failover {
     /// The boards that were unusable for this row lately.
     pub(super) fn skipped_now(&self, ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
         let now = ctx.now;
-        let rests = |node: &NodeId, rest: &SkippedBoard| match rest.why {
-            SkipReason::Unable | SkipReason::Failed => now < rest.until,
+        let is_skipped = |node: &NodeId, skip: &SkippedBoard| match skip.why {
+            SkipReason::Unable | SkipReason::Failed => now < skip.until,
             // The board was declared down since, and is back: its fault may be gone.
-            SkipReason::Silent if ctx.members.get(node).is_some_and(|m| m.since > rest.began()) => {
+            SkipReason::Silent if ctx.members.get(node).is_some_and(|m| m.since > skip.began()) => {
                 false
             }
             SkipReason::Silent if row.able == Some(false) => {
-                now < rest.began() + SKIPPED_FOR_UNABLE
+                now < skip.began() + SKIPPED_FOR_UNABLE
             }
-            SkipReason::Silent => now < rest.until,
+            SkipReason::Silent => now < skip.until,
         };
         let skipped_boards = self.skipped_boards.get(&row.instance()).into_iter().flatten();
-        skipped_boards.filter(|(node, rest)| rests(node, rest)).map(|(node, _)| *node).collect()
+        skipped_boards.filter(|(node, skip)| is_skipped(node, skip)).map(|(node, _)| *node).collect()
     }
 
-    /// Makes a board the first standby of a row, or has it filled to replace a standby that is good enough.
+    /// Makes a board the first standby of a row. If the row has a standby, the board becomes its optional replacement.
     pub(super) fn name_standby(&mut self, ctx: &CallContext<'_>, row: &Row, node: NodeId) -> Row {
         let changed = if row.standby.is_some() {
-            self.fills.insert(row.instance(), FillingBoard { node, optional: true, able: None });
+            self.future_standbys.insert(row.instance(), FutureStandby { node, optional: true, able: None });
             Row { fill: Some(node), ..row.clone() }
         } else {
             let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
@@ -193,7 +193,7 @@ impl Failover {
             let without = self.to_skip(ctx, snapshot, row, &fit);
             let chosen =
                 without.and_then(|without| choose_without(ctx, &mut placer, &without, row));
-            // A board of the last resort would be replaced again.
+            // A board that was only a last resort lacks capacity, and would be replaced again.
             let has_capacity = |node: &NodeId| {
                 placer.without(&row.instance(), |it| it.can_stand_by((row, spec), node))
             };
@@ -229,21 +229,21 @@ impl Failover {
         ctx: &CallContext<'_>,
         row: &Row,
         node: NodeId,
-        (lasts, why): (Duration, SkipReason),
+        (duration, why): (Duration, SkipReason),
     ) {
-        let of = self.skipped_boards.entry(row.instance()).or_default();
-        // Entries stay longer than they count: the length of the next one depends on them.
-        of.retain(|_, rest| ctx.now < rest.until + UNABLE_FOR_MAX);
-        if of.len() >= SKIPPED_MAX && !of.contains_key(&node) {
+        let skipped = self.skipped_boards.entry(row.instance()).or_default();
+        // Entries are kept after they expire, because the length of the next backoff depends on them.
+        skipped.retain(|_, skip| ctx.now < skip.until + UNABLE_FOR_MAX);
+        if skipped.len() >= SKIPPED_MAX && !skipped.contains_key(&node) {
             // An expired entry is evicted. Otherwise this board would be tried again at once.
-            let over = of.iter().find(|(_, rest)| rest.until <= ctx.now).map(|(node, _)| *node);
-            over.and_then(|over| of.remove(&over));
+            let expired = skipped.iter().find(|(_, skip)| skip.until <= ctx.now).map(|(node, _)| *node);
+            expired.and_then(|expired| skipped.remove(&expired));
         }
-        if of.len() < SKIPPED_MAX || of.contains_key(&node) {
-            let known = of.get(&node).filter(|rest| ctx.now < rest.until);
-            let until = known.map_or(ctx.now, |rest| rest.until).max(ctx.now + lasts);
-            let why = known.map_or(why, |rest| rest.why.max(why));
-            of.insert(node, SkippedBoard { until, lasts, why });
+        if skipped.len() < SKIPPED_MAX || skipped.contains_key(&node) {
+            let known = skipped.get(&node).filter(|skip| ctx.now < skip.until);
+            let until = known.map_or(ctx.now, |skip| skip.until).max(ctx.now + duration);
+            let why = known.map_or(why, |skip| skip.why.max(why));
+            skipped.insert(node, SkippedBoard { until, duration, why });
         }
     }
 
@@ -256,18 +256,18 @@ impl Failover {
         node: NodeId,
         why: SkipReason,
     ) {
-        let of = self.skipped_boards.get(&row.instance());
-        let before = of.and_then(|of| of.get(&node)).filter(|rest| rest.why == why);
-        let lasts = match before {
+        let skipped = self.skipped_boards.get(&row.instance());
+        let before = skipped.and_then(|skipped| skipped.get(&node)).filter(|skip| skip.why == why);
+        let duration = match before {
             None if why == SkipReason::Unable => UNABLE_FIRST,
             None => UNABLE_FOR,
-            Some(before) => (before.lasts * 2).clamp(UNABLE_FOR, UNABLE_FOR_MAX),
+            Some(before) => (before.duration * 2).clamp(UNABLE_FOR, UNABLE_FOR_MAX),
         };
-        self.skip_board(ctx, row, node, (lasts, why));
+        self.skip_board(ctx, row, node, (duration, why));
     }
 }
 
-/// The mesh as it will be when the `pending` rows are chosen.
+/// A view of the mesh as it will be when the `pending` rows are committed.
 pub(in crate::parts::failover) fn placer<'a>(
     ctx: &'a CallContext<'_>,
     pending: &[Row],

@@ -89,7 +89,7 @@ impl Failover {
         Some(Row { standby, ready: standby.is_some() && spec.state.is_none(), ..placed })
     }
 
-    /// The runtime says whether the containers of an instance have data. Only their images can tell that.
+    /// The runtime reports whether the containers of an instance have data. That depends on their images.
     pub(in crate::parts::failover) fn on_data(
         &mut self,
         ctx: &CallContext<'_>,
@@ -99,7 +99,7 @@ impl Failover {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let order = assignment.workload.started_by;
         if has_data {
-            assignment.lease.note_data(order);
+            assignment.lease.record_data(order);
         } else if ctx.specs.get(&order).is_some_and(|spec| spec.may_lack_data()) {
             assignment.data.without_data = Some(order);
             self.amend_serving(ctx, instance, |serving| serving.later.without_data = true);

@@ -1,8 +1,8 @@
-//! Ability: whether this board could start the instances that it stands by for, or is being filled with.
+//! Ability: whether this board could start the instances for which it is the standby or the future standby.
 //!
-//! A board without the program of a service can hold the state, but is unusable when the active dies. So
-//! each standby checks this early, repeats the check occasionally, and tells the master. A board that is to
-//! be filled checks before it fetches anything.
+//! A board without the program of a service can hold the state, but is unusable when the active dies. So each standby
+//! checks this early, repeats the check occasionally, and reports to the master. A future standby checks before it
+//! fetches anything.
 
 use core::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::wire::failover::Claimed;
 
 /// The time between two checks: the program may be installed or removed meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The same, if there was no answer yet.
+/// The time between two checks while there is no result yet.
 const CHECK_RETRY: Duration = Duration::from_secs(1);
 /// The interval between reports to the master, until the row shows the result.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,11 +29,12 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::parts::failover) struct Ability {
     /// The specification that this is about.
     pub(in crate::parts::failover) spec: SpecHash,
-    /// The reason if this board could not start it; `None` if that is not known yet.
+    /// The result of the last check. An error says why this board could not start the instance. `None`: not known yet.
     able: Option<Result<(), Text<SERVING_WHY_BYTES_MAX>>>,
     check_at: Time,
-    /// Whether this board has stood aside since its last check began. The result of that check is out of date then.
-    stands_aside: bool,
+    /// Whether this board has asked to be replaced since its last check began. The result of that check is out of date
+    /// then.
+    wants_replacement: bool,
     pub(in crate::parts::failover) poll_at: Time,
 }
 
@@ -51,7 +52,7 @@ fn concerns(row: &Row, me: &NodeId) -> bool {
 }
 
 impl Failover {
-    /// Adopts rows that name this board as standby, or as the board to be filled.
+    /// Adopts rows that name this board as standby or future standby.
     pub(in crate::parts::failover) fn follow_abilities(&mut self, ctx: &CallContext<'_>) {
         let me = ctx.me.id();
         let Some(newest) = ctx.directory.newest() else { return };
@@ -60,7 +61,7 @@ impl Failover {
         for row in table.rows.iter().filter(|row| concerns(row, &me)) {
             let (spec, now) = (row.spec, ctx.now);
             let new =
-                || Ability { spec, able: None, check_at: now, stands_aside: false, poll_at: now };
+                || Ability { spec, able: None, check_at: now, wants_replacement: false, poll_at: now };
             let ability = self.abilities.entry(row.instance()).or_insert_with(new);
             if ability.spec != spec {
                 *ability = new();
@@ -69,7 +70,7 @@ impl Failover {
         }
     }
 
-    /// Checks what is due, and tells the master what the row does not say.
+    /// Runs the checks that are due, and reports to the master each result that the row does not show yet.
     pub(in crate::parts::failover) fn check_abilities(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -84,9 +85,9 @@ impl Failover {
                 continue;
             };
             if ability.check_at <= ctx.now {
-                // An application that has just started may not have said yet which services it hosts.
+                // An application that has just started may not have registered its services yet.
                 let again = if ability.able.is_some() { CHECK_INTERVAL } else { CHECK_RETRY };
-                (ability.check_at, ability.stands_aside) = (ctx.now + again, false);
+                (ability.check_at, ability.wants_replacement) = (ctx.now + again, false);
                 match ctx.specs.get(&row.spec).cloned().map(Box::new) {
                     Some(_) if self.keys.wait(ctx, &row) => {}
                     Some(spec) => ctx.out.push(Effect::Check {
@@ -116,7 +117,7 @@ impl Failover {
         result: Result<(), String>,
     ) {
         let ability = self.abilities.get_mut(instance);
-        let Some(ability) = ability.filter(|it| it.spec == order && !it.stands_aside) else {
+        let Some(ability) = ability.filter(|it| it.spec == order && !it.wants_replacement) else {
             return;
         };
         let able = result.map_err(|why| Text::capped(&why));
@@ -137,10 +138,10 @@ impl Failover {
 
     /// This board is about to stop. It tells the master that it cannot start the instance, so that another board
     /// takes its place. That is no fault, so there is no event.
-    pub(crate) fn stand_aside(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+    pub(crate) fn resign_as_standby(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
         let Some(ability) = self.abilities.get_mut(instance) else { return };
         ability.able = Some(Err(Text::capped("this board is about to stop")));
-        (ability.check_at, ability.stands_aside) = (ctx.now + CHECK_INTERVAL, true);
+        (ability.check_at, ability.wants_replacement) = (ctx.now + CHECK_INTERVAL, true);
         // The master drops a claim while the row is changing.
         ability.poll_at = ctx.now;
     }

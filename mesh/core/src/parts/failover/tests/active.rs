@@ -10,7 +10,7 @@ use crate::parts::failover::active::Run;
 use crate::service::spec::{Commit, Replicate};
 
 /// How the instance begins, if this board starts it at all.
-pub(in crate::parts::failover) fn begins(bench: &mut Bench, ms: u64, row: &Row) -> Option<Begin> {
+pub(in crate::parts::failover) fn begins(bench: &mut Fixture, ms: u64, row: &Row) -> Option<Begin> {
     let one = bench.one;
     bench.grant(ms, one, row).into_iter().find_map(|effect| match effect {
         Effect::Start { begin, epoch: Epoch(3), .. } => Some(begin),
@@ -22,8 +22,8 @@ pub(in crate::parts::failover) fn begins(bench: &mut Bench, ms: u64, row: &Row) 
 pub(in crate::parts::failover) fn assigned(
     stateful: bool,
     change: impl FnOnce(&mut Row),
-) -> (Bench, Row) {
-    let mut bench = Bench::new();
+) -> (Fixture, Row) {
+    let mut bench = Fixture::new();
     let spec = bench.runs(stateful);
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, able: Some(true), ..row("kv", bench.me, Some(bench.one)) };
@@ -33,11 +33,11 @@ pub(in crate::parts::failover) fn assigned(
     (bench, row)
 }
 
-/// The same, and the instance runs since 200 ms.
+/// Like `assigned`, and the instance runs since 200 ms.
 pub(in crate::parts::failover) fn running(
     stateful: bool,
     change: impl FnOnce(&mut Row),
-) -> (Bench, Row) {
+) -> (Fixture, Row) {
     let (mut bench, row) = assigned(stateful, change);
     bench.around.holdings.put(&kv(), state(2, 40));
     assert!(begins(&mut bench, 100, &row).is_some());
@@ -46,7 +46,7 @@ pub(in crate::parts::failover) fn running(
     (bench, row)
 }
 
-pub(in crate::parts::failover) fn assignment(bench: &mut Bench) -> &mut Assignment {
+pub(in crate::parts::failover) fn assignment(bench: &mut Fixture) -> &mut Assignment {
     bench.failover.assignments.get_mut(&kv()).expect("an assignment")
 }
 
@@ -78,8 +78,8 @@ fn an_instance_starts_from_the_newest_state_of_its_lineage_and_never_from_less()
 
 #[test]
 fn an_instance_that_began_in_this_epoch_goes_on_with_its_folder_unless_the_store_is_lost() {
-    let goes_on = |commit, ready, own: bool| {
-        let mut bench = Bench::new();
+    let resumes = |commit, ready, own: bool| {
+        let mut bench = Fixture::new();
         let replicate = Replicate { every_ms: 1_000, commit, commit_timeout_ms: 0 };
         let spec = ServiceSpec { state: Some(Text::capped("data")), replicate, ..spec() };
         let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
@@ -92,12 +92,12 @@ fn an_instance_that_began_in_this_epoch_goes_on_with_its_folder_unless_the_store
         let begin = begins(&mut bench, 100, &row);
         (begin, assignment(&mut bench).lost)
     };
-    let on = |id| (Some(Begin::GoOn { after_power_cut: id }), false);
-    assert_eq!(goes_on(Commit::Async, true, true), on(None));
-    assert_eq!(goes_on(Commit::Standby, true, true), on(Some(state(3, 5))));
-    assert_eq!(goes_on(Commit::Standby, true, false), (None, true));
-    assert_eq!(goes_on(Commit::Standby, false, false), on(None), "no other board has more");
-    assert_eq!(goes_on(Commit::Async, true, false), on(None));
+    let resumed = |id| (Some(Begin::GoOn { after_power_cut: id }), false);
+    assert_eq!(resumes(Commit::Async, true, true), resumed(None));
+    assert_eq!(resumes(Commit::Standby, true, true), resumed(Some(state(3, 5))));
+    assert_eq!(resumes(Commit::Standby, true, false), (None, true));
+    assert_eq!(resumes(Commit::Standby, false, false), resumed(None), "no other board has more");
+    assert_eq!(resumes(Commit::Async, true, false), resumed(None));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn an_instance_does_not_start_if_its_lease_is_too_short() {
             Grant { instance, epoch, sent: at(100).0, lease_ms, as_master: false, confirmed: 1 };
         super::starts(&bench.act(100, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &grant)))
     };
-    // Killing it takes up to 200 ms.
+    // Killing the instance takes up to 200 ms.
     assert_eq!((starts(399), starts(400)), (0, 1));
 }
 
@@ -118,7 +118,7 @@ fn an_instance_does_not_start_if_its_lease_is_too_short() {
 fn a_restarted_board_starts_a_new_epoch_only_after_its_forgotten_promises_unless_it_was_handed_over()
  {
     let starts = |released, ms| {
-        let mut bench = Bench::after(1_500);
+        let mut bench = Fixture::after(1_500);
         let spec = bench.runs(false);
         let row = Row { spec, released, ..row("kv", bench.me, Some(bench.one)) };
         bench.follows(0, vec![row.clone()]);
@@ -133,7 +133,7 @@ fn a_restarted_board_starts_a_new_epoch_only_after_its_forgotten_promises_unless
 
 #[test]
 fn an_order_for_another_service_is_not_run() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let other = ServiceSpec { name: Text::capped("db"), ..spec() };
     let spec = bench.around.specs.put(order(1, Action::Run(Box::new(other)))).unwrap();
     let row = Row { spec, ..row("kv", bench.me, Some(bench.one)) };
@@ -142,7 +142,7 @@ fn an_order_for_another_service_is_not_run() {
 }
 
 /// Reports that the instance ended at that time, and returns after which pause it is started again.
-fn waits(bench: &mut Bench, ms: u64, report: Report) -> Option<u64> {
+fn waits(bench: &mut Fixture, ms: u64, report: Report) -> Option<u64> {
     bench.report(ms, report);
     match assignment(bench).run {
         Run::Waiting(until) => Some(until.since(at(ms)).as_millis() as u64),
@@ -238,7 +238,7 @@ fn a_report_of_a_start_counts_only_during_a_start_and_is_announced() {
     let began =
         |e: &Effect| matches!(e, Effect::Persist { record: Record::Began(_, Epoch(3)), .. });
     assert!(effects.iter().any(began));
-    let runs = |bench: &mut Bench| {
+    let runs = |bench: &mut Fixture| {
         let notices = bench.failover.take_notices();
         let reported = notices.iter().find_map(|notice| match notice {
             Notice::Serving(signed) => signed.peek().ok(),
@@ -271,7 +271,8 @@ fn a_service_whose_state_is_lost_during_its_start_cannot_go_on_here() {
 #[test]
 fn a_missing_disk_is_waited_for_before_the_standby_carries_on() {
     let missing = || Report::Missing { epoch: Epoch(3), why: "no disk".to_owned() };
-    // When the standby could continue, and when it could not: then only the disk helps.
+    // With a standby that could take over, and with one that could not. In the second case the board must wait for the
+    // disk.
     for ready in [true, false] {
         let (mut bench, row) = assigned(true, |row| row.ready = ready);
         bench.around.holdings.put(&kv(), state(2, 40));
@@ -341,7 +342,7 @@ fn a_service_that_is_made_again_starts_after_its_former_shim_has_ended() {
 
 #[test]
 fn a_new_epoch_is_reported_and_failures_under_another_order_are_forgotten() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
     let names = |effects: &[Effect]| {
         let appointed = |e: &Effect| matches!(e, Effect::Event(Event::Appointed { .. }));
@@ -367,7 +368,7 @@ fn a_new_epoch_is_reported_and_failures_under_another_order_are_forgotten() {
 
 #[test]
 fn a_drained_board_hands_its_services_over_unless_no_other_board_could_start_them() {
-    let gives = |change: fn(&mut Row), drained: fn(&Bench) -> Vec<NodeId>, ms| {
+    let hands_over = |change: fn(&mut Row), drained: fn(&Fixture) -> Vec<NodeId>, ms| {
         let (mut bench, _) = running(false, change);
         let mut announced = bench.around.directory.newest().unwrap().clone();
         announced.table.version.number = 9;
@@ -381,23 +382,23 @@ fn a_drained_board_hands_its_services_over_unless_no_other_board_could_start_the
         bench.act(ms, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
         assignment(&mut bench).handover.is_some()
     };
-    assert!(gives(|_| (), |bench| vec![bench.me], 300));
-    assert!(!gives(|_| (), |_| vec![], 300));
+    assert!(hands_over(|_| (), |bench| vec![bench.me], 300));
+    assert!(!hands_over(|_| (), |_| vec![], 300));
     assert!(
-        !gives(|_| (), |bench| vec![bench.me, bench.one], 300),
+        !hands_over(|_| (), |bench| vec![bench.me, bench.one], 300),
         "the service would come back at once"
     );
     let back = |row: &mut Row| (row.released, row.base) = (true, state(1, 4));
     assert!(
-        !gives(back, |bench| vec![bench.me], 599_999),
+        !hands_over(back, |bench| vec![bench.me], 599_999),
         "the standby gave the service back unstarted"
     );
-    assert!(gives(back, |bench| vec![bench.me], 600_000));
+    assert!(hands_over(back, |bench| vec![bench.me], 600_000));
 }
 
 #[test]
 fn the_row_decides_which_boards_get_copies_and_which_must_confirm_them() {
-    let reported = |change: fn(&mut Bench)| {
+    let reported = |change: fn(&mut Fixture)| {
         let (mut bench, _) = running(true, |_| ());
         bench.failover.take_notices();
         change(&mut bench);
@@ -409,23 +410,23 @@ fn the_row_decides_which_boards_get_copies_and_which_must_confirm_them() {
         let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>();
         (names(&hosting.targets), names(&hosting.required), hosting.base)
     };
-    let fill = |bench: &mut Bench| {
+    let fill = |bench: &mut Fixture| {
         let two = bench.two;
         assignment(bench).row.fill = Some(two);
     };
     assert_eq!(reported(|_| ()), (vec![1], vec![1], None));
     assert_eq!(reported(|bench| assignment(bench).row.ready = false), (vec![1], vec![], None));
     assert_eq!(reported(fill), (vec![1, 2], vec![1], None));
-    let switching = |bench: &mut Bench| {
+    let switching = |bench: &mut Fixture| {
         let two = bench.two;
         (assignment(bench).row.fill, assignment(bench).switching) = (Some(two), Some(9));
     };
     assert_eq!(reported(switching), (vec![1, 2], vec![1, 2], None));
-    let keeps = |bench: &mut Bench| {
+    let recording = |bench: &mut Fixture| {
         let two = bench.two;
         (assignment(bench).row.fill, assignment(bench).switch.recording_for) = (Some(two), Some(9));
     };
-    assert_eq!(reported(keeps), (vec![1, 2], vec![1, 2], None));
+    assert_eq!(reported(recording), (vec![1, 2], vec![1, 2], None));
     assert_eq!(
         reported(|bench| assignment(bench).data.only_base_state_left = true).2,
         Some(state(2, 40))

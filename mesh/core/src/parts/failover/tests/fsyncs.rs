@@ -10,8 +10,8 @@ use crate::state::hosting::HostedLog;
 use crate::wire::WIRE_LOG;
 
 /// This board was asked to start a service with the log, which it has taken over from `one`.
-fn starting(fsync: Fsync) -> (Bench, Row) {
-    let mut bench = Bench::new();
+fn starting(fsync: Fsync) -> (Fixture, Row) {
+    let mut bench = Fixture::new();
     let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
     spec.later.log = Some(fsync);
     let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
@@ -24,40 +24,41 @@ fn starting(fsync: Fsync) -> (Bench, Row) {
     (bench, row)
 }
 
-/// It runs, and `one` holds its first state.
-fn running(fsync: Fsync) -> (Bench, Row) {
+/// Like `starting`, but the service runs, and `one` holds its first state.
+fn running(fsync: Fsync) -> (Fixture, Row) {
     let (mut bench, row) = starting(fsync);
     bench.report(10, started());
-    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    make_durable(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
     bench.around.holdings.put(&kv(), state(3, 1));
     bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
     (bench, row)
 }
 
-/// `one` holds a state from after fsyncs began to need it. Returns what this board has persisted.
-fn joined(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+/// `one` confirms its catch-up state: a state captured after fsyncs began to wait for `one`. Returns what this board
+/// has persisted.
+fn joined(bench: &mut Fixture, ms: u64) -> Vec<Effect> {
     report_log(bench, ms, 0, &[(bench.one, 0)]);
-    let proof = hosted(bench).proof.unwrap();
-    bench.failover.on_proof(&kv(), (Epoch(3), proof), state(3, 2));
+    let catch_up = hosted(bench).catch_up.unwrap();
+    bench.failover.on_catch_up(&kv(), (Epoch(3), catch_up), state(3, 2));
     bench.around.holdings.confirm(&kv(), bench.one, state(3, 2));
     report_log(bench, ms, 0, &[(bench.one, 0)])
 }
 
-fn kept(bench: &mut Bench, ms: u64, promise: DurablePromise) {
-    bench.act(ms, |f, ctx, _| f.on_kept(ctx, promise));
+fn make_durable(bench: &mut Fixture, ms: u64, promise: DurablePromise) {
+    bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, promise));
 }
 
-fn report_log(bench: &mut Bench, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
+fn report_log(bench: &mut Fixture, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
     let behind = List::capped(behind.iter().copied());
     let report = LogReport { waits_ms, behind, ..LogReport::default() };
     bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
 }
 
-fn hosted(bench: &Bench) -> HostedLog {
+fn hosted(bench: &Fixture) -> HostedLog {
     bench.failover.assignments[&kv()].hosted_log().unwrap()
 }
 
-fn replays(bench: &Bench) -> bool {
+fn replays(bench: &Fixture) -> bool {
     bench.failover.assignments[&kv()].replays_log(&bench.around.holdings)
 }
 
@@ -65,7 +66,7 @@ fn boards<const N: usize>(nodes: [NodeId; N]) -> FsyncNeed {
     FsyncNeed::Boards(List::capped(nodes))
 }
 
-fn claims(bench: &mut Bench, ms: u64, claimed: Claimed) -> bool {
+fn claims(bench: &mut Fixture, ms: u64, claimed: Claimed) -> bool {
     bench.claims(ms).iter().any(|(_, it)| *it == claimed)
 }
 
@@ -76,7 +77,7 @@ fn no_fsync_is_answered_before_the_disk_says_that_the_service_began() {
     let began = |it: &Effect| matches!(it, Effect::Persist { record: Record::Began(..), .. });
     assert!(effects.iter().any(began), "its start may wait for this fsync");
     assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
-    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    make_durable(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
 }
 
@@ -88,15 +89,15 @@ fn a_standby_becomes_ready_with_a_state_from_after_it_was_needed() {
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody, "it is too far behind");
     report_log(&mut bench, 200, 0, &[(one, 999)]);
     assert_eq!(hosted(&bench).need, boards([one]));
-    let vouches =
+    let records_intent =
         |it: &Effect| matches!(it, Effect::Persist { record: Record::Vouched { .. }, .. });
     assert!(
-        !report_log(&mut bench, 210, 0, &[(one, 0)]).iter().any(vouches),
+        !report_log(&mut bench, 210, 0, &[(one, 0)]).iter().any(records_intent),
         "its state is too old"
     );
-    assert!(joined(&mut bench, 300).iter().any(vouches));
+    assert!(joined(&mut bench, 300).iter().any(records_intent));
     assert!(!claims(&mut bench, 300, Claimed::Ready), "that is not durable yet");
-    kept(&mut bench, 310, DurablePromise::Vouched(kv(), row.revision));
+    make_durable(&mut bench, 310, DurablePromise::Vouched(kv(), row.revision));
     assert!(claims(&mut bench, 310, Claimed::Ready));
 }
 
@@ -160,7 +161,7 @@ fn a_strict_service_needs_any_board_that_follows_while_none_is_ready() {
 
 #[test]
 fn the_master_raises_the_revision_for_unready_also_if_the_row_is_not_ready() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.leads(60_000);
     let row = Row { ready: false, ..row("kv", bench.one, Some(bench.two)) };
     bench.follows(0, vec![row.clone()]);
@@ -181,11 +182,11 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
     bench.report(310, Report::Replayed { epoch: row.epoch });
     bench.report(320, failed());
     bench.claims(330);
-    assert!(hosted(&bench).proof.is_some() && hosted(&bench).captures_anyway);
+    assert!(hosted(&bench).catch_up.is_some() && hosted(&bench).captures_anyway);
 }
 
-/// This board carries an order of an operator out, under epoch 3.
-fn execute(bench: &mut Bench, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
+/// This board executes an order of an operator, under epoch 3.
+fn execute(bench: &mut Fixture, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
     let order = signed.order.peek().unwrap();
     bench.act(ms, |f, ctx, snapshot| {
         f.execute(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
@@ -203,7 +204,7 @@ fn write(journal: &mut Durable, effects: Vec<Effect>) {
     records.into_iter().for_each(|record| journal.apply(record));
 }
 
-fn restart(bench: &mut Bench, ms: u64, journal: &Durable) {
+fn restart(bench: &mut Fixture, ms: u64, journal: &Durable) {
     bench.failover = Failover::new(Preset::LAN, 0, at(ms));
     bench.failover.recall_recoveries(journal.recoveries.clone());
     for known in journal.assigned.values() {
@@ -268,7 +269,7 @@ fn a_takeover_from_a_restored_state_replays_no_log() {
     assert!(replays(&bench), "the service did run under epoch 4");
 }
 
-fn report_log_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
+fn report_log_off(bench: &mut Fixture, ms: u64) -> Vec<Effect> {
     let report = LogReport { off: true, ..LogReport::default() };
     bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))
 }
@@ -277,21 +278,21 @@ fn report_log_off(bench: &mut Bench, ms: u64) -> Vec<Effect> {
 fn without_a_file_server_the_first_state_makes_the_standby_ready() {
     let (mut bench, row) = starting(Fsync::Standby);
     bench.report(10, started());
-    kept(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
+    make_durable(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
     report_log_off(&mut bench, 30);
     let vouched = bench.failover.assignments[&kv()].log.vouched;
     assert_eq!(vouched, Some(row.revision), "the journal works while the state is copied");
-    kept(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
+    make_durable(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
     assert!(!claims(&mut bench, 40, Claimed::Ready));
     bench.around.holdings.put(&kv(), state(3, 1));
     bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
     bench.act(50, |f, ctx, _| f.on_progress(ctx, &kv()));
     assert!(claims(&mut bench, 50, Claimed::Ready));
     let log = hosted(&bench);
-    assert!(log.proof.is_none() && !log.is_followed && !log.wants_state, "no capture differs");
+    assert!(log.catch_up.is_none() && !log.is_followed && !log.wants_state, "no capture differs");
 }
 
-fn status(bench: &Bench) -> FsyncStatus {
+fn status(bench: &Fixture) -> FsyncStatus {
     bench.failover.assignments[&kv()].fsync_status().unwrap()
 }
 

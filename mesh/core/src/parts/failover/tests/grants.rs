@@ -9,7 +9,7 @@ fn renew(epoch: u64, sent_ms: u64, acked_ms: u64) -> Renew {
 }
 
 /// What this board grants at that time: milliseconds, and whether as master.
-fn granted(bench: &mut Bench, ms: u64, from: NodeId, renew: Renew) -> Option<(u32, bool)> {
+fn granted(bench: &mut Fixture, ms: u64, from: NodeId, renew: Renew) -> Option<(u32, bool)> {
     let sent_at = renew.sent;
     let sent = bench.sent(ms, |f, ctx, snapshot| f.on_renew(ctx, snapshot, from, renew));
     match &sent[..] {
@@ -24,7 +24,7 @@ fn granted(bench: &mut Bench, ms: u64, from: NodeId, renew: Renew) -> Option<(u3
 
 #[test]
 fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     let row = row("kv", one, Some(bench.me));
     bench.follows(0, vec![row.clone()]);
@@ -49,7 +49,7 @@ fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
 
 #[test]
 fn a_master_grants_no_longer_than_its_own_lease_and_tells_a_replaced_active() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     bench.follows(0, vec![row("kv", one, Some(two))]);
     assert_eq!(
@@ -70,7 +70,7 @@ fn a_master_grants_no_longer_than_its_own_lease_and_tells_a_replaced_active() {
 #[test]
 fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
     let grants = |standby_is_me, moves| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let standby = if standby_is_me { bench.me } else { bench.two };
         let one = bench.one;
         bench.follows(0, vec![row("kv", one, Some(standby))]);
@@ -92,7 +92,7 @@ fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
 #[test]
 fn a_master_that_is_the_standby_grants_as_standby_unless_it_is_being_replaced() {
     let grants = |fill| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let (me, one) = (bench.me, bench.one);
         let fill = if fill { Some(bench.two) } else { None };
         bench.follows(0, vec![Row { fill, ..row("kv", one, Some(me)) }]);
@@ -107,7 +107,7 @@ fn a_master_that_is_the_standby_grants_as_standby_unless_it_is_being_replaced() 
 fn an_active_asks_at_once_when_the_link_to_its_standby_is_back() {
     let (mut bench, row) = super::active::running(true, |_| ());
     let standby = row.standby.unwrap();
-    let asks = |bench: &mut Bench, ms| {
+    let asks = |bench: &mut Fixture, ms| {
         let sent = bench.sent(ms, Failover::handle_timeout);
         sent.iter().any(|(to, m)| *to == standby && matches!(m, Message::Renew(_)))
     };
@@ -121,14 +121,14 @@ fn an_active_asks_at_once_when_the_link_to_its_standby_is_back() {
     assert!(asks(&mut bench, 1_130) && !asks(&mut bench, 1_249), "the standby has granted now");
     bench.failover.on_linked(standby, at(2_000));
     bench.failover.on_linked(standby, at(2_001));
-    let mut often = |range: core::ops::Range<u64>| range.filter(|ms| asks(&mut bench, *ms)).count();
-    assert_eq!(often(2_000..2_500), 8, "for two heartbeats");
-    assert!(often(2_500..2_750) > 0 && often(2_750..4_000) == 5, "and then as usual");
+    let mut count_requests = |range: core::ops::Range<u64>| range.filter(|ms| asks(&mut bench, *ms)).count();
+    assert_eq!(count_requests(2_000..2_500), 8, "for two heartbeats");
+    assert!(count_requests(2_500..2_750) > 0 && count_requests(2_750..4_000) == 5, "and then as usual");
 }
 
 #[test]
 fn an_active_that_does_not_hear_the_grants_gets_no_more_after_one_lease() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let one = bench.one;
     bench.follows(0, vec![row("kv", one, Some(bench.me))]);
     let mut asks = |ms, acked| granted(&mut bench, ms, one, renew(3, ms, acked)).is_some();
@@ -143,7 +143,7 @@ fn an_active_that_does_not_hear_the_grants_gets_no_more_after_one_lease() {
 
 #[test]
 fn a_promise_to_one_board_forbids_grants_to_others_until_it_ends() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.failover.has_promised(&kv(), two, at(1_000));
     bench.follows(0, vec![row("kv", one, Some(me))]);
@@ -157,7 +157,7 @@ fn a_promise_to_one_board_forbids_grants_to_others_until_it_ends() {
 #[test]
 fn after_an_epoch_was_given_up_a_promise_to_an_earlier_active_still_binds() {
     let grants = |to_former_active: bool| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let (me, one, two) = (bench.me, bench.one, bench.two);
         bench.leads(60_000);
         bench.follows(0, vec![Row { released: true, ..row("kv", one, Some(two)) }]);
@@ -175,10 +175,10 @@ fn after_an_epoch_was_given_up_a_promise_to_an_earlier_active_still_binds() {
 
 #[test]
 fn a_restarted_standby_grants_nothing_until_its_forgotten_promise_is_over_or_proven() {
-    let mut bench = Bench::after(1_500);
+    let mut bench = Fixture::after(1_500);
     let one = bench.one;
     bench.follows(0, vec![row("kv", one, Some(bench.me))]);
-    let asks = |bench: &mut Bench, ms, left_ms| {
+    let asks = |bench: &mut Fixture, ms, left_ms| {
         granted(bench, ms, one, Renew { left_ms, ..renew(3, ms, 0) }).is_some()
     };
     assert!(!asks(&mut bench, 100, 0));
@@ -192,24 +192,24 @@ fn a_restarted_standby_grants_nothing_until_its_forgotten_promise_is_over_or_pro
     }
     assert!(asks(&mut bench, 100, 103), "the forgotten promise to this active still binds");
     let free = promised(Duration::from_millis(1_500)).as_millis() as u64;
-    let mut bench = Bench::after(1_500);
+    let mut bench = Fixture::after(1_500);
     bench.follows(0, vec![row("kv", one, Some(bench.me))]);
     assert!(!asks(&mut bench, free - 1, 9_000) && asks(&mut bench, free + 1, 0));
-    let mut master = Bench::after(1_500);
+    let mut master = Fixture::after(1_500);
     master.follows(0, vec![row("kv", one, Some(master.two))]);
     master.leads(60_000);
     assert!(asks(&mut master, 100, 0), "nothing that a former master granted outlives its reign");
 }
 
 /// The boards that this one asks at that time.
-fn asked(bench: &mut Bench, ms: u64) -> Vec<NodeId> {
+fn asked(bench: &mut Fixture, ms: u64) -> Vec<NodeId> {
     let sent = bench.sent(ms, |f, ctx, snapshot| f.renew(ctx, snapshot, &kv()));
     sent.iter().filter(|(_, m)| matches!(m, Message::Renew(_))).map(|(to, _)| *to).collect()
 }
 
 #[test]
 fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, two, master) = (bench.one, bench.two, bench.around.peer(3));
     bench.snapshot.master = Some(master);
     bench.snapshot.electorate = vec![master, two];
@@ -240,7 +240,7 @@ fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
 
 #[test]
 fn a_request_names_the_newest_grant_received_and_how_long_it_lasts() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let one = bench.one;
     let row = row("kv", bench.me, Some(one));
     bench.follows(0, vec![row.clone()]);
@@ -253,7 +253,7 @@ fn a_request_names_the_newest_grant_received_and_how_long_it_lasts() {
 #[test]
 fn only_grants_of_the_standby_or_of_a_master_for_the_present_epoch_count() {
     let until = |from: u8, epoch, as_master| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let (master, other) = (bench.two, bench.around.peer(3));
         bench.snapshot.master = Some(master);
         let row = row("kv", bench.me, Some(bench.one));
@@ -274,7 +274,7 @@ fn only_grants_of_the_standby_or_of_a_master_for_the_present_epoch_count() {
 
 #[test]
 fn a_grant_extends_a_running_service_unless_it_is_old_or_too_short() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (one, spec) = (bench.one, bench.runs(false));
     let row = Row { spec, ..row("kv", bench.me, Some(one)) };
     bench.follows(0, vec![row.clone()]);

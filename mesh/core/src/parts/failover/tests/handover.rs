@@ -5,8 +5,8 @@ use crate::parts::failover::active::Run;
 use crate::service::order::Pace;
 
 /// This board runs `kv` under its third epoch, with a standby that could start it.
-fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
-    let mut bench = Bench::new();
+fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
+    let mut bench = Fixture::new();
     let spec = bench.runs(stateful);
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, able: Some(true), ..row("kv", bench.me, Some(bench.one)) };
@@ -20,11 +20,11 @@ fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
     bench
 }
 
-fn begins(bench: &mut Bench, ms: u64) -> Result<(), &'static str> {
+fn begins(bench: &mut Fixture, ms: u64) -> Result<(), &'static str> {
     bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Fast)
 }
 
-fn closes(bench: &mut Bench) -> Vec<bool> {
+fn closes(bench: &mut Fixture) -> Vec<bool> {
     let notices = bench.failover.take_notices().into_iter();
     let closes = notices.filter_map(|notice| match notice {
         Notice::Close(_, on) => Some(on),
@@ -93,7 +93,7 @@ fn a_handover_captures_copies_kills_and_only_then_tells_the_master() {
     assert_eq!(released(&effects), Some(state(3, 8)));
     assert_eq!(bench.claims(600), [], "not before that is durable");
     let kept = DurablePromise::Released(kv(), Epoch(3));
-    bench.act(610, |f, ctx, _| f.on_kept(ctx, kept));
+    bench.act(610, |f, ctx, _| f.on_promise_durable(ctx, kept));
     let release = Claimed::Release { to: one, last: state(3, 8) };
     assert_eq!(bench.claims(610), [(two, release)]);
     assert!(bench.failover.assignments[&kv()].is_released());
@@ -198,7 +198,7 @@ fn a_board_bound_by_a_promise_does_not_hand_an_unused_epoch_over() {
     begins(&mut bench, 300).unwrap();
     assert_eq!(released(&bench.around.effects()), None);
     let hands =
-        |bench: &mut Bench, ms| released(&bench.act(ms, |f, ctx, _| f.hand_over(ctx, &kv())));
+        |bench: &mut Fixture, ms| released(&bench.act(ms, |f, ctx, _| f.hand_over(ctx, &kv())));
     assert_eq!(hands(&mut bench, 1_999), None);
     assert!(hands(&mut bench, 2_000).is_some());
     let mut bench = running(false, |_| ());
@@ -232,16 +232,16 @@ fn a_former_standby_does_not_count_once_that_is_durable() {
     let mut bench = running(true, |row| row.fill = Some(row.active));
     let one = bench.one;
     let until = bench.failover.assignments[&kv()].lease.until();
-    bench.act(300, |f, ctx, _| f.on_kept(ctx, DurablePromise::Switching(kv(), 8)));
+    bench.act(300, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::Switching(kv(), 8)));
     assert!(!bench.failover.assignments[&kv()].is_switching(), "the record is about an older row");
-    bench.act(300, |f, ctx, _| f.on_kept(ctx, DurablePromise::Switching(kv(), 9)));
+    bench.act(300, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::Switching(kv(), 9)));
     let assignment = &bench.failover.assignments[&kv()];
     assert!(assignment.is_switching() && assignment.lease.sent(&one).is_none());
     assert_eq!((assignment.switch.former_until, assignment.claim_at), (until, at(300)));
     let row = assignment.row.clone();
     bench.grant(400, one, &row);
     assert_eq!(bench.failover.assignments[&kv()].lease.until(), Time::default());
-    bench.act(500, |f, ctx, _| f.on_kept(ctx, DurablePromise::Released(kv(), Epoch(2))));
+    bench.act(500, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::Released(kv(), Epoch(2))));
     assert!(
         bench.failover.assignments[&kv()].claim_at == at(300),
         "the record is about an older epoch"
@@ -252,7 +252,7 @@ fn stop_signal() -> Effect {
     Effect::Stop { instance: kv(), kill: false }
 }
 
-fn begins_gracefully(bench: &mut Bench, ms: u64) -> Result<(), &'static str> {
+fn begins_gracefully(bench: &mut Fixture, ms: u64) -> Result<(), &'static str> {
     bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Graceful)
 }
 

@@ -6,8 +6,8 @@ use crate::interface::io::Reply;
 use crate::service::order::SignedOrder;
 
 /// This board is master, and runs `kv`. Returns the order for a new version, which is durable here.
-fn with_new_version() -> (Bench, SignedOrder) {
-    let mut bench = Bench::new();
+fn with_new_version() -> (Fixture, SignedOrder) {
+    let mut bench = Fixture::new();
     bench.leads(1_000_000);
     let old = bench.runs(true);
     bench.follows(0, vec![Row { spec: old, ..row("kv", bench.me, Some(bench.one)) }]);
@@ -15,7 +15,7 @@ fn with_new_version() -> (Bench, SignedOrder) {
     new.command = List::capped([Text::capped("newer")]);
     let signed = order(2, Action::Run(Box::new(new)));
     bench.around.specs.put(signed.clone()).unwrap();
-    let effects = bench.act(10, |f, ctx, now| f.on_order(ctx, now, OpId(1), signed.clone()));
+    let effects = bench.act(10, |f, ctx, snapshot| f.on_order(ctx, snapshot, OpId(1), signed.clone()));
     assert!(matches!(effects[..], [Effect::Check { .. }]), "{effects:?}");
     assert_eq!(bench.changes(), []);
     (bench, signed)
@@ -28,7 +28,7 @@ fn refusal(effects: &[Effect]) -> Option<&str> {
     })
 }
 
-fn new_specs(bench: &mut Bench) -> Vec<[u8; 32]> {
+fn new_specs(bench: &mut Fixture) -> Vec<[u8; 32]> {
     bench.changes().into_iter().flatten().map(|row| row.spec).collect()
 }
 
@@ -36,12 +36,12 @@ fn new_specs(bench: &mut Bench) -> Vec<[u8; 32]> {
 fn the_order_waits_for_a_long_download_and_then_changes_the_row() {
     let (mut bench, signed) = with_new_version();
     for second in 1..100 {
-        assert_eq!(refusal(&bench.act(second * 1000, Failover::pass_on)), None);
+        assert_eq!(refusal(&bench.act(second * 1000, Failover::send_to_master)), None);
         assert_eq!(bench.act(second * 1000, |f, ctx, _| f.order_queue.expire(ctx)), []);
     }
     assert_eq!(bench.changes(), []);
     bench.report(100_000, Report::Checked { order: signed.hash(), result: Ok(()) });
-    bench.act(100_000, Failover::pass_on);
+    bench.act(100_000, Failover::send_to_master);
     assert_eq!(new_specs(&mut bench), [signed.hash()]);
 }
 
@@ -51,7 +51,7 @@ fn a_version_that_cannot_start_changes_nothing() {
     let result = Err("no room".to_owned());
     let effects = bench.report(20, Report::Checked { order: signed.hash(), result });
     assert_eq!(refusal(&effects), Some("not-prepared"));
-    bench.act(500, Failover::pass_on);
+    bench.act(500, Failover::send_to_master);
     assert_eq!(bench.changes(), []);
 }
 
@@ -59,9 +59,9 @@ fn a_version_that_cannot_start_changes_nothing() {
 fn a_later_order_is_not_undone_by_a_preparation_that_ends_after_it() {
     let (mut bench, signed) = with_new_version();
     let stop = order(3, Action::Stop(kv().service));
-    let effects = bench.act(20, |f, ctx, now| f.on_order(ctx, now, OpId(2), stop));
+    let effects = bench.act(20, |f, ctx, snapshot| f.on_order(ctx, snapshot, OpId(2), stop));
     assert_eq!(refusal(&effects), Some("conflict"));
     bench.report(30, Report::Checked { order: signed.hash(), result: Ok(()) });
-    bench.act(500, Failover::pass_on);
+    bench.act(500, Failover::send_to_master);
     assert!(!new_specs(&mut bench).contains(&signed.hash()));
 }

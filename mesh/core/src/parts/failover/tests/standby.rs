@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// A standby that has heard nothing of the active since time 0. The master is another board.
-fn watch(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
-    let mut bench = Bench::new();
+/// A standby that has received nothing from the active since time 0. The master is another board.
+fn watch(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
+    let mut bench = Fixture::new();
     let spec = bench.runs(stateful);
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, ..row("kv", bench.one, Some(bench.me)) };
@@ -13,7 +13,7 @@ fn watch(stateful: bool, change: impl FnOnce(&mut Row)) -> Bench {
     bench
 }
 
-fn takes(bench: &mut Bench, ms: u64) -> Option<CheckpointId> {
+fn takes(bench: &mut Fixture, ms: u64) -> Option<CheckpointId> {
     bench.claims(ms).into_iter().find_map(|(to, claim)| match claim {
         Claimed::Take { from } => {
             assert_eq!(to, bench.two);
@@ -74,9 +74,9 @@ fn silence_counts_from_the_last_request_and_a_promise_delays_the_takeover() {
 fn an_active_counts_as_heard_for_two_heartbeats_after_its_last_request() {
     let mut bench = watch(false, |_| ());
     let row = row("kv", bench.one, Some(bench.me));
-    let hears = |bench: &mut Bench, ms| bench.failover.hears_active(&row, at(ms));
+    let has_contact = |bench: &mut Fixture, ms| bench.failover.has_active_contact(&row, at(ms));
     assert!(
-        hears(&mut bench, 500) && !hears(&mut bench, 501),
+        has_contact(&mut bench, 500) && !has_contact(&mut bench, 501),
         "counted from when this board became the standby"
     );
     let one = bench.one;
@@ -93,7 +93,7 @@ fn an_active_counts_as_heard_for_two_heartbeats_after_its_last_request() {
         confirmed: 0,
     };
     bench.act(1_000, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew));
-    assert!(hears(&mut bench, 1_500) && !hears(&mut bench, 1_501));
+    assert!(has_contact(&mut bench, 1_500) && !has_contact(&mut bench, 1_501));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_changed_row_is_looked_at_at_once_and_a_new_epoch_restarts_the_count_of_sile
 #[test]
 fn a_standby_asks_for_the_order_behind_a_new_row_only_if_it_lacks_it() {
     let wants = |known: bool| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let spec = if known { bench.runs(false) } else { [5; 32] };
         let row = Row { spec, ..row("kv", bench.one, Some(bench.me)) };
         let effects = bench.follows(0, vec![row]);
@@ -156,14 +156,14 @@ fn a_standby_asks_for_the_order_behind_a_new_row_only_if_it_lacks_it() {
 
 #[test]
 fn the_order_behind_a_row_is_always_asked_of_the_voters() {
-    let asked = |decides: bool| {
-        let mut bench = Bench::new();
+    let asked = |is_voter: bool| {
+        let mut bench = Fixture::new();
         let last = (3..12).map(|number| bench.around.peer(number)).max().unwrap();
         let row = row("kv", bench.one, Some(bench.me));
         bench.follows(0, vec![row.clone()]);
         let mut announced = bench.around.directory.newest().unwrap().clone();
         announced.table.version.number += 1;
-        announced.table.voters = List::capped(decides.then_some(last));
+        announced.table.voters = List::capped(is_voter.then_some(last));
         assert!(bench.around.directory.put(announced));
         bench.around.effects();
         let sent = bench.sent(0, |_, ctx, _| want_spec(ctx, &row));
@@ -195,13 +195,13 @@ fn checks(effects: &[Effect]) -> usize {
 fn ability_is_checked_often_until_there_is_an_answer_and_then_now_and_then() {
     let mut bench = watch(false, |_| ());
     let spec = bench.around.directory.newest().unwrap().table.rows[0].spec;
-    let polls = |bench: &mut Bench, ms| checks(&bench.act(ms, Failover::handle_timeout));
+    let polls = |bench: &mut Fixture, ms| checks(&bench.act(ms, Failover::handle_timeout));
     assert_eq!([polls(&mut bench, 0), polls(&mut bench, 999), polls(&mut bench, 1_000)], [1, 0, 1]);
     bench.report(1_500, Report::Checked { order: [8; 32], result: Ok(()) });
     assert_eq!(bench.claims(1_500), [], "the result was about another order");
     bench.report(1_500, Report::Checked { order: spec, result: Ok(()) });
-    let says = vec![(bench.two, Claimed::Able(true))];
-    assert_eq!(bench.claims(1_500), says);
+    let claims = vec![(bench.two, Claimed::Able(true))];
+    assert_eq!(bench.claims(1_500), claims);
     assert_eq!(bench.claims(1_700), []);
     bench.failover.standby_watches.clear();
     assert_eq!([polls(&mut bench, 11_499), polls(&mut bench, 11_500)], [0, 1]);
@@ -218,14 +218,14 @@ fn ability_is_claimed_until_the_row_says_it() {
     assert_eq!(bench.failover.unable(&kv()), Some("no such file"));
     assert_eq!(bench.report(11, unable()), [], "the result is known");
     bench.act(11, Failover::handle_timeout);
-    let says = |bench: &mut Bench, ms| {
+    let claims = |bench: &mut Fixture, ms| {
         bench.claims(ms).iter().filter(|(_, c)| *c == Claimed::Able(false)).count()
     };
-    assert_eq!([says(&mut bench, 1_010), says(&mut bench, 1_011)], [0, 1]);
+    assert_eq!([claims(&mut bench, 1_010), claims(&mut bench, 1_011)], [0, 1]);
     bench.follows(1_100, vec![Row { able: Some(false), revision: 10, ..row.clone() }]);
-    assert_eq!([says(&mut bench, 1_100), says(&mut bench, 2_200)], [0, 0]);
+    assert_eq!([claims(&mut bench, 1_100), claims(&mut bench, 2_200)], [0, 0]);
     bench.follows(2_300, vec![Row { able: Some(true), revision: 11, ..row.clone() }]);
-    assert_eq!(says(&mut bench, 2_300), 1, "the row is wrong now");
+    assert_eq!(claims(&mut bench, 2_300), 1, "the row is wrong now");
     bench.report(2_400, Report::Checked { order: row.spec, result: Ok(()) });
     assert_eq!(bench.failover.unable(&kv()), None);
 }
@@ -235,7 +235,7 @@ fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
     let mut bench = watch(false, |_| ());
     let order = bench.around.directory.newest().unwrap().table.rows[0].spec;
     assert_eq!(checks(&bench.act(0, Failover::handle_timeout)), 1);
-    bench.act(5, |failover, ctx, _| failover.stand_aside(ctx, &kv()));
+    bench.act(5, |failover, ctx, _| failover.resign_as_standby(ctx, &kv()));
     bench.report(10, Report::Checked { order, result: Ok(()) });
     assert_eq!(bench.claims(10), [(bench.two, Claimed::Able(false))]);
 }
@@ -243,7 +243,7 @@ fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
 #[test]
 fn a_board_that_is_being_filled_checks_its_ability_and_an_uninvolved_board_does_not() {
     let polls = |change: fn(&mut Row, NodeId)| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let spec = bench.runs(true);
         let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
         change(&mut row, bench.me);

@@ -6,8 +6,8 @@ use crate::service::spec::Commit;
 use crate::state::specs::SpecHash;
 
 /// This board was the standby for the returned order, and has started the order of the row.
-fn on_trial() -> (Bench, Row, SpecHash) {
-    let mut bench = Bench::new();
+fn on_trial() -> (Fixture, Row, SpecHash) {
+    let mut bench = Fixture::new();
     let (me, one, old) = (bench.me, bench.one, bench.runs(true));
     let mut new = bench.around.specs.get(&old).unwrap().clone();
     (new.later.update_by_move, new.replicate.commit) = (true, Commit::Standby);
@@ -26,18 +26,18 @@ fn crash() -> Report {
     ended(Exit::Error { why: "a crash".to_owned() })
 }
 
-fn reverts(bench: &mut Bench, ms: u64) -> Option<SpecHash> {
+fn reverts(bench: &mut Fixture, ms: u64) -> Option<SpecHash> {
     bench.claims(ms).into_iter().find_map(|(_, claim)| match claim {
         Claimed::Revert(order) => Some(order),
         _ => None,
     })
 }
 
-fn sync(bench: &mut Bench, ms: u64) {
-    bench.act(ms, |f, ctx, _| f.on_kept(ctx, DurablePromise::TrialFailed(kv(), Epoch(3))));
+fn sync(bench: &mut Fixture, ms: u64) {
+    bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::TrialFailed(kv(), Epoch(3))));
 }
 
-fn is_captured(bench: &mut Bench) -> bool {
+fn is_captured(bench: &mut Fixture) -> bool {
     bench.failover.take_notices().iter().any(|it| matches!(it, Notice::Hosting(_, it) if it.runs))
 }
 
@@ -63,7 +63,7 @@ fn a_failed_trial_is_durable_before_the_master_hears_of_it() {
 
 #[test]
 fn a_version_that_has_served_or_committed_stays() {
-    let serves: fn(&mut Bench) -> _ = |bench| bench.report(150, started());
+    let serves: fn(&mut Fixture) -> _ = |bench| bench.report(150, started());
     for passes in [serves, |bench| bench.act(150, |f, ctx, _| f.before_commit(ctx, &kv()))] {
         let (mut bench, ..) = on_trial();
         assert!(!is_captured(&mut bench));

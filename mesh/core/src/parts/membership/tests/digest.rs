@@ -10,7 +10,7 @@ fn summaries(sent: &[(NodeId, Message)]) -> usize {
 
 #[test]
 fn boards_that_differ_for_ever_compare_ever_more_rarely_until_one_of_them_learns_something() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
     let mut compared = |seconds: core::ops::Range<u64>, view| {
         let reported = |s| summaries(&bench.sent(s * 1_000, |m, ctx| m.on_view(ctx, peer, view)));
@@ -22,7 +22,7 @@ fn boards_that_differ_for_ever_compare_ever_more_rarely_until_one_of_them_learns
 
 #[test]
 fn views_that_differ_for_two_seconds_are_compared_again_and_again() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
     let same = bench.around.ctx(0).view_hash();
     let mut reported = |ms, view| summaries(&bench.sent(ms, |m, ctx| m.on_view(ctx, peer, view)));
@@ -41,7 +41,7 @@ fn views_that_differ_for_two_seconds_are_compared_again_and_again() {
     );
 }
 
-fn summary(bench: &mut Bench) -> Summary {
+fn summary(bench: &mut Fixture) -> Summary {
     let peer = bench.peers[0];
     let sent = bench.sent(2_000, |m, ctx| m.send_summary(ctx, peer));
     let [(_, Message::Summary(summary))] = &sent[..] else { panic!("{sent:?}") };
@@ -50,7 +50,7 @@ fn summary(bench: &mut Bench) -> Summary {
 
 #[test]
 fn a_summary_is_answered_with_the_lines_of_the_buckets_that_differ() {
-    let mut bench = Bench::new(5);
+    let mut bench = Fixture::new(5);
     let peer = bench.peers[0];
     let same = summary(&mut bench);
     assert_eq!(bench.sent(2_000, |m, ctx| m.on_summary(ctx, peer, &same)), []);
@@ -73,7 +73,7 @@ fn a_summary_is_answered_with_the_lines_of_the_buckets_that_differ() {
 #[test]
 fn a_board_with_another_table_or_other_revocations_gets_all_of_them() {
     for what in [0, 1] {
-        let mut bench = Bench::new(2);
+        let mut bench = Fixture::new(2);
         let peer = bench.peers[0];
         bench.around.knows(1, vec![]);
         let mut theirs = summary(&mut bench);
@@ -81,7 +81,7 @@ fn a_board_with_another_table_or_other_revocations_gets_all_of_them() {
         let sent = bench.sent(2_000, |m, ctx| m.on_summary(ctx, peer, &theirs));
         let [(_, Message::Entries(entries))] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!((entries.buckets, entries.rest), (0, true));
-        assert!(matches!(&bench.news()[..], [(to, Fact::Table(_))] if *to == peer));
+        assert!(matches!(&bench.flush_outbox()[..], [(to, Fact::Table(_))] if *to == peer));
     }
 }
 
@@ -97,14 +97,14 @@ fn lines(entries: &[Entry]) -> Entries {
 
 #[test]
 fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
-    let mut bench = Bench::new(4);
+    let mut bench = Fixture::new(4);
     let peer = bench.peers[0];
     let all: Vec<Entry> = bench.around.members.entries(u64::MAX).collect();
-    let meets = |bench: &mut Bench, theirs: &Entries| {
+    let compare = |bench: &mut Fixture, theirs: &Entries| {
         let sent = bench.sent(2_000, |m, ctx| m.on_entries(ctx, peer, theirs));
-        (bench.news(), sent)
+        (bench.flush_outbox(), sent)
     };
-    assert_eq!(meets(&mut bench, &lines(&all)), (vec![], vec![]));
+    assert_eq!(compare(&mut bench, &lines(&all)), (vec![], vec![]));
 
     let subject = bench.peers[2];
     let changed = |incarnation, standing| {
@@ -114,39 +114,39 @@ fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
         };
         lines(&all.iter().map(change).collect::<Vec<_>>())
     };
-    let (reported, sent) = meets(&mut bench, &changed(0, Standing::Up));
+    let (reported, sent) = compare(&mut bench, &changed(0, Standing::Up));
     assert!(matches!(&reported[..], [(to, Fact::Joined(_))] if *to == peer), "{reported:?}");
     assert_eq!(sent, []);
     for theirs in [changed(2, Standing::Up), changed(1, Standing::Down)] {
-        let (reported, sent) = meets(&mut bench, &theirs);
+        let (reported, sent) = compare(&mut bench, &theirs);
         let [(_, Message::Entries(asked))] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(
             (reported, asked.reply, asked.buckets),
             (vec![], true, 1 << bucket_of(&subject))
         );
         let reply = Entries { reply: true, ..theirs };
-        assert_eq!(meets(&mut bench, &reply), (vec![], vec![]), "a reply is not answered");
+        assert_eq!(compare(&mut bench, &reply), (vec![], vec![]), "a reply is not answered");
     }
     bench.around.members.set_standing(&subject, Standing::Down, at(2_000));
     let down = Fact::Down { subject, incarnation: FIRST };
     assert_eq!(
-        meets(&mut bench, &lines(&all)),
+        compare(&mut bench, &lines(&all)),
         (vec![(peer, down)], vec![]),
         "the peer has the record already"
     );
 
     let missing: Vec<Entry> = all.iter().filter(|e| e.node != bench.peers[3]).copied().collect();
-    let (reported, _) = meets(&mut bench, &lines(&missing));
+    let (reported, _) = compare(&mut bench, &lines(&missing));
     let joined = |fact: &Fact| matches!(fact, Fact::Joined(_));
     assert_eq!(reported.iter().filter(|(_, fact)| joined(fact)).count(), 1);
     let stranger = Entry { node: board(9, |_| ()).id(), ..all[0] };
-    let (_, sent) = meets(&mut bench, &lines(&[&all[..], &[stranger]].concat()));
+    let (_, sent) = compare(&mut bench, &lines(&[&all[..], &[stranger]].concat()));
     assert_eq!(sent.len(), 1, "the unknown member is asked for");
 }
 
 #[test]
 fn entries_outside_of_their_buckets_are_reported_and_the_rest_is_sent_on_demand() {
-    let mut bench = Bench::new(2);
+    let mut bench = Fixture::new(2);
     let peer = bench.peers[0];
     bench.around.knows(1, vec![]);
     let all: Vec<Entry> = bench.around.members.entries(u64::MAX).collect();
@@ -158,13 +158,13 @@ fn entries_outside_of_their_buckets_are_reported_and_the_rest_is_sent_on_demand(
     for (rest, reply, facts) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
         let theirs = Entries { rest, reply, ..lines(&all) };
         bench.act(2_000, |m, ctx| m.on_entries(ctx, peer, &theirs));
-        assert_eq!(bench.news().len(), facts);
+        assert_eq!(bench.flush_outbox().len(), facts);
     }
 }
 
 #[test]
 fn an_incarnation_that_this_board_forgot_is_refuted() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let (me, peer) = (bench.me, bench.peers[0]);
     for (incarnation, refutes) in [(1, false), (2, true)] {
         let entry =
@@ -176,9 +176,9 @@ fn an_incarnation_that_this_board_forgot_is_refuted() {
 
 #[test]
 fn the_facts_about_a_member_include_its_state() {
-    let mut bench = Bench::new(2);
+    let mut bench = Fixture::new(2);
     let [one, two] = bench.peers[..] else { panic!() };
-    let about = |bench: &mut Bench, has_record| {
+    let about = |bench: &mut Fixture, has_record| {
         bench.membership.facts_about(&bench.around.ctx(2_000), &one, has_record)
     };
     assert!(matches!(&about(&mut bench, false)[..], [Fact::Joined(_)]));
@@ -189,7 +189,7 @@ fn the_facts_about_a_member_include_its_state() {
 
 #[test]
 fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
-    let mut bench = Bench::new(2);
+    let mut bench = Fixture::new(2);
     let [up, dead] = bench.peers[..] else { panic!() };
     bench.around.members.set_standing(&dead, Standing::Down, at(1_000));
     bench.around.links.on_disconnected(&dead, "gone".to_owned(), at(1_000));
@@ -202,8 +202,8 @@ fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
 
 #[test]
 fn to_compare_with_all_a_board_wants_links_to_all_that_are_up() {
-    let mut bench = Bench::new(2);
-    let (me, far) = (bench.me, bench.around.remembers(9));
+    let mut bench = Fixture::new(2);
+    let (me, far) = (bench.me, bench.around.add_member(9));
     let sent = bench.sent(2_000, |m, ctx| m.compare_with_all(ctx));
     assert_eq!(summaries(&sent), 2);
     assert_eq!(bench.around.links.requested_until(&far), at(17_000));

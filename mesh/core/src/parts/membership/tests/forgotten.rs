@@ -1,4 +1,4 @@
-//! Members that an operator has called gone permanently.
+//! Members that an operator has declared permanently gone, with `forget`.
 
 use super::*;
 use crate::base::id::Keypair;
@@ -11,9 +11,9 @@ fn forget(node: NodeId, incarnation: Incarnation) -> Fact {
     Fact::Forgotten(Box::new(order(1, Action::Forget { node, incarnation })))
 }
 
-/// A board that has heard from its second peer that the first one is forgotten.
-fn after_the_order() -> (Bench, NodeId, NodeId) {
-    let mut bench = Bench::new(3);
+/// A board that has received, from its second peer, the order to forget its first peer.
+fn after_the_order() -> (Fixture, NodeId, NodeId) {
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     bench.facts(2_000, two, forget(one, FIRST));
     assert!(bench.around.members.is_forgotten(&one));
@@ -22,23 +22,23 @@ fn after_the_order() -> (Bench, NodeId, NodeId) {
 
 #[test]
 fn only_an_operator_forgets_a_board_and_only_its_present_incarnation() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let action = Action::Forget { node: one, incarnation: FIRST };
     let by_member = Fact::Forgotten(Box::new(order_of(&ticket(Role::Member), 0, 1, action)));
     for fact in [by_member, forget(one, Incarnation(2)), forget(bench.me, FIRST)] {
         bench.facts(2_000, two, fact);
-        assert_eq!((bench.around.members.up().count(), bench.news()), (4, vec![]));
+        assert_eq!((bench.around.members.up().count(), bench.flush_outbox()), (4, vec![]));
     }
 }
 
 #[test]
 fn a_forgotten_board_counts_as_left_and_old_news_does_not_bring_it_back() {
     let (mut bench, one, two) = after_the_order();
-    assert!(bench.news().contains(&(bench.peers[2], forget(one, FIRST))));
+    assert!(bench.flush_outbox().contains(&(bench.peers[2], forget(one, FIRST))));
     bench.facts(2_001, two, forget(one, FIRST));
     bench.facts(2_002, two, Fact::Joined(Box::new(board(1, |_| ()).joined())));
-    assert_eq!(bench.news(), []);
+    assert_eq!(bench.flush_outbox(), []);
     let members = &bench.around.members;
     assert!(members.has_left(&one) && members.listed().all(|(node, _)| *node != one));
     assert_eq!(members.below(u16::MAX).count(), 3, "no order waits for its update");
@@ -50,7 +50,7 @@ fn a_forgotten_board_counts_as_left_and_old_news_does_not_bring_it_back() {
 fn the_journal_keeps_the_order_until_the_board_returns() {
     let (mut bench, one, two) = after_the_order();
     let mut durable = Durable::default();
-    let mut is_kept = |bench: &mut Bench| {
+    let mut is_kept = |bench: &mut Fixture| {
         for notice in bench.membership.take_notices() {
             match notice {
                 Notice::Remember(joined) => durable.apply(Record::Member(joined)),

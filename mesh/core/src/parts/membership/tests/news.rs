@@ -1,4 +1,4 @@
-//! Which news a board accepts, and to which boards it passes it on.
+//! Which gossip updates a board accepts, and to which boards it forwards them.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::state::table::{Row, Table};
 use crate::trust::ticket::{Revocation, Revoked};
 use crate::wire::gossip::Entry;
 
-fn to(news: &[(NodeId, Fact)]) -> Vec<NodeId> {
-    news.iter().map(|(to, _)| *to).collect()
+fn to(updates: &[(NodeId, Fact)]) -> Vec<NodeId> {
+    updates.iter().map(|(to, _)| *to).collect()
 }
 
 #[test]
 fn a_new_member_is_added_remembered_and_passed_on_once() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, three] = bench.peers[..] else { panic!() };
     let new = board(7, |_| ());
     let fact = Fact::Joined(Box::new(new.joined()));
@@ -27,10 +27,10 @@ fn a_new_member_is_added_remembered_and_passed_on_once() {
     assert!(matches!(&bench.membership.take_notices()[..], [Notice::Remember(_)]));
     let mut others = vec![two, three];
     others.sort_unstable();
-    assert_eq!(to(&bench.news()), others);
+    assert_eq!(to(&bench.flush_outbox()), others);
     assert!(bench.membership.rings_stale);
     assert_eq!(bench.facts(2_001, two, fact), [], "the member is known already");
-    assert_eq!((bench.news(), bench.membership.take_notices()), (vec![], vec![]));
+    assert_eq!((bench.flush_outbox(), bench.membership.take_notices()), (vec![], vec![]));
     let own = board(0, |_| ()).joined();
     assert_eq!(
         bench.facts(2_002, two, Fact::Joined(Box::new(own))),
@@ -44,12 +44,12 @@ fn a_new_member_is_added_remembered_and_passed_on_once() {
 
 #[test]
 fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let alive =
         |number, incarnation| Fact::Alive(Box::new(later(number, incarnation).signed().clone()));
     bench.facts(1_900, two, Fact::Alert { subject: one, incarnation: FIRST, by: two });
-    bench.news();
+    bench.flush_outbox();
     let effects = bench.facts(2_000, two, alive(1, 3));
     assert_eq!(
         effects,
@@ -57,7 +57,7 @@ fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
         "the member was up all the time"
     );
     assert_eq!(bench.around.members.get(&one).unwrap().incarnation(), Incarnation(3));
-    assert_eq!(bench.news().len(), 2);
+    assert_eq!(bench.flush_outbox().len(), 2);
     assert_eq!(bench.membership.take_notices(), [], "its addresses have not changed");
     for incarnation in [2, 3] {
         bench.facts(2_001, two, alive(1, incarnation));
@@ -72,12 +72,12 @@ fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
         Signed::seal(&later(1, 9).record().clone(), &Keypair::from_seed(&[77; 32])).unwrap();
     let effects = bench.facts(2_003, two, Fact::Alive(Box::new(forged)));
     assert_eq!(misbehaved(&effects), Some(two));
-    assert_eq!(bench.news(), []);
+    assert_eq!(bench.flush_outbox(), []);
 }
 
 #[test]
 fn a_member_that_leaves_can_come_back() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let left = |of: &Myself| Fact::Left(Box::new(of.leave()));
     bench.facts(2_000, two, left(&later(1, 2)));
@@ -89,7 +89,7 @@ fn a_member_that_leaves_can_come_back() {
     let leave = left(&board(1, |_| ()));
     let effects = bench.facts(2_001, two, leave.clone());
     assert!(matches!(effects[..], [Effect::Event(Event::MemberLeft { node, .. })] if node == one));
-    assert!(bench.membership.rings_stale && bench.news().iter().all(|(to, _)| *to != two));
+    assert!(bench.membership.rings_stale && bench.flush_outbox().iter().all(|(to, _)| *to != two));
     assert_eq!(bench.facts(2_002, two, leave), [], "this is known already");
     bench.facts(2_003, two, Fact::Down { subject: one, incarnation: FIRST });
     assert_eq!(bench.standing(one), Standing::Left, "a member that left is not declared down");
@@ -99,10 +99,10 @@ fn a_member_that_leaves_can_come_back() {
 
 #[test]
 fn a_board_that_leaves_tells_all_linked_boards_at_once() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let sent = bench.sent(2_000, |m, ctx| m.leave(ctx));
     let leaves = |message| match message {
-        Message::News(news) => matches!(news.known().facts[..], [Fact::Left(_)]),
+        Message::News(updates) => matches!(updates.known().facts[..], [Fact::Left(_)]),
         _ => false,
     };
     assert_eq!(sent.into_iter().filter(|(_, message)| leaves(message.clone())).count(), 3);
@@ -110,7 +110,7 @@ fn a_board_that_leaves_tells_all_linked_boards_at_once() {
 
 #[test]
 fn a_board_of_wire_version_1_gets_news_in_the_form_that_it_reads() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let old = bench.around.member(9, |config| config.board.wire = (1, 1));
     bench.around.links(old);
     let sent = bench.sent(2_000, |m, ctx| m.leave(ctx));
@@ -120,7 +120,7 @@ fn a_board_of_wire_version_1_gets_news_in_the_form_that_it_reads() {
 
 #[test]
 fn a_revoked_board_is_out_and_stays_out() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let mesh = bench.around.ctx(0).me.belonging.mesh;
     let revocation = Revocation { mesh, target: Revoked::Node(one), at: 0 };
@@ -131,15 +131,15 @@ fn a_revoked_board_is_out_and_stays_out() {
     bench.facts(2_001, two, Fact::Revoked(Box::new(by(root))));
     assert_eq!(bench.standing(one), Standing::Left);
     assert!(matches!(&bench.membership.take_notices()[..], [Notice::Revoked(..)]));
-    assert!(bench.membership.rings_stale && !bench.news().is_empty());
+    assert!(bench.membership.rings_stale && !bench.flush_outbox().is_empty());
     bench.facts(2_002, two, Fact::Revoked(Box::new(by(root))));
-    assert_eq!((bench.membership.take_notices(), bench.news()), (vec![], vec![]));
-    // The revoked board still runs, and `two` has not heard of the revocation.
+    assert_eq!((bench.membership.take_notices(), bench.flush_outbox()), (vec![], vec![]));
+    // The revoked board still runs, and `two` has not received the revocation.
     bench.facts(2_002, two, Fact::Alive(Box::new(later(1, 5).signed().clone())));
     assert_eq!(bench.standing(one), Standing::Left);
     bench.facts(2_002, two, Fact::Alert { subject: two, incarnation: FIRST, by: one });
     assert!(bench.membership.suspicions.get(&two).is_none(), "its alerts do not count");
-    assert_eq!(bench.news(), vec![]);
+    assert_eq!(bench.flush_outbox(), vec![]);
     bench.around.members.remove(&one);
     bench.facts(2_003, two, Fact::Joined(Box::new(later(1, 5).joined())));
     assert!(bench.around.members.get(&one).is_none());
@@ -157,9 +157,9 @@ const DAY: u64 = 86_400;
 /// When the operator has revoked the ticket of the guests.
 const REVOKED: u64 = 1_800_000_000;
 
-/// A board with three members, ten days after that.
-fn after_the_revocation() -> Bench {
-    let mut bench = Bench::new(3);
+/// A board with three members, ten days after the revocation.
+fn after_the_revocation() -> Fixture {
+    let mut bench = Fixture::new(3);
     bench.around.time.read_clock(REVOKED + 10 * DAY, at(0));
     bench
 }
@@ -171,22 +171,22 @@ fn revocation(guest: &Myself, at: u64) -> Fact {
 }
 
 #[test]
-fn whoever_came_in_too_late_cannot_vouch_for_others() {
-    let finder = guest(7, &board(1, |_| ()), REVOKED + 2 * DAY);
-    // Their dates are false. A key that is no member has signed the second one.
-    let second = [guest(8, &finder, REVOKED - DAY), guest(9, &board(30, |_| ()), REVOKED - DAY)];
+fn a_board_that_joined_after_the_revocation_cannot_admit_others() {
+    let latecomer = guest(7, &board(1, |_| ()), REVOKED + 2 * DAY);
+    // The dates of these admissions are false. The second admission is signed by a key that is no member.
+    let second = [guest(8, &latecomer, REVOKED - DAY), guest(9, &board(30, |_| ()), REVOKED - DAY)];
     for revoked_first in [true, false] {
         let mut bench = after_the_revocation();
         let two = bench.peers[1];
-        let mut news: Vec<Fact> = [&finder, &second[0], &second[1]]
+        let mut updates: Vec<Fact> = [&latecomer, &second[0], &second[1]]
             .map(|board| Fact::Joined(Box::new(board.joined())))
             .into();
-        news.insert(if revoked_first { 0 } else { 3 }, revocation(&finder, REVOKED));
-        for fact in news {
+        updates.insert(if revoked_first { 0 } else { 3 }, revocation(&latecomer, REVOKED));
+        for fact in updates {
             bench.facts(2_000, two, fact);
         }
         let came_in = |board: &Myself| bench.around.members.get(&board.id()).is_some();
-        assert!(![&finder, &second[0], &second[1]].into_iter().any(came_in), "{revoked_first}");
+        assert!(![&latecomer, &second[0], &second[1]].into_iter().any(came_in), "{revoked_first}");
     }
 }
 
@@ -209,7 +209,7 @@ fn revoking_a_ticket_drops_no_board_because_of_a_wrong_clock_and_no_voter() {
     }
 }
 
-/// A board that has not heard of the revocation lets the holder of the ticket in.
+/// A board that has not received the revocation admits the holder of the ticket.
 #[test]
 fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the_news_comes() {
     let host = board(1, |_| ());
@@ -225,12 +225,12 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
         [joined(&late), revoked(REVOKED), joined(&early)],
     ];
     let mut views = Vec::new();
-    for (nth, news) in orders.into_iter().enumerate() {
+    for (nth, updates) in orders.into_iter().enumerate() {
         let mut bench = after_the_revocation();
         let two = bench.peers[1];
-        // The operator has revoked it twice, and the later date came first.
+        // The operator has revoked the ticket twice, and the later date arrived first.
         bench.facts(1_999, two, revoked(REVOKED + 9));
-        for fact in news {
+        for fact in updates {
             assert_eq!(misbehaved(&bench.facts(2_000, two, fact)), None);
         }
         let known = [&early, &late].map(|it| bench.around.members.get(&it.id()).is_some());
@@ -239,7 +239,7 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
         let sent_away =
             |notice: &Notice| matches!(notice, Notice::CameTooLate(node, _) if *node == late.id());
         assert_eq!(bench.membership.take_notices().iter().any(sent_away), nth != 1);
-        let reported = bench.news().contains(&(two, revoked(REVOKED)));
+        let reported = bench.flush_outbox().contains(&(two, revoked(REVOKED)));
         assert_eq!(
             reported,
             nth == 1,
@@ -251,13 +251,13 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
 
 #[test]
 fn boards_that_came_before_and_after_a_revocation_agree() {
-    let (mut before, mut after) = (Bench::new(3), Bench::new(3));
+    let (mut before, mut after) = (Fixture::new(3), Fixture::new(3));
     let [one, two, _] = before.peers[..] else { panic!() };
     after.around.members.remove(&one);
     assert_ne!(before.around.members.view_hash(), after.around.members.view_hash());
     let mesh = before.around.ctx(0).me.belonging.mesh;
     for (bench, at) in [(&mut before, 5), (&mut after, 6)] {
-        // The operator revoked it twice, and each board hears another revocation first.
+        // The operator revoked the board twice, and each board receives a different revocation first.
         let revocation = Revocation { mesh, target: Revoked::Node(one), at };
         let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
         bench.facts(2_000, two, Fact::Revoked(Box::new(signed)));
@@ -282,13 +282,13 @@ fn chosen(master: NodeId, term: u64, number: u64, rows: Vec<Row>) -> Announcemen
 
 #[test]
 fn a_newer_table_is_passed_on_and_a_new_master_is_reported_once() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let mut reported = |term, number| {
         let announcement = chosen(one, term, number, vec![]);
         let effects = bench.facts(2_000, two, Fact::Chosen(Box::new(announcement)));
         let names = matches!(&effects[..], [Effect::Event(Event::MasterIs { .. })]);
-        (names, bench.membership.take_notices().len(), bench.news().len())
+        (names, bench.membership.take_notices().len(), bench.flush_outbox().len())
     };
     assert_eq!(reported(1, 1), (true, 1, 2));
     assert_eq!(reported(1, 2), (false, 1, 2));
@@ -298,36 +298,36 @@ fn a_newer_table_is_passed_on_and_a_new_master_is_reported_once() {
 
 #[test]
 fn a_master_tells_the_boards_of_a_new_row_directly() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let me = bench.me;
     let [far, unlinked, other] = [30, 31, 32].map(|number| bench.around.peer(number));
     bench.around.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_000));
     let before = row("db", other, None);
     let first = chosen(me, 1, 1, vec![before.clone()]);
     bench.act(2_000, |m, ctx| m.announce(ctx, first.into(), None));
-    bench.news();
+    bench.flush_outbox();
     let rows = vec![before, row("kv", far, Some(unlinked))];
     let next = chosen(me, 1, 2, rows.clone());
     bench.act(3_000, |m, ctx| m.announce(ctx, next.into(), None));
-    let reported = to(&bench.news());
+    let reported = to(&bench.flush_outbox());
     assert!(reported.contains(&far) && !reported.contains(&other), "{reported:?}");
     assert_eq!(
         [far, unlinked, other].map(|n| bench.around.links.requested_until(&n)),
         [at(8_000), at(8_000), at(0)]
     );
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let sender = bench.peers[0];
     let far = bench.around.peer(30);
     bench.around.knows(1, vec![]);
     bench.act(3_000, |m, ctx| m.announce(ctx, chosen(sender, 1, 2, rows).into(), Some(sender)));
-    assert!(!to(&bench.news()).contains(&far), "only the master tells them directly");
+    assert!(!to(&bench.flush_outbox()).contains(&far), "only the master tells them directly");
 }
 
 #[test]
 fn a_board_with_an_older_table_gets_the_newest_one_now_and_then() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
-    let reported = |bench: &mut Bench, ms| bench.sent(ms, |m, ctx| m.tell_table(ctx, peer)).len();
+    let reported = |bench: &mut Fixture, ms| bench.sent(ms, |m, ctx| m.send_table(ctx, peer)).len();
     assert_eq!(reported(&mut bench, 2_000), 0, "there is no table");
     bench.around.knows(1, vec![]);
     assert_eq!(reported(&mut bench, 2_000), 1);
@@ -341,7 +341,7 @@ fn a_board_with_an_older_table_gets_the_newest_one_now_and_then() {
 
 #[test]
 fn only_its_own_board_can_say_where_a_service_runs() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let serving = |node, stamp| Serving {
         instance: Instance { service: row("kv", one, None).service, ordinal: 0 },
@@ -361,22 +361,22 @@ fn only_its_own_board_can_say_where_a_service_runs() {
         ))
     };
     let knows =
-        |bench: &Bench| bench.around.directory.serving(&serving(one, 0).instance).map(|s| s.stamp);
+        |bench: &Fixture| bench.around.directory.serving(&serving(one, 0).instance).map(|s| s.stamp);
     bench.around.knows(1, vec![Row { epoch: Epoch(3), ..row("kv", one, None) }]);
-    // The seed of a board's key is 10 and its number.
+    // The seed of a board's key is 10 plus its number.
     assert_eq!(misbehaved(&bench.facts(2_000, two, sealed(one, 1, 12))), Some(two));
     let stranger = board(9, |_| ()).id();
     bench.facts(2_000, two, sealed(stranger, 1, 19));
-    assert_eq!((knows(&bench), bench.news()), (None, vec![]));
+    assert_eq!((knows(&bench), bench.flush_outbox()), (None, vec![]));
     bench.facts(2_000, two, sealed(one, 2, 11));
-    assert_eq!((knows(&bench), bench.news().len()), (Some(2), 2));
+    assert_eq!((knows(&bench), bench.flush_outbox().len()), (Some(2), 2));
     bench.facts(2_000, two, sealed(one, 1, 11));
-    assert_eq!((knows(&bench), bench.news().len()), (Some(2), 0), "the statement is older");
+    assert_eq!((knows(&bench), bench.flush_outbox().len()), (Some(2), 0), "the statement is older");
 }
 
 #[test]
 fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, three] = bench.peers[..] else { panic!() };
     let alert = |incarnation, by| Fact::Alert { subject: one, incarnation, by };
     let stranger = board(9, |_| ()).id();
@@ -389,7 +389,7 @@ fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
     );
     let suspected = [Effect::Event(Event::Suspected { node: one, by: two })];
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), suspected);
-    let reported = to(&bench.news());
+    let reported = to(&bench.flush_outbox());
     assert!(reported.contains(&two) && !reported.contains(&three), "{reported:?}");
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), []);
     bench.around.members.set_standing(&one, Standing::Down, at(2_001));
@@ -398,7 +398,7 @@ fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
 
 #[test]
 fn a_member_is_declared_down_only_at_the_named_incarnation() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let down = |incarnation| Fact::Down { subject: one, incarnation };
     assert_eq!(bench.facts(2_000, two, down(Incarnation(2))), []);
@@ -412,7 +412,7 @@ fn a_member_is_declared_down_only_at_the_named_incarnation() {
 
 #[test]
 fn a_suspected_board_refutes_alerts_against_its_present_incarnation() {
-    let mut bench = Bench::new(2);
+    let mut bench = Fixture::new(2);
     let (me, peer) = (bench.me, bench.peers[0]);
     let mut refutes = |fact| {
         let effects = bench.facts(2_000, peer, fact);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_probe_is_answered_with_its_number() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
     let view = bench.around.ctx(0).view_hash();
     let sent = bench.sent(2_000, |m, ctx| m.on_probe(ctx, peer, Probe { seq: 77, view }));
@@ -13,7 +13,7 @@ fn a_probe_is_answered_with_its_number() {
 
 #[test]
 fn a_lost_link_to_a_living_member_makes_this_board_ask_the_others() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [lost, others @ ..] = &bench.peers[..] else { panic!() };
     let (lost, others) = (*lost, others.to_vec());
     let asks = bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost));
@@ -24,7 +24,7 @@ fn a_lost_link_to_a_living_member_makes_this_board_ask_the_others() {
         let Message::Ask(ask) = message else { panic!("{message:?}") };
         assert_eq!((ask.subject, ask.at, &ask.route[..]), (lost, 1, &[bench.me, to][..]));
     }
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     bench.around.members.set_standing(&lost, Standing::Down, at(1_500));
     assert_eq!(
         bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost)),
@@ -35,12 +35,12 @@ fn a_lost_link_to_a_living_member_makes_this_board_ask_the_others() {
 
 #[test]
 fn facts_that_wait_for_a_lost_link_are_dropped() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
     let fact = Fact::Down { subject: peer, incarnation: FIRST };
     bench.membership.outbox.push(peer, fact, at(1_500));
     bench.act(2_000, |m, ctx| m.on_link_lost(ctx, peer));
-    assert_eq!(bench.news(), []);
+    assert_eq!(bench.flush_outbox(), []);
 }
 
 fn ask(route: &[NodeId], at: u8, subject: NodeId) -> Ask {
@@ -49,7 +49,7 @@ fn ask(route: &[NodeId], at: u8, subject: NodeId) -> Ask {
 
 #[test]
 fn a_question_travels_only_along_its_route() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
     let sent = bench.sent(2_000, |m, ctx| m.on_ask(ctx, one, ask(&[one, me, two], 1, three)));
@@ -66,27 +66,27 @@ fn a_question_travels_only_along_its_route() {
 }
 
 #[test]
-fn an_observer_vouches_at_once_if_it_has_just_heard_the_member_or_probes_first() {
-    let mut bench = Bench::new(3);
+fn an_observer_confirms_a_member_at_once_after_a_recent_ack_or_probes_first() {
+    let mut bench = Fixture::new(3);
     let [one, _, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
     let seq = bench.seq(three);
     bench.ack(1_100, three, seq);
     let question = Ask { fresh_ms: 150, ..ask(&[one, me], 1, three) };
-    let says = |heard_ms| {
+    let answer = |heard_ms| {
         let route = List::capped([one, me]);
         (one, Message::Answer(Answer { seq: 5, subject: three, heard_ms, route, at: 0 }))
     };
-    // The answered probe left at 1 s.
+    // The answered probe was sent at 1 s.
     let sent = bench.sent(1_150, |m, ctx| m.on_ask(ctx, one, question.clone()));
-    assert_eq!(sent, [says(150)]);
+    assert_eq!(sent, [answer(150)]);
     let sent = bench.sent(1_151, |m, ctx| m.on_ask(ctx, one, question.clone()));
     let [(to, Message::Probe(probe))] = sent[..] else { panic!("{sent:?}") };
     assert_eq!(to, three);
     let view = bench.around.ctx(0).view_hash();
     let ack = ProbeAck { seq: probe.seq, view };
     let sent = bench.sent(1_300, |m, ctx| m.on_probe_ack(ctx, three, ack));
-    assert_eq!(sent, [says(149)]);
+    assert_eq!(sent, [answer(149)]);
     assert_eq!(
         bench.sent(1_301, |m, ctx| m.on_probe_ack(ctx, three, ack)),
         [],
@@ -97,12 +97,12 @@ fn an_observer_vouches_at_once_if_it_has_just_heard_the_member_or_probes_first()
 
 #[test]
 fn an_older_answer_counts_if_the_question_allows_it() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, _, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
     let seq = bench.seq(three);
     bench.ack(1_100, three, seq);
-    let answered = |bench: &mut Bench, ms, fresh_ms| {
+    let answered = |bench: &mut Fixture, ms, fresh_ms| {
         let ask = Ask { fresh_ms, ..ask(&[one, me], 1, three) };
         let sent = bench.sent(ms, |m, ctx| m.on_ask(ctx, one, ask));
         let old = u32::try_from(ms - 1_000).unwrap();
@@ -112,20 +112,20 @@ fn an_older_answer_counts_if_the_question_allows_it() {
     assert!(!answered(&mut bench, 1_700, 699));
     assert!(answered(&mut bench, 4_750, u32::MAX), "three quarters of the longest timeout");
     assert!(!answered(&mut bench, 4_751, u32::MAX));
-    // An observer that misses the member itself cannot vouch.
+    // An observer that has lost contact itself cannot confirm the member.
     bench.act(2_000, |m, ctx| m.on_link_lost(ctx, three));
     assert!(!answered(&mut bench, 2_000, 1_000));
 }
 
 #[test]
 fn a_question_that_comes_after_a_probe_has_left_waits_for_the_next_one() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, _, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
     // The probe of 1 s is in transit.
     bench.act(1_100, |m, ctx| m.on_ask(ctx, one, ask(&[one, me], 1, three)));
     let view = bench.around.ctx(0).view_hash();
-    let acked = |bench: &mut Bench, ms, seq| {
+    let acked = |bench: &mut Fixture, ms, seq| {
         let sent = bench.sent(ms, |m, ctx| m.on_probe_ack(ctx, three, ProbeAck { seq, view }));
         sent.into_iter().any(|(to, it)| to == one && matches!(it, Message::Answer(_)))
     };
@@ -140,7 +140,7 @@ fn a_question_that_comes_after_a_probe_has_left_waits_for_the_next_one() {
 #[test]
 fn a_suspicion_from_long_before_the_isolation_stays() {
     for (before, stays) in [(2_001, true), (2_000, false)] {
-        let mut bench = Bench::new(4);
+        let mut bench = Fixture::new(4);
         let [one, two, three, four] = bench.peers[..] else { panic!() };
         let alert = Fact::Alert { subject: one, incarnation: FIRST, by: four };
         bench.facts(4_000 - before, four, alert);
@@ -161,7 +161,7 @@ fn a_suspicion_from_long_before_the_isolation_stays() {
 }
 
 /// How long after a lost link a board raises an alert. The `living` boards answer its probes.
-fn alert_delay(bench: &mut Bench, lost: NodeId, living: &[NodeId]) -> u64 {
+fn alert_delay(bench: &mut Fixture, lost: NodeId, living: &[NodeId]) -> u64 {
     for peer in living {
         bench.ack(2_000, *peer, 1);
     }
@@ -180,9 +180,9 @@ fn alert_delay(bench: &mut Bench, lost: NodeId, living: &[NodeId]) -> u64 {
 }
 
 #[test]
-fn without_another_observer_that_could_vouch_the_alert_comes_early() {
+fn without_another_observer_the_alert_comes_early() {
     let bench = |silent: &[usize], doubt: &[usize]| {
-        let mut bench = Bench::new(4);
+        let mut bench = Fixture::new(4);
         let peers = bench.peers.clone();
         let (me, lost) = (bench.me, peers[0]);
         for other in silent {
@@ -206,7 +206,7 @@ fn without_another_observer_that_could_vouch_the_alert_comes_early() {
 
 #[test]
 fn strangers_do_not_count_as_observers() {
-    let mut bench = Bench::new(4);
+    let mut bench = Fixture::new(4);
     let (me, lost, via) = (bench.me, bench.peers[0], bench.peers[1]);
     for number in [20, 21] {
         let stranger = board(number, |_| ()).id();
@@ -218,29 +218,29 @@ fn strangers_do_not_count_as_observers() {
 
 #[test]
 fn a_question_says_how_old_an_ack_may_be() {
-    let mut bench = Bench::new(3);
-    let asks = |bench: &mut Bench, ms, what: fn(&mut Membership, &mut CallContext<'_>, NodeId)| {
+    let mut bench = Fixture::new(3);
+    let asks = |bench: &mut Fixture, ms, call: fn(&mut Membership, &mut CallContext<'_>, NodeId)| {
         let one = bench.peers[0];
-        let sent = bench.sent(ms, |m, ctx| what(m, ctx, one));
+        let sent = bench.sent(ms, |m, ctx| call(m, ctx, one));
         let fresh = |(_, message): (NodeId, Message)| match message {
             Message::Ask(ask) if ask.subject == one => Some(ask.fresh_ms),
             _ => None,
         };
         sent.into_iter().filter_map(fresh).collect::<Vec<_>>()
     };
-    // The first probe left within the first second, and a new link has a timeout of 3 s.
+    // The first probe was sent within the first second, and a new link has a timeout of 3 s.
     let missed = asks(&mut bench, 4_000, |m, ctx, _| m.handle_timeout(ctx));
     assert_eq!(missed, [2_250; 2]);
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     assert_eq!(asks(&mut bench, 2_000, |m, ctx, one| m.on_link_lost(ctx, one)), [0; 2]);
 }
 
 /// A board that observes four of forty others, and these four.
-fn in_rings() -> (Bench, Vec<NodeId>) {
-    let mut bench = Bench::new(40);
+fn in_rings() -> (Fixture, Vec<NodeId>) {
+    let mut bench = Fixture::new(40);
     let watched = bench.membership.rings.watched_by(&bench.me).to_vec();
     assert_eq!(watched.len(), rings::RINGS);
-    bench.news();
+    bench.flush_outbox();
     (bench, watched)
 }
 
@@ -249,13 +249,13 @@ fn if_many_are_suspected_a_board_observes_the_members_behind_them() {
     let (mut bench, watched) = in_rings();
     let others = bench.peers.iter().copied().filter(|node| !watched.contains(node));
     let by: Vec<NodeId> = others.take(2).collect();
-    let suspect_by = |bench: &mut Bench, ms, subject, by: &[NodeId]| {
+    let suspect_by = |bench: &mut Fixture, ms, subject, by: &[NodeId]| {
         for by in by.iter().copied() {
             bench.facts(ms, by, Fact::Alert { subject, incarnation: FIRST, by });
         }
         bench.act(ms + 100, Membership::handle_timeout);
     };
-    let suspect = |bench: &mut Bench, ms, subject| suspect_by(bench, ms, subject, &by);
+    let suspect = |bench: &mut Fixture, ms, subject| suspect_by(bench, ms, subject, &by);
     // 41 boards are up, and five are less than an eighth.
     let others = bench.peers.iter().filter(|node| !watched.contains(node) && !by.contains(node));
     let two: Vec<NodeId> = others.take(2).copied().collect();
@@ -295,7 +295,7 @@ fn if_many_are_suspected_a_board_observes_the_members_behind_them() {
 
 #[test]
 fn questions_about_a_silent_member_are_limited_in_number_and_time() {
-    let mut bench = Bench::new(2);
+    let mut bench = Fixture::new(2);
     let [one, two] = bench.peers[..] else { panic!() };
     let me = bench.me;
     for _ in 0..9 {
@@ -310,7 +310,7 @@ fn questions_about_a_silent_member_are_limited_in_number_and_time() {
 
 #[test]
 fn an_answer_travels_back_and_postpones_the_alert() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, three] = bench.peers[..] else { panic!() };
     let me = bench.me;
     let answer = |route: [NodeId; 3], at| {
@@ -326,7 +326,7 @@ fn an_answer_travels_back_and_postpones_the_alert() {
         assert_eq!(misbehaved(&effects), Some(from), "{route:?}");
     }
     bench.act(2_000, |m, ctx| m.on_link_lost(ctx, three));
-    let silent = |bench: &Bench| bench.membership.watch(&three).unwrap().is_silent();
+    let silent = |bench: &Fixture| bench.membership.watch(&three).unwrap().is_silent();
     assert!(silent(&bench));
     bench.act(2_050, |m, ctx| m.on_answer(ctx, one, answer([me, one, two], 0)));
     assert!(silent(&bench), "the observer heard the member before the link was lost");
@@ -336,28 +336,28 @@ fn an_answer_travels_back_and_postpones_the_alert() {
 
 #[test]
 fn a_suspected_member_that_answers_hears_of_the_alert() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let alert = Fact::Alert { subject: one, incarnation: FIRST, by: two };
     bench.facts(1_000, two, alert.clone());
-    bench.news();
+    bench.flush_outbox();
     let seq = bench.seq(one);
     bench.ack(1_100, one, seq + 5);
-    assert_eq!(bench.news(), [], "this answers no probe");
+    assert_eq!(bench.flush_outbox(), [], "this answers no probe");
     bench.ack(1_100, one, seq);
-    assert_eq!(bench.news(), [(one, alert)]);
+    assert_eq!(bench.flush_outbox(), [(one, alert)]);
 }
 
 #[test]
 fn a_board_does_not_declare_a_member_down_that_it_hears() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [one, two, three] = bench.peers[..] else { panic!() };
     for (by, subject) in [(two, one), (one, two)] {
         bench.facts(1_050, three, Fact::Alert { subject, incarnation: FIRST, by });
     }
     let seq = bench.seq(one);
     bench.ack(1_100, one, seq);
-    let downs = |bench: &mut Bench, ms| {
+    let downs = |bench: &mut Fixture, ms| {
         let effects = bench.act(ms, Membership::handle_timeout);
         let down = |effect| match effect {
             Effect::Event(Event::MemberDown { node, alerters: 1, .. }) => Some(node),
@@ -375,9 +375,9 @@ fn a_board_does_not_declare_a_member_down_that_it_hears() {
 
 #[test]
 fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
-    let mut bench = Bench::new(4);
+    let mut bench = Fixture::new(4);
     let peers = bench.peers.clone();
-    let lose = |bench: &mut Bench, node: NodeId| {
+    let lose = |bench: &mut Fixture, node: NodeId| {
         bench.around.links.on_disconnected(&node, "gone".to_owned(), at(1_000));
         bench.act(1_000, |m, ctx| m.on_link_lost(ctx, node));
         bench.act(1_000, Membership::handle_timeout)
@@ -391,10 +391,10 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
         matches!(e, Effect::Event(Event::Isolated { silent: 3, of: 4, isolated: true }))
     };
     assert!(bench.membership.is_isolated() && effects.iter().any(isolated));
-    assert!(bench.membership.withholds(&bench.around.ctx(30_999)));
-    assert!(!bench.membership.withholds(&bench.around.ctx(31_000)), "it still hears one board");
+    assert!(bench.membership.withholds_verdicts(&bench.around.ctx(30_999)));
+    assert!(!bench.membership.withholds_verdicts(&bench.around.ctx(31_000)), "it still hears one board");
     bench.around.links.on_disconnected(&peers[3], "gone".to_owned(), at(1_000));
-    assert!(bench.membership.withholds(&bench.around.ctx(31_000)), "it hears nobody");
+    assert!(bench.membership.withholds_verdicts(&bench.around.ctx(31_000)), "it hears nobody");
     let seq = bench.seq(peers[0]);
     bench.ack(1_200, peers[0], seq);
     let effects = bench.act(1_200, Membership::handle_timeout);
@@ -402,7 +402,7 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
         matches!(e, Effect::Event(Event::Isolated { silent: 2, of: 4, isolated: false }))
     };
     assert!(!bench.membership.is_isolated() && effects.iter().any(over), "{effects:?}");
-    let mut small = Bench::new(2);
+    let mut small = Fixture::new(2);
     for peer in peers[..2].iter() {
         lose(&mut small, *peer);
     }
@@ -411,7 +411,7 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
 
 #[test]
 fn the_wait_of_a_suspicion_starts_again_on_an_isolated_board() {
-    let mut bench = Bench::new(4);
+    let mut bench = Fixture::new(4);
     let [one, two, three, four] = bench.peers[..] else { panic!() };
     bench.facts(1_000, two, Fact::Alert { subject: one, incarnation: FIRST, by: two });
     for peer in [two, three, four] {
@@ -426,7 +426,7 @@ fn the_wait_of_a_suspicion_starts_again_on_an_isolated_board() {
 #[test]
 fn slow_links_lengthen_the_wait_up_to_five_times() {
     let slowness = |rtts: &[u64]| {
-        let mut bench = Bench::new(rtts.len() as u8);
+        let mut bench = Fixture::new(rtts.len() as u8);
         for (peer, ms) in bench.peers.clone().into_iter().zip(rtts) {
             let sent = bench.membership.watches[&peer].watch.due(&bench.membership.timing);
             assert!(sent > at(1_000), "a probe is on its way");
@@ -444,16 +444,16 @@ fn slow_links_lengthen_the_wait_up_to_five_times() {
 
 #[test]
 fn a_former_successor_is_observed_for_ten_more_seconds() {
-    let mut bench = Bench::new(rings::FULL_MESH_MAX as u8 - 1);
+    let mut bench = Fixture::new(rings::FULL_MESH_MAX as u8 - 1);
     // With more members, everyone observes four.
     for number in 20..30 {
-        bench.around.remembers(number);
+        bench.around.add_member(number);
     }
     bench.membership.rings_stale = true;
     bench.act(2_000, Membership::handle_timeout);
     let watched = bench.membership.rings.watched_by(&bench.me).to_vec();
     assert_eq!(watched.len(), rings::RINGS);
-    let until = |bench: &Bench, node| bench.membership.watches.get(node).map(|w| w.until);
+    let until = |bench: &Fixture, node| bench.membership.watches.get(node).map(|w| w.until);
     for node in &watched {
         assert_eq!(until(&bench, node), Some(Time::NEVER));
     }
@@ -475,7 +475,7 @@ fn a_former_successor_is_observed_for_ten_more_seconds() {
 
 #[test]
 fn the_rings_of_a_large_mesh_follow_the_list_at_most_once_a_second() {
-    let mut bench = Bench::new(rings::FULL_MESH_MAX as u8);
+    let mut bench = Fixture::new(rings::FULL_MESH_MAX as u8);
     let known = bench.membership.watches.len();
     for number in 20..40 {
         bench.around.peer(number);
@@ -491,7 +491,7 @@ fn the_rings_of_a_large_mesh_follow_the_list_at_most_once_a_second() {
 
 #[test]
 fn a_small_mesh_has_each_new_member_in_its_rings_at_once() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     for ms in [2_000, 2_001] {
         let new = bench.around.peer((ms % 100) as u8 + 2);
         bench.membership.rings_stale = true;
@@ -502,7 +502,7 @@ fn a_small_mesh_has_each_new_member_in_its_rings_at_once() {
 
 #[test]
 fn an_observer_without_a_link_is_asked_over_others() {
-    let mut bench = Bench::new(3);
+    let mut bench = Fixture::new(3);
     let [lost, unlinked, via] = bench.peers[..] else { panic!() };
     bench.around.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_500));
     let asks = bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost));
@@ -519,10 +519,10 @@ fn an_observer_without_a_link_is_asked_over_others() {
 
 #[test]
 fn an_observer_that_can_ask_nobody_alerts_early() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let lost = bench.peers[0];
     assert_eq!(bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost)), []);
-    let silent_from = |bench: &mut Bench, ms| {
+    let silent_from = |bench: &mut Fixture, ms| {
         bench.act(ms, Membership::handle_timeout);
         bench.membership.suspicions.get(&lost).is_some()
     };
@@ -530,11 +530,11 @@ fn an_observer_that_can_ask_nobody_alerts_early() {
     assert!(silent_from(&mut bench, 2_600));
 }
 
-/// A board that all others refused for a while must not declare one of them down as soon as it hears them
-/// again: the others would believe it for some seconds.
+/// A board that all other boards refused for a while must not declare one of them down as soon as it has contact again.
+/// The other boards would accept that verdict for some seconds.
 #[test]
 fn when_the_isolation_ends_suspicions_of_that_time_are_dropped() {
-    let mut bench = Bench::new(4);
+    let mut bench = Fixture::new(4);
     let [one, two, three, four] = bench.peers[..] else { panic!() };
     for peer in [one, two, three] {
         bench.act(2_000, |m, ctx| m.on_link_lost(ctx, peer));
@@ -543,7 +543,7 @@ fn when_the_isolation_ends_suspicions_of_that_time_are_dropped() {
         bench.act(ms, Membership::handle_timeout);
     }
     assert!(bench.membership.suspicions.get(&one).is_some_and(|s| s.by.len() == 1));
-    // Another board misses the member too.
+    // Another board has lost contact with the member too.
     bench.facts(9_000, four, Fact::Alert { subject: two, incarnation: FIRST, by: four });
     for peer in [three, four] {
         let next = bench.membership.watches[&peer].watch.clone().probe_now(at(60_000));
@@ -559,7 +559,7 @@ fn when_the_isolation_ends_suspicions_of_that_time_are_dropped() {
 /// A copy of a peer's SD card: the probes of two boards arrive under one identity.
 #[test]
 fn a_peer_whose_key_two_boards_use_is_reported_and_gets_no_answer() {
-    let mut bench = Bench::new(1);
+    let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
     let (record, joined) = (board(1, |_| ()).record().clone(), board(1, |_| ()).joined());
     bench.act(1_000, |m, ctx| m.on_admitted(ctx, peer, record.clone(), joined.clone()));

@@ -42,7 +42,7 @@ fn ten_busy_seconds_add_an_instance_and_an_idle_minute_removes_it() {
 }
 
 #[test]
-fn a_flash_crowd_doubles_the_replicas_until_they_carry_it() {
+fn a_load_spike_doubles_the_replicas_until_they_suffice() {
     let crowd = |second| if second < 100 { 400 } else { 4000 };
     assert_eq!(changes(service(1), crowd), [(110, 2), (116, 4), (122, 8)]);
 }

@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::parts::failover::tests::active::{assigned, assignment, begins, fails, running};
-use crate::parts::failover::tests::{Bench, kv, state};
+use crate::parts::failover::tests::{Fixture, kv, state};
 
-fn holds(bench: &mut Bench, epoch: u64, seq: u64) {
+fn holds(bench: &mut Fixture, epoch: u64, seq: u64) {
     let two = bench.two;
     bench.around.holdings.confirm(&kv(), two, state(epoch, seq));
 }
 
 /// What this board claims about its row at that time.
-fn claims(bench: &mut Bench, ms: u64) -> Option<Claimed> {
+fn claims(bench: &mut Fixture, ms: u64) -> Option<Claimed> {
     let assignment = &bench.failover.assignments[&kv()];
     bench.failover.claim_of(&bench.around.ctx(ms), None, assignment)
 }
@@ -37,11 +37,11 @@ fn a_standby_that_holds_a_state_of_this_epoch_is_ready() {
 fn an_unready_standby_is_replaced_sooner_and_one_that_stores_nothing_after_ten_seconds() {
     let (mut bench, row) = running(true, |row| row.ready = false);
     let one = bench.one;
-    // It was heard at 100.
+    // The last grant of the standby came at 100 ms.
     assert_eq!(claims(&mut bench, 1_100), None);
     assert_eq!(claims(&mut bench, 1_101), Some(Claimed::NeedStandby));
-    bench.around.holdings.note_unable(&kv(), one, at(5_000));
-    let unable = |bench: &mut Bench, ms| {
+    bench.around.holdings.record_unable(&kv(), one, at(5_000));
+    let unable = |bench: &mut Fixture, ms| {
         bench.grant(ms, one, &row);
         claims(bench, ms)
     };
@@ -66,7 +66,7 @@ fn a_standby_that_left_or_is_drained_is_replaced_at_once() {
 }
 
 #[test]
-fn filling_a_board_that_is_gone_is_aborted() {
+fn the_first_copy_to_a_board_that_is_gone_is_aborted() {
     let (mut bench, _) = running(true, |_| ());
     let two = bench.two;
     assignment(&mut bench).row.fill = Some(two);
@@ -77,13 +77,13 @@ fn filling_a_board_that_is_gone_is_aborted() {
     bench.around.members.set_standing(&two, Standing::Left, at(250));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::AbortFill));
     bench.around.members.set_standing(&two, Standing::Up, at(250));
-    bench.around.holdings.note_unable(&kv(), two, at(0));
+    bench.around.holdings.record_unable(&kv(), two, at(0));
     assert_eq!(claims(&mut bench, 10_000), None);
     assert_eq!(claims(&mut bench, 10_001), Some(Claimed::AbortFill));
 }
 
 #[test]
-fn a_fill_is_aborted_if_the_standby_is_useful_again() {
+fn a_replacement_is_aborted_if_the_standby_is_usable_again() {
     let claims = |change: fn(&mut Row), held: bool, granted: bool| {
         let (mut bench, row) = running(true, |_| ());
         let (one, two) = (bench.one, bench.two);
@@ -158,7 +158,7 @@ fn a_removed_service_counts_as_stopped_only_when_no_forgotten_shim_can_run_it() 
 
 #[test]
 fn a_service_that_cannot_begin_names_a_newer_state_than_the_row() {
-    let says = |own: (u64, u64), failed: bool| {
+    let claim_with = |own: (u64, u64), failed: bool| {
         let (mut bench, row) = assigned(true, |_| ());
         bench.around.holdings.put(&kv(), state(own.0, own.1));
         begins(&mut bench, 100, &row);
@@ -167,9 +167,9 @@ fn a_service_that_cannot_begin_names_a_newer_state_than_the_row() {
         }
         claims(&mut bench, 300)
     };
-    assert_eq!(says((2, 41), true), Some(Claimed::Begins(state(2, 41))));
-    assert_eq!(says((2, 41), false), None);
-    assert_eq!(says((2, 40), true), None, "the row names this state already");
+    assert_eq!(claim_with((2, 41), true), Some(Claimed::Begins(state(2, 41))));
+    assert_eq!(claim_with((2, 41), false), None);
+    assert_eq!(claim_with((2, 40), true), None, "the row names this state already");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_third_board_is_asked_for_if_both_boards_failed() {
 
 #[test]
 fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants() {
-    let switches = |change: fn(&mut Bench)| {
+    let switches = |change: fn(&mut Fixture)| {
         let (mut bench, _) = running(true, |_| ());
         let two = bench.two;
         let master = bench.around.peer(5);
@@ -209,7 +209,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
         let one = bench.one;
         bench.around.holdings.confirm(&kv(), one, state(3, 5));
         change(&mut bench);
-        let effects = bench.act(300, |f, ctx, snapshot| f.switch_if_filled(ctx, snapshot, &kv()));
+        let effects = bench.act(300, |f, ctx, snapshot| f.switch_if_copied(ctx, snapshot, &kv()));
         let writes = |e: &Effect| {
             matches!(e, Effect::Persist { record: Record::Switching { revision: 9, .. }, .. })
         };
@@ -218,7 +218,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
     assert!(!switches(|_| ()), "it holds no state");
     assert!(!switches(|bench| holds(bench, 3, 4)));
     assert!(!switches(|bench| holds(bench, 2, 40)));
-    let filled = |bench: &mut Bench| holds(bench, 3, 5);
+    let filled = |bench: &mut Fixture| holds(bench, 3, 5);
     assert!(switches(filled));
     assert!(
         !switches(|bench| {
@@ -242,6 +242,6 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
     );
     let (mut bench, _) = running(true, |_| ());
     holds(&mut bench, 3, 5);
-    bench.act(300, |f, ctx, snapshot| f.switch_if_filled(ctx, snapshot, &kv()));
+    bench.act(300, |f, ctx, snapshot| f.switch_if_copied(ctx, snapshot, &kv()));
     assert!(assignment(&mut bench).switch.recording_for.is_none(), "no board is being filled");
 }

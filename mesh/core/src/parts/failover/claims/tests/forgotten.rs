@@ -1,22 +1,22 @@
-//! How an active lets a forgotten board go.
+//! How an active drops a board from its row after an operator has run `forget` for that board.
 
 use super::*;
 use crate::parts::failover::tests::active::{assigned, assignment, running};
-use crate::parts::failover::tests::{Bench, kv};
+use crate::parts::failover::tests::{Fixture, kv};
 
-fn forget(bench: &mut Bench, node: NodeId) {
+fn forget(bench: &mut Fixture, node: NodeId) {
     bench.around.members.forget(node, run(1), at(250));
-    bench.act(250, |f, ctx, _| f.note_forgotten(ctx));
+    bench.act(250, |f, ctx, _| f.record_forgotten(ctx));
 }
 
 /// Whether this board begins to persist that its standby does not count.
-fn switches(bench: &mut Bench, ms: u64) -> bool {
+fn switches(bench: &mut Fixture, ms: u64) -> bool {
     let effects = bench.act(ms, Failover::handle_timeout);
     effects.iter().any(|it| matches!(it, Effect::Persist { record: Record::Switching { .. }, .. }))
 }
 
-fn switch_is_durable(bench: &mut Bench, ms: u64) {
-    bench.act(ms, |f, ctx, _| f.on_kept(ctx, DurablePromise::Switching(kv(), 9)));
+fn switch_is_durable(bench: &mut Fixture, ms: u64) {
+    bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::Switching(kv(), 9)));
 }
 
 #[test]

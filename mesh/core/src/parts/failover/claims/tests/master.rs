@@ -3,43 +3,43 @@
 use super::*;
 use crate::base::id::{OpId, PublicKey};
 use crate::interface::io::Event;
-use crate::parts::failover::tests::{Bench, kv, state};
+use crate::parts::failover::tests::{Fixture, kv, state};
 use crate::service::order::Action;
 use crate::service::order::samples::order;
 
 /// The master of a mesh in which another board runs `kv`, a third one stands by, and a fourth one is free.
-struct MasterBench {
-    bench: Bench,
+struct MasterFixture {
+    bench: Fixture,
     row: Row,
     free: NodeId,
 }
 
-fn master(stateful: bool, change: impl FnOnce(&mut Row, &Bench)) -> MasterBench {
-    let mut bench = Bench::new();
+fn master(stateful: bool, change: impl FnOnce(&mut Row, &Fixture)) -> MasterFixture {
+    let mut bench = Fixture::new();
     let free = bench.around.peer(3);
     let spec = bench.runs(stateful);
     bench.leads(600_000);
     let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
     change(&mut row, &bench);
     bench.follows(0, vec![row.clone()]);
-    MasterBench { bench, row, free }
+    MasterFixture { bench, row, free }
 }
 
-impl MasterBench {
+impl MasterFixture {
     fn judged(&mut self, ms: u64, from: NodeId, claim: Claimed) -> Option<Row> {
         let row = self.row.clone();
         self.bench.judged(ms, &row, from, claim).map(|row| row.expect("not removed"))
     }
 
-    fn rest(&self, node: NodeId) -> Option<(Duration, SkipReason)> {
-        let of = self.bench.failover.skipped_boards.get(&kv())?;
-        of.get(&node).map(|rest| (rest.lasts, rest.why))
+    fn backoff(&self, node: NodeId) -> Option<(Duration, SkipReason)> {
+        let skipped = self.bench.failover.skipped_boards.get(&kv())?;
+        skipped.get(&node).map(|backoff| (backoff.duration, backoff.why))
     }
 }
 
 #[test]
 fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_notified() {
-    let MasterBench { mut bench, row, .. } = master(true, |row, _| row.ready = false);
+    let MasterFixture { mut bench, row, .. } = master(true, |row, _| row.ready = false);
     let one = bench.one;
     let mut claims = |epoch, revision, change: fn(&mut AuthoritySnapshot)| {
         let claim = Claim { instance: kv(), epoch: Epoch(epoch), revision, claim: Claimed::Ready };
@@ -48,8 +48,8 @@ fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_noti
         bench.act(10, |f, ctx, snapshot| f.on_claim(ctx, snapshot, one, claim));
         bench.snapshot = snapshot;
         let notices = bench.failover.take_notices();
-        let tells = notices.contains(&Notice::Tell(one));
-        (tells, notices.iter().any(|n| matches!(n, Notice::Change(_))))
+        let sends_table = notices.contains(&Notice::Tell(one));
+        (sends_table, notices.iter().any(|n| matches!(n, Notice::Change(_))))
     };
     assert_eq!(claims(3, 9, |_| ()), (false, true));
     assert_eq!(claims(3, 8, |_| ()), (true, false));
@@ -63,7 +63,7 @@ fn a_claim_counts_only_for_the_present_row_and_a_board_with_an_older_one_is_noti
 
 #[test]
 fn a_claim_of_a_board_that_does_not_run_the_instance_is_reported() {
-    let MasterBench { mut bench, row, .. } = master(true, |_, _| ());
+    let MasterFixture { mut bench, row, .. } = master(true, |_, _| ());
     let two = bench.two;
     let claim = |claim| Claim { instance: kv(), epoch: row.epoch, revision: 9, claim };
     for claimed in [Claimed::Ready, Claimed::Lost, Claimed::NeedStandby, Claimed::Restore(row.base)]
@@ -78,7 +78,7 @@ fn a_claim_of_a_board_that_does_not_run_the_instance_is_reported() {
 
 #[test]
 fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
-    let takes = |stateful, ms, change: fn(&mut Row, &Bench)| {
+    let takes = |stateful, ms, change: fn(&mut Row, &Fixture)| {
         let mut m = master(stateful, change);
         m.bench.failover.has_promised(&kv(), m.bench.one, at(1_000));
         let two = m.bench.two;
@@ -104,8 +104,8 @@ fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
     assert!(takes(false, 1_000, |_, _| ()).unwrap().ready, "there is no state to hold");
     let lost = takes(true, 1_000, |row, _| row.lost = true).unwrap();
     assert!(!lost.lost && !lost.released && lost.able.is_none());
-    let said = |row: &mut Row, bench: &Bench| (row.able, row.fill) = (Some(true), Some(bench.me));
-    let next = takes(true, 1_000, said).unwrap();
+    let with_reports = |row: &mut Row, bench: &Fixture| (row.able, row.fill) = (Some(true), Some(bench.me));
+    let next = takes(true, 1_000, with_reports).unwrap();
     assert_eq!(
         (next.able, next.fill),
         (None, Some(before.free)),
@@ -139,7 +139,7 @@ fn a_standby_without_the_program_takes_over_only_to_pass_the_service_on() {
 
 #[test]
 fn a_service_is_removed_when_its_active_has_stopped_it_or_no_promise_binds_its_standby() {
-    let removes = |removing, from: fn(&Bench) -> NodeId, ms| {
+    let removes = |removing, from: fn(&Fixture) -> NodeId, ms| {
         let mut m = master(true, |row, _| (row.retiring, row.removing) = (true, removing));
         m.bench.failover.has_promised(&kv(), m.bench.one, at(1_000));
         let (from, row) = (from(&m.bench), m.row.clone());
@@ -166,26 +166,26 @@ fn a_board_is_filled_if_one_is_needed_and_none_is_being_filled() {
 
 #[test]
 fn a_board_whose_fill_was_aborted_is_skipped_unless_it_died_or_is_drained() {
-    let rests = |change: fn(&mut MasterBench)| {
+    let backoff_after = |change: fn(&mut MasterFixture)| {
         let mut m = master(true, |_, _| ());
         let (one, free) = (m.bench.one, m.free);
         m.row = Row { fill: Some(free), revision: 10, ..m.row };
         m.bench.follows(1, vec![m.row.clone()]);
         change(&mut m);
         assert_eq!(m.judged(10, one, Claimed::AbortFill).map(|row| row.fill), Some(None));
-        m.rest(free)
+        m.backoff(free)
     };
-    let dead = |m: &mut MasterBench| {
+    let dead = |m: &mut MasterFixture| {
         m.bench.around.members.set_standing(&m.free, Standing::Down, at(5));
     };
-    assert_eq!(rests(|_| ()), Some((SKIPPED_FOR, SkipReason::Silent)));
-    assert_eq!(rests(dead), None);
-    let drained = |m: &mut MasterBench| {
+    assert_eq!(backoff_after(|_| ()), Some((SKIPPED_FOR, SkipReason::Silent)));
+    assert_eq!(backoff_after(dead), None);
+    let drained = |m: &mut MasterFixture| {
         let mut announced = m.bench.around.directory.newest().unwrap().clone();
         (announced.table.version.number, announced.table.drained) = (9, vec![m.free]);
         assert!(m.bench.around.directory.put(announced));
     };
-    assert_eq!(rests(drained), None);
+    assert_eq!(backoff_after(drained), None);
 }
 
 #[test]
@@ -199,12 +199,12 @@ fn the_filled_board_becomes_the_standby() {
         if let Some(optional) = optional {
             m.bench
                 .failover
-                .fills
-                .insert(kv(), FillingBoard { node: free, optional, able: Some(true) });
+                .future_standbys
+                .insert(kv(), FutureStandby { node: free, optional, able: Some(true) });
         }
         let row = m.judged(10, one, Claimed::Filled).expect("it was filled");
         assert_eq!((row.standby, row.fill), (Some(free), None));
-        (row.ready, row.able, m.rest(two).is_some())
+        (row.ready, row.able, m.backoff(two).is_some())
     };
     assert_eq!(filled(None, |_| ()), (true, None, true), "the former standby was of no use");
     assert_eq!(filled(Some(false), |_| ()), (true, Some(true), true));
@@ -224,7 +224,7 @@ fn the_filled_board_becomes_the_standby() {
 
 #[test]
 fn claims_of_the_active_about_its_standby_and_its_state_change_the_row() {
-    let changed = |claim, change: fn(&mut Row, &Bench)| {
+    let changed = |claim, change: fn(&mut Row, &Fixture)| {
         let mut m = master(true, change);
         let one = m.bench.one;
         m.judged(10, one, claim).map(|row| (row.ready, row.lost, row.epoch.0, row.previous.0))
@@ -233,7 +233,7 @@ fn claims_of_the_active_about_its_standby_and_its_state_change_the_row() {
     assert_eq!(changed(Claimed::Ready, |_, _| ()), None, "the row says it already");
     assert_eq!(changed(Claimed::Ready, |row, _| (row.ready, row.standby) = (false, None)), None);
     assert_eq!(changed(Claimed::Lost, |row, _| row.ready = false), Some((true, true, 3, 2)));
-    let alone = |row: &mut Row, _: &Bench| row.standby = None;
+    let alone = |row: &mut Row, _: &Fixture| row.standby = None;
     assert_eq!(changed(Claimed::Lost, alone), Some((false, true, 3, 2)));
     let restore = Claimed::Restore(state(1, 5));
     assert_eq!(changed(restore, |row, _| row.lost = true), Some((false, false, 4, 0)));
@@ -241,7 +241,7 @@ fn claims_of_the_active_about_its_standby_and_its_state_change_the_row() {
 
 #[test]
 fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
-    let released = |to: fn(&MasterBench) -> NodeId, last, change: fn(&mut Row, &Bench)| {
+    let released = |to: fn(&MasterFixture) -> NodeId, last, change: fn(&mut Row, &Fixture)| {
         let mut m = master(true, change);
         m.bench.failover.has_promised(&kv(), m.bench.one, at(9_000));
         let (one, to) = (m.bench.one, to(&m));
@@ -249,13 +249,13 @@ fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
         assert_eq!(row.epoch, Epoch(4));
         let forgotten = m.bench.failover.promise(&kv()).is_none();
         assert_eq!(forgotten, row.released, "the promise to the active that gave its epoch up");
-        (row.active != one, row.ready, row.base, row.previous.0, m.rest(one))
+        (row.active != one, row.ready, row.base, row.previous.0, m.backoff(one))
     };
-    let standby = |m: &MasterBench| m.bench.two;
+    let standby = |m: &MasterFixture| m.bench.two;
     assert_eq!(released(standby, state(3, 7), |_, _| ()), (true, true, state(3, 7), 3, None));
-    let unready = |row: &mut Row, _: &Bench| row.ready = false;
+    let unready = |row: &mut Row, _: &Fixture| row.ready = false;
     assert_eq!(released(standby, state(3, 7), unready), (false, false, state(3, 7), 3, None));
-    let unable = |row: &mut Row, _: &Bench| row.able = Some(false);
+    let unable = |row: &mut Row, _: &Fixture| row.able = Some(false);
     assert_eq!(released(standby, state(3, 7), unable), (false, true, state(3, 7), 3, None));
     assert_eq!(released(|m| m.free, state(3, 7), |_, _| ()), (false, false, state(3, 7), 3, None));
     let failed = Some((UNABLE_FOR, SkipReason::Failed));
@@ -265,14 +265,14 @@ fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
         state(2, 40),
         "never less than the row named"
     );
-    let first = |row: &mut Row, _: &Bench| (row.ready, row.previous, row.base) = Default::default();
+    let first = |row: &mut Row, _: &Fixture| (row.ready, row.previous, row.base) = Default::default();
     let none = CheckpointId::default();
     assert_eq!(
         released(standby, none, first),
         (true, false, none, 0, None),
         "the instance never ran"
     );
-    let ran = |row: &mut Row, _: &Bench| (row.previous, row.base) = Default::default();
+    let ran = |row: &mut Row, _: &Fixture| (row.previous, row.base) = Default::default();
     assert_eq!(released(standby, none, ran).3, 3, "the instance ran");
 }
 
@@ -306,21 +306,21 @@ fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_skipped_for_longer_eac
     );
     let row = m.judged(10, two, Claimed::Able(false)).expect("that is news");
     assert_eq!(row, Row { able: Some(false), ..m.row.clone() });
-    assert_eq!(m.rest(two), Some((UNABLE_FIRST, SkipReason::Unable)), "it may be restarting");
+    assert_eq!(m.backoff(two), Some((UNABLE_FIRST, SkipReason::Unable)), "it may be restarting");
     m.judged(20, two, Claimed::Able(false));
     assert_eq!(
-        m.rest(two),
+        m.backoff(two),
         Some((UNABLE_FIRST, SkipReason::Unable)),
         "while the board is passed over, its answer is known"
     );
     let mut ms = 10;
-    for lasts in [60, 120, 240, 480, 960, 1_800, 1_800] {
+    for seconds in [60, 120, 240, 480, 960, 1_800, 1_800] {
         ms += 1_801_000;
         m.judged(ms, two, Claimed::Able(false));
-        assert_eq!(m.rest(two).unwrap().0, Duration::from_secs(lasts));
+        assert_eq!(m.backoff(two).unwrap().0, Duration::from_secs(seconds));
     }
     m.judged(ms + 1, two, Claimed::Able(true));
-    assert_eq!(m.rest(two), None);
+    assert_eq!(m.backoff(two), None);
     assert_eq!(UNABLE_FOR_MAX, Duration::from_secs(1_800));
 }
 
@@ -330,14 +330,14 @@ fn filling_a_board_without_the_program_is_aborted_if_there_is_another_board() {
         let mut m = master(true, |row, bench| row.fill = Some(bench.me));
         m.bench
             .failover
-            .fills
-            .insert(kv(), FillingBoard { node: m.bench.me, optional, able: None });
+            .future_standbys
+            .insert(kv(), FutureStandby { node: m.bench.me, optional, able: None });
         if !free {
             m.bench.snapshot.suspected.insert(m.free);
         }
         let me = m.bench.me;
         let row = m.judged(10, me, Claimed::Able(able));
-        assert_eq!(m.bench.failover.fills[&kv()].able, Some(able));
+        assert_eq!(m.bench.failover.future_standbys[&kv()].able, Some(able));
         row.map(|row| row.fill)
     };
     assert_eq!(drops(false, true, false), Some(None));
@@ -352,8 +352,8 @@ fn a_standby_that_is_able_again_is_not_replaced() {
         let mut m = master(true, |row, bench| (row.fill, row.able) = (Some(bench.me), before));
         m.bench
             .failover
-            .fills
-            .insert(kv(), FillingBoard { node: m.bench.me, optional, able: None });
+            .future_standbys
+            .insert(kv(), FutureStandby { node: m.bench.me, optional, able: None });
         let two = m.bench.two;
         m.judged(10, two, Claimed::Able(true)).map(|row| row.fill.is_some())
     };
@@ -362,8 +362,8 @@ fn a_standby_that_is_able_again_is_not_replaced() {
     assert_eq!(fill(true, None), Some(true));
 }
 
-/// The changes that the master asks for when it looks for rows without a standby.
-fn polls(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
+/// The changes that the master requests when it scans for rows without a standby.
+fn polls(bench: &mut Fixture, ms: u64) -> Vec<Option<Row>> {
     bench.failover.take_notices();
     bench.act(ms, |f, ctx, snapshot| f.appoint(ctx, snapshot));
     bench.changes()
@@ -372,7 +372,7 @@ fn polls(bench: &mut Bench, ms: u64) -> Vec<Option<Row>> {
 #[test]
 fn a_row_without_a_standby_gets_one_which_is_ready_if_there_is_no_state() {
     for stateful in [true, false] {
-        let MasterBench { mut bench, .. } = master(stateful, |row, _| row.standby = None);
+        let MasterFixture { mut bench, .. } = master(stateful, |row, _| row.standby = None);
         let changes = polls(&mut bench, 10);
         let [Some(row)] = &changes[..] else { panic!("{changes:?}") };
         assert!(row.standby.is_some_and(|node| node != row.active && node != bench.me));
@@ -381,37 +381,37 @@ fn a_row_without_a_standby_gets_one_which_is_ready_if_there_is_no_state() {
         assert_eq!(polls(&mut bench, 1_010).len(), 1);
         bench.snapshot.changing.insert(kv(), false);
         assert_eq!(polls(&mut bench, 2_010), []);
-        let reign = bench.snapshot.reign.take();
+        let leadership = bench.snapshot.reign.take();
         (bench.snapshot.master, bench.snapshot.changing) = (Some(bench.me), Default::default());
         assert_eq!(polls(&mut bench, 3_010), []);
-        bench.snapshot.reign = reign;
+        bench.snapshot.reign = leadership;
         assert_eq!(polls(&mut bench, 4_010).len(), 1, "the reign was only interrupted");
         bench.snapshot = AuthoritySnapshot::default();
         assert_eq!(polls(&mut bench, 5_010), []);
         assert_eq!(bench.failover.appoint_at, Time::NEVER);
     }
-    let MasterBench { mut bench, .. } =
+    let MasterFixture { mut bench, .. } =
         master(true, |row, _| (row.standby, row.retiring) = (None, true));
     assert_eq!(polls(&mut bench, 10), []);
 }
 
 #[test]
 fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
-    let better = |ms, change: fn(&mut Row, &Bench)| {
+    let better = |ms, change: fn(&mut Row, &Fixture)| {
         let mut m = master(true, change);
         let changes = polls(&mut m.bench, ms);
-        let optional = m.bench.failover.fills.get(&kv()).is_some_and(|fill| fill.optional);
+        let optional = m.bench.failover.future_standbys.get(&kv()).is_some_and(|fill| fill.optional);
         assert_eq!(optional, !changes.is_empty());
         changes.len()
     };
-    let here = |row: &mut Row, bench: &Bench| row.standby = Some(bench.me);
+    let here = |row: &mut Row, bench: &Fixture| row.standby = Some(bench.me);
     assert_eq!(better(29_999, here), 0, "the other boards have just come");
     assert_eq!(better(30_000, here), 1);
-    let unable = |row: &mut Row, _: &Bench| row.able = Some(false);
+    let unable = |row: &mut Row, _: &Fixture| row.able = Some(false);
     assert_eq!(better(10, unable), 1);
     assert_eq!(better(30_000, |_, _| ()), 0);
     for not in [
-        (|row: &mut Row, _: &Bench| row.lost = true) as fn(&mut Row, &Bench),
+        (|row: &mut Row, _: &Fixture| row.lost = true) as fn(&mut Row, &Fixture),
         |row, _| row.retiring = true,
         |row, bench| row.fill = Some(bench.me),
     ] {
@@ -421,7 +421,7 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
         });
         assert_eq!(polls(&mut m.bench, 10), []);
     }
-    let unready = |row: &mut Row, bench: &Bench| (row.standby, row.ready) = (Some(bench.me), false);
+    let unready = |row: &mut Row, bench: &Fixture| (row.standby, row.ready) = (Some(bench.me), false);
     assert_eq!(better(30_000, unready), 0, "the standby has to be ready first");
     let mut m = master(true, here);
     m.bench.snapshot.changing.insert(kv(), false);
@@ -432,42 +432,42 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
 fn the_memory_of_skipped_boards_is_limited_and_old_entries_are_evicted() {
     let mut m = master(true, |_, _| ());
     let board = |n: u8| PublicKey([n; 32]);
-    let pass = |m: &mut MasterBench, ms, n| {
-        let rest = (Duration::from_secs(10), SkipReason::Silent);
-        m.bench.failover.skip_board(&m.bench.around.ctx(ms), &m.row, board(n), rest);
+    let skip = |m: &mut MasterFixture, ms, n| {
+        let backoff = (Duration::from_secs(10), SkipReason::Silent);
+        m.bench.failover.skip_board(&m.bench.around.ctx(ms), &m.row, board(n), backoff);
         m.bench.failover.skipped_boards[&kv()].len()
     };
     for n in 0..32 {
-        assert_eq!(pass(&mut m, u64::from(n), n), usize::from(n) + 1);
+        assert_eq!(skip(&mut m, u64::from(n), n), usize::from(n) + 1);
     }
-    assert_eq!(pass(&mut m, 9_999, 77), 32);
-    assert_eq!(m.rest(board(77)), None, "all boards are still passed over");
-    assert_eq!(pass(&mut m, 10_000, 77), 32);
-    assert!(m.rest(board(77)).is_some() && m.rest(board(0)).is_none());
+    assert_eq!(skip(&mut m, 9_999, 77), 32);
+    assert_eq!(m.backoff(board(77)), None, "all boards are still passed over");
+    assert_eq!(skip(&mut m, 10_000, 77), 32);
+    assert!(m.backoff(board(77)).is_some() && m.backoff(board(0)).is_none());
     m.bench.failover.skip_board(
         &m.bench.around.ctx(10_001),
         &m.row,
         board(77),
         (Duration::from_secs(1), SkipReason::Failed),
     );
-    let rest = m.bench.failover.skipped_boards[&kv()][&board(77)];
+    let backoff = m.bench.failover.skipped_boards[&kv()][&board(77)];
     assert_eq!(
-        (rest.until, rest.why),
+        (backoff.until, backoff.why),
         (at(20_000), SkipReason::Failed),
         "never a shorter time, and the stronger reason"
     );
     let mut m = master(true, |_, _| ());
-    pass(&mut m, 0, 1);
-    assert_eq!(pass(&mut m, 1_809_999, 2), 2, "the length of the next time depends on it");
-    assert_eq!(pass(&mut m, 1_810_000, 2), 1);
+    skip(&mut m, 0, 1);
+    assert_eq!(skip(&mut m, 1_809_999, 2), 2, "the length of the next time depends on it");
+    assert_eq!(skip(&mut m, 1_810_000, 2), 1);
 }
 
 #[test]
 fn if_all_boards_were_tried_one_of_them_is_still_better_than_none() {
     let mut m = master(true, |_, _| ());
     for n in 100..132 {
-        let rest = (Duration::from_secs(10), SkipReason::Unable);
-        m.bench.failover.skip_board(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), rest);
+        let backoff = (Duration::from_secs(10), SkipReason::Unable);
+        m.bench.failover.skip_board(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), backoff);
     }
     let ctx = m.bench.around.ctx(10);
     let untried = m.bench.failover.choose_untried(&ctx, &m.bench.snapshot, &m.row, |_| true);

@@ -18,7 +18,7 @@ use crate::state::table::{CheckpointId, Row};
 
 /// How long an order may take. After that its result is reported as unknown.
 pub(super) const ORDER_TIMEOUT: Duration = Duration::from_secs(8);
-/// The same for an order that another board carries out. Both times begin again when that board says that it works on it.
+/// The timeout of an order that another board executes. Both timeouts restart when that board reports progress.
 pub(in crate::parts::failover) const FORWARDED_TIMEOUT: Duration = Duration::from_secs(6);
 /// No order stays open for longer, whatever another board says. A large image may need that long.
 pub const ORDER_TIME_MAX: Duration = Duration::from_secs(3600);
@@ -66,14 +66,15 @@ pub(super) enum Stage {
     /// The order is decided again soon, because the row has changed or a board for the start was not found
     /// yet.
     DecideAgain(Box<Order>, SpecHash),
-    /// Another board carries it out.
+    /// Another board executes the order.
     WithBoard(InFlight),
     /// This board gets ready for the new version. Then the order is decided again.
     Preparing(NodeId, Box<Order>, SpecHash),
 }
 
 impl Stage {
-    /// Another board that sent the order waits as long as [`ORDER_TIMEOUT`], and must have the answer by then.
+    /// The timeout of this stage. The board that sent the order waits as long as [`ORDER_TIMEOUT`], and must have the
+    /// answer by then.
     pub(super) fn timeout(&self) -> Duration {
         let is_forwarded = matches!(self, Self::WithBoard(_) | Self::Preparing(..));
         if is_forwarded { FORWARDED_TIMEOUT } else { ORDER_TIMEOUT }
@@ -158,7 +159,7 @@ pub(super) const INCARNATION_SHIFT: u32 = 32;
 /// The answer to an order.
 pub(super) type Answer = Result<(), CommandError>;
 
-/// What the board that works on an order has to say.
+/// The progress report of the board that works on an order.
 #[derive(Debug)]
 pub(in crate::parts::failover) enum Progress {
     /// Nothing. The table shows whether the order is done.
@@ -171,8 +172,8 @@ pub(in crate::parts::failover) enum Progress {
 
 impl OrderQueue {
     pub(super) fn open(&mut self, ctx: &CallContext<'_>, asked_by: Requester, stage: Stage) -> u64 {
-        // Numbers differ between incarnations, so a late answer to an order of the last incarnation meets no
-        // new order.
+        // Numbers differ between incarnations, so a late answer to an order of the last incarnation matches no new
+        // order.
         self.next = self.next.max(ctx.me.record().incarnation.0 << INCARNATION_SHIFT) + 1;
         let until = ctx.now + stage.timeout();
         let search = Search::default();
@@ -192,8 +193,8 @@ impl OrderQueue {
         self.open.iter().filter_map(passed).collect()
     }
 
-    /// Notes whether the row names the target of a move. A board without the program is named only for a moment.
-    pub(super) fn note_row(&mut self, id: u64, row: &Row) {
+    /// Records whether the row names the target of a move. A board without the program is named only for a moment.
+    pub(super) fn record_row(&mut self, id: u64, row: &Row) {
         if let Some(Stage::WithBoard(in_flight)) =
             self.open.get_mut(&id).map(|open| &mut open.stage)
             && let Done::MovedTo(to) = in_flight.passed.done
@@ -228,14 +229,14 @@ impl OrderQueue {
         })
     }
 
-    /// The order that is to replace that of the row when its active hands over.
+    /// The new order that replaces the order of the row when the active hands over.
     pub(in crate::parts::failover) fn update_of(&self, row: &Row) -> Option<SpecHash> {
         self.open.values().find_map(|open| {
             let Stage::WithBoard(InFlight { passed, order, signed, .. }) = &open.stage else {
                 return None;
             };
-            let is_meant = passed.instance == row.instance() && passed.epoch == row.epoch;
-            (is_meant && matches!(order.action, Action::Run(_))).then(|| signed.hash())
+            let matches_row = passed.instance == row.instance() && passed.epoch == row.epoch;
+            (matches_row && matches!(order.action, Action::Run(_))).then(|| signed.hash())
         })
     }
 
@@ -308,7 +309,8 @@ impl OrderQueue {
         }
     }
 
-    /// Another board is master. The askers give it the orders for new versions again, since only a master can complete them.
+    /// Another board is master now. Refuses the open orders for new versions, since only a master can complete them.
+    /// Their senders retry with the new master.
     pub(super) fn return_new_versions(&mut self, ctx: &mut CallContext<'_>) {
         let open = self.open.iter().filter(|(_, open)| open.stage.new_version().is_some());
         for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {

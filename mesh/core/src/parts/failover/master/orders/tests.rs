@@ -3,7 +3,7 @@ use crate::base::id::CellId;
 use crate::base::id::Epoch;
 use crate::base::promises::Preset;
 use crate::interface::reason::CommandError;
-use crate::parts::call_context::samples::{Surroundings, at};
+use crate::parts::call_context::samples::{TestBoard, at};
 use crate::service::order::Instance;
 use crate::service::order::samples::order;
 use crate::state::table::samples::row;
@@ -20,7 +20,7 @@ fn failover() -> Failover {
 }
 
 /// The codes of the answers to the operator, and the numbers under which orders were sent on.
-fn seen(surroundings: &mut Surroundings) -> (Vec<String>, Vec<u64>) {
+fn seen(surroundings: &mut TestBoard) -> (Vec<String>, Vec<u64>) {
     let (mut codes, mut sent) = (Vec::new(), Vec::new());
     for effect in surroundings.effects() {
         match effect {
@@ -37,7 +37,7 @@ fn answer(seq: u64, code: &str) -> Submitted {
 }
 
 /// The master has forwarded an order: that board is to give up its third epoch.
-fn pass_on_a_move(board: &mut Surroundings, failover: &mut Failover, by: NodeId) -> u64 {
+fn forward_a_move(board: &mut TestBoard, failover: &mut Failover, by: NodeId) -> u64 {
     let service = Text::capped("kv");
     let signed = Box::new(order(1, Action::Move(service.clone())));
     let instance = Instance { service, ordinal: 0 };
@@ -51,7 +51,7 @@ fn pass_on_a_move(board: &mut Surroundings, failover: &mut Failover, by: NodeId)
 
 #[test]
 fn an_order_that_meets_no_master_in_time_is_answered_so() {
-    let (mut board, mut failover) = (Surroundings::new(), failover());
+    let (mut board, mut failover) = (TestBoard::new(), failover());
     failover.on_order(&mut board.ctx(0), &AuthoritySnapshot::default(), OP, stop());
     failover.order_queue.expire(&mut board.ctx(7_999));
     assert_eq!(seen(&mut board), (vec![], vec![]));
@@ -60,25 +60,25 @@ fn an_order_that_meets_no_master_in_time_is_answered_so() {
 }
 
 #[test]
-fn who_is_not_master_any_more_is_not_asked_again_at_once() {
-    let (mut board, mut failover) = (Surroundings::new(), failover());
+fn a_former_master_is_not_asked_again_at_once() {
+    let (mut board, mut failover) = (TestBoard::new(), failover());
     let master = board.peer(1);
     let snapshot = AuthoritySnapshot { master: Some(master), ..AuthoritySnapshot::default() };
     failover.on_order(&mut board.ctx(0), &snapshot, OP, stop());
     let (_, sent) = seen(&mut board);
     let [seq] = sent[..] else { panic!("sent {sent:?}") };
     failover.on_submitted(&mut board.ctx(10), master, &answer(seq, CommandError::NotMaster.code()));
-    failover.pass_on(&mut board.ctx(209), &snapshot);
+    failover.send_to_master(&mut board.ctx(209), &snapshot);
     assert_eq!(seen(&mut board), (vec![], vec![]));
-    failover.pass_on(&mut board.ctx(210), &snapshot);
+    failover.send_to_master(&mut board.ctx(210), &snapshot);
     assert_eq!(seen(&mut board), (vec![], vec![seq]));
 }
 
 #[test]
 fn only_the_board_that_is_to_carry_an_order_out_can_refuse_it() {
-    let (mut board, mut failover) = (Surroundings::new(), failover());
+    let (mut board, mut failover) = (TestBoard::new(), failover());
     let (by, other) = (board.peer(1), board.peer(2));
-    let seq = pass_on_a_move(&mut board, &mut failover, by);
+    let seq = forward_a_move(&mut board, &mut failover, by);
     failover.on_submitted(&mut board.ctx(10), other, &answer(seq, "no-such-state"));
     assert_eq!(seen(&mut board), (vec![], vec![]));
     failover.on_submitted(&mut board.ctx(20), by, &answer(seq, "no-such-state"));
@@ -86,10 +86,10 @@ fn only_the_board_that_is_to_carry_an_order_out_can_refuse_it() {
 }
 
 #[test]
-fn what_another_board_carries_out_is_done_once_the_right_has_changed() {
-    let (mut board, mut failover) = (Surroundings::new(), failover());
+fn a_forwarded_order_is_done_once_the_epoch_has_changed() {
+    let (mut board, mut failover) = (TestBoard::new(), failover());
     let (by, to) = (board.peer(1), board.peer(2));
-    pass_on_a_move(&mut board, &mut failover, by);
+    forward_a_move(&mut board, &mut failover, by);
     let row = row("kv", by, Some(to));
     board.knows(1, vec![row.clone()]);
     failover.order_queue_follows_table(&mut board.ctx(10));
@@ -101,10 +101,10 @@ fn what_another_board_carries_out_is_done_once_the_right_has_changed() {
 }
 
 #[test]
-fn what_another_change_was_faster_than_is_a_conflict() {
-    let (mut board, mut failover) = (Surroundings::new(), failover());
+fn an_order_that_loses_a_race_is_a_conflict() {
+    let (mut board, mut failover) = (TestBoard::new(), failover());
     let (by, to) = (board.peer(1), board.peer(2));
-    pass_on_a_move(&mut board, &mut failover, by);
+    forward_a_move(&mut board, &mut failover, by);
     let taken_over = Row { epoch: Epoch(4), previous: Epoch(3), ..row("kv", to, Some(by)) };
     board.knows(1, vec![taken_over]);
     failover.order_queue_follows_table(&mut board.ctx(10));

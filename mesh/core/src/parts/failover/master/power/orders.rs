@@ -32,7 +32,8 @@ impl Failover {
         decided.ok_or(CommandError::NoMaster)?
     }
 
-    /// As master: wakes a board for an order for which there is no capacity. Returns whether the order should wait for one.
+    /// As master: wakes a board for an order that lacks capacity. Returns whether the order should wait for a waking
+    /// board.
     pub(in crate::parts::failover) fn wakes_for_order(
         &mut self,
         ctx: &CallContext<'_>,
@@ -50,7 +51,8 @@ impl Failover {
         wanted.is_some_and(|(spec, count)| self.wakes_for(ctx, snapshot, spec, count))
     }
 
-    /// As master: wakes boards until one is coming for each instance that a service lacks. Returns whether one is coming.
+    /// As master: wakes boards until one board is waking for each instance that a service lacks. Returns whether any
+    /// board is waking.
     pub(in crate::parts::failover) fn wakes_for(
         &mut self,
         ctx: &CallContext<'_>,
@@ -60,15 +62,15 @@ impl Failover {
     ) -> bool {
         let decided = self.in_round(ctx, snapshot, |round| {
             let mut planner = round.planner.clone();
-            let coming = round.table.power.iter().filter(|it| it.is_coming());
-            let coming = coming.filter(|it| planner.has_capacity(spec, it.node)).count();
+            let waking = round.table.power.iter().filter(|it| it.is_coming());
+            let waking = waking.filter(|it| planner.has_capacity(spec, it.node)).count();
             let lacking = usize::from(count).saturating_sub(round.table.rows_of(&spec.name).len());
             let asleep = round.sleepers().into_iter().filter(|it| round.table.is_resting(it));
             let next = asleep
-                .filter(|_| coming < lacking.max(1))
+                .filter(|_| waking < lacking.max(1))
                 .find(|it| planner.has_capacity(spec, *it));
             (
-                coming > 0,
+                waking > 0,
                 next.and_then(|node| round.wake(&node, Cause::Capacity(spec.name.clone()))),
             )
         });
@@ -80,7 +82,7 @@ impl Failover {
 }
 
 impl Round<'_> {
-    /// A change that only notes the order.
+    /// An empty change. The table only records the order.
     fn nothing() -> ChangeOf {
         ChangeOf::Rows(Vec::new())
     }

@@ -1,4 +1,5 @@
-//! Power and scaling: sleepers are woken for the instances that a policy adds, and a policy may propose to switch a board.
+//! Power and scaling: sleeping boards are woken for the instances that a policy adds, and a policy may propose that a
+//! board sleeps or wakes.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -23,7 +24,8 @@ const HELD_FOR: Duration = Duration::from_secs(10);
 const SLEEP_PAUSE: Duration = Duration::from_secs(60);
 
 impl Failover {
-    /// As master: wakes the boards that the new instances with these ordinals need. Returns the first one that must wait.
+    /// As master: wakes the boards that the new instances with these ordinals need. Returns the first ordinal that must
+    /// wait.
     pub(in crate::parts::failover) fn wake_to_grow(
         &mut self,
         ctx: &CallContext<'_>,
@@ -89,11 +91,11 @@ impl Round<'_> {
     /// Applies the conditions for an idle board, except that the board need not be idle yet.
     fn sleep_proposed(&self, node: NodeId, cause: Cause) -> Option<ChangeOf> {
         let member = self.ctx.members.get(&node).filter(|_| self.ctx.members.is_up(&node))?;
-        let may = member.record.power().abilities.sleep_after_s.is_some()
+        let is_allowed = member.record.power().abilities.sleep_after_s.is_some()
             && self.table.power_of(&node).is_none_or(|it| self.age(it) >= SLEEP_PAUSE)
             && self.is_calm()
             && self.is_unused(&node)
             && self.planner.clone().can_spare(node, &cause).is_ok();
-        may.then(|| self.put(Self::begin(member, PowerPhase::Clearing, cause)))
+        is_allowed.then(|| self.put(Self::begin(member, PowerPhase::Clearing, cause)))
     }
 }

@@ -1,4 +1,4 @@
-//! The next step for a board that has a record: it has arrived, it has failed, or its time is over.
+//! The next step for a board with a power record, when its present phase has succeeded, failed or timed out.
 
 use core::time::Duration;
 
@@ -14,13 +14,13 @@ use crate::wire::power::HookFailed;
 
 /// How long the roles of a board may take to move.
 const CLEARING_MAX: Duration = Duration::from_secs(600);
-/// How long a board may take to say that it sleeps.
+/// How long a board may take to announce that it sleeps.
 const SUSPENDING_MAX: Duration = Duration::from_secs(30);
 /// How long a board that is still up, although it should sleep, has to report that its hook has failed.
 const FAULT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two tries to wake a board. So a board has two minutes to boot.
 const WAKE_RETRY: Duration = Duration::from_secs(40);
-/// The time between two cycles. A cycle during a boot would begin that boot again.
+/// The time between two power cycles. A power cycle during a boot would restart that boot.
 const CYCLE_RETRY: Duration = Duration::from_secs(300);
 /// How long the table keeps the reason why a board is awake.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
@@ -60,7 +60,7 @@ impl Round<'_> {
         next.map(|next| self.put(next))
     }
 
-    /// A board whose roles move. The mesh may have come to need it meanwhile.
+    /// The next step for a board whose roles are moving away. The mesh may need the board again by now.
     fn clear(&self, member: &Member, record: &PowerRecord) -> Option<PowerRecord> {
         let node = record.node;
         if !self.ctx.members.is_up(&node) {
@@ -78,7 +78,8 @@ impl Round<'_> {
         is_late.then(|| stay_awake(member, record, "its roles have not moved within ten minutes"))
     }
 
-    /// Lets the next board try, or gives the board up. `fault`: the hook has failed, as opposed to having had no effect.
+    /// Lets the next capable board try, or marks `member` as lost. `fault`: the hook has failed, as opposed to having
+    /// had no effect.
     fn retry(&self, member: &Member, record: &PowerRecord, fault: Option<&str>) -> PowerRecord {
         let is_cycle = record.phase == PowerPhase::Cycling;
         // An operator orders one cycle.
@@ -106,7 +107,7 @@ impl Round<'_> {
         let is_ordered =
             record.by.is_some_and(|(by, _)| by == from) && record.revision == failed.task.revision;
         let next = match record.phase {
-            // The board has said that it sleeps before it ran the hook.
+            // The board announces its sleep before it runs the hook, so the record may be `Asleep` already.
             PowerPhase::Asleep
                 if from == node && record.revision == failed.task.revision.wrapping_add(1) =>
             {

@@ -24,7 +24,7 @@ use crate::trust::record::Name;
 const SHRINK_PAUSE: Duration = Duration::from_secs(10);
 
 impl Failover {
-    /// Adds as many of the wanted instances as fit. None: nothing is new.
+    /// Adds as many of the wanted instances as fit. None: nothing changes.
     pub(super) fn grow(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -52,10 +52,10 @@ impl Failover {
         scale_history.wanted_until = ctx.now + WANTED_FOR;
         scale_history.search.needs(usize::from(count - from));
         let mut basis = Basis { pending, suspected: &without, search: &mut scale_history.search };
-        let (mut rows, mut to, mut lack) = (vec![subject.first_unchanged()], from, None);
+        let (mut rows, mut to, mut shortage) = (vec![subject.first_unchanged()], from, None);
         while to < count {
             if waiting == Some(to) {
-                lack = Some(plain("a sleeping board is being woken"));
+                shortage = Some(plain("a sleeping board is being woken"));
                 break;
             }
             match next_row(ctx, &mut basis, subject, to) {
@@ -64,23 +64,23 @@ impl Failover {
                     rows.push(change);
                     to += 1;
                 }
-                // All that fit come in one step, so the search for boards ends first.
+                // All instances that fit are added in one step, so the search for boards must end first.
                 Ok(None) => return Err(CommandError::Busy),
                 Err(NoCapacity { reasons }) => {
-                    lack = Some(plain(&reasons));
+                    shortage = Some(plain(&reasons));
                     break;
                 }
             }
         }
         scale_history.search = Search::default();
         let next = ScaleRecord { wanted: if to < count { count } else { 0 }, ..record.next() };
-        let Some(lack) = lack.filter(|_| to == from) else {
+        let Some(shortage) = shortage.filter(|_| to == from) else {
             scale_history.shrinks_at = scale_history.shrinks_at.max(ctx.now + SHRINK_PAUSE);
             return Ok(Some((decided(ctx, next, Deed::Resizes(from, to), why), rows)));
         };
         let is_recorded = record.wanted == count
             && record.last.as_ref().is_some_and(|last| !matches!(last.deed, Deed::Resizes(..)));
-        Ok((!is_recorded).then(|| (decided(ctx, next, Deed::Waits(count, lack), why), Vec::new())))
+        Ok((!is_recorded).then(|| (decided(ctx, next, Deed::Waits(count, shortage), why), Vec::new())))
     }
 
     /// Takes the last instance away. A shard first hands its data over.
@@ -111,11 +111,12 @@ impl Failover {
         let next = record.next();
         let retirement = Retirement::of(&subject.live.iter().collect::<Vec<_>>(), next.revision);
         let next = ScaleRecord { retirement, wanted: 0, ..next };
-        let deed = Deed::Retires(subject.last().ordinal);
-        Ok((decided(ctx, next, deed, why), vec![subject.first_unchanged()]))
+        let action = Deed::Retires(subject.last().ordinal);
+        Ok((decided(ctx, next, action, why), vec![subject.first_unchanged()]))
     }
 
-    /// The active lets its clients finish (rule `clients-finish-first`), and sets any data aside.
+    /// Removes the last instance. Its active lets the clients finish (rule `clients-finish-first`), and archives any
+    /// data.
     pub(super) fn remove_last(
         &mut self,
         ctx: &CallContext<'_>,
@@ -144,7 +145,8 @@ fn next_row(
     let table = &ctx.directory.newest().ok_or_else(unknown)?.table;
     let (order, Basis { pending, suspected, search }) = (subject.live[0].spec, basis);
     if let Some(row) = table.row(&instance) {
-        // An operator has stopped it, and it has its data. Or it still finishes its clients.
+        // The row exists. Either an operator has stopped the instance, which still has its data, or the instance still
+        // finishes its clients.
         let basis = Basis { pending: pending.clone(), suspected, search };
         let started = decide_start(ctx, basis, &Name::capped(&instance.to_string()));
         let is_started = |change: ChangeOf| !change.rows().is_empty();

@@ -1,4 +1,4 @@
-//! A shard goes only when its command has handed its data over (rule `retire-before-removal`).
+//! A shard is removed only when its `retire` command has handed the data over (rule `retire-before-removal`).
 //!
 //! ```text
 //! the table names the shard ─▶ its active runs the command ─▶ the other shards confirm their copies ─▶ the row goes
@@ -18,7 +18,7 @@ use crate::state::scales::{Deed, ScaleRecord, Why};
 use crate::state::table::Row;
 use crate::words::scaling::{HANDED_OVER, NOT_COPIED};
 
-/// A shard that has stayed is not asked again for this long: each try takes its clients away.
+/// The backoff after a cancelled retirement. Each try takes the clients away from the shard.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
 
 impl Failover {
@@ -68,7 +68,7 @@ impl Failover {
         (ctx.now.since(since) >= within).then(|| self.keep_shard(ctx, subject, NOT_COPIED))
     }
 
-    /// The shard gets clients again, and its active ends the command.
+    /// Cancels the retirement. The shard gets clients again, and its active ends the command.
     pub(super) fn keep_shard(
         &mut self,
         ctx: &CallContext<'_>,

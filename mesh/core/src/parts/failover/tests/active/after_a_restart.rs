@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_service_that_its_shim_still_runs_goes_on_if_epoch_and_order_are_the_same() {
     let adopts = |epoch, spec: Option<crate::base::id::Digest16>, before_the_row: bool| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let hash = bench.runs(false);
         let row = Row { spec: hash, ..row("kv", bench.me, Some(bench.one)) };
         let found = Report::Found(Found { epoch: Epoch(epoch), spec, ports: Default::default() });
@@ -22,12 +22,12 @@ fn a_service_that_its_shim_still_runs_goes_on_if_epoch_and_order_are_the_same() 
         let thawed = effects.iter().any(|e| matches!(e, Effect::Thaw { .. }));
         (stops(&effects), thawed, assignment(&mut bench).run.clone())
     };
-    let of_now = Some(Bench::new().spec_digest());
+    let current = Some(Fixture::new().spec_digest());
     for before in [true, false] {
-        for spec in [of_now, None] {
+        for spec in [current, None] {
             assert_eq!(adopts(3, spec, before), (vec![], true, Run::Running));
         }
-        assert_eq!(adopts(2, of_now, before), (vec![true], false, Run::Stopping));
+        assert_eq!(adopts(2, current, before), (vec![true], false, Run::Stopping));
         let other = Some(crate::base::id::Digest16([0; 16]));
         assert_eq!(adopts(3, other, before), (vec![false], true, Run::Stopping));
     }
@@ -35,7 +35,7 @@ fn a_service_that_its_shim_still_runs_goes_on_if_epoch_and_order_are_the_same() 
 
 #[test]
 fn a_service_that_ended_before_its_row_was_known_is_started_again_in_that_epoch() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let hash = bench.runs(true);
     let row = Row { spec: hash, base: state(2, 7), ..row("kv", bench.me, Some(bench.one)) };
     bench
@@ -51,7 +51,7 @@ fn a_service_that_ended_before_its_row_was_known_is_started_again_in_that_epoch(
     assert_eq!(effects.iter().find_map(begins), Some(Begin::GoOn { after_power_cut: None }));
 }
 
-impl Bench {
+impl Fixture {
     fn spec_digest(&mut self) -> crate::base::id::Digest16 {
         let hash = self.runs(false);
         self.around.specs.get(&hash).unwrap().digest()
@@ -61,7 +61,7 @@ impl Bench {
 #[test]
 fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
     let recalled = |began, own: &[(u64, u64)], released| {
-        let mut bench = Bench::after(1_500);
+        let mut bench = Fixture::after(1_500);
         let row = row("kv", bench.me, Some(bench.one));
         own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
         let known =
@@ -77,13 +77,13 @@ fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
     assert_eq!(recalled(Some(Epoch(3)), &[], None), (Some(Epoch(3)), true, None, false));
     let captured = [(2, 40), (3, 4), (3, 5)];
     assert_eq!(recalled(None, &captured, None), (Some(Epoch(3)), true, Some(state(3, 5)), false));
-    let gave = |epoch| Some((Epoch(epoch), PublicKey([1; 32]), state(3, 5)));
-    assert!(recalled(None, &[], gave(3)).3 && !recalled(None, &[], gave(2)).3);
+    let release_of = |epoch| Some((Epoch(epoch), PublicKey([1; 32]), state(3, 5)));
+    assert!(recalled(None, &[], release_of(3)).3 && !recalled(None, &[], release_of(2)).3);
 }
 
 #[test]
 fn a_row_that_is_older_than_the_remembered_one_changes_nothing() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let mine = Row { epoch: Epoch(4), ..row("kv", bench.me, None) };
     let known = KnownAssignment::new(mine);
     bench.act(0, |f, ctx, _| f.recall(ctx, known));

@@ -1,4 +1,4 @@
-//! What counts when an order adds an instance to a service.
+//! Which capacity is counted as used when an order adds an instance to a service.
 
 use super::*;
 use crate::interface::reason::CommandError;
@@ -6,7 +6,7 @@ use crate::parts::failover::master::run_decisions::{Basis, decide_run};
 use crate::parts::failover::master::search::Search;
 
 /// A further board, with 1,024 MiB for services. The first three have none.
-fn add_large_board(bench: &mut Bench, number: u8) -> NodeId {
+fn add_large_board(bench: &mut Fixture, number: u8) -> NodeId {
     bench.around.member(number, |config| config.board.memory_bytes = 1280 << 20)
 }
 
@@ -17,15 +17,15 @@ fn asking(count: u16, reserve_mib: u64) -> ServiceSpec {
 }
 
 /// One instance with 600 MiB runs on a board of its own.
-fn with_one_instance() -> (Bench, Row) {
-    let mut bench = Bench::new();
+fn with_one_instance() -> (Fixture, Row) {
+    let mut bench = Fixture::new();
     let spec = bench.around.specs.put(order(1, Action::Run(Box::new(asking(1, 600))))).unwrap();
     let row = Row { spec, ..row("kv", add_large_board(&mut bench, 3), None) };
     bench.follows(0, vec![row.clone()]);
     (bench, row)
 }
 
-fn has_capacity(bench: &mut Bench, spec: &ServiceSpec) -> bool {
+fn has_capacity(bench: &mut Fixture, spec: &ServiceSpec) -> bool {
     let hash = bench.around.specs.put(order(2, Action::Run(Box::new(spec.clone())))).unwrap();
     let (pending, mut search) = (bench.failover.pending(&bench.snapshot), Search::default());
     let basis = Basis { pending, suspected: &bench.snapshot.suspected, search: &mut search };

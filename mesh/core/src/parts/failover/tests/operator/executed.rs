@@ -1,15 +1,15 @@
-//! Orders that are carried out by another board than the master, and when they count as done.
+//! Orders that the master forwards to another board, and when they count as done.
 
 use super::*;
 
-/// What this board does when a master passes `action` on to it for that epoch of `kv`.
-fn passed(bench: &mut Bench, action: Action, epoch: u64) -> Vec<Effect> {
+/// The effects on this board when a master forwards `action` for that epoch of `kv`.
+fn forward(bench: &mut Fixture, action: Action, epoch: u64) -> Vec<Effect> {
     let two = bench.two;
     bench.snapshot.master = Some(two);
-    passed_by(bench, two, action, epoch)
+    forward_from(bench, two, action, epoch)
 }
 
-fn passed_by(bench: &mut Bench, two: NodeId, action: Action, epoch: u64) -> Vec<Effect> {
+fn forward_from(bench: &mut Fixture, two: NodeId, action: Action, epoch: u64) -> Vec<Effect> {
     let pass = Pass { seq: 5, order: order(7, action), epoch: Epoch(epoch) };
     bench.failover.take_notices();
     bench.act(100, |f, ctx, snapshot| f.on_pass(ctx, snapshot, two, &pass))
@@ -24,74 +24,74 @@ fn refusal(effects: &[Effect]) -> Option<String> {
 
 #[test]
 fn an_order_that_a_master_passes_on_counts_for_one_epoch_only() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
     bench.follows(0, vec![row]);
     let captures = || Action::Checkpoint(name());
-    passed(&mut bench, captures(), 2);
+    forward(&mut bench, captures(), 2);
     assert_eq!(bench.failover.take_notices(), []);
-    passed(&mut bench, captures(), 3);
+    forward(&mut bench, captures(), 3);
     assert_eq!(bench.failover.take_notices(), [Notice::Checkpoint(kv())]);
 }
 
 #[test]
 fn only_a_voter_may_pass_an_order_on() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let (me, one, two) = (bench.me, bench.one, bench.two);
     bench.follows(0, vec![row("kv", me, Some(one))]);
     bench.snapshot.electorate = [me, one].into();
     let checkpoint = || Action::Checkpoint(name());
-    passed_by(&mut bench, two, checkpoint(), 3);
+    forward_from(&mut bench, two, checkpoint(), 3);
     assert_eq!(bench.failover.take_notices(), [], "a member that saw the order repeats it");
-    passed_by(&mut bench, one, checkpoint(), 3);
+    forward_from(&mut bench, one, checkpoint(), 3);
     assert_eq!(bench.failover.take_notices(), [Notice::Checkpoint(kv())]);
 }
 
 #[test]
 fn a_repeated_order_is_not_carried_out_again() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
     bench.follows(0, vec![row.clone()]);
-    passed(&mut bench, Action::Checkpoint(name()), 3);
-    passed(&mut bench, Action::Checkpoint(name()), 3);
+    forward(&mut bench, Action::Checkpoint(name()), 3);
+    forward(&mut bench, Action::Checkpoint(name()), 3);
     assert_eq!(bench.failover.take_notices(), [], "a checkpoint is made once");
 
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.follows(0, vec![row.clone()]);
     bench.around.holdings.put(&kv(), state(3, 4));
     let restore = || Action::Restore { service: name(), at: state(3, 4) };
-    let restores = |bench: &Bench| bench.failover.assignments[&kv()].data.restoring.is_some();
-    passed(&mut bench, restore(), 3);
+    let restores = |bench: &Fixture| bench.failover.assignments[&kv()].data.restoring.is_some();
+    forward(&mut bench, restore(), 3);
     assert!(restores(&bench));
     bench.failover.assignments.get_mut(&kv()).unwrap().data.restoring = None;
-    passed(&mut bench, restore(), 3);
+    forward(&mut bench, restore(), 3);
     assert!(restores(&bench), "the master repeats the order until the table shows it");
     bench.follows(200, vec![Row { epoch: Epoch(4), ..row }]);
-    passed(&mut bench, restore(), 4);
+    forward(&mut bench, restore(), 4);
     assert!(!restores(&bench), "the service would lose what it has written since");
 }
 
 #[test]
 fn an_order_that_the_table_names_was_carried_out_by_another_board() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
     let mut announced = bench.around.directory.newest().unwrap().clone();
     announced.table.version.number += 1;
     announced.table.orders = vec![(7, BUILD_UNIX + 60)];
     assert!(bench.around.directory.put(announced));
-    passed(&mut bench, Action::Checkpoint(name()), 3);
+    forward(&mut bench, Action::Checkpoint(name()), 3);
     assert_eq!(bench.failover.take_notices(), []);
 }
 
 #[test]
 fn a_service_cannot_go_back_to_a_state_that_this_board_lacks() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
     bench.follows(0, vec![row]);
     bench.around.holdings.put(&kv(), state(3, 4));
     let restore = |seq| Action::Restore { service: name(), at: state(3, seq) };
-    assert_eq!(refusal(&passed(&mut bench, restore(5), 3)).as_deref(), Some("no-such-state"));
-    assert_eq!(refusal(&passed(&mut bench, restore(4), 3)), None);
+    assert_eq!(refusal(&forward(&mut bench, restore(5), 3)).as_deref(), Some("no-such-state"));
+    assert_eq!(refusal(&forward(&mut bench, restore(4), 3)), None);
     let asked = &bench.failover.assignments[&kv()];
     assert_eq!((asked.data.restoring, asked.claim_at), (Some((state(3, 4), at(6_100))), at(100)));
 }
@@ -99,14 +99,14 @@ fn a_service_cannot_go_back_to_a_state_that_this_board_lacks() {
 #[test]
 fn a_board_recovers_with_its_newest_state_and_only_if_the_order_names_it() {
     let recovers = |named: bool, stateful, own: &[u64]| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         let spec = bench.runs(stateful);
         let (me, one, two) = (bench.me, bench.one, bench.two);
         bench.snapshot.master = Some(two);
         bench.follows(0, vec![Row { spec, ..row("kv", one, None) }]);
         own.iter().for_each(|seq| bench.around.holdings.put(&kv(), state(2, *seq)));
         let from = if named { me } else { one };
-        let effects = passed(&mut bench, Action::Recover { service: name(), from }, 3);
+        let effects = forward(&mut bench, Action::Recover { service: name(), from }, 3);
         let claim = effects.iter().find_map(|effect| match effect {
             Effect::Send { message: Message::Claim(claim), .. } => Some(claim.claim),
             _ => None,
@@ -123,14 +123,14 @@ fn a_board_recovers_with_its_newest_state_and_only_if_the_order_names_it() {
 #[test]
 fn an_order_is_done_when_the_row_says_so() {
     let done = |action: fn(NodeId) -> Action, change: fn(&Row, NodeId) -> Row| {
-        let mut bench = Bench::new();
+        let mut bench = Fixture::new();
         bench.leads(60_000);
         let (one, two) = (bench.one, bench.two);
         let row = row("kv", one, Some(two));
         bench.follows(0, vec![row.clone()]);
         bench.orders(100, action(two));
         let next = change(&Row { epoch: Epoch(4), previous: Epoch(3), ..row }, two);
-        Bench::reply_code(&bench.follows(200, vec![next]))
+        Fixture::reply_code(&bench.follows(200, vec![next]))
     };
     let moved = |row: &Row, _: NodeId| Row { released: true, ..row.clone() };
     let by_hand = |row: &Row, _: NodeId| Row { previous: Epoch(0), ..row.clone() };
@@ -152,7 +152,7 @@ fn an_order_is_done_when_the_row_says_so() {
 
 #[test]
 fn order_numbers_start_again_with_each_process_and_the_queue_knows_what_is_due() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     assert_eq!(bench.failover.order_queue.due(), None);
     bench.snapshot.master = Some(bench.one);
     let signed = || order(7, moves());

@@ -3,15 +3,15 @@
 use super::*;
 
 /// The refusal of an order to forget `one`, which is down. Checks that a refusal changes nothing.
-fn refusal(change: impl FnOnce(&mut Bench) -> Vec<Row>) -> Option<String> {
-    let mut bench = Bench::new();
+fn refusal(change: impl FnOnce(&mut Fixture) -> Vec<Row>) -> Option<String> {
+    let mut bench = Fixture::new();
     let node = bench.one;
     bench.leads(60_000);
     bench.around.members.set_standing(&node, Standing::Down, at(0));
     let rows = change(&mut bench);
     bench.follows(0, rows);
     bench.failover.take_notices();
-    let reply_code = bench.says(Action::Forget { node, incarnation: Incarnation(1) });
+    let reply_code = bench.submit_order(Action::Forget { node, incarnation: Incarnation(1) });
     match &bench.failover.take_notices()[..] {
         [] => assert!(reply_code.is_some()),
         [Notice::Forget(_), Notice::Change(change)] if reply_code.is_none() => {
