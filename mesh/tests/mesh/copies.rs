@@ -28,6 +28,12 @@ fn counter_value(host: &Host) -> u64 {
     std::fs::read_to_string(path).ok().and_then(|n| n.trim().parse().ok()).unwrap_or(0)
 }
 
+/// Waits for the start with this index, and returns the counter that it found. Two starts can find the same counter.
+async fn counter_at_start(host: &Host, index: usize) -> u64 {
+    until("the start is recorded", || async { starts(host, "counts").len() > index }).await;
+    starts(host, "counts")[index].parse().unwrap()
+}
+
 /// Waits until all boards know that the standby is ready.
 async fn until_ready(hosts: &[&Host]) {
     for host in hosts {
@@ -118,9 +124,7 @@ async fn a_planned_move_loses_nothing() {
         view(&founder).await.is_some_and(|v| v.active == "founder" && v.state == "running")
     })
     .await;
-    let start_value = |host: &Host| starts(host, "counts").last().and_then(|n| n.parse::<u64>().ok());
-    until("it began where it had ended", || async { start_value(&founder) == Some(counter_value(&guest)) })
-        .await;
+    assert_eq!(counter_at_start(&founder, 1).await, counter_value(&guest));
     // Back again. The other board still has the folder of its last run.
     until_ready(&[&founder, &guest]).await;
     let back = order(&mesh, Role::Operator, Action::Move(Name::capped("counts")));
@@ -129,7 +133,6 @@ async fn a_planned_move_loses_nothing() {
         view(&founder).await.is_some_and(|v| v.active == "guest" && v.state == "running")
     })
     .await;
-    until("it began where it had ended", || async { start_value(&guest) == Some(counter_value(&founder)) })
-        .await;
+    assert_eq!(counter_at_start(&guest, 2).await, counter_value(&founder));
     assert_eq!(starts(&guest, "counts").len(), 3);
 }
