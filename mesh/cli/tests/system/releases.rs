@@ -1,6 +1,7 @@
 //! Data folders of earlier releases open, and everything in them works. `tests/releases/README.md` describes their
 //! content.
 
+mod format_1;
 mod format_3;
 mod format_4;
 mod large;
