@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use crate::agent::{AskError, Client, Detail};
 use crate::remote::{Asker, Channel, service_task};
 
-/// `ps` waits this long for a board that has died and is not suspected yet.
-const BOARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// `ps` waits this long for a board that has died and is not suspected yet. A busy board can need over a second.
+const BOARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout for an answer that the caller cannot do without. The control API gives a request 10 s.
 const SLOW_BOARD_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
