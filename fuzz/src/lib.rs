@@ -6,7 +6,7 @@
 //!
 //! | what | how |
 //! |---|---|
-//! | the seeds under `corpus/`, and thousands of seeded random changes of them | `cargo test -p hedgerow-fuzz` |
+//! | the seeds under `corpus/`, and thousands of seeded random changes of them | `cargo test -p hedgerow-fuzz -- --include-ignored` |
 //! | one file, for instance what a fuzzer found | `cargo run -p hedgerow-fuzz -- TARGET FILE…` |
 //! | libFuzzer, coverage-guided, for as long as you like | see `src/main.rs` |
 //!

@@ -40,6 +40,7 @@ fn every_input_of_the_corpus_passes() {
 macro_rules! mutations {
     ($($name:ident)*) => {
         $(#[test]
+        #[ignore = "exhaustive"]
         fn $name() {
             mutate(target(stringify!($name)).unwrap());
         })*

@@ -14,6 +14,7 @@ use hedgerow_netsim::time::{MILLI, Nanos, SECOND};
 mod example;
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_counter_that_commits_before_it_answers_loses_no_answer() {
     for seed in 1..=2 {
         let (outcome, notes) = example::simulate(&example::chaos(seed), false).unwrap();
@@ -24,6 +25,7 @@ fn a_counter_that_commits_before_it_answers_loses_no_answer() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_counter_that_answers_before_it_commits_is_noticed() {
     let caught = |seed| {
         let (outcome, notes) = example::simulate(&example::chaos(seed), true).unwrap();

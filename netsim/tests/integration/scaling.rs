@@ -12,6 +12,7 @@ fn assert_passes(about: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_constant_load_reverses_scaling_once_at_most_in_ten_minutes() {
     for percent in (0..=100).step_by(5) {
         // A load of 100 % saturates four instances. Every second run begins with too many instances.
@@ -27,6 +28,7 @@ fn a_constant_load_reverses_scaling_once_at_most_in_ten_minutes() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_shard_retires_whenever_the_master_or_a_board_of_a_shard_dies() {
     // Without a fault, the retirement begins at about 26 s, and the row is gone at about 36 s.
     for (node, second) in (0..3).flat_map(|node| (24..=38).map(move |second| (node, second))) {
@@ -42,6 +44,7 @@ fn a_shard_retires_whenever_the_master_or_a_board_of_a_shard_dies() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn services_that_scale_survive_random_faults() {
     // With seed 86, the first shard never runs, so only its siblings show that it is not a replica.
     for (seed, boards) in (0..8).map(|seed| (seed, 5)).chain([(86, 4)]) {

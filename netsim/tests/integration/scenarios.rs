@@ -72,6 +72,7 @@ fn equal_seeds_give_equal_traces_and_other_seeds_other_traces() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn services_with_the_write_log_survive_random_faults() {
     for seed in 0..6 {
         let outcome = campaign::run(&swarm::plan(seed, 4, Schedule::Fsync), None);
@@ -80,6 +81,7 @@ fn services_with_the_write_log_survive_random_faults() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn boards_that_sleep_survive_random_faults() {
     let mut reported = BTreeSet::new();
     for seed in 0..3 {

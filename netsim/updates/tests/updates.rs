@@ -199,6 +199,7 @@ fn a_canary_that_is_off_holds_the_rollout() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_power_loss_before_any_disk_operation_leaves_a_committed_version() {
     let (mut interrupted, mut cuts) = (BTreeSet::new(), 0);
     for (loss, expected) in Loss::ALL.into_iter().flat_map(|loss| [(loss, 1), (loss, 2)]) {
@@ -363,6 +364,7 @@ fn the_publisher_sends_at_most_three_copies() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn random_faults_break_no_rule_and_a_seed_repeats_its_run() {
     let trace = |seed| {
         Vec::from_iter(

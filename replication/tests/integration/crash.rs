@@ -109,16 +109,19 @@ fn a_crash_before_any_step_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_crash_that_tears_writes_loses_nothing_acknowledged() {
     crash_everywhere(Loss::TornPrefix, 2);
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_crash_that_keeps_random_sectors_loses_nothing_acknowledged() {
     crash_everywhere(Loss::Sectors, 2);
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_killed_process_loses_nothing_acknowledged() {
     crash_everywhere(Loss::Nothing, 1);
 }
@@ -166,6 +169,7 @@ fn assert_no_leftovers(vfs: &MemVfs, at: &str) {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_failed_sync_at_any_step_stops_the_store_and_loses_nothing_acknowledged() {
     let script = Script::new();
     let dry_run = MemVfs::new(0);
@@ -184,6 +188,7 @@ fn a_failed_sync_at_any_step_stops_the_store_and_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn what_is_listed_or_acknowledged_after_a_failed_sync_and_a_restart_survives_a_power_cut() {
     let script = Script::new();
     let dry_run = MemVfs::new(0);

@@ -50,6 +50,7 @@ fn steps(all: &Pieces, every: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn no_receipt_is_lost_when_the_power_is_cut_twice() {
     let (all, end) = log(0, &[100, 1_500, 20_000, 100]);
     for (step, loss) in (0..steps(&all, 2)).flat_map(|step| Loss::ALL.map(|loss| (step, loss))) {

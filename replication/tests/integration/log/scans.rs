@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hedgerow_replication::capture::{OpenFiles, RACY_OPEN_NS, Scan, TrackedFolder};
 use hedgerow_replication::chunk::{ChunkSink, MemChunks};
@@ -200,8 +200,8 @@ fn too_many_names_or_ranges_cost_time_and_lose_nothing() {
 }
 
 #[test]
-#[ignore = "it measures: run it with --ignored --nocapture"]
-fn the_held_scan_is_short_with_many_files() {
+#[ignore = "exhaustive"]
+fn one_write_among_many_files_costs_one_chunk() {
     let mut fixture = Fixture::new();
     for number in 0..100_000 {
         fixture.service.create(&format!("d/{number}"), NewEntry::File);
@@ -211,14 +211,12 @@ fn the_held_scan_is_short_with_many_files() {
     fixture.scan(&touched, false);
     fixture.service.write("d/big", 0, b"one");
     fixture.service.rename("d/5", "d/five", false);
-    let began = Instant::now();
     let touched = fixture.touched();
     assert_eq!(fixture.scan(&touched, true), 1);
-    println!("the held look with 100,000 files: {:?}", began.elapsed());
 }
 
 #[test]
-#[ignore = "it measures: run it with --ignored --nocapture"]
+#[ignore = "exhaustive"]
 fn a_few_writes_to_a_large_file_cost_little() {
     let (mut fixture, bytes) = (Fixture::new(), random_bytes(1, 1 << 20));
     (0..1 << 10).for_each(|number| fixture.service.write("d/big", number << 20, &bytes[..1 << 19]));
@@ -227,10 +225,8 @@ fn a_few_writes_to_a_large_file_cost_little() {
     let root = Folder::open(&fixture.service.root).unwrap();
     fixture.folder.scan_logged(&root, None, false, &mut fixture.chunks).unwrap();
     (0..5).for_each(|number| fixture.service.write("d/big", number << 27, b"row"));
-    let began = Instant::now();
     let touched = fixture.touched();
     assert_eq!(fixture.scan(&touched, true), 5);
-    println!("the held look with 32,768 chunks in one file: {:?}", began.elapsed());
 }
 
 #[test]
