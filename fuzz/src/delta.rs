@@ -23,7 +23,8 @@ pub fn delta(data: &[u8]) {
     let mut next = |before: &[u8]| {
         let mut bytes = input.piece().to_vec();
         if fix_checksums && let Some((body, checksum)) = bytes.split_last_chunk_mut::<SUM_BYTES>() {
-            checksum.copy_from_slice(&blake3::hash(&[before, body].concat()).as_bytes()[..SUM_BYTES]);
+            checksum
+                .copy_from_slice(&blake3::hash(&[before, body].concat()).as_bytes()[..SUM_BYTES]);
         }
         bytes
     };

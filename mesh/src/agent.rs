@@ -212,7 +212,8 @@ impl Node {
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let recorder = recorder(&settings, &head)?;
-        let (listen_hosts, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
+        let (listen_hosts, published) =
+            (publish::hosts_of(&settings.listen), publish::Faults::default());
         let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;

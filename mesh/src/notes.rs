@@ -42,7 +42,8 @@ pub fn sign_note(note: &Note, key: &Keypair, credential: Credential) -> Vec<u8> 
 /// A note that is too large becomes empty, and the updater refuses it.
 fn seal(body: Vec<u8>, key: &Keypair, operator: Option<Credential>) -> Vec<u8> {
     let signature = key.sign(Domain::UpdateNote, &body);
-    codec::encode(&SignedNote { signer: key.public(), operator, signature, body }).unwrap_or_default()
+    codec::encode(&SignedNote { signer: key.public(), operator, signature, body })
+        .unwrap_or_default()
 }
 
 impl Notary for Keys {

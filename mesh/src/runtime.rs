@@ -234,7 +234,8 @@ impl Workloads {
                     );
                     return;
                 };
-                let key = Instance { service: Name::capped(&config.service), ordinal: config.ordinal };
+                let key =
+                    Instance { service: Name::capped(&config.service), ordinal: config.ordinal };
                 let epoch = Epoch(config.epoch);
                 let spec = Digest16::parse(&config.spec);
                 let found = Found { epoch, spec, ports: ports_of(&config) };

@@ -153,9 +153,9 @@ impl Summary {
     pub fn text(&self) -> String {
         let mut lines = vec![format!("{:<14} {:>9} {:>9}", "fault", "injected", "felt")];
         lines.extend(
-            self.tally
-                .lines()
-                .map(|(name, injected, effective)| format!("{name:<14} {injected:>9} {effective:>9}")),
+            self.tally.lines().map(|(name, injected, effective)| {
+                format!("{name:<14} {injected:>9} {effective:>9}")
+            }),
         );
         lines.push(format!("{:<14} {:>9} {:>9}", "lost segments", "", self.lost));
         let loss = self.losses.iter().map(|(percent, runs)| format!("{percent} %: {runs}"));
@@ -176,7 +176,11 @@ impl Summary {
         ));
         let (injected, effective) = self.tally.total();
         let mean = |count: u64| count as f64 / self.runs.max(1) as f64;
-        lines.push(format!("per run {:.1} faults, {:.1} of them felt", mean(injected), mean(effective)));
+        lines.push(format!(
+            "per run {:.1} faults, {:.1} of them felt",
+            mean(injected),
+            mean(effective)
+        ));
         lines.extend(self.masters.lines(self.runs));
         if let Some((after, seed)) = self.slowest {
             let after = Seconds(after);

@@ -261,7 +261,8 @@ impl Evidence {
     ) -> Result<(), String> {
         let row = self.service(name)?.row.as_ref().ok_or("no table has a row for it")?;
         let id = |board: BoardIndex| self.ids[usize::from(board)];
-        let is_expected = row.active == id(active) && row.standby == standby.map(id) && row.ready == ready;
+        let is_expected =
+            row.active == id(active) && row.standby == standby.map(id) && row.ready == ready;
         let number = |node: &NodeId| self.ids.iter().position(|id| id == node);
         let (is_active, is_standby) = (number(&row.active), row.standby.as_ref().map(number));
         let (fill, ready) = (row.fill.as_ref().map(number), row.ready);

@@ -387,7 +387,11 @@ fn drained(evidence: &Evidence, nodes: &[BoardIndex]) -> Result<(), String> {
     let mut wanted: Vec<_> = nodes.iter().map(|node| evidence.ids[usize::from(*node)]).collect();
     wanted.sort_unstable();
     let found = evidence.drained.iter().map(NodeId::short).collect::<Vec<_>>();
-    if wanted == evidence.drained { Ok(()) } else { Err(format!("{} are drained", found.join(", "))) }
+    if wanted == evidence.drained {
+        Ok(())
+    } else {
+        Err(format!("{} are drained", found.join(", ")))
+    }
 }
 
 fn isolated(evidence: &Evidence, node: BoardIndex) -> Result<(), String> {

@@ -107,7 +107,8 @@ pub fn all(plan: &Plan) -> Vec<Box<dyn Invariant>> {
 
 /// The description of a rule, which is an invariant or one of the rules that `World` itself checks.
 pub fn means(rule: &str) -> Option<&'static str> {
-    let of_world = RULES.iter().find(|(name, _)| *name == rule).map(|(_, description)| *description);
+    let of_world =
+        RULES.iter().find(|(name, _)| *name == rule).map(|(_, description)| *description);
     of_world.or_else(|| {
         all(&Plan::calm(0, 0, 0))
             .iter()

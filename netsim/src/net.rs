@@ -198,7 +198,9 @@ impl Net {
 
     /// The time that one packet takes, from 64 random bits.
     pub fn one_way(&self, a: BoardIndex, b: BoardIndex, bits: u64) -> Nanos {
-        self.base(a, b) + self.distribution.jitter(bits) + self.conditions.added_delay(a, b, bits >> 20)
+        self.base(a, b)
+            + self.distribution.jitter(bits)
+            + self.conditions.added_delay(a, b, bits >> 20)
     }
 
     /// How often packet number `nth` is lost before it passes. `loss` supplies the random numbers.

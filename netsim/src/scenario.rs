@@ -325,7 +325,11 @@ fn take_cue(
     Ok(Some(Cue { plus: plus.unwrap_or_default(), ..cue }))
 }
 
-fn expect(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<(Nanos, Expect), ParseError> {
+fn expect(
+    text: &str,
+    table: Spanned<Table>,
+    boards: BoardIndex,
+) -> Result<(Nanos, Expect), ParseError> {
     let span = table.span();
     let mut table = table.into_inner();
     let by = take_duration(text, &span, &mut table, "by")?.ok_or_else(|| ParseError {
@@ -432,7 +436,11 @@ fn others(
     Ok(named.into_inner())
 }
 
-fn check_boards(at: &Range<usize>, named: &[BoardIndex], boards: BoardIndex) -> Result<(), ParseError> {
+fn check_boards(
+    at: &Range<usize>,
+    named: &[BoardIndex],
+    boards: BoardIndex,
+) -> Result<(), ParseError> {
     let Some(unknown) = named.iter().find(|board| **board >= boards) else { return Ok(()) };
     let what =
         format!("there is no board {unknown}: with nodes = {boards} they are 0 to {}", boards - 1);

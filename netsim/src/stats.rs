@@ -80,7 +80,12 @@ pub struct RunStats {
 }
 
 impl RunStats {
-    pub(crate) fn set_election_results(&mut self, master: Option<Nanos>, voters: Option<Nanos>, no_quorum: bool) {
+    pub(crate) fn set_election_results(
+        &mut self,
+        master: Option<Nanos>,
+        voters: Option<Nanos>,
+        no_quorum: bool,
+    ) {
         (self.master_after, self.voters_after, self.bereft) = (master, voters, no_quorum);
     }
 

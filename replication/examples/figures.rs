@@ -68,7 +68,11 @@ fn run(dir: &Path, live: &Path, pages: usize, permille: usize) -> Result<(), Box
 
 /// Captures a service ten times. The service writes five pages of its only file before each capture, and one page
 /// during it.
-fn measure_busy_service(store: &mut Store, live: &Path, pages: usize) -> Result<(), Box<dyn Error>> {
+fn measure_busy_service(
+    store: &mut Store,
+    live: &Path,
+    pages: usize,
+) -> Result<(), Box<dyn Error>> {
     const STATES: usize = 10;
     const WRITES: usize = 5;
     println!("-- {STATES} states, {} pages written for each", WRITES + 1);

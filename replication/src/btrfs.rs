@@ -185,7 +185,8 @@ fn mkfs() -> Option<PathBuf> {
 /// Resolves all symlinks in the parent of `path`, but not the last component.
 fn resolve_parent(path: &Path) -> Result<PathBuf, BtrfsError> {
     let absolute = std::path::absolute(path).map_err(io_err("look at", path))?;
-    let parent = Resolution::of(absolute.parent().unwrap_or(&absolute)).map_err(io_err("look at", path))?;
+    let parent =
+        Resolution::of(absolute.parent().unwrap_or(&absolute)).map_err(io_err("look at", path))?;
     Ok(parent.real.join(absolute.file_name().unwrap_or_default()))
 }
 

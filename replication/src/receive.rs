@@ -208,7 +208,8 @@ impl Receiver {
             for _ in 0..pieces.count {
                 let chunk = rest.next().ok_or_else(|| content("has more chunks than are new"))?;
                 let base = chunk.base.map(|base| draft.read_chunk(&base)).transpose()?;
-                let bytes = pieces.next(chunk.len as usize, base.as_deref()).ok_or_else(malformed)?;
+                let bytes =
+                    pieces.next(chunk.len as usize, base.as_deref()).ok_or_else(malformed)?;
                 if ChunkId::of(&bytes) != chunk.id {
                     return Err(TransferError::ChunkMismatch { index, id: chunk.id });
                 }
@@ -293,7 +294,11 @@ impl Receiver {
 }
 
 /// Stores a verified chunk. If the store has the chunk already, it is written again only if that copy is damaged.
-pub(crate) fn store_chunk(draft: &mut Draft<'_>, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn store_chunk(
+    draft: &mut Draft<'_>,
+    id: ChunkId,
+    bytes: &[u8],
+) -> Result<(), StoreError> {
     if !draft.holds(&id) {
         return draft.put(id, bytes);
     }

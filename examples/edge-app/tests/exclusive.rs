@@ -32,7 +32,8 @@ fn no_acknowledged_rule_is_lost_whatever_happens_to_the_boards() {
     site.sockets.serves_at(PORTS[1]);
     let written = writer.end();
     let stored = site.sockets.rules().unwrap();
-    let lost: Vec<_> = written.rules.iter().filter(|rule| stored[rule.as_str()].is_null()).collect();
+    let lost: Vec<_> =
+        written.rules.iter().filter(|rule| stored[rule.as_str()].is_null()).collect();
     assert!(lost.is_empty(), "{} of {} are lost: {lost:?}", lost.len(), written.rules.len());
 }
 

@@ -128,7 +128,8 @@ impl Repository {
         if !known.is_empty() {
             // A prune takes a backup out of the inventory before it removes the file.
             let still_listed = Inventory::read(self)?.backups;
-            for (id, services) in known.into_iter().filter(|(id, _)| still_listed.contains_key(id)) {
+            for (id, services) in known.into_iter().filter(|(id, _)| still_listed.contains_key(id))
+            {
                 fault(&id, FaultKind::Missing, Some(services));
             }
         }

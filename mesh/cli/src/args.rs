@@ -422,7 +422,8 @@ pub(crate) enum Shell {
 pub(crate) fn recorded_options() -> Vec<String> {
     let command = Args::command();
     let matches = command.clone().get_matches();
-    let (Some(run), Some(("run", run_matches))) = (command.find_subcommand("run"), matches.subcommand())
+    let (Some(run), Some(("run", run_matches))) =
+        (command.find_subcommand("run"), matches.subcommand())
     else {
         return Vec::new();
     };
@@ -432,8 +433,11 @@ pub(crate) fn recorded_options() -> Vec<String> {
         if run_matches.value_source(id) != Some(ValueSource::CommandLine) {
             continue;
         }
-        let values =
-            run_matches.get_raw(id).into_iter().flatten().map(|it| it.to_string_lossy().into_owned());
+        let values = run_matches
+            .get_raw(id)
+            .into_iter()
+            .flatten()
+            .map(|it| it.to_string_lossy().into_owned());
         match arg.get_long().filter(|long| !NOT_RECORDED.contains(long)) {
             Some(long) if arg.get_action().takes_values() => {
                 words.extend(values.map(|value| format!("--{long}={value}")));

@@ -412,11 +412,11 @@ impl Decider<'_> {
         let volume = mount.source.volume().filter(|_| !mount.read_only)?;
         let name = |path: &Path| name_of(Path::new("/"), path);
         let is_below = |path: &Path| volume.starts_with(&format!("{}-", name(path)));
-        let is_above = path.ancestors().any(|ancestor| !is_top(ancestor) && name(ancestor) == volume);
+        let is_above =
+            path.ancestors().any(|ancestor| !is_top(ancestor) && name(ancestor) == volume);
         // `srv-app-db` can be `/srv/app/db` or `/srv/app-db`.
         let is_neighbour = || {
-            let mut longer =
-                survey::siblings(path).filter(|it| name(it).len() > name(path).len());
+            let mut longer = survey::siblings(path).filter(|it| name(it).len() > name(path).len());
             longer.any(|it| name(&it) == volume || is_below(&it))
         };
         let is_inner = !path.starts_with(self.folder)
@@ -435,7 +435,9 @@ impl Decider<'_> {
     /// The volume names of the path and its ancestors. Top-level paths such as `/data` are skipped, because many
     /// volumes are called `data`.
     fn volumes_above(&self, path: &Path) -> impl Iterator<Item = String> {
-        path.ancestors().filter(|ancestor| !is_top(ancestor)).map(|ancestor| name_of(self.folder, ancestor))
+        path.ancestors()
+            .filter(|ancestor| !is_top(ancestor))
+            .map(|ancestor| name_of(self.folder, ancestor))
     }
 
     /// Whether a volume of the current order contains `path`, which is outside of `folder`.
@@ -450,8 +452,8 @@ impl Decider<'_> {
     /// Whether the current order mounts the path as a subpath of an ancestor's volume.
     fn was_subpath(&self, path: &Path) -> bool {
         path.ancestors().skip(1).any(|ancestor| {
-            let part =
-                Path::new(&name_of(self.folder, ancestor)).join(path.strip_prefix(ancestor).unwrap_or(path));
+            let part = Path::new(&name_of(self.folder, ancestor))
+                .join(path.strip_prefix(ancestor).unwrap_or(path));
             let is_match =
                 |it: &Mount| matches!(&it.source, Source::Volume(name) if part == Path::new(name));
             mounts(&self.known.before).any(is_match)

@@ -98,7 +98,8 @@ pub(crate) fn add(
             .filter(|it| it.starts_with(is_space))
             .unwrap_or(name)
             .trim();
-        let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
+        let is_name_char =
+            |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
         if name.is_empty() || !name.chars().all(is_name_char) {
             return Err(at.error(SYNTAX_ERROR));
         }

@@ -43,8 +43,10 @@ fn decoded(path: &Path, budget: &Budget) -> Result<String, ComposeError> {
     let at = Place::of_file(path);
     let mut bytes = Vec::new();
     if let Disk::Pasted(pasted) = &budget.disk {
-        let text =
-            pasted.texts.get(path).ok_or_else(|| at.error(budget.disk.missing_message(path, "")))?;
+        let text = pasted
+            .texts
+            .get(path)
+            .ok_or_else(|| at.error(budget.disk.missing_message(path, "")))?;
         bytes.extend(text.as_bytes());
     } else {
         let read =

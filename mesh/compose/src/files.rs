@@ -94,7 +94,8 @@ impl Files {
     /// The folder has no compose file, or its `.env` is invalid.
     pub fn at(path: &Path, environment: Environment<'_>) -> Result<Self, ComposeError> {
         if path.is_dir() {
-            let found = Self::of_variable(path, environment)?.or_else(|| Self::by_default_names(path));
+            let found =
+                Self::of_variable(path, environment)?.or_else(|| Self::by_default_names(path));
             let problem = "this folder has no compose.yaml or docker-compose.yml: name a file";
             return found.ok_or_else(|| Place::of_file(path).error(problem));
         }

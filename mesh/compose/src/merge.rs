@@ -16,7 +16,11 @@ pub(crate) fn merge(base: Node, overlay: Node, budget: &Budget) -> Result<Node, 
 }
 
 /// Like `merge`, for two services.
-pub(crate) fn merge_services(base: Node, overlay: Node, budget: &Budget) -> Result<Node, ComposeError> {
+pub(crate) fn merge_services(
+    base: Node,
+    overlay: Node,
+    budget: &Budget,
+) -> Result<Node, ComposeError> {
     budget.spend_at(base.bytes(), &overlay.at)?;
     merge_at(base, overlay, &["services", ""])
 }

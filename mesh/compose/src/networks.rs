@@ -199,7 +199,10 @@ fn attach(
         if let Some(node) = setting("ipv6_address") {
             warnings.add(&node.at, "`ipv6_address` has no effect: containers have IPv4 only");
         }
-        attachments.insert(network.map_or_else(|| format!("{OWN}{key}"), |it| it.name.clone()), attachment);
+        attachments.insert(
+            network.map_or_else(|| format!("{OWN}{key}"), |it| it.name.clone()),
+            attachment,
+        );
     }
     // Boards of release 0.3.0 read aliases only from `container.aliases`.
     if let [attachment] = &mut *attachments.values_mut().collect::<Vec<_>>() {

@@ -107,7 +107,8 @@ impl Settings {
 pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
     // Every other key with `x-` is ignored, so a typo would go unnoticed.
     let is_similar = |name: &str| name.len() < 2 * KEY.len() && edit_distance(name, KEY) <= 2;
-    if let Some((key, _)) = file.map()?.iter().find(|it| it.0.name != KEY && is_similar(&it.0.name)) {
+    if let Some((key, _)) = file.map()?.iter().find(|it| it.0.name != KEY && is_similar(&it.0.name))
+    {
         return Err(key.at.error(format!("`{}` is unknown: write `{KEY}`", key.name)));
     }
     for (_, service) in file.get("services").map_or(Ok(&[][..]), Node::map)? {
@@ -127,8 +128,11 @@ pub(crate) fn read(file: &Node) -> Result<Option<Settings>, ComposeError> {
     };
     for (key, value) in node.map()? {
         let name = &*key.name;
-        if let Some((_, equivalent)) = COMPOSE_EQUIVALENTS.iter().find(|(other, _)| *other == name) {
-            return Err(key.at.error(format!("`{name}` is not a key of `{KEY}`: write {equivalent}")));
+        if let Some((_, equivalent)) = COMPOSE_EQUIVALENTS.iter().find(|(other, _)| *other == name)
+        {
+            return Err(key
+                .at
+                .error(format!("`{name}` is not a key of `{KEY}`: write {equivalent}")));
         }
         if let Some(command) = value.get("command").filter(|_| name == "health") {
             let advice = "write `healthcheck` below its service";

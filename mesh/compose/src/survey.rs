@@ -127,7 +127,8 @@ pub(crate) fn is_named_like_file(source: &Path, target: &Path) -> bool {
         let is_of_folder = is_one_of(FOLDER_EXTENSIONS, extension)
             || extension.len() == 2
             || extension.contains(|c: char| c.is_ascii_digit() || c == '-');
-        is_one_of(FILE_EXTENSIONS, extension) || extension_of(target) == Some(extension) && !is_of_folder
+        is_one_of(FILE_EXTENSIONS, extension)
+            || extension_of(target) == Some(extension) && !is_of_folder
     })
 }
 
@@ -163,7 +164,10 @@ pub(crate) struct Disks {
 impl Disks {
     pub(crate) fn of_this_computer() -> Self {
         let text = |file| fs::read_to_string(file).unwrap_or_default();
-        Self { mounted: parse_mounts(&text("/proc/self/mounts")), expected: parse_mounts(&text("/etc/fstab")) }
+        Self {
+            mounted: parse_mounts(&text("/proc/self/mounts")),
+            expected: parse_mounts(&text("/etc/fstab")),
+        }
     }
 
     /// The type of a network or FUSE file system that has the path, or a part of it.
@@ -200,9 +204,9 @@ fn parse_mounts(text: &str) -> Vec<(PathBuf, String)> {
 
 /// The path with symlinks resolved, even if its last components do not exist.
 fn real(path: &Path) -> PathBuf {
-    let found = path
-        .ancestors()
-        .find_map(|ancestor| Some(fs::canonicalize(ancestor).ok()?.join(path.strip_prefix(ancestor).ok()?)));
+    let found = path.ancestors().find_map(|ancestor| {
+        Some(fs::canonicalize(ancestor).ok()?.join(path.strip_prefix(ancestor).ok()?))
+    });
     found.unwrap_or_else(|| path.to_owned())
 }
 

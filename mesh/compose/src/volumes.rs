@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
 
-use crate::decisions::{Decision, Decisions, Kept, Known, Decider, is_top};
+use crate::decisions::{Decider, Decision, Decisions, Kept, Known, is_top};
 use crate::disk::Disk;
 use crate::error::{ComposeError, Place};
 use crate::mounts::{Bind, Origin, Paths};
@@ -75,7 +75,8 @@ impl<'a> Volumes<'a> {
                 && all.is_state(path)
             {
                 paths.push((path, &bind.at));
-                all.empty_folders.extend((bind.is_named && disk.is_empty(path)).then(|| path.clone()));
+                all.empty_folders
+                    .extend((bind.is_named && disk.is_empty(path)).then(|| path.clone()));
             }
         }
         // A folder sorts before the paths below it. These paths become subpaths of the folder's volume.
@@ -86,7 +87,8 @@ impl<'a> Volumes<'a> {
                 let conflicts = |other: &Path| other != *ancestor && all.name_of(other) == name;
                 !taken.contains(&name) && !paths.iter().any(|(other, _)| conflicts(other))
             };
-            let kept = path.ancestors().filter(|ancestor| all.was_root(ancestor, path)).find(is_free);
+            let kept =
+                path.ancestors().filter(|ancestor| all.was_root(ancestor, path)).find(is_free);
             let root = match (kept, all.root_of(path)) {
                 (Some(kept), Some((root, _))) if !root.starts_with(kept) => kept,
                 (_, Some(_)) => continue,
@@ -158,7 +160,8 @@ impl<'a> Volumes<'a> {
         let (name, before) = (self.name_of(ancestor), self.before);
         let is_explicit = self.options.state.iter().any(|it| ancestor.starts_with(it));
         let is_state = ancestor.starts_with(self.folder)
-            || !path.starts_with(self.folder) && (is_explicit || ancestor == path || !is_top(ancestor));
+            || !path.starts_with(self.folder)
+                && (is_explicit || ancestor == path || !is_top(ancestor));
         let mut mounts = before.containers.iter().flat_map(|container| &container.mounts);
         is_state
             && match ancestor == path {
@@ -234,8 +237,9 @@ impl<'a> Volumes<'a> {
     }
 
     fn root_of(&self, path: &Path) -> Option<(&Path, &str)> {
-        path.ancestors()
-            .find_map(|ancestor| self.roots.get_key_value(ancestor).map(|(root, name)| (&**root, &**name)))
+        path.ancestors().find_map(|ancestor| {
+            self.roots.get_key_value(ancestor).map(|(root, name)| (&**root, &**name))
+        })
     }
 
     fn is_state(&self, path: &Path) -> bool {

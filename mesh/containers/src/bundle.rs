@@ -129,8 +129,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
         allowed = vec![json!({"allow": true, "access": "rwm"})];
     }
     let is_masked = !container.privileged && !container.options().no_masks;
-    let is_shared =
-        env.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
+    let is_shared = env.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
     let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
         json!({"type": format!("RLIMIT_{}", name.to_uppercase()), "soft": soft, "hard": hard})
     });
@@ -357,8 +356,7 @@ fn mounts(planned: &Planned, env: &Environment<'_>) -> Vec<Value> {
 fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path().to_string_lossy().into_owned();
-        let skip =
-            OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
+        let skip = OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
         match entry.file_type().ok().filter(|_| !skip) {
             Some(kind) if kind.is_dir() => add_devices_below(&entry.path(), wanted),
             Some(kind) if kind.is_char_device() || kind.is_block_device() => {

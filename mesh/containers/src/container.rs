@@ -184,7 +184,8 @@ impl Group {
     pub(super) fn revive(self: &Arc<Self>) -> Vec<Container> {
         let is_due = |planned: &&Planned| {
             let name = &planned.container.name;
-            self.runs_of(name).wants_restart && matches!(self.states.borrow()[name], State::Ended(_))
+            self.runs_of(name).wants_restart
+                && matches!(self.states.borrow()[name], State::Ended(_))
         };
         let due = self.plan.containers.iter().filter(is_due);
         let all: Vec<_> =
@@ -197,7 +198,8 @@ impl Group {
     }
 
     async fn restart_requested(&self, name: &str) {
-        let wants_restart = |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.wants_restart);
+        let wants_restart =
+            |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.wants_restart);
         let _ = self.runs.subscribe().wait_for(wants_restart).await;
     }
 
@@ -428,11 +430,12 @@ impl Container {
 
     async fn wait_for_others(&self) -> Result<(), Failure> {
         for dependency in &self.planned.container.after {
-            let reached = self.group.wait_for(&dependency.container, |state| match dependency.until {
-                Until::Started => state != State::Waits,
-                Until::Healthy => state >= State::Healthy,
-                Until::Done => matches!(state, State::Ended(_)),
-            });
+            let reached =
+                self.group.wait_for(&dependency.container, |state| match dependency.until {
+                    Until::Started => state != State::Waits,
+                    Until::Healthy => state >= State::Healthy,
+                    Until::Done => matches!(state, State::Ended(_)),
+                });
             if let State::Ended(code @ 1..) = reached.await {
                 return Err(Failure::Ended(format!(
                     "container {} waits for {}, which has failed with code {code}",

@@ -118,7 +118,8 @@ impl Running {
         let mut process = config["process"].take();
         let inherited = process["env"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let inherited = inherited.filter_map(|pair| pair.split_once('='));
-        let mut env: BTreeMap<_, _> = inherited.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
+        let mut env: BTreeMap<_, _> =
+            inherited.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         if let Some(user) = program.user {
             self.change_user(user, &mut process, &mut env)?;
         }

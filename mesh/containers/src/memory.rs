@@ -268,8 +268,9 @@ fn first_error(log: &Path) -> Option<String> {
     let text = fs::read_to_string(log).ok()?;
     let errors = text.lines().filter_map(|line| line.split_once("Error (")?.1.split_once("): "));
     // CRIU tries features of the kernel first, and continues without those that fail.
-    let mut errors = errors
-        .filter(|(location, message)| !location.contains("kerndat") && !message.starts_with("rlimit"));
+    let mut errors = errors.filter(|(location, message)| {
+        !location.contains("kerndat") && !message.starts_with("rlimit")
+    });
     errors.next().map(|(_, message)| message.to_owned())
 }
 

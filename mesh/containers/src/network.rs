@@ -161,8 +161,9 @@ impl Router {
                 let (net, ip) =
                     self.layout.primary_network(host).ok_or(io::ErrorKind::NetworkUnreachable)?;
                 // A container without a route to other computers could not answer the client.
-                let from =
-                    client.filter(|_| !net.is_internal).and_then(|it| self.source_address(it.from.ip()));
+                let from = client
+                    .filter(|_| !net.is_internal)
+                    .and_then(|it| self.source_address(it.from.ip()));
                 (from.unwrap_or(net.gateway), (ip, port))
             }
             Call::Visit(Visit { from_instance, from_member, network, member, port }) => {

@@ -104,11 +104,7 @@ impl Runc {
     }
 
     /// Runs a health check in the container.
-    pub(super) async fn check(
-        &self,
-        args: &[String],
-        limit: Duration,
-    ) -> Result<(), HealthError> {
+    pub(super) async fn check(&self, args: &[String], limit: Duration) -> Result<(), HealthError> {
         let pid_file = self.bundle.join("check.pid");
         let _ = fs::remove_file(&pid_file);
         let mut command = self.command();

@@ -28,7 +28,12 @@ impl User {
         Self::lookup(&read(root, "etc/passwd"), &read(root, "etc/group"), wanted, more_groups)
     }
 
-    fn lookup(users: &str, groups: &str, wanted: &str, more: &[String]) -> Result<Self, SetupError> {
+    fn lookup(
+        users: &str,
+        groups: &str,
+        wanted: &str,
+        more: &[String],
+    ) -> Result<Self, SetupError> {
         let (name, group) = match wanted.split_once(':') {
             Some((name, group)) => (name, Some(group)),
             None => (wanted, None),

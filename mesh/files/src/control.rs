@@ -112,7 +112,8 @@ impl Connection {
         }
         let packet = wire::encode(reply);
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, flags).map(drop)
+        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, flags)
+            .map(drop)
     }
 }
 

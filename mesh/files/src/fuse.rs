@@ -23,7 +23,9 @@ use rustix::fs::{SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
 pub(crate) use self::convert::errno;
-use self::convert::{CACHE_TTL, attributes, caller, done, entry, creator, named, access_mode, timespec};
+use self::convert::{
+    CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, timespec,
+};
 use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
 use crate::syncs;
@@ -162,7 +164,13 @@ impl Filesystem for Requests {
             move |result| match result {
                 Ok((id, status)) => {
                     let handle = handle(&server, access_mode);
-                    reply.created(&CACHE_TTL, &attributes(id, &status), Generation(0), handle, OPEN);
+                    reply.created(
+                        &CACHE_TTL,
+                        &attributes(id, &status),
+                        Generation(0),
+                        handle,
+                        OPEN,
+                    );
                 }
                 Err(error) => reply.error(errno(error)),
             },
@@ -346,7 +354,14 @@ impl Filesystem for Requests {
         }
     }
 
-    fn releasedir(&self, _: &Request, _: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+    fn releasedir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
         self.0.listings.release(handle.0);
         reply.ok();
     }

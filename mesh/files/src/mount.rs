@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn a_line_of_the_mount_table_is_read() {
         let line = br"91 30 0:57 / /a\040b\134c rw,noatime shared:4 - fuse.hedgerow hedgerow rw";
-        let mount = Mount { id: 91, parent: 30, minor: 57, mount_point: br"/a b\c".into(), ours: true };
+        let mount =
+            Mount { id: 91, parent: 30, minor: 57, mount_point: br"/a b\c".into(), ours: true };
         assert_eq!(Mount::parse(line), Some(mount));
         assert!(!Mount::parse(b"9 3 0:5 / /a rw - tmpfs fuse.hedgerow rw").unwrap().ours);
         assert_eq!(Mount::parse(b""), None);

@@ -51,7 +51,12 @@ impl Server {
             pages: Pages::default(),
             syncs,
             connections: AtomicUsize::new(0),
-            ordered: Mutex::new(Ordered { tree, holds: 0, queued: VecDeque::new(), queued_bytes: 0 }),
+            ordered: Mutex::new(Ordered {
+                tree,
+                holds: 0,
+                queued: VecDeque::new(),
+                queued_bytes: 0,
+            }),
             released: Condvar::new(),
         })
     }
@@ -74,7 +79,9 @@ impl Server {
         if ordered.holds > 0 {
             let bytes = bytes.to_vec();
             ordered.queued_bytes += cost;
-            ordered.queued.push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
+            ordered
+                .queued
+                .push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
             return;
         }
         let result = ordered.tree.change(|tree| act(tree, bytes));

@@ -140,8 +140,14 @@ impl<W: Write> Packer<'_, W> {
         if name.components().count() > DEPTH_MAX || self.names.len() as u64 > ENTRIES_MAX {
             return Err(failed(io::Error::other("it lies too deep, or has too many hard links")));
         }
-        files::append(self.archive, &mut self.names, (folder, entry.as_ref()), &status, name.into())
-            .map_err(&failed)?;
+        files::append(
+            self.archive,
+            &mut self.names,
+            (folder, entry.as_ref()),
+            &status,
+            name.into(),
+        )
+        .map_err(&failed)?;
         if !status.is_folder() {
             return Ok(());
         }

@@ -77,7 +77,8 @@ impl<'a> Fetch<'a> {
             self.layers(&recipe)?;
             let began = Instant::now();
             // No backoff applies if a corrupt layer was deleted, because the next attempt downloads that layer again.
-            let is_intact = || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
+            let is_intact =
+                || recipe.layers.iter().all(|(it, _)| self.folder.blobs.has(&it.digest));
             self.unpack(&recipe).inspect_err(|error| {
                 if is_intact() {
                     self.folder.refusals.record(&recipe.manifest, error, began.elapsed());

@@ -80,7 +80,11 @@ impl Recipe {
             match Manifest::parse(&what, &read(&blob)?)? {
                 Manifest::Index(index) => {
                     let variant = variant::choose(index.manifests()).map_err(|there| {
-                        ImageError::NoVariant { image: what.clone(), here: variant::local_platform(), there }
+                        ImageError::NoVariant {
+                            image: what.clone(),
+                            here: variant::local_platform(),
+                            there,
+                        }
                     })?;
                     index_has_chosen = variant.platform().is_some();
                     blob = Blob::new(variant, true)?;
@@ -161,7 +165,11 @@ fn check_processor(what: &str, configuration: &ImageConfiguration) -> Result<(),
     let variant = configuration.variant().as_deref();
     if variant::rank(os, architecture, variant).is_none() {
         let there = variant::text(os, architecture, variant);
-        return Err(ImageError::NoVariant { image: what.into(), here: variant::local_platform(), there });
+        return Err(ImageError::NoVariant {
+            image: what.into(),
+            here: variant::local_platform(),
+            there,
+        });
     }
     Ok(())
 }

@@ -180,7 +180,8 @@ impl Registry {
     }
 
     fn digest(&self) -> Result<String, ImageError> {
-        let reference = self.context.image.digest().or(self.context.image.tag()).unwrap_or("latest");
+        let reference =
+            self.context.image.digest().or(self.context.image.tag()).unwrap_or("latest");
         if let Some(digest) = self.wait_for(self.repository.digest(reference))? {
             return Ok(digest);
         }

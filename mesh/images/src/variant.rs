@@ -56,7 +56,8 @@ pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Optio
 
 /// Whether an entry of an index is an image or an index, and not metadata about one, such as an attestation or a signature.
 pub(crate) fn is_image(entry: &Descriptor) -> bool {
-    let is_marked = entry.annotations().iter().flatten().any(|(key, _)| METADATA_KEYS.contains(&&**key));
+    let is_marked =
+        entry.annotations().iter().flatten().any(|(key, _)| METADATA_KEYS.contains(&&**key));
     let runs_nowhere = entry.platform().as_ref().is_some_and(|it| it.os().to_string() == "unknown");
     // Some programs repeat the type of the configuration here.
     let is_artifact = entry

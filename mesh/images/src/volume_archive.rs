@@ -197,8 +197,7 @@ impl Outline {
     }
 
     fn choose(&self, volume: &str, targets: &[&str]) -> Option<PathBuf> {
-        let find =
-            |test: &dyn Fn(&Path) -> bool| self.folders.iter().find(|it| test(it)).cloned();
+        let find = |test: &dyn Fn(&Path) -> bool| self.folders.iter().find(|it| test(it)).cloned();
         if self.is_state {
             return find(&|it| it == Path::new(volume));
         }

@@ -163,7 +163,8 @@ impl AddressState {
                 self.taken_since = None;
                 self.fault = None;
                 let probe_at = now + CONFLICT_CHECK_NS;
-                self.stage = Stage::Assigned { link, since: now, renew_at: 0, announced: 0, probe_at };
+                self.stage =
+                    Stage::Assigned { link, since: now, renew_at: 0, announced: 0, probe_at };
                 self.renew(now, valid_until)
             }
             Stage::Assigned { .. } => self.renew(now, valid_until),

@@ -76,8 +76,7 @@ impl Isolation {
             isolation.proc = mount("proc", "/proc", "proc", flags, None).is_ok();
             isolation.view = view.map(|view| {
                 // This goes to the log of the service.
-                let log =
-                    |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
+                let log = |error: &_| eprintln!("hedgerow: cannot hide the data folder: {error}");
                 view.apply().inspect_err(log).is_ok()
             });
             shared.into_iter().flatten().for_each(Shared::mount);
@@ -102,7 +101,8 @@ impl Containment {
         self.own_proc = isolation.proc;
         // Through the board's `/proc`, root could reach the folders that other processes see. A user namespace
         // prevents that.
-        self.data_hidden = isolation.view.map(|view| view && (isolation.proc || self.user_namespace));
+        self.data_hidden =
+            isolation.view.map(|view| view && (isolation.proc || self.user_namespace));
     }
 }
 

@@ -23,7 +23,7 @@ use rustix::net::{SendFlags, send};
 
 use super::client::{after, ready_before};
 use super::frames::Frames;
-use super::init::{stdin_socket, receive};
+use super::init::{receive, stdin_socket};
 use super::instance::{Beside, Files, replace};
 use super::logs::{Logs, Stream};
 use super::peers::would_wait;

@@ -259,7 +259,9 @@ impl Instance {
             .map(|word| self.expand(word, environment))
             .collect::<Result<_, _>>()?;
         if argv.iter().map(String::len).sum::<usize>() > COMMAND_BYTES_MAX {
-            return Err(self.field_error("command", format!("expands to over {COMMAND_BYTES_MAX} bytes")));
+            return Err(
+                self.field_error("command", format!("expands to over {COMMAND_BYTES_MAX} bytes"))
+            );
         }
         Ok(argv)
     }
@@ -274,7 +276,9 @@ impl Instance {
         while let Some((before, tail)) = rest.split_once("${") {
             let Some((name, after)) = tail.split_once('}') else { break };
             let Some(value) = environment.get(name) else {
-                return Err(self.field_error("command", format!("names ${{{name}}}, which is not set")));
+                return Err(
+                    self.field_error("command", format!("names ${{{name}}}, which is not set"))
+                );
             };
             out.push_str(before);
             out.push_str(value);
@@ -286,9 +290,10 @@ impl Instance {
 
     fn check(&self) -> Result<(), InstanceError> {
         if !is_valid_name(&self.service) {
-            return Err(
-                self.field_error("service", format!("must be 1 to {NAME_BYTES_MAX} of a-z 0-9 - _ ."))
-            );
+            return Err(self.field_error(
+                "service",
+                format!("must be 1 to {NAME_BYTES_MAX} of a-z 0-9 - _ ."),
+            ));
         }
         if self.command.first().is_none_or(String::is_empty) {
             return Err(self.field_error("command", "is empty; name a program".to_owned()));
@@ -296,7 +301,9 @@ impl Instance {
         let bytes: usize = self.command.iter().map(String::len).sum::<usize>()
             + self.env.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         if bytes > COMMAND_BYTES_MAX {
-            return Err(self.field_error("command", format!("and env exceed {COMMAND_BYTES_MAX} bytes")));
+            return Err(
+                self.field_error("command", format!("and env exceed {COMMAND_BYTES_MAX} bytes"))
+            );
         }
         let reserved = |key: &str| {
             key.starts_with("HEDGEROW_")
@@ -307,7 +314,9 @@ impl Instance {
         if let Some(key) =
             self.env.keys().find(|key| reserved(key) || key.contains('=') || key.is_empty())
         {
-            return Err(self.field_error("env", format!("may not set {key:?}: the name is reserved")));
+            return Err(
+                self.field_error("env", format!("may not set {key:?}: the name is reserved"))
+            );
         }
         let strings = self.command.iter().chain(self.env.keys()).chain(self.env.values());
         if strings.into_iter().any(|text| text.contains('\0')) {
@@ -317,13 +326,19 @@ impl Instance {
             return Err(self.field_error("folder", "must be an absolute path".to_owned()));
         }
         if !(1..=KILL_BOUND_MS_MAX).contains(&self.kill_bound_ms) {
-            return Err(self.field_error("kill_bound_ms", format!("must be 1 to {KILL_BOUND_MS_MAX}")));
+            return Err(
+                self.field_error("kill_bound_ms", format!("must be 1 to {KILL_BOUND_MS_MAX}"))
+            );
         }
         if self.ports.len() > PORTS_MAX || !self.ports.keys().all(|name| is_valid_name(name)) {
-            return Err(self.field_error("ports", format!("must be at most {PORTS_MAX}, plainly named")));
+            return Err(
+                self.field_error("ports", format!("must be at most {PORTS_MAX}, plainly named"))
+            );
         }
         if self.ports.values().any(|port| *port == 0) {
-            return Err(self.field_error("ports", "must be chosen: 0 is replaced before this".to_owned()));
+            return Err(
+                self.field_error("ports", "must be chosen: 0 is replaced before this".to_owned())
+            );
         }
         Ok(())
     }

@@ -177,7 +177,11 @@ impl Owner {
     ///
     /// # Errors
     /// Which folder the user cannot access, and what to do. The message is written for users.
-    pub(crate) fn check_access(&self, folder: &Path, data: Option<&Path>) -> Result<(), OwnerError> {
+    pub(crate) fn check_access(
+        &self,
+        folder: &Path,
+        data: Option<&Path>,
+    ) -> Result<(), OwnerError> {
         match fs::metadata(folder.join(".")) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             _ => return Ok(()),

@@ -79,7 +79,16 @@ impl Peers {
             self.next += 1;
             let (out, got_hello, subscribed) = (Vec::new(), false, false);
             let (closing, broken) = (false, false);
-            self.list.push(Peer { id, stream, frames, out, got_hello, subscribed, closing, broken });
+            self.list.push(Peer {
+                id,
+                stream,
+                frames,
+                out,
+                got_hello,
+                subscribed,
+                closing,
+                broken,
+            });
         }
     }
 

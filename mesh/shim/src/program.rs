@@ -106,7 +106,8 @@ fn find(
             }
         };
     }
-    let inside = |state: &str| normalize(&folder.join(command)).starts_with(normalize(&folder.join(state)));
+    let inside =
+        |state: &str| normalize(&folder.join(command)).starts_with(normalize(&folder.join(state)));
     if state.is_some_and(inside) {
         return Ok(());
     }

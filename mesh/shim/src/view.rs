@@ -124,7 +124,8 @@ impl View {
         for resolution in
             argv.iter().filter_map(|word| Resolution::from(folder, Path::new(word)).ok())
         {
-            let is_world_readable = |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
+            let is_world_readable =
+                |file: Pinned| file.status().is_file() && file.status().mode & 0o004 != 0;
             if resolution.real.starts_with(folder)
                 || !self.hidden.iter().any(|hidden| resolution.real.starts_with(hidden))
                 || !resolution.links.iter().all(is_trusted)
@@ -142,7 +143,10 @@ impl View {
     /// Copies the mounts that are to stay shared. Call this in a new mount namespace, before propagation to the board
     /// is switched off.
     pub(crate) fn copy_shared(&self) -> Vec<Shared> {
-        self.shared.iter().flat_map(|(folder, mount_point)| Shared::copy(folder, mount_point)).collect()
+        self.shared
+            .iter()
+            .flat_map(|(folder, mount_point)| Shared::copy(folder, mount_point))
+            .collect()
     }
 
     /// Hides the folders from the caller and from all processes that it starts. The caller must have a mount

@@ -223,7 +223,8 @@ impl Facts<'_> {
         if self.drained.contains(&board.node) && impact.is_none() {
             return diagnosis.add(false, MeshProblem::new("drained", &name, "drained, and off"));
         }
-        let (down, unprotected) = impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.unprotected));
+        let (down, unprotected) =
+            impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.unprotected));
         let mut text = format!("down for {}", duration_text(seconds));
         for (instances, what) in [(down, "not running"), (unprotected, "without a standby")] {
             if !instances.is_empty() {

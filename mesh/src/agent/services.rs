@@ -272,12 +272,7 @@ impl Services {
     }
 
     /// Executes an effect about an instance or its states. Returns the result if it is known at once.
-    pub(super) fn execute(
-        &mut self,
-        effect: Effect,
-        node: &Node,
-        swarm: &Swarm,
-    ) -> Option<Input> {
+    pub(super) fn execute(&mut self, effect: Effect, node: &Node, swarm: &Swarm) -> Option<Input> {
         self.sweeper.before(&effect, node);
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {

@@ -117,7 +117,9 @@ impl Profile {
             key => key?,
         };
         let read = Operator::read(&home, key.clone());
-        if let Some(root) = root.filter(|_| !read.as_ref().is_ok_and(|it| self.is_permanent(it, &key))) {
+        if let Some(root) =
+            root.filter(|_| !read.as_ref().is_ok_and(|it| self.is_permanent(it, &key)))
+        {
             Operator::appoint_by_root(&home, &root, &key, &self.mesh_name)?;
             return Ok(Operator::read(&home, key)?);
         }

@@ -117,7 +117,8 @@ pub(super) fn live_in(service: &Path) -> PathBuf {
 
 /// Whether a state folder is a link to a subvolume that this board has made.
 pub(super) fn is_own_link(link: &Path) -> bool {
-    at(link, |parent, name| parent.read_link(name)).is_ok_and(|target| is_in_snapshot_folder(&target))
+    at(link, |parent, name| parent.read_link(name))
+        .is_ok_and(|target| is_in_snapshot_folder(&target))
 }
 
 /// An unused path for an ordinary folder beside `link`.
@@ -175,7 +176,9 @@ impl StateSnapshots {
     fn at(service: &Path, image: Option<Image>) -> Result<Self, NoSnapshot> {
         let folder = service.join(FOLDER);
         let all = Snapshots::open_own(&folder)?;
-        Folder::open(service).and_then(|it| it.set_mode(FOLDER, FOLDER_MODE)).map_err(failed(&folder))?;
+        Folder::open(service)
+            .and_then(|it| it.set_mode(FOLDER, FOLDER_MODE))
+            .map_err(failed(&folder))?;
         let service = service.to_owned();
         let mut this = Self { service, image, all, newest: None, changed_in: None, resizer: None };
         // The service may have outlived the last agent.
@@ -357,7 +360,8 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> NoSnapshot {
 fn discard(path: &Path) -> io::Result<()> {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
     let old = path.with_file_name(format!("{OLD}{now}"));
-    match at(path, |parent, name| parent.rename(name, parent, old.file_name().unwrap_or_default())) {
+    match at(path, |parent, name| parent.rename(name, parent, old.file_name().unwrap_or_default()))
+    {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         renamed => renamed.map(|()| remove_in_background(old)),
     }

@@ -136,7 +136,8 @@ fn lacking<'a>(source: &'a Listing, target: &Listing) -> Vec<&'a String> {
 
 /// No file is ever replaced, since the damaged one may be on either side.
 fn refuse_other_sizes(local: &Listing, remote: &Listing) -> io::Result<()> {
-    let differs = |(name, bytes): &(&String, &u64)| remote.get(*name).is_some_and(|it| it != *bytes);
+    let differs =
+        |(name, bytes): &(&String, &u64)| remote.get(*name).is_some_and(|it| it != *bytes);
     local.iter().find(differs).map_or(Ok(()), |(name, _)| {
         Err(io::Error::other(format!(
             "{name} has another size there. `hedgerow backup check` tells whether it is damaged here: remove the damaged one"

@@ -53,8 +53,11 @@ impl Survey {
         let updates = shared.board.updates().ask(Request::Status).await;
         let stores_releases = self.importer.stores_releases(&shared).await;
         shared.stores_releases.store(stores_releases, std::sync::atomic::Ordering::Relaxed);
-        let offered =
-            shared.node.updates().exchange(GatewayCall { cluster_report: None, stores_releases }).await?;
+        let offered = shared
+            .node
+            .updates()
+            .exchange(GatewayCall { cluster_report: None, stores_releases })
+            .await?;
         self.read(&offered);
         let rollouts_of = |mesh: &str| {
             let reports = self.reports.values().filter_map(|(_, report)| report.as_ref());
@@ -62,7 +65,9 @@ impl Survey {
             of_mesh.flat_map(|it| &it.cluster_report.summary.releases).collect()
         };
         let (updates, why_behind) = match updates {
-            Ok(own) => self.importer.follow(&shared, &offered, (status.mesh, own), rollouts_of).await,
+            Ok(own) => {
+                self.importer.follow(&shared, &offered, (status.mesh, own), rollouts_of).await
+            }
             Err(why) => (Default::default(), why),
         };
         let mut summary = Summary { why_behind, ..summary(&status, &updates) };
@@ -73,7 +78,13 @@ impl Survey {
         };
         summary.releases.sort_by_key(|it| !is_awaited(it));
         let cluster_report = Some(self.cluster_report(summary).await?);
-        self.read(&shared.node.updates().exchange(GatewayCall { cluster_report, stores_releases }).await?);
+        self.read(
+            &shared
+                .node
+                .updates()
+                .exchange(GatewayCall { cluster_report, stores_releases })
+                .await?,
+        );
         self.list().await?;
         Some(stores_releases && offered.releases.iter().any(|it| it.file.is_none()))
     }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::admission::{is_newcomer, unless_refused};
-use super::operate::{submit, signed};
+use super::operate::{signed, submit};
 use super::{InstanceView, MeshError, OperatorKey, POLL_INTERVAL, RefusalCode};
 use crate::agent::services::DesiredSettings;
 use crate::agent::{AskError, Client};

@@ -108,7 +108,8 @@ impl Contacts {
                 .map(|view| view.node),
         );
         let is_connected = status.view == ViewState::Whole && !self.met.is_empty();
-        self.connected_since = is_connected.then(|| self.connected_since.unwrap_or_else(Instant::now));
+        self.connected_since =
+            is_connected.then(|| self.connected_since.unwrap_or_else(Instant::now));
         if self.connected_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));

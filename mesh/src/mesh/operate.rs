@@ -127,13 +127,15 @@ pub(super) async fn order(
     action: Action,
 ) -> Result<(), MeshError> {
     let order = signed(operator, random_nonce(), action)?;
-    timeout(MASTER_TIMEOUT, unless_refused(client, submit(client, order))).await.unwrap_or_else(|_| {
-        let message = format!(
-            "no master has answered within {} s: is a majority of the voters up?",
-            MASTER_TIMEOUT.as_secs()
-        );
-        Err(RefusalCode::NoMaster.error(message))
-    })
+    timeout(MASTER_TIMEOUT, unless_refused(client, submit(client, order))).await.unwrap_or_else(
+        |_| {
+            let message = format!(
+                "no master has answered within {} s: is a majority of the voters up?",
+                MASTER_TIMEOUT.as_secs()
+            );
+            Err(RefusalCode::NoMaster.error(message))
+        },
+    )
 }
 
 pub(super) fn signed(

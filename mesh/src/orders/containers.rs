@@ -198,7 +198,11 @@ pub(super) async fn with_images(
 ) -> Result<ServiceSpec> {
     if spec.later.containers.is_empty() {
         let message = "--import fills a volume of a container, and this file has no `image`";
-        return if import_args.is_empty() { Ok(spec) } else { Err(Error::Usage(message.to_owned())) };
+        return if import_args.is_empty() {
+            Ok(spec)
+        } else {
+            Err(Error::Usage(message.to_owned()))
+        };
     }
     let mut containers = Containers::parse(&spec.later.containers)?;
     images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new("")))

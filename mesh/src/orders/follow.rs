@@ -142,7 +142,8 @@ impl Orders {
             all.retain(|it| it.service() == goal.service);
             let timeout = goal.timeout + if all.len() > 1 { ROLLING_WAIT } else { Duration::ZERO };
             // An uploaded state may have to come from another board.
-            let timeout = if self.initial_states.is_empty() { timeout } else { timeout + IMAGES_WAIT };
+            let timeout =
+                if self.initial_states.is_empty() { timeout } else { timeout + IMAGES_WAIT };
             all.retain(|it| it.ordinal < goal.count);
             let next = goal.next(&all);
             // A service that ends at once does not count as running.

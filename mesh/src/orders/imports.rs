@@ -38,8 +38,10 @@ pub(super) async fn add(
     imports: &[Import],
     explicit: &[String],
 ) -> Result<()> {
-    let explicit = explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
-    let mounted = imports.iter().filter(|it| explicit.iter().all(|other| other.volume != it.volume));
+    let explicit =
+        explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
+    let mounted =
+        imports.iter().filter(|it| explicit.iter().all(|other| other.volume != it.volume));
     let mut budget = TEXTS_BYTES_MAX;
     for import in mounted.chain(&explicit) {
         let Import { volume, path } = import;

@@ -122,7 +122,8 @@ impl Everywhere {
     pub(super) fn start(backends: Backends, services: PathBuf) -> Self {
         let (reports, reported) = mpsc::channel(REPORTS_MAX);
         let (workers, node) = (Workers::new(reports), backends.shims.node);
-        let (desired, (sender, observed)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        let (desired, (sender, observed)) =
+            (watch::Sender::default(), watch::channel(BTreeMap::new()));
         let reconciler = reconciler::Reconciler::new(backends, workers.clone(), services);
         let reconciler =
             tokio::spawn(reconciler.run(desired.subscribe(), reported, sender)).abort_handle();
@@ -315,7 +316,8 @@ impl Everywhere {
 
     fn all(&self) -> Vec<(Wanted, ObservedState)> {
         let observed = self.observed.borrow().clone();
-        observed.into_iter()
+        observed
+            .into_iter()
             .filter_map(|(name, observed)| {
                 Some((self.desired.borrow().services.get(&name)?.clone(), observed))
             })

@@ -129,8 +129,12 @@ impl Hosts {
             let service: Arc<dyn Hosted> = Arc::new(restore(from)?);
             Ok(service)
         };
-        let service =
-            Service { first: folder.join(STATE), restore: Box::new(restore), version, signals_ready };
+        let service = Service {
+            first: folder.join(STATE),
+            restore: Box::new(restore),
+            version,
+            signals_ready,
+        };
         let mut services = locked(&self.0.services);
         // A service may hold its `Mesh`, which holds this value. `crash` has cleared the map.
         if self.has_crashed() {

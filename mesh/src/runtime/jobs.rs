@@ -50,7 +50,8 @@ impl Workloads {
         let Some(number) = number.filter(|_| is_service_name(&config.service)) else { return };
         let instance = Instance { service: Name::capped(&config.service), ordinal: config.ordinal };
         let (exit, at) = (exit_of(&ended.how, ended.cause), ended.at_unix_ms / 1000);
-        self.workers.report(&instance, Report::Ran { epoch: Epoch(config.epoch), number, exit, at });
+        self.workers
+            .report(&instance, Report::Ran { epoch: Epoch(config.epoch), number, exit, at });
     }
 }
 

@@ -106,7 +106,9 @@ impl Rights {
             false => mode,
         };
         // An access control list may give the right to single users.
-        self.overrides_modes || class & right != 0 || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
+        self.overrides_modes
+            || class & right != 0
+            || lgetxattr(folder, ACCESS_LIST, &mut [0; 0]).is_ok()
     }
 }
 

@@ -60,8 +60,7 @@ impl Workloads {
     pub(crate) fn on_fetched(&self, instance: &Instance, epoch: Epoch, swarm: &Swarm) {
         let mut all = locked(&self.versions.0);
         let Some(last) = all.get_mut(instance) else { return };
-        if last.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_INTERVAL)
-        {
+        if last.fetched.is_some_and(|(known, at)| known == epoch && at.elapsed() < CHECK_INTERVAL) {
             return;
         }
         last.fetched = Some((epoch, Instant::now()));

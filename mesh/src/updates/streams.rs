@@ -74,8 +74,10 @@ pub(super) async fn receive(
     let slot = Arc::new(Semaphore::new(1));
     loop {
         let slot = slot.clone().acquire_owned().await.ok()?;
-        let message =
-            timeout(MESSAGE_TIMEOUT, read_frame(&mut stream, MESSAGE_BYTES_MAX)).await.ok()?.ok()?;
+        let message = timeout(MESSAGE_TIMEOUT, read_frame(&mut stream, MESSAGE_BYTES_MAX))
+            .await
+            .ok()?
+            .ok()?;
         events.try_send(Event::Message(from, message, slot)).ok()?;
     }
 }

@@ -170,9 +170,9 @@ impl Fixture {
         all.extend(self.attacks_of_kind("announces and goes silent", 4, |_, _, valid| {
             vec![(HELLO, framed(&valid)[..60].to_vec())]
         }));
-        all.extend(
-            self.attacks_of_kind("control before hello", 8, |_, _, _| vec![(CONTROL, probe().repeat(9))]),
-        );
+        all.extend(self.attacks_of_kind("control before hello", 8, |_, _, _| {
+            vec![(CONTROL, probe().repeat(9))]
+        }));
         all.extend(self.attacks_of_kind("random frame", 6, |rng, _, _| {
             let length = rng.below(700) as usize;
             vec![(HELLO, framed(&rng.bytes(length)))]
@@ -216,13 +216,16 @@ impl Fixture {
             let bad = framed(&encoded(hello(&foreign, key, key)));
             vec![(HELLO, [bad, framed(&valid)].concat())]
         }));
-        all.extend(self.attacks_of_kind("a control frame as hello", 8, |_, _, _| vec![(HELLO, probe())]));
+        all.extend(
+            self.attacks_of_kind("a control frame as hello", 8, |_, _, _| vec![(HELLO, probe())]),
+        );
         all
     }
 
     /// The hello with which the target answers a board that has a valid ticket.
     async fn target_hello(&mut self) -> Hello {
-        let board = self.attacks_of_kind("asks", 1, |_, _, valid| vec![(HELLO, framed(&valid))]).remove(0);
+        let board =
+            self.attacks_of_kind("asks", 1, |_, _, valid| vec![(HELLO, framed(&valid))]).remove(0);
         let mut connection = Line::dial(&board.key, &self.address).await.unwrap();
         let _stream = connection.write(HELLO, &board.writes[0].1).await.unwrap();
         loop {
@@ -261,7 +264,11 @@ async fn three_hundred_strangers_are_refused_without_an_effect_on_the_mesh() {
         assert!(*closed && !*admitted, "{}: {:?}", attack.what, (refused, closed, admitted));
         *without_reason.entry(attack.what).or_default() += usize::from(refused.is_none());
     }
-    println!("{} strangers in {:?}; not told why: {without_reason:?}", outcomes.len(), began.elapsed());
+    println!(
+        "{} strangers in {:?}; not told why: {without_reason:?}",
+        outcomes.len(),
+        began.elapsed()
+    );
     assert_eq!(counters[0].count("admitted"), 0);
     counters.iter().for_each(EventCounts::assert_undisturbed);
     fixture.assert_board_can_join().await;

@@ -93,7 +93,8 @@ async fn a_restarted_board_counts_a_board_as_up_only_after_contact() {
     let alone = meshes[1].members();
     assert_eq!((alone.len(), alone.up()), (3, 1), "{alone:?}");
     meshes.restart(0).await.unwrap();
-    let two = with_timeout("they meet", meshes[1].until(|members| members.up() >= 2)).await.unwrap();
+    let two =
+        with_timeout("they meet", meshes[1].until(|members| members.up() >= 2)).await.unwrap();
     assert_eq!(two.named("board-0").unwrap().standing, Standing::Up);
     assert_eq!(two.up(), 2, "{two:?}");
 }
@@ -103,7 +104,8 @@ async fn a_restarted_board_of_a_large_mesh_also_counts_boards_without_a_connecti
     let mut meshes = Meshes::builder(14).leases(LeasePreset::Wan).start().await.unwrap();
     meshes.shutdown(9).await;
     meshes.restart(9).await.unwrap();
-    let all = with_timeout("all count", meshes[9].until(|members| members.up() == 14)).await.unwrap();
+    let all =
+        with_timeout("all count", meshes[9].until(|members| members.up() == 14)).await.unwrap();
     assert!(all.iter().any(|member| !member.met), "{all:?}");
 }
 

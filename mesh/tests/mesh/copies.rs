@@ -12,7 +12,7 @@ use hedgerow::proto::spec::Commit;
 use hedgerow::proto::ticket::Role;
 
 use crate::host::{Host, Mesh, until, until_all_up};
-use crate::services::{submit, instances, order, spec, starts};
+use crate::services::{instances, order, spec, starts, submit};
 
 /// A script that increments a counter in its state, and records the counter's value at each start.
 const COUNTS: &str = "n=$(cat state/n 2>/dev/null || echo 0); echo $n >> state/starts; \

@@ -94,7 +94,10 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
     until("a master is elected", || async { founder.status().await.master.is_some() }).await;
     // This board is not the master.
     until("the guest knows the master", || async { guest.status().await.master.is_some() }).await;
-    assert_eq!(submit(&guest, order(&mesh, Role::Operator, spec("api", SLEEPS))).await, Reply::Done);
+    assert_eq!(
+        submit(&guest, order(&mesh, Role::Operator, spec("api", SLEEPS))).await,
+        Reply::Done
+    );
     for host in [&founder, &guest] {
         until("it runs", || async { state(host, "api").await == Some("running") }).await;
         let resolved = host.client().ask(Command::Resolve(Name::capped("api"))).await.unwrap();

@@ -90,7 +90,10 @@ fn several_commits_can_wait_and_are_answered_in_any_order() {
     handle.committed(first, CommitResult::Ok { checkpoint: 1 }).unwrap();
     let second = next_commit(&mut handle);
     handle.committed(second, CommitResult::Ok { checkpoint: 2 }).unwrap();
-    assert_eq!((clients[0].answer(), clients[0].answer()), ("ok 1\n".to_owned(), "ok 2\n".to_owned()));
+    assert_eq!(
+        (clients[0].answer(), clients[0].answer()),
+        ("ok 1\n".to_owned(), "ok 2\n".to_owned())
+    );
 }
 
 #[test]

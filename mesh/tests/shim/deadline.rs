@@ -128,7 +128,9 @@ fn a_service_that_was_paused_past_its_deadline_dies_when_the_shim_continues() {
     all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
     assert!(exit.bound_broken_ns.is_some_and(|by| by >= 50 * MS), "{exit:?}");
-    assert!(notices.iter().any(|it| matches!(it, Notice::Late { by_ns } if *by_ns > KILL_BOUND / 2)));
+    assert!(
+        notices.iter().any(|it| matches!(it, Notice::Late { by_ns } if *by_ns > KILL_BOUND / 2))
+    );
     assert_eq!(exit.cause, Cause::Fenced);
 }
 

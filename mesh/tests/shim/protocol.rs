@@ -67,7 +67,10 @@ fn an_agent_without_a_greeting_or_with_an_unknown_message_is_disconnected() {
             .starts_with(r#"{"reply":{"id":2,"reply":{"is":"refused","why":"malformed""#)
     );
     send_json(&mut newer, r#"{"id":3,"request":{"do":"status"}}"#);
-    assert!(receive(&mut newer).contains(r#""phase":"running""#), "the shim still answers this agent");
+    assert!(
+        receive(&mut newer).contains(r#""phase":"running""#),
+        "the shim still answers this agent"
+    );
 
     assert!(handle.status().is_ok());
 }

@@ -167,7 +167,8 @@ fn a_service_starts_where_namespaces_are_allowed_and_cannot_be_used() {
 /// The rules for refusing a system call: always, but `prctl` only if it changes capabilities.
 fn refused(call: i64) -> Vec<SeccompRule> {
     let value = libc::PR_CAP_AMBIENT as u64;
-    let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value).unwrap();
+    let condition =
+        SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Eq, value).unwrap();
     match call {
         libc::SYS_prctl => vec![SeccompRule::new(vec![condition]).unwrap()],
         _ => Vec::new(),

@@ -40,7 +40,9 @@ impl Target {
         let content = content.take(self.length.saturating_add(1));
         let why = match Self::measure(content, self.hashes.keys().map(String::as_str)) {
             Err(error) => error.to_string(),
-            Ok(actual) if actual.length != self.length => format!("its length is not {}", self.length),
+            Ok(actual) if actual.length != self.length => {
+                format!("its length is not {}", self.length)
+            }
             Ok(actual) if actual.hashes.is_empty() => "the target has no hash".into(),
             Ok(actual) if actual.hashes != self.hashes => "its hash differs".into(),
             Ok(_) => return Ok(()),

@@ -77,7 +77,8 @@ impl Store {
 
     /// Stores the missing chunks that `source` contains.
     pub(crate) fn add_from(&mut self, content: Id, source: impl Read) -> io::Result<()> {
-        split_chunks(source).try_for_each(|bytes| bytes.and_then(|it| self.put(content, Id::of(&it), &it)))
+        split_chunks(source)
+            .try_for_each(|bytes| bytes.and_then(|it| self.put(content, Id::of(&it), &it)))
     }
 
     /// Stores a chunk if it is missing. `id` is the hash of `bytes`.

@@ -144,7 +144,8 @@ impl Metadata {
         {
             let series = Vec::from_iter(series);
             self.ages.extend(
-                series.iter()
+                series
+                    .iter()
                     .rev()
                     .filter(|it| !is_revoked(it.version, &series))
                     .map(|it| it.target())

@@ -243,12 +243,14 @@ impl Notes {
     }
 
     pub(crate) fn cluster_reports(&self) -> impl Iterator<Item = (Id, &Arc<str>)> {
-        self.entries.range(Subject::ClusterReport(Id::default())..).filter_map(|entry| match entry {
-            (Subject::ClusterReport(board), Entry { body: Body::ClusterReport(text), .. }) => {
-                Some((*board, text))
-            }
-            _ => None,
-        })
+        self.entries.range(Subject::ClusterReport(Id::default())..).filter_map(
+            |entry| match entry {
+                (Subject::ClusterReport(board), Entry { body: Body::ClusterReport(text), .. }) => {
+                    Some((*board, text))
+                }
+                _ => None,
+            },
+        )
     }
 
     /// The number for the next cluster report of this board. None: the last report has the same text.

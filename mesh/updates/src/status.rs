@@ -165,7 +165,8 @@ impl Updater {
             let (name, why) = (participant.member.name.clone(), why.unwrap_or_default());
             BoardStatus { name, wave, committed: report.committed, phase: participant.phase, why }
         };
-        let (stop, stale_since) = (plan.stop_reason(), self.metadata.stale_since(release, self.now.unix));
+        let (stop, stale_since) =
+            (plan.stop_reason(), self.metadata.stale_since(release, self.now.unix));
         // A board that is down during its installation keeps the rollout open. The board may be restarting its program,
         // or the release may have broken the board.
         let is_open = |participant: &Participant<'_>| {

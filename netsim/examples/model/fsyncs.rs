@@ -152,7 +152,9 @@ impl Model for Fsyncs {
             Event::Sync => next.sync(),
             Event::Claim(claim) => self.claim(&mut next, claim)?,
             Event::Decide(claim) => self.decide(&mut next, claim)?,
-            Event::Change(has_new_target) => next.choose(Row { has_new_target, ..state.row().raised() })?,
+            Event::Change(has_new_target) => {
+                next.choose(Row { has_new_target, ..state.row().raised() })?
+            }
             Event::Learn(row) => learn(&mut next, row),
             Event::Restart => next.agent = Agent { journal: state.disk, ..Agent::default() },
             Event::Take => next.is_taken_over = state.row().is_ready,
@@ -203,7 +205,7 @@ impl Fsyncs {
     }
 
     /// Records that the joining board has all writes that were acknowledged without it. In the core: `persist_ready_intent`,
-    /// `switch_if_filled`.
+    /// `switch_if_copied`.
     fn promise(&self, next: &mut State) -> Option<()> {
         let (target, before) = next.agent.joining?;
         let has_all = next.agent.receipts[usize::from(target)] >= before;
@@ -235,9 +237,12 @@ impl Fsyncs {
                 Row { is_ready: false, ..row }
             }
             Claim::Unready => Row { is_ready: false, ..row.raised() },
-            Claim::Filled => {
-                Row { standby: 1 - row.standby, is_ready: true, has_new_target: false, ..row.raised() }
-            }
+            Claim::Filled => Row {
+                standby: 1 - row.standby,
+                is_ready: true,
+                has_new_target: false,
+                ..row.raised()
+            },
         })
     }
 }
@@ -325,7 +330,8 @@ pub(crate) fn sentence(event: Event, next: &State) -> String {
     };
     let Row { standby, is_ready, has_new_target, .. } = next.row();
     let ready = if is_ready { "ready" } else { "not ready" };
-    let new_target = if has_new_target { format!(", {} is filled", name(1 - standby)) } else { String::new() };
+    let new_target =
+        if has_new_target { format!(", {} is filled", name(1 - standby)) } else { String::new() };
     format!("{text}   [{} is {ready}{new_target}]", name(standby))
 }
 

@@ -151,7 +151,9 @@ impl Rules {
         let mut next = *state;
         match action {
             Action::Tick => self.tick(&mut next),
-            Action::StartElection(candidate, term) => self.start_election(&mut next, candidate, term)?,
+            Action::StartElection(candidate, term) => {
+                self.start_election(&mut next, candidate, term)?
+            }
             Action::Persist(voter) => self.persist(&mut next, voter)?,
             Action::Vote(candidate, voter) => self.vote(&mut next, candidate, voter)?,
             Action::Win(candidate) => win(&mut next, candidate)?,

@@ -137,7 +137,8 @@ impl Hash for State {
         self.masters.iter().for_each(|master| state.write_u128(master.packed()));
         let byte = |of: u128, byte: u8| of << 4 | u128::from(byte);
         let workers = self.workers.iter().fold(0, |of, w| {
-            let fields = [w.row, w.began, w.runs, w.lease, w.grant, w.promise, w.restart_wait, w.asked];
+            let fields =
+                [w.row, w.began, w.runs, w.lease, w.grant, w.promise, w.restart_wait, w.asked];
             fields.into_iter().fold(of, byte)
         });
         state.write_u128(workers);

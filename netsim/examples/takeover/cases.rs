@@ -179,7 +179,8 @@ fn split_three(setup: &mut Situation) -> Injection {
         1 => vec![standby],
         _ => setup.without(&[active, standby]),
     };
-    let mut injection = setup.permanent([apart, Fault::Partition { groups: vec![alone] }], Goal::Serves);
+    let mut injection =
+        setup.permanent([apart, Fault::Partition { groups: vec![alone] }], Goal::Serves);
     let lasts = setup.rng.between(2 * setup.timeout, 3 * setup.timeout);
     injection.schedule[0].lasts = Some(lasts);
     injection.since = setup.now + lasts;

@@ -95,7 +95,9 @@ impl Watcher for Recorder {
                 ledger.committed.push((at, (*term, *number)));
             }
             What::Sent(_, frame) => ledger.messages.push((at, board, frame.len())),
-            What::Fault(_, true) if ledger.roles_at_fault.is_none() => ledger.roles_at_fault = ledger.roles(at),
+            What::Fault(_, true) if ledger.roles_at_fault.is_none() => {
+                ledger.roles_at_fault = ledger.roles(at)
+            }
             _ => {}
         }
     }
@@ -140,7 +142,8 @@ impl Ledger {
                     last.writes.saturating_sub(kept.map_or(0, |kept| kept.writes))
                 };
                 let synced = self.synced.map_or(0, beyond);
-                self.lost = self.last_write.map(|last_write| Lost { writes: beyond(last_write), synced });
+                self.lost =
+                    self.last_write.map(|last_write| Lost { writes: beyond(last_write), synced });
             }
             _ => {}
         }
@@ -198,7 +201,8 @@ impl Ledger {
         let (Some(run), None) = (runs.next(), runs.next()) else { return None };
         let (_, row) = self.rows().next_back()?;
         let has_all_voters = row.voters == if self.boards.len() < VOTERS { 1 } else { VOTERS };
-        let is_stable = has_all_voters && row.new_standby.is_none() && row.active == Some(run.board);
+        let is_stable =
+            has_all_voters && row.new_standby.is_none() && row.active == Some(run.board);
         let standby = row.ready.filter(|_| is_stable)?;
         Some(Roles { active: run.board, standby, master: *master, active_votes: row.active_votes })
     }

@@ -101,7 +101,13 @@ impl Board {
     pub fn json(&self, args: &[&str]) -> Result<Value> {
         let output = self.command(args).args(["-o", "json"]).output()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{} on {}: {}", args.join(" "), self.name(), stderr.trim());
+        ensure!(
+            output.status.success(),
+            "{} on {}: {}",
+            args.join(" "),
+            self.name(),
+            stderr.trim()
+        );
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 

@@ -83,7 +83,8 @@ impl Services {
     /// the time at which the step ended.
     fn step(&mut self, mut to: Nanos, clock: &dyn Fn(BoardIndex) -> Option<Clock>) -> Nanos {
         let running = self.running.iter_mut().map(|((board, it), running)| (*board, it, running));
-        let leftovers = self.leftovers.iter_mut().map(|(board, it, running)| (*board, &*it, running));
+        let leftovers =
+            self.leftovers.iter_mut().map(|(board, it, running)| (*board, &*it, running));
         for (board, instance, running) in running.chain(leftovers) {
             let Some(clock) = clock(board) else {
                 running.pause();

@@ -74,8 +74,10 @@ impl States {
 
     /// Deletes everything on this board.
     pub(super) fn wipe(&mut self, board: BoardIndex) {
-        let is_on_board = |(_, (_, boards)): &(_, &(_, BTreeSet<BoardIndex>))| boards.contains(&board);
-        let lost: Vec<_> = self.kept.iter().filter(is_on_board).map(|(key, _)| key.clone()).collect();
+        let is_on_board =
+            |(_, (_, boards)): &(_, &(_, BTreeSet<BoardIndex>))| boards.contains(&board);
+        let lost: Vec<_> =
+            self.kept.iter().filter(is_on_board).map(|(key, _)| key.clone()).collect();
         for key in lost {
             self.drop_one(board, key);
         }

@@ -106,7 +106,8 @@ impl AcksDurable {
     fn on_restart(&mut self, board: BoardIndex, durable: &Durable) {
         for assignment in durable.assigned.values() {
             if let Some(epoch) = assignment.began {
-                let known = self.durable_starts.entry((board, assignment.row.instance())).or_default();
+                let known =
+                    self.durable_starts.entry((board, assignment.row.instance())).or_default();
                 *known = epoch.0.max(*known);
             }
         }

@@ -30,7 +30,8 @@ impl ChosenIsKept {
 
     fn is_on_majority(&self, version: Version) -> bool {
         let Some(entry) = self.lineage.get(version) else { return false };
-        let has = |node: &&NodeId| self.newest_stored.get(*node).is_some_and(|newest| *newest >= version);
+        let has =
+            |node: &&NodeId| self.newest_stored.get(*node).is_some_and(|newest| *newest >= version);
         [Some(&entry.table.voters), entry.table.incoming.as_ref()]
             .into_iter()
             .flatten()

@@ -173,7 +173,8 @@ impl Invariant for NPlusK {
         let Written::New(version) = self.lineage.on(seen) else { return };
         let Some(entry) = self.lineage.get(version) else { return };
         let Some(before) = entry.from.and_then(|from| self.lineage.get(from)) else { return };
-        self.measured.retain(|instance, _| entry.table.row(instance).is_some_and(|it| !it.retiring));
+        self.measured
+            .retain(|instance, _| entry.table.row(instance).is_some_and(|it| !it.retiring));
         if let Err(text) = self.check_table(&before.table, &entry.table, seen.at) {
             let board = Some(seen.board);
             findings.push(Finding { at: seen.at, rule: self.name(), board, text });

@@ -203,7 +203,12 @@ mod tests {
     fn loss_does_not_delay_other_datagrams() {
         let (lossless, lossy) = (arrivals(0, 100), arrivals(20, 100));
         assert!(lossless.iter().all(Option::is_some));
-        assert!(lossless.iter().zip(&lossy).all(|(lossless, lossy)| lossy.is_none() || lossless == lossy));
+        assert!(
+            lossless
+                .iter()
+                .zip(&lossy)
+                .all(|(lossless, lossy)| lossy.is_none() || lossless == lossy)
+        );
         assert!(!lossless.is_sorted(), "a later datagram may overtake an earlier one");
     }
 }

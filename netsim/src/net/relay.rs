@@ -81,7 +81,9 @@ impl Net {
         match via {
             None => self.one_way(a, b, bits),
             Some(via) => {
-                self.one_way(a, via, bits) + self.one_way(via, b, bits.rotate_left(32)) + RELAY_DELAY
+                self.one_way(a, via, bits)
+                    + self.one_way(via, b, bits.rotate_left(32))
+                    + RELAY_DELAY
             }
         }
     }

@@ -77,7 +77,9 @@ impl Messages {
     pub(super) fn received(&mut self, at: Nanos, direction: Direction, frame: &[u8]) {
         let Some(in_progress) = self.in_progress.get_mut(&direction) else { return };
         let wanted = digest(frame);
-        let Some(place) = in_progress.iter().position(|(_, digest)| *digest == wanted) else { return };
+        let Some(place) = in_progress.iter().position(|(_, digest)| *digest == wanted) else {
+            return;
+        };
         let (number, _) = in_progress[place];
         in_progress.drain(..=place);
         let kept = number.checked_sub(self.dropped);

@@ -165,7 +165,10 @@ pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<
 }
 
 /// Puts the services of an entry into the plan.
-pub(super) fn add_services(entry: Spanned<ServiceEntry>, plan: &mut Plan) -> Result<(), ParseError> {
+pub(super) fn add_services(
+    entry: Spanned<ServiceEntry>,
+    plan: &mut Plan,
+) -> Result<(), ParseError> {
     let span = entry.span();
     let entry = entry.into_inner();
     check_boards(&span, &[entry.on], plan.boards)?;

@@ -173,7 +173,10 @@ mod tests {
             let drawn: BTreeSet<String> =
                 (0..500).map(|_| cue(services, 3, &mut rng).to_string()).collect();
             // Two of the actions need a service.
-            assert_eq!(drawn.len(), if services.is_empty() { ACTIONS.len() - 2 } else { ACTIONS.len() });
+            assert_eq!(
+                drawn.len(),
+                if services.is_empty() { ACTIONS.len() - 2 } else { ACTIONS.len() }
+            );
             assert!(drawn.iter().all(|cue| cue.starts_with("n3 ") && cue.ends_with('?')));
         }
         let plans = (0..200).map(|seed| super::super::plan(seed, 5, Schedule::Swarm));

@@ -74,7 +74,8 @@ const KINDS: [Kind; 22] = [
 ];
 
 /// These kinds have a random stream of their own, so that seeds without them keep their schedules.
-const KINDS_2: [Kind; 4] = [Kind::StaleTerm, Kind::FalseIncarnation, Kind::Flood, Kind::VersionSkew];
+const KINDS_2: [Kind; 4] =
+    [Kind::StaleTerm, Kind::FalseIncarnation, Kind::Flood, Kind::VersionSkew];
 /// The same, with another stream.
 const KINDS_3: [Kind; 2] = [Kind::Oversize, Kind::LowMemory];
 /// The same, with another stream.

@@ -67,9 +67,7 @@ fn order(plan: &Plan, rng: &mut Stream) -> Fault {
             // The version that replaces a failing one could be refused if it reserved more memory.
             Fault::Update { service, fails, reserve: reserve.filter(|_| !fails) }
         }
-        _ => {
-            Fault::MoveTo { service: instance, node: rng.below(plan.boards.into()) as BoardIndex }
-        }
+        _ => Fault::MoveTo { service: instance, node: rng.below(plan.boards.into()) as BoardIndex },
     }
 }
 

@@ -108,7 +108,8 @@ impl Evidence {
     /// Checks that no board's `status` wrongly claims that the mesh survives the next failure.
     pub(super) fn survival_is_true(&self) -> Result<(), String> {
         let Some(why) = &self.would_fail else { return Ok(()) };
-        let claims = |board: &BoardIndex| self.view(*board).is_ok_and(|it| it.survives == Some(true));
+        let claims =
+            |board: &BoardIndex| self.view(*board).is_ok_and(|it| it.survives == Some(true));
         let Some(board) = self.members().find(claims) else { return Ok(()) };
         Err(format!("n{board} says that the mesh survives the next death, but {why}"))
     }

@@ -112,7 +112,8 @@ impl World {
         let run = state.host.shims.get_mut(&instance).and_then(|shim| shim.run.as_mut());
         // If the service does not run, its folder is captured as it is, but only if it belongs to this epoch,
         // and if the service has started since the board last lost power, or syncs its files itself.
-        let is_current = |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
+        let is_current =
+            |folder: &&Folder| folder.epoch == id.epoch && (!folder.lost_power || syncs);
         let folder = state.host.folders.get(&instance).filter(is_current);
         let on_disk = folder.and_then(|folder| folder.state);
         let point = match run {
@@ -237,7 +238,11 @@ impl World {
         let host = &mut self.board(board).host;
         host.fetches.insert(instance.clone(), number);
         let is_stored = host.store.ids(&instance).any(|own| own == id);
-        let stage = if is_stored { Stage::AlreadyStored } else { Stage::Request(host.store.wants(&instance)) };
+        let stage = if is_stored {
+            Stage::AlreadyStored
+        } else {
+            Stage::Request(host.store.wants(&instance))
+        };
         let Some(peer) = self.directory.get(&from).copied() else { return };
         let takes = self.transit(board, peer);
         let fetch = Fetch {
@@ -297,7 +302,9 @@ impl World {
                 self.send_head(Fetch { peer_process: process, ..fetch }, &theirs);
             }
             Stage::Request(theirs) => self.pack(Fetch { peer_process: process, ..fetch }, &theirs),
-            Stage::PackedData(_) | Stage::DeltaData(_) if fetch.left > 0 && process == peer_process => {
+            Stage::PackedData(_) | Stage::DeltaData(_)
+                if fetch.left > 0 && process == peer_process =>
+            {
                 self.send_part(Fetch { stage, ..fetch }, 0);
             }
             Stage::DeltaData(flow) if process == peer_process => self.flow(fetch, flow),

@@ -115,7 +115,9 @@ impl World {
     /// Lifts the drain. The drained identity may differ from the board's present one.
     pub(super) fn undrain(&mut self, node: BoardIndex, number: u32) {
         let drain = self.wanted.iter_mut().find(|wanted| wanted.fault == Some(number));
-        let Some(QueuedOrder { what: What::Drain(id, _), tries, outcome, .. }) = drain else { return };
+        let Some(QueuedOrder { what: What::Drain(id, _), tries, outcome, .. }) = drain else {
+            return;
+        };
         if *tries == 0 {
             // The drain reached no board, so it is dropped.
             *outcome = Some(false);

@@ -90,7 +90,9 @@ impl World {
             Fault::FalseIncarnation { node, to } => {
                 self.send_raw(*node, *to, self.false_incarnations(*node, *to))
             }
-            Fault::FalseServing { node, to } => self.send_raw(*node, *to, self.false_servings(*node)),
+            Fault::FalseServing { node, to } => {
+                self.send_raw(*node, *to, self.false_servings(*node))
+            }
             Fault::FalseTable { node, to } => self.send_raw(*node, *to, self.false_tables(*node)),
             Fault::VersionSkew { node, to } => {
                 let mut rng = Stream::new(self.plan.seed, Purpose::Garbage, u64::from(number), 2);
@@ -130,7 +132,8 @@ impl World {
         let wave = (sent_count..sent_count + due)
             .filter_map(|nth| frames.get(nth as usize % frames.len().max(1)));
         let wave: Vec<Vec<u8>> = wave.cloned().collect();
-        if !wave.is_empty() && !self.net.paused[usize::from(node)] && self.send_raw(node, to, wave) {
+        if !wave.is_empty() && !self.net.paused[usize::from(node)] && self.send_raw(node, to, wave)
+        {
             self.effective.insert(number);
         }
         self.later(self.now + FLOOD_EVERY, Task::Flood(number, sent_count + due));

@@ -53,11 +53,9 @@ impl Policy for RandomPolicy {
             }
             match rng.percent(70) {
                 true => Proposal::count(&service, rng.pick(&[0, 0, 1, 2, 3, u16::MAX]), "\n"),
-                false => Proposal::weights(
-                    &service,
-                    vec![rng.pick(&[0, 9]); rng.pick(&[0, 1, 99])],
-                    "",
-                ),
+                false => {
+                    Proposal::weights(&service, vec![rng.pick(&[0, 9]); rng.pick(&[0, 1, 99])], "")
+                }
             }
         };
         let mut all: Vec<_> = view.services.iter().map(propose).collect();

@@ -137,7 +137,9 @@ impl World {
             let why = "the simulated board cannot start anything".to_owned();
             return self.shim_ends(board, instance, "cannot start", Some(Exit::Failed { why }));
         }
-        let Some((origin, from)) = self.initial_state(board, instance, epoch, begin) else { return };
+        let Some((origin, from)) = self.initial_state(board, instance, epoch, begin) else {
+            return;
+        };
         if let Err(why) = self.program_begins(board, instance, origin) {
             let exit = Exit::Failed { why };
             return self.shim_ends(board, instance, "cannot begin", Some(exit));

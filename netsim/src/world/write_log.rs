@@ -163,7 +163,9 @@ impl World {
         let waits = match batch.stage {
             Stage::Arrives => {
                 let is_off = !self.net.powered[usize::from(peer)];
-                self.net.is_copy_blocked(board, peer) || self.net.paused[usize::from(peer)] || is_off
+                self.net.is_copy_blocked(board, peer)
+                    || self.net.paused[usize::from(peer)]
+                    || is_off
             }
             Stage::Synced(_) => self.net.paused[usize::from(peer)],
             Stage::Answered(_) => {

@@ -82,7 +82,8 @@ pub struct Seal(pub Id);
 impl Seal {
     /// A statement that the operator has signed.
     pub fn order(statement: Statement) -> Vec<u8> {
-        Self(Id::default()).seal(serde_json::json!(Note { number: 1, says: statement }).to_string().as_bytes())
+        Self(Id::default())
+            .seal(serde_json::json!(Note { number: 1, says: statement }).to_string().as_bytes())
     }
 }
 

@@ -127,7 +127,9 @@ impl World {
 
     /// Gives board 0 a statement that the operator has signed.
     pub fn order(&mut self, statement: Statement) {
-        self.call(0, |updater, _| updater.order(&Seal::order(statement)).expect("the order counts"));
+        self.call(0, |updater, _| {
+            updater.order(&Seal::order(statement)).expect("the order counts")
+        });
     }
 
     /// Switches a board on, or cuts its power.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread;
 
 use super::stream::{Step, steps};
-use super::{BtrfsError, ioctl, io_err, subvolume};
+use super::{BtrfsError, io_err, ioctl, subvolume};
 use crate::path::RelPath;
 
 /// The byte range that covers a file of any size.

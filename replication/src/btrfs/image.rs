@@ -32,7 +32,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::process::geteuid;
 
 use super::loops::{Loop, lost_its_file, mounted_on};
-use super::{BtrfsError, ioctl, mkfs, io_err, owned_by, resolve_parent};
+use super::{BtrfsError, io_err, ioctl, mkfs, owned_by, resolve_parent};
 use crate::place::open_parent;
 
 /// The suffix of an image that is being created. The process id follows.
@@ -111,10 +111,14 @@ impl Image {
                 return Err(BtrfsError::OtherMount { path: image.folder, device });
             }
             Some(_) => {}
-            None => {
-                mount(&device.path, mount_point.proc_path(), "btrfs", MountFlags::NOATIME, c"nodiscard")
-                    .map_err(|error| io_err("mount", &image.file)(error.into()))?
-            }
+            None => mount(
+                &device.path,
+                mount_point.proc_path(),
+                "btrfs",
+                MountFlags::NOATIME,
+                c"nodiscard",
+            )
+            .map_err(|error| io_err("mount", &image.file)(error.into()))?,
         }
         let found = content.metadata().map_err(io_err("look at", &image.file))?;
         if image.capacity()?.total < found.len() && reserved(&found) >= found.len() {
@@ -195,7 +199,8 @@ impl Image {
             reserve(&locked.content, &self.file, total, GROWN_BYTES_MIN)?;
         }
         // btrfs puts a new block group at the first free offset, so all block groups are at the start of the file.
-        let used = ioctl::in_block_groups(&locked.folder).map_err(io_err("look at", &self.folder))?;
+        let used =
+            ioctl::in_block_groups(&locked.folder).map_err(io_err("look at", &self.folder))?;
         let used = round_up_mib(used + HEAD_BYTES).min(total).max(GROWN_BYTES_MIN);
         let allocated = match reserved(&inspect()?) < used {
             // btrfs has already allocated these bytes for the service, so they may come from the disk's reserve.
@@ -320,7 +325,8 @@ fn format(file: &Path) -> Result<(), BtrfsError> {
         return Ok(());
     }
     let message = String::from_utf8_lossy(&done.stderr);
-    let message = message.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("nothing").to_owned();
+    let message =
+        message.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("nothing").to_owned();
     Err(BtrfsError::Mkfs { path: file.to_owned(), said: message })
 }
 

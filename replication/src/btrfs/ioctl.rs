@@ -44,7 +44,12 @@ pub(super) fn delete_subvolume(folder: &File, name: &OsStr) -> io::Result<()> {
     call(folder, BTRFS_IOC_SNAP_DESTROY, &mut volume_args(name)?).map(drop)
 }
 
-pub(super) fn snapshot(source: &File, folder: &File, name: &OsStr, read_only: bool) -> io::Result<()> {
+pub(super) fn snapshot(
+    source: &File,
+    folder: &File,
+    name: &OsStr,
+    read_only: bool,
+) -> io::Result<()> {
     // SAFETY: the struct consists of numbers, and of a pointer that no flag tells the kernel to use.
     let mut args: btrfs_ioctl_vol_args_v2 = unsafe { core::mem::zeroed() };
     args.fd = source.as_raw_fd().into();

@@ -57,7 +57,8 @@ impl Loop {
             }
             let path = Path::new("/dev").join(entry.file_name());
             let Ok(device) = File::open(&path) else { continue };
-            if ioctl::loop_backing_file(&device).is_ok_and(|file| file == (content.dev(), content.ino()))
+            if ioctl::loop_backing_file(&device)
+                .is_ok_and(|file| file == (content.dev(), content.ino()))
             {
                 return Ok(Some(Self { path, device }));
             }

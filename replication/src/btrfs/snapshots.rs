@@ -68,7 +68,8 @@ impl Snapshots {
     /// The folder is not on btrfs, or the disk fails.
     pub fn open(folder: &Path) -> Result<Self, BtrfsError> {
         let real = Resolution::of(folder).map_err(io_err("look at", folder))?.real;
-        let found = Folder::open_real(&real).and_then(Status::of).map_err(io_err("open", folder))?;
+        let found =
+            Folder::open_real(&real).and_then(Status::of).map_err(io_err("open", folder))?;
         Self::new(folder, real, found.uid)
     }
 
@@ -193,8 +194,7 @@ impl Snapshots {
         if from.filter(|from| dir.has(from.ckpt)).is_none_or(|from| write(from).is_err()) {
             dir.next()?;
             subvolume::create(&next)?;
-            let empty =
-                ManifestBuilder::new(CkptId::default(), to.layer, to.page_bytes).seal()?;
+            let empty = ManifestBuilder::new(CkptId::default(), to.layer, to.page_bytes).seal()?;
             update(&empty, to, chunks, &next, options)?;
         }
         subvolume::delete(&dir.of(to.ckpt))?;
@@ -212,7 +212,10 @@ impl Snapshots {
     }
 
     /// Opens the folder and runs `work`. Errors get the folder's normal path instead of the path in `/proc`.
-    fn with<T>(&self, work: impl FnOnce(&OpenFolder) -> Result<T, BtrfsError>) -> Result<T, BtrfsError> {
+    fn with<T>(
+        &self,
+        work: impl FnOnce(&OpenFolder) -> Result<T, BtrfsError>,
+    ) -> Result<T, BtrfsError> {
         let dir = self.open_folder()?;
         work(&dir).map_err(|mut error| {
             if let BtrfsError::Io { path, .. } = &mut error
@@ -225,8 +228,9 @@ impl Snapshots {
     }
 
     fn open_folder(&self) -> Result<OpenFolder, BtrfsError> {
-        let dir = Folder::open_real(&self.real)
-            .and_then(|folder| owned_by(&Status::of(&folder)?, self.owner).map(|()| OpenFolder(folder)));
+        let dir = Folder::open_real(&self.real).and_then(|folder| {
+            owned_by(&Status::of(&folder)?, self.owner).map(|()| OpenFolder(folder))
+        });
         dir.map_err(io_err("open", &self.folder))
     }
 }

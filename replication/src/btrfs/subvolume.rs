@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
 
-use super::{BtrfsError, ioctl, is_btrfs, io_err};
+use super::{BtrfsError, io_err, ioctl, is_btrfs};
 
 /// The inode number of the root of every subvolume.
 const ROOT_INODE: u64 = 256;
@@ -43,7 +43,8 @@ pub fn writable(of: &Path, path: &Path) -> Result<(), BtrfsError> {
 fn copy(of: &Path, path: &Path, read_only: bool) -> Result<(), BtrfsError> {
     let source = open(of).map_err(io_err("open", of))?;
     let (folder, file_name) = opened_parent(path)?;
-    ioctl::snapshot(&source, &folder, file_name, read_only).map_err(io_err("create the snapshot", path))
+    ioctl::snapshot(&source, &folder, file_name, read_only)
+        .map_err(io_err("create the snapshot", path))
 }
 
 /// Removes a subvolume or a snapshot with everything in it. Does nothing if it is not there. The disk gets the

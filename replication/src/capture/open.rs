@@ -66,7 +66,8 @@ impl OpenFiles {
 pub fn shared_mappings(processes: impl IntoIterator<Item = i32>) -> Option<BTreeSet<u64>> {
     let mut mapped = BTreeSet::new();
     let read = |process| read_maps(process, |_| true, &mut mapped);
-    let is_complete = processes.into_iter().map(read).filter_map(Result::err).all(|it| is_gone(&it));
+    let is_complete =
+        processes.into_iter().map(read).filter_map(Result::err).all(|it| is_gone(&it));
     is_complete.then_some(mapped)
 }
 

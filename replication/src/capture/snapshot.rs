@@ -38,7 +38,11 @@ pub fn capture_changes(
         sink,
         linked: before.entries.iter().filter_map(link).flatten().collect(),
         found: BTreeMap::new(),
-        to_inspect: changes.entries.iter().map(|(path, old_path)| (path.clone(), old_path.clone())).collect(),
+        to_inspect: changes
+            .entries
+            .iter()
+            .map(|(path, old_path)| (path.clone(), old_path.clone()))
+            .collect(),
         hard_links: BTreeMap::new(),
         report: CaptureReport::default(),
     };
@@ -80,8 +84,8 @@ impl Job<'_> {
             let path = &entry.path;
             let touched = self.changes.entries.get(path);
             let replaced = touched.is_some_and(|old_path| old_path.as_ref() != Some(path));
-            let inside =
-                !stale_folders.is_empty() && path.parent().is_some_and(|parent| stale_folders.contains(&parent));
+            let inside = !stale_folders.is_empty()
+                && path.parent().is_some_and(|parent| stale_folders.contains(&parent));
             if inside || replaced || self.changes.gone.contains(path) {
                 if entry.kind == Kind::Folder {
                     stale_folders.insert(path.clone());
@@ -190,7 +194,9 @@ impl Job<'_> {
         old_path: Option<&RelPath>,
         ino: u64,
     ) -> Result<(), CaptureError> {
-        let Some(old_path) = old_path.filter(|old_path| self.found.contains_key(*old_path)) else { return Ok(()) };
+        let Some(old_path) = old_path.filter(|old_path| self.found.contains_key(*old_path)) else {
+            return Ok(());
+        };
         let known = self.hard_links.get(&ino).is_some_and(|names| names.contains(old_path));
         if !known
             && walk::scan(&mut self.root, old_path)?.is_some_and(|(_, it)| it.status.inode == ino)

@@ -199,7 +199,8 @@ impl TrackedFolder {
         self.changed |= root_meta != self.root_meta;
         self.root_meta = root_meta;
         // If the root was replaced, the watch is still on the former folder.
-        let root_replaced = std::mem::replace(&mut self.root_id, (stat.device, stat.inode)) != self.root_id;
+        let root_replaced =
+            std::mem::replace(&mut self.root_id, (stat.device, stat.inode)) != self.root_id;
         if std::mem::take(&mut self.needs_recheck) {
             self.reread_missing(sink);
         }
@@ -317,7 +318,8 @@ impl TrackedFolder {
         layer: Layer,
         ancestor: Option<ManifestHash>,
     ) -> Result<SealedManifest, ManifestError> {
-        let mut builder = ManifestBuilder::new(ckpt, layer, self.page_bytes).root(self.root_meta.clone());
+        let mut builder =
+            ManifestBuilder::new(ckpt, layer, self.page_bytes).root(self.root_meta.clone());
         if let Some(ancestor) = ancestor {
             builder = builder.ancestor(ancestor);
         }
@@ -363,7 +365,8 @@ impl TrackedFolder {
         };
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
-            let full_path = folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
+            let full_path =
+                folder.as_ref().map_or_else(|| self.root.clone(), |it| job.root.shown(it));
             let entry_ref = match job.root.enter(folder.as_ref()) {
                 // The folder has just vanished. The watch on its parent reports that.
                 Err(error) if is_gone(&error) => continue,
@@ -415,7 +418,8 @@ impl TrackedFolder {
             }
             found => found?,
         };
-        self.changed |= cached.as_ref().map(CachedEntry::content) != found.as_ref().map(CachedEntry::content);
+        self.changed |=
+            cached.as_ref().map(CachedEntry::content) != found.as_ref().map(CachedEntry::content);
         let is_folder = found.as_ref().is_some_and(CachedEntry::is_folder);
         if cached.as_ref().is_some_and(CachedEntry::is_folder) && !is_folder {
             self.entries.retain(|other, _| !path.inside().contains(other));
@@ -453,9 +457,13 @@ impl TrackedFolder {
                     .and_then(|hard_link| self.entries.get(job.hard_links.get(&hard_link)?));
                 let file = match other {
                     Some(other) => Some(other.clone()),
-                    None => {
-                        self.file(path, (&entry_ref, Stat::of(&status)), cached, job.scan, job.sink)?
-                    }
+                    None => self.file(
+                        path,
+                        (&entry_ref, Stat::of(&status)),
+                        cached,
+                        job.scan,
+                        job.sink,
+                    )?,
                 };
                 job.hard_links.extend(hard_link.map(|hard_link| (hard_link, path.clone())));
                 return Ok(file.map(|file| CachedEntry { meta, hard_link, device, ..file }));

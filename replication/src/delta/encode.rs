@@ -246,8 +246,9 @@ impl Encoder {
         if new.len() != len as usize {
             return Err(StoreError::ChunkMissing { id });
         }
-        let counterpart =
-            self.counterpart(number).map(|old| self.sequence.start(old) - self.sequence.start(number));
+        let counterpart = self
+            .counterpart(number)
+            .map(|old| self.sequence.start(old) - self.sequence.start(number));
         let mut matcher = Matcher {
             sequence: &mut self.sequence,
             chunks,
@@ -335,7 +336,8 @@ fn counterparts(new: &Manifest, old: &Manifest) -> Vec<Option<u32>> {
         let mut chunks = chunks.map(|at| at.index).zip(first..).peekable();
         for at in body.chunks(new.chunk_bytes) {
             while chunks.next_if(|(index, _)| *index < at.index).is_some() {}
-            counterparts.push(chunks.next_if(|(index, _)| *index == at.index).map(|(_, number)| number));
+            counterparts
+                .push(chunks.next_if(|(index, _)| *index == at.index).map(|(_, number)| number));
         }
     }
     counterparts

@@ -36,7 +36,10 @@ pub(super) fn outline_of(state: &SealedManifest) -> Vec<u8> {
 }
 
 /// Rebuilds the bytes of the manifest. `None` if the outline is malformed, or expects another number of hashes.
-pub(super) fn to_manifest(outline: &[u8], mut hashes: impl Iterator<Item = ChunkId>) -> Option<Vec<u8>> {
+pub(super) fn to_manifest(
+    outline: &[u8],
+    mut hashes: impl Iterator<Item = ChunkId>,
+) -> Option<Vec<u8>> {
     let (mut reader, mut manifest) = (Reader(outline), Vec::new());
     while !reader.is_empty() {
         let len = reader.varint()?;

@@ -115,7 +115,9 @@ impl Inbox {
             if new.len() as u64 > self.remaining_bytes() {
                 return Err(LogError::Full);
             }
-            self.unless_failed(|inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) })?;
+            self.unless_failed(
+                |inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) },
+            )?;
             match next {
                 Some(id) if length < bytes.len() => {
                     (at, bytes) = (Position::of(id), &bytes[length..])
@@ -269,8 +271,10 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
     let mut length = 0;
     while length < bytes.len() {
         let at = from.after(length);
-        let encoded = record::first(&bytes[length..]).filter(|encoded| record::verifies(encoded, at));
-        let encoded = encoded.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
+        let encoded =
+            record::first(&bytes[length..]).filter(|encoded| record::verifies(encoded, at));
+        let encoded =
+            encoded.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
         length += encoded.len();
         match record::decode(encoded, at)? {
             Record::Next(id) => return Ok((length, Some(id))),

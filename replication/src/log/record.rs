@@ -218,7 +218,8 @@ impl<'a> BodyReader<'a> {
 
     fn stamp(&mut self) -> Option<Stamp> {
         let mut read_u32 = || u32::try_from(self.number()?).ok();
-        let (mode, uid, gid) = (read_u32().filter(|mode| *mode <= MODE_BITS)?, read_u32()?, read_u32()?);
+        let (mode, uid, gid) =
+            (read_u32().filter(|mode| *mode <= MODE_BITS)?, read_u32()?, read_u32()?);
         Some(Stamp { mode, uid, gid, mtime_ns: self.time()? })
     }
 

@@ -27,7 +27,8 @@ pub(super) fn apply(
     options: RestoreOptions,
 ) -> Result<(), RestoreError> {
     let top = place.create_next().map_err(io_err("create", place.next()))?;
-    let mut root = Cursor::new(top.try_clone().map_err(io_err("open", place.next()))?, place.next());
+    let mut root =
+        Cursor::new(top.try_clone().map_err(io_err("open", place.next()))?, place.next());
     for entry in &state.entries {
         let entry_ref = at(&mut root, &entry.path)?;
         let file = match &entry.kind {

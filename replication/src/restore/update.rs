@@ -160,8 +160,9 @@ fn change_meta(
                 clippy::disallowed_methods,
                 reason = "one name in a held folder, not followed"
             )]
-            rustix::fs::lremovexattr(entry_ref.proc_path(), xattr.name.0.as_slice())
-                .map_err(|error| io_err("remove an attribute of", &entry_ref.shown)(error.into()))?;
+            rustix::fs::lremovexattr(entry_ref.proc_path(), xattr.name.0.as_slice()).map_err(
+                |error| io_err("remove an attribute of", &entry_ref.shown)(error.into()),
+            )?;
         }
     }
     apply::set_meta(new, entry_ref, None, options)

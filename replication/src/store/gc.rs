@@ -236,7 +236,11 @@ impl Store {
 
 impl PackSet {
     /// The chunks that the manifests in these packs reference.
-    fn referenced(&self, disk: &Disk, serials: impl Iterator<Item = u64>) -> Result<Referenced, StoreError> {
+    fn referenced(
+        &self,
+        disk: &Disk,
+        serials: impl Iterator<Item = u64>,
+    ) -> Result<Referenced, StoreError> {
         let mut referenced = Referenced::default();
         for serial in serials {
             referenced.chunks.extend(self.read_manifest(disk, serial)?.chunks().map(|(id, _)| id));

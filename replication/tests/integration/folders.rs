@@ -66,7 +66,12 @@ fn set_mtime(entry_path: &Path, seconds: u64, nanos: u32) {
 }
 
 /// Sends the state to a new store, and restores it from there to the folder `to`.
-fn round_trip(state: &SealedManifest, from: Option<&SealedManifest>, chunks: &MemChunks, to: &Path) {
+fn round_trip(
+    state: &SealedManifest,
+    from: Option<&SealedManifest>,
+    chunks: &MemChunks,
+    to: &Path,
+) {
     let mut standby = open(&MemVfs::new(1));
     if let Some(from) = from {
         let _ = receive(&mut standby, &encode(from, None, chunks)).unwrap();
@@ -142,7 +147,9 @@ fn a_whiteout_is_part_of_a_state() {
     fs::create_dir(&live).unwrap();
     let kind = rustix::fs::FileType::CharacterDevice;
     let entry_path = live.join("gone");
-    if rustix::fs::mknodat(rustix::fs::CWD, &entry_path, kind, rustix::fs::Mode::empty(), 0).is_err() {
+    if rustix::fs::mknodat(rustix::fs::CWD, &entry_path, kind, rustix::fs::Mode::empty(), 0)
+        .is_err()
+    {
         skip("this kernel or container forbids whiteouts");
         return;
     }

@@ -29,7 +29,9 @@ fn states_are_exact(dir: &Path, seed: u64) {
         let mut scan = |paused: bool| {
             let (now_ns, open) =
                 (now_ns(), OpenFiles::of([i32::try_from(program.0.id()).unwrap()]));
-            folder.scan(Scan { now_ns, open: &open, still: paused, full: false }, &mut chunks).unwrap();
+            folder
+                .scan(Scan { now_ns, open: &open, still: paused, full: false }, &mut chunks)
+                .unwrap();
         };
         scan(false);
         freeze(&program.0);

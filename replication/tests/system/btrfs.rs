@@ -32,7 +32,8 @@ fn is_free_soon(file: &Path) -> bool {
 
 fn loops_of(file: &Path) -> usize {
     let file = fs::canonicalize(file).unwrap();
-    let backing = |device: fs::DirEntry| fs::read_to_string(device.path().join("loop/backing_file"));
+    let backing =
+        |device: fs::DirEntry| fs::read_to_string(device.path().join("loop/backing_file"));
     let devices =
         fs::read_dir("/sys/block").unwrap().filter_map(|device| backing(device.unwrap()).ok());
     devices.filter(|backing| Path::new(backing.trim_end()) == file).count()

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use hedgerow_testkit::{Board, Lan, TempDir, skip, temp_dir, until};
 
-use crate::harness::floating::{OTHER, PHONE, PUT, STORE, active, responds, boards, has_ip, run, ps_row};
+use crate::harness::floating::{
+    OTHER, PHONE, PUT, STORE, active, boards, has_ip, ps_row, responds, run,
+};
 use crate::harness::program::hedgerow;
 
 const ADDRESS: &str = "192.0.2.50";

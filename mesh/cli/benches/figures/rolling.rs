@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::client::median;
 use crate::harness::rolling::Trio;
 
-const SEQUENCES: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+const SEQUENCES: [[usize; 3]; 6] =
+    [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 pub(crate) fn agents() {
     let mut trio = Trio::new("lan", Duration::from_millis(5));

@@ -171,7 +171,10 @@ impl Client {
         };
         let open = || self.send(head(), full(Vec::new()));
         let response = self.with_timeout(UPGRADE_TIMEOUT, self.retry_once(open)).await?;
-        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| connection_lost(&error))
+        hyper::upgrade::on(response)
+            .await
+            .map(TokioIo::new)
+            .map_err(|error| connection_lost(&error))
     }
 
     async fn with_default_timeout<T>(&self, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
@@ -234,15 +237,17 @@ impl Client {
 
     async fn send(&self, head: request::Builder, body: Body) -> Outcome<Response<Incoming>> {
         let stream = self.connect().await?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| connection_lost(&error))?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| connection_lost(&error))?;
         // The task ends with the connection, and its errors also reach the request.
         tokio::spawn(connection.with_upgrades());
         let request = head
             .header("host", "hedgerow")
             .body(body)
             .map_err(|error| Failure::failed(format!("cannot make the request: {error}")))?;
-        let response = sender.send_request(request).await.map_err(|error| connection_lost(&error))?;
+        let response =
+            sender.send_request(request).await.map_err(|error| connection_lost(&error))?;
         if response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response);
         }

@@ -298,7 +298,8 @@ pub(crate) fn alerts(home: &Home) -> Outcome<(Targets, Limits)> {
 pub(crate) fn power(home: &Home) -> Outcome<Power> {
     let path = home.path().join(FILE);
     let power = read(&path)?.power;
-    let config_error = |what| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
+    let config_error =
+        |what| Failure::new(Exit::Config, "config", format!("{}: {what}", path.display()));
     power.check().map_err(config_error).map(|()| power)
 }
 

@@ -79,7 +79,8 @@ fn words(text: &str, width: usize) -> Vec<&str> {
         let command = rest[..space].find('`').and_then(|from| {
             let to = from + 1 + rest[from + 1..].find('`')? + 1;
             let is_unbreakable = length(&rest[..to]) < width || rest[from..to].contains('\'');
-            is_unbreakable.then(|| to + rest[to..].find(char::is_whitespace).unwrap_or(rest.len() - to))
+            is_unbreakable
+                .then(|| to + rest[to..].find(char::is_whitespace).unwrap_or(rest.len() - to))
         });
         let (word, more) = rest.split_at(command.map_or(space, |end| end.max(space)));
         words.push(word);

@@ -244,9 +244,9 @@ fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
 fn read(file: &Path) -> Outcome<Passphrase> {
     match passphrase::read(file) {
         Ok(line) if line.is_empty() => Err(passphrase_failure(passphrase::missing_in(file))),
-        read => {
-            read.map_err(|error| passphrase_failure(format!("cannot read {}: {error}", file.display())))
-        }
+        read => read.map_err(|error| {
+            passphrase_failure(format!("cannot read {}: {error}", file.display()))
+        }),
     }
 }
 

@@ -78,7 +78,9 @@ impl PowerTasks {
         loop {
             match line.run(None, None).await {
                 Ok(()) => return,
-                Err(HookError::Failed(status)) if status.code() == Some(1) => failures.record(Ok(())),
+                Err(HookError::Failed(status)) if status.code() == Some(1) => {
+                    failures.record(Ok(()))
+                }
                 Err(error) => failures.record(Err(error.of("shutdown_notice"))),
             }
             sleep(NOTICE_POLL_INTERVAL).await;

@@ -103,7 +103,9 @@ pub(crate) async fn remove(context: &Context, boards: &[NodeView], found: &mut P
         let failed = orders.prune(board, &ids).await.unwrap_or_else(|error| {
             ids.iter().map(|id| ((*id).to_owned(), error.to_string())).collect()
         });
-        found.items.retain(|it| it.asked != asked || failed.iter().all(|(id, _)| *id != it.left.id));
+        found
+            .items
+            .retain(|it| it.asked != asked || failed.iter().all(|(id, _)| *id != it.left.id));
         faults.extend(failed.iter().map(|(_, why)| format!("{}: {why}", board.name)));
     }
     (found.done, found.bytes) = ("pruned", bytes_of(&found.items));

@@ -144,7 +144,8 @@ async fn limit(record: &Recorder) -> Failure {
 
 impl Script {
     async fn load(context: &Context, file: &Path, declared: &Recorder) -> Outcome<Self> {
-        let (shown, text) = (file.display().to_string(), script::read(file).map_err(invalid_script)?);
+        let (shown, text) =
+            (file.display().to_string(), script::read(file).map_err(invalid_script)?);
         let lines = script::parse(&text, file.parent().unwrap_or(file))
             .map_err(|(number, why)| at_line(&shown, number)(invalid_script(why)))?;
         if lines.is_empty() {

@@ -178,8 +178,12 @@ fn to_response(outcome: writer::Outcome) -> Response {
     match outcome {
         writer::Outcome::Stored => StatusCode::NO_CONTENT.into_response(),
         writer::Outcome::NotThere => StatusCode::NOT_FOUND.into_response(),
-        writer::Outcome::Unprotected => unavailable("stored on this board only; no standby is ready\n"),
-        writer::Outcome::Unknown => unavailable("it is unknown whether this was stored; read it again\n"),
+        writer::Outcome::Unprotected => {
+            unavailable("stored on this board only; no standby is ready\n")
+        }
+        writer::Outcome::Unknown => {
+            unavailable("it is unknown whether this was stored; read it again\n")
+        }
     }
 }
 

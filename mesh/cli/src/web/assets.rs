@@ -53,12 +53,13 @@ impl Asset {
         if items(request, header::IF_NONE_MATCH).any(|it| it == self.etag) {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
         }
-        let takes_gzip = items(request, header::ACCEPT_ENCODING).any(|it| match it.split_once(';') {
-            Some((coding, weight)) => {
-                coding == "gzip" && weight.contains(|it| ('1'..='9').contains(&it))
-            }
-            None => it == "gzip",
-        });
+        let takes_gzip =
+            items(request, header::ACCEPT_ENCODING).any(|it| match it.split_once(';') {
+                Some((coding, weight)) => {
+                    coding == "gzip" && weight.contains(|it| ('1'..='9').contains(&it))
+                }
+                None => it == "gzip",
+            });
         match takes_gzip.then(|| self.packed()).flatten() {
             Some(packed) => (headers, [(header::CONTENT_ENCODING, "gzip")], packed).into_response(),
             None => (headers, self.plain).into_response(),

@@ -86,7 +86,12 @@ fn free_slot(open: &mut VecDeque<Open>) -> bool {
     oldest.inspect(|it| it.task.abort()).is_some()
 }
 
-async fn accept_tls(mut stream: TcpStream, tls: Option<TlsAcceptor>, router: Router, auth: AuthFlag) {
+async fn accept_tls(
+    mut stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+    router: Router,
+    auth: AuthFlag,
+) {
     let _ = stream.set_nodelay(true);
     let _ = set_tcp_user_timeout(&stream, STALL_MS_MAX);
     let Some(tls) = tls else { return serve(stream, router, auth).await };

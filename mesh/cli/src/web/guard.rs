@@ -125,7 +125,8 @@ impl Guard {
             return Ok(response);
         }
         let permit = self.streams.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| busy("too-many-streams", STREAMS_MAX, "streams are open"))?;
+        let permit =
+            permit.map_err(|_| busy("too-many-streams", STREAMS_MAX, "streams are open"))?;
         Ok(self.watched(response, token, permit))
     }
 

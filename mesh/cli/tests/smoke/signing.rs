@@ -25,10 +25,7 @@ impl Workspace {
 
     fn text(&self, args: &str) -> Outcome {
         let mut command = hedgerow();
-        command
-            .current_dir(self.0.path())
-            .args(["--home", "home", "update"])
-            .args(args.split(' '));
+        command.current_dir(self.0.path()).args(["--home", "home", "update"]).args(args.split(' '));
         finish(command, "")
     }
 

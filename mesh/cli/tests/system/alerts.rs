@@ -86,7 +86,9 @@ impl Receiver {
     /// Waits until exactly these problems are open: reported to the receiver, and not yet resolved.
     #[track_caller]
     fn until_open(&self, problems: &[&str]) {
-        until(&format!("the receiver knows {problems:?}"), || self.unresolved().iter().eq(problems));
+        until(&format!("the receiver knows {problems:?}"), || {
+            self.unresolved().iter().eq(problems)
+        });
     }
 
     fn unresolved(&self) -> BTreeSet<String> {

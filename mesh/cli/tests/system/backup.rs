@@ -203,7 +203,8 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
 
     fs::write(&data, random_bytes(1, 48 << 20)).unwrap();
     let packs = files(&usb.join("data")).len();
-    let mut child = user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
+    let mut child =
+        user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
     while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
         assert!(child.try_wait().unwrap().is_none(), "it has ended before the kill");
         std::thread::sleep(std::time::Duration::from_millis(1));

@@ -90,7 +90,9 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     drop(boards.remove(0));
     let changed = file(&client, &vault("aster"));
     until("the service is changed", || client.ask(&["run", &changed]).code == Some(0));
-    until("it has the new password", || has_secret(&boards, "ASTER") && !has_secret(&boards, "TULIP"));
+    until("it has the new password", || {
+        has_secret(&boards, "ASTER") && !has_secret(&boards, "TULIP")
+    });
     client.json(&["rollback", "vault"]);
     until("it has the old password", || has_secret(&boards, "TULIP"));
 

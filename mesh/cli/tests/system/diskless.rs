@@ -53,7 +53,8 @@ fn pi_members(board: &Board) -> Vec<(Value, Value)> {
 
 /// Waits until `pi` is up with an id that is not in `known`, and adds the id to `known`.
 fn until_joined(board: &Board, known: &mut Vec<Value>) {
-    let new = || pi_members(board).into_iter().find(|(id, state)| state == "up" && !known.contains(id));
+    let new =
+        || pi_members(board).into_iter().find(|(id, state)| state == "up" && !known.contains(id));
     until("it joins with a new key", || new().is_some());
     let (id, _) = new().unwrap();
     known.push(id);

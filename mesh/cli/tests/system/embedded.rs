@@ -69,9 +69,7 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
     until("it can leave", || cli_of(&meshes[leaves]).ask(&["leave"]).code == Some(0));
     assert!(matches!(runtime.block_on(left).unwrap(), MeshError::Left));
     runtime
-        .block_on(async {
-            tokio::time::timeout(TIMEOUT, meshes.shutdown(leaves)).await
-        })
+        .block_on(async { tokio::time::timeout(TIMEOUT, meshes.shutdown(leaves)).await })
         .unwrap();
     assert_eq!(cli_of(&meshes[leaves]).ask(&["status"]).code, Some(3));
 }

@@ -5,7 +5,7 @@ use std::fs;
 use hedgerow_testkit::{Board, Lan, skip, until};
 
 use crate::harness::floating::{
-    ADDRESSES, GET, OTHER, PUT, STORE, active, responds, boards, has_ip, owners, run, ps_row,
+    ADDRESSES, GET, OTHER, PUT, STORE, active, boards, has_ip, owners, ps_row, responds, run,
 };
 use crate::harness::program::HEDGEROW;
 

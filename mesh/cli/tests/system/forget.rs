@@ -67,7 +67,9 @@ fn a_dead_voter_is_forgotten_across_restarts_and_is_a_member_again_if_it_returns
     boards[0].json(&["drain", "pi-2"]);
     assert_eq!(boards[0].json(&["forget", "pi-2"]), json!({"done": "forgotten", "object": "pi-2"}));
     until("two are left, one votes, and no row names it", || {
-        boards[..2].iter().all(|it| has_view(it, 2, 1) && all(it, "standby").iter().all(Value::is_null))
+        boards[..2]
+            .iter()
+            .all(|it| has_view(it, 2, 1) && all(it, "standby").iter().all(Value::is_null))
     });
     assert_eq!(all(&boards[0], "epoch"), epochs);
     let status = boards[1].text(&["status"]).out;

@@ -202,7 +202,8 @@ fn what_only_root_can_reach_or_run_is_found_before_a_start() {
         let data = hidden.map(|name| json!({ "path": dir.path().join(name), "own": ["services"] }));
         let owner = json!({ "uid": 1, "gid": 1, "groups": [1], "name": "daemon", "home": "/" });
         let sought = json!({ "program": program, "folder": folder, "state": null, "path": null });
-        let request = json!({ "owner": owner, "data": data, "sockets": "/run/x", "sought": sought });
+        let request =
+            json!({ "owner": owner, "data": data, "sockets": "/run/x", "sought": sought });
         finish(command, &request.to_string()).json().to_string()
     };
     let set =

@@ -104,9 +104,14 @@ impl Programs {
             run.env("IMAGE", lab.folder().join("image/image"))
                 .env("HERE", HERE)
                 .env("LOADER", loader);
-            let outcome = run.env("TRAEFIK", &self.traefik).env("POSTGRES", &self.postgres).output();
+            let outcome =
+                run.env("TRAEFIK", &self.traefik).env("POSTGRES", &self.postgres).output();
             let outcome = outcome.unwrap();
-            assert!(outcome.status.success(), "{name}: {}", String::from_utf8_lossy(&outcome.stderr));
+            assert!(
+                outcome.status.success(),
+                "{name}: {}",
+                String::from_utf8_lossy(&outcome.stderr)
+            );
         };
         thread::scope(|scope| {
             for name in files {

@@ -147,7 +147,8 @@ fn an_operator_behind_one_nat_manages_a_board_behind_another() -> anyhow::Result
     until("the barn answers", || {
         laptop.json(&["status", "barn"]).is_ok_and(|it| it["name"] == "barn")
     });
-    let outcome = finish(laptop.command(&["exec", "barn", "sh", "-c", "seq 100000; ip address"]), "");
+    let outcome =
+        finish(laptop.command(&["exec", "barn", "sh", "-c", "seq 100000; ip address"]), "");
     assert!(outcome.out.contains(&barn.host.address().to_string()), "{}", outcome.err);
     until("the order counts", || laptop.json(&["drain", "barn"]).is_ok());
     // The order may come before or after the barn has become a voter.

@@ -70,7 +70,9 @@ impl Filters {
                     .get(key)
                     .is_some_and(|it| wanted.is_none_or(|wanted| it == wanted))
             }
-            "name" => name_matches(value, &entry.name) || name_matches(value, &format!("/{}", entry.name)),
+            "name" => {
+                name_matches(value, &entry.name) || name_matches(value, &format!("/{}", entry.name))
+            }
             "network" => entry.networks.contains_key(value),
             "status" => entry.state() == value,
             _ => true,

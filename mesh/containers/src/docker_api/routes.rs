@@ -15,7 +15,7 @@ use futures::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::filters::{FilterError, Filters, CONTAINER_KEYS, EVENT_KEYS, NETWORK_KEYS};
+use super::filters::{CONTAINER_KEYS, EVENT_KEYS, FilterError, Filters, NETWORK_KEYS};
 use super::json;
 use super::view::{Entry, View, Views, changes, id};
 
@@ -158,7 +158,8 @@ impl Api {
 /// The parts of a path, without the version of the API.
 fn segments(path: &str) -> Vec<&str> {
     let mut segments = path.split('/').filter(|segment| !segment.is_empty()).peekable();
-    segments.next_if(|segment| segment.strip_prefix("v1.").is_some_and(|it| it.parse::<u8>().is_ok()));
+    segments
+        .next_if(|segment| segment.strip_prefix("v1.").is_some_and(|it| it.parse::<u8>().is_ok()));
     segments.collect()
 }
 

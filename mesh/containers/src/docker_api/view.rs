@@ -179,7 +179,10 @@ fn of_neighbours(
     all.into_iter().map(|(_, entry)| entry).collect()
 }
 
-fn endpoints(nets: &[&Net], address: impl Fn(&str) -> Option<Ipv4Addr>) -> BTreeMap<String, Endpoint> {
+fn endpoints(
+    nets: &[&Net],
+    address: impl Fn(&str) -> Option<Ipv4Addr>,
+) -> BTreeMap<String, Endpoint> {
     let endpoint = |net: &&Net| {
         let Net { subnet, gateway, is_internal, .. } = **net;
         Some((
@@ -335,7 +338,11 @@ mod tests {
             (true, &condition(true, false)),
             (true, &healthy),
         ] {
-            assert_eq!(step(view, &[neighbour("shop", runs, description)]), [""; 0], "{description}");
+            assert_eq!(
+                step(view, &[neighbour("shop", runs, description)]),
+                [""; 0],
+                "{description}"
+            );
         }
         let labelled = json!({ "labels": { "a": "b" }, "condition": { "runs": true } });
         assert_eq!(
@@ -349,7 +356,8 @@ mod tests {
     #[test]
     fn a_replica_that_does_not_run_leaves_its_clients_to_one_that_does() {
         let (view, up) = (&mut Vec::new(), json!({ "condition": { "runs": true } }));
-        let both = |first, second| [neighbour("shop", first, &up), neighbour("shop.1", second, &up)];
+        let both =
+            |first, second| [neighbour("shop", first, &up), neighbour("shop.1", second, &up)];
         assert_eq!(step(view, &both(true, true)), ["start shop-web-1", "start shop-web-2"]);
         assert_eq!(step(view, &both(true, false)), ["die shop-web-2"]);
         assert_eq!(step(view, &both(false, false)), [""; 0]);

@@ -217,9 +217,11 @@ impl Server {
             None => {
                 let (peer, neighbours) = (router.peer_at(ip)?, self.agent_link.neighbours());
                 let neighbours = neighbours.borrow();
-                let neighbour = neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
+                let neighbour =
+                    neighbours.iter().flatten().find(|it| it.instance == peer.instance)?;
                 let docker_name = format!("{}-{}-1", neighbour.service, peer.member);
-                let is_known = neighbour.members.iter().any(|it| it.is_called(&net.name, &docker_name));
+                let is_known =
+                    neighbour.members.iter().any(|it| it.is_called(&net.name, &docker_name));
                 if is_known { docker_name } else { peer.member }
             }
         };

@@ -750,9 +750,10 @@ impl<W> Reply<W> {
             Self::Nodes(views) => {
                 Reply::Nodes(views.into_iter().map(|view| view.map(convert)).collect())
             }
-            Self::Why(WhyView { object, findings }) => {
-                Reply::Why(WhyView { object, findings: findings.into_iter().map(convert).collect() })
-            }
+            Self::Why(WhyView { object, findings }) => Reply::Why(WhyView {
+                object,
+                findings: findings.into_iter().map(convert).collect(),
+            }),
             Self::Revocations(list) => Reply::Revocations(list),
             Self::Instances(views) => {
                 Reply::Instances(views.into_iter().map(|view| view.map(convert)).collect())

@@ -112,7 +112,8 @@ impl Node {
         let at_risk = placer.rows().filter(is_at_risk);
         let has_standby_up =
             |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| self.members.is_up(&it));
-        let (waiting, lacking): (Vec<_>, Vec<_>) = at_risk.partition(|(row, _)| has_standby_up(row));
+        let (waiting, lacking): (Vec<_>, Vec<_>) =
+            at_risk.partition(|(row, _)| has_standby_up(row));
         let names = |rows: &[&(Row, Need)]| {
             rows.iter().map(|(row, _)| row.instance().to_string()).collect()
         };

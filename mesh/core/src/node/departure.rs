@@ -320,8 +320,8 @@ impl Node {
         }
         // The active may be down, and this board may be about to take over.
         let may_take_over = self.failover.may_be_given(&row.instance(), now);
-        let gone =
-            !self.members.is_up(&row.active) || (leaving && !self.failover.has_active_contact(row, now));
+        let gone = !self.members.is_up(&row.active)
+            || (leaving && !self.failover.has_active_contact(row, now));
         may_take_over || gone || (leaving && row.fill.is_some())
     }
 

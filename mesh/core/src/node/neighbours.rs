@@ -11,7 +11,8 @@ impl Node {
         let rows = || self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
         let own = rows().filter(|row| row.active == self.me.id());
         let own: Vec<_> = own.filter_map(|row| self.specs.members(&row.spec)).collect();
-        let shares_network = |it: &Neighbour| own.iter().any(|own| are_neighbours(own, &it.members));
+        let shares_network =
+            |it: &Neighbour| own.iter().any(|own| are_neighbours(own, &it.members));
         rows()
             .filter(|_| !own.is_empty())
             .filter_map(|row| self.neighbour(row))

@@ -67,7 +67,9 @@ impl Node {
             PowerNews::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
             PowerNews::Abilities(abilities) => {
                 self.power.idle = None;
-                self.update_power_claims(now, out, |claims| (claims.abilities, claims.idle) = (abilities, None));
+                self.update_power_claims(now, out, |claims| {
+                    (claims.abilities, claims.idle) = (abilities, None)
+                });
             }
             PowerNews::Used(percent) => self.record_cpu_usage(now, percent, out),
             PowerNews::Failed { task, why } => self.fail_switch(now, task, &why, out),
@@ -126,10 +128,9 @@ impl Node {
                 let (node, name) = (record.node, self.name_of(&record.node));
                 out.push(Effect::Event(Event::Power { node, name, power }));
             }
-            if record
-                .by
-                .is_some_and(|(by, incarnation)| by == self.me.id() && self.me.is_of_this_life(incarnation))
-            {
+            if record.by.is_some_and(|(by, incarnation)| {
+                by == self.me.id() && self.me.is_of_this_life(incarnation)
+            }) {
                 self.begin_switch(now, &record, out);
             }
         }
@@ -229,7 +230,8 @@ impl Node {
             (PowerPhase::Cycling, Some(board)) if can_cycle(me, &board.record) => Ok(Hook::Cycle),
             _ => Err("there is no such hook"),
         };
-        let resend_at = matches!(hook, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_INTERVAL);
+        let resend_at =
+            matches!(hook, Ok(Hook::MagicPacket { .. })).then_some(now + PACKET_INTERVAL);
         self.power.tasks.insert(id.node, Task { id, resend_at, failure: None });
         self.power.poll_at = Some(now + POLL_INTERVAL);
         match hook {
@@ -276,7 +278,9 @@ impl Node {
 
     fn end_sleep(&mut self, now: Time, out: &mut Effects) {
         (self.power.sleep, self.power.idle) = (None, None);
-        self.update_power_claims(now, out, |claims| (claims.is_asleep, claims.idle) = (false, None));
+        self.update_power_claims(now, out, |claims| {
+            (claims.is_asleep, claims.idle) = (false, None)
+        });
         // All neighbours of this board on the membership rings may be asleep by now.
         for voter in self.snapshot(now).masters().into_iter().filter(|it| *it != self.me.id()) {
             self.links.want_until(voter, now + LINK_HOLD_TIME, now);
@@ -295,7 +299,8 @@ impl Node {
         let (since, peak) = self.power.idle.unwrap_or((now, 0));
         self.power.idle =
             (!runs && percent <= abilities.idle_percent).then_some((since, peak.max(percent)));
-        let idle_long_enough = self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
+        let idle_long_enough =
+            self.power.idle.filter(|_| now.since(since).as_secs() >= u64::from(after));
         // Each new record goes to all members, so the value stays as it was announced.
         self.update_power_claims(now, out, |claims| {
             claims.idle = idle_long_enough.map(|(_, peak)| announced.unwrap_or(peak))
@@ -303,7 +308,12 @@ impl Node {
     }
 
     /// Changes what the record of this board says about power, and announces that.
-    fn update_power_claims(&mut self, now: Time, out: &mut Effects, change: impl FnOnce(&mut PowerClaims)) {
+    fn update_power_claims(
+        &mut self,
+        now: Time,
+        out: &mut Effects,
+        change: impl FnOnce(&mut PowerClaims),
+    ) {
         let mut claims = self.me.record().power();
         change(&mut claims);
         if self.me.set_power(&claims) && self.phase == Phase::Running {

@@ -137,7 +137,11 @@ impl Node {
     }
 
     /// Restores the assignments of the last process. Their services may still run under their shims.
-    fn recall_assignments(&mut self, assignments: impl Iterator<Item = KnownAssignment>, now: Time) {
+    fn recall_assignments(
+        &mut self,
+        assignments: impl Iterator<Item = KnownAssignment>,
+        now: Time,
+    ) {
         let mut out = Effects::default();
         let (Parts { failover, .. }, mut ctx) = self.ctx(now, &mut out);
         for known in assignments {

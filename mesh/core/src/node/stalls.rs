@@ -55,7 +55,10 @@ mod tests {
         assert!(!stalls.record_delay(&Preset::LAN, at(1_000), at(1_550)), "`lan` allows 550 ms");
         assert_eq!(stalls.reason(&Preset::LAN, at(2_000)), None);
         assert!(stalls.record_delay(&Preset::LAN, at(2_000), at(2_600)));
-        assert!(!stalls.record_delay(&Preset::LAN, at(3_000), at(3_590)), "not longer than the last stall");
+        assert!(
+            !stalls.record_delay(&Preset::LAN, at(3_000), at(3_590)),
+            "not longer than the last stall"
+        );
         assert!(matches!(
             stalls.reason(&Preset::LAN, at(4_000)),
             Some(BoardReason::Stalled { worst_ms: 600, .. })

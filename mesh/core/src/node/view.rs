@@ -329,7 +329,8 @@ impl Node {
         let left = table.map_or(0, |table| table.rows.iter().filter(|row| names(row)).count());
         let is_voter = table.is_some_and(|table| table.voters.contains(node));
         let others = self.members.up().map(|(other, _)| other);
-        let is_departing = |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
+        let is_departing =
+            |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
         let all_departing = others.into_iter().all(is_departing);
         match (left, is_voter) {
             (1.., _) if all_departing => BoardReason::DrainedLikeAll { left },
@@ -338,8 +339,9 @@ impl Node {
             (left, _) => {
                 let rows = table.into_iter().flat_map(|table| &table.rows);
                 // A service whose standby stays moves to that standby first.
-                let moves =
-                    |row: &Row| row.able != Some(false) && row.standby.is_some_and(|it| !is_departing(&it));
+                let moves = |row: &Row| {
+                    row.able != Some(false) && row.standby.is_some_and(|it| !is_departing(&it))
+                };
                 let mut rows = rows.filter(|row| names(row) && row.fill.is_none() && !moves(row));
                 let stuck = rows
                     .find_map(|row| Some((row.instance().to_string(), self.why_no_standby(row)?)));

@@ -158,7 +158,12 @@ impl Node {
     }
 
     /// Does the work of the present step. Returns whether the step is still in progress.
-    fn run_withdrawal_step(&mut self, now: Time, withdrawal: &mut Withdrawal, out: &mut Effects) -> bool {
+    fn run_withdrawal_step(
+        &mut self,
+        now: Time,
+        withdrawal: &mut Withdrawal,
+        out: &mut Effects,
+    ) -> bool {
         let preset = self.me.config().preset;
         let lasted = now.since(withdrawal.step_began);
         // After this time, even a voter that had just restarted has ended its silence and has answered.
@@ -250,12 +255,14 @@ impl Node {
         // A new master or a slow disk can delay the change of a row.
         let is_unrecorded = |row: &Row| row.standby == Some(me) && row.able != Some(false);
         let is_in_progress = |row: &Row| {
-            snapshot.master.is_some() && is_unrecorded(row) || row.fill.is_some_and(|fill| fill != me)
+            snapshot.master.is_some() && is_unrecorded(row)
+                || row.fill.is_some_and(|fill| fill != me)
         };
         if rows.iter().any(is_in_progress) {
             withdrawal.replacement_since = Some(now);
         }
-        !rows.is_empty() && now.since(*withdrawal.replacement_since.get_or_insert(now)) < FIND_STANDBY_TIMEOUT
+        !rows.is_empty()
+            && now.since(*withdrawal.replacement_since.get_or_insert(now)) < FIND_STANDBY_TIMEOUT
     }
 
     /// Whether another board is the standby or the future standby of that row, or could become the standby.
@@ -274,7 +281,8 @@ impl Node {
     /// Whether this board votes, and reaches a master that can say whether the vote is needed.
     fn has_master_to_ask(&self, now: Time) -> bool {
         let snapshot = self.snapshot(now);
-        let answers = |master: &NodeId| self.links.is_usable(master) && self.supports_withdrawal(master);
+        let answers =
+            |master: &NodeId| self.links.is_usable(master) && self.supports_withdrawal(master);
         snapshot.electorate.contains(&self.me.id()) && snapshot.master.as_ref().is_some_and(answers)
     }
 

@@ -452,7 +452,11 @@ impl Membership {
     }
 
     /// Other observers that could confirm that `subject` is alive. They are neither silent nor suspected.
-    fn other_observers(&self, ctx: &CallContext<'_>, subject: &NodeId) -> impl Iterator<Item = NodeId> {
+    fn other_observers(
+        &self,
+        ctx: &CallContext<'_>,
+        subject: &NodeId,
+    ) -> impl Iterator<Item = NodeId> {
         let me = ctx.me.id();
         let missed = |node: &NodeId| self.watch(node).is_some_and(Watch::is_silent);
         let gone = move |node: &NodeId| self.suspicions.get(node).is_some() || missed(node);

@@ -167,7 +167,10 @@ impl Member {
         let usual = [name.clone(), format!("{name}.{service}"), format!("{service}-{name}-1")];
         let usual = usual.iter().chain(&container.aliases).chain(&container.hostname);
         let names = |(network, attachment): (String, Attachment)| {
-            (network, usual.clone().chain(&attachment.aliases).map(|it| it.to_lowercase()).collect())
+            (
+                network,
+                usual.clone().chain(&attachment.aliases).map(|it| it.to_lowercase()).collect(),
+            )
         };
         let networks: BTreeMap<_, _> = container.networks(service).into_iter().map(names).collect();
         (!networks.is_empty()).then(|| Self { name: name.clone(), networks })
@@ -224,7 +227,11 @@ impl Container {
             true => format!("{service}{name}"),
             false => name,
         };
-        options.networks.into_iter().map(|(name, attachment)| (full_name(name), attachment)).collect()
+        options
+            .networks
+            .into_iter()
+            .map(|(name, attachment)| (full_name(name), attachment))
+            .collect()
     }
 }
 

@@ -326,7 +326,8 @@ impl SignedOrder {
 
     /// The states of [`SignedOrder::seal_with_states`]. The signature is not checked.
     pub(crate) fn uploaded_states(&self) -> Vec<(u16, CheckpointId)> {
-        let (_, states): (TrailerStart, InitialStates) = self.order.peek_later().unwrap_or_default();
+        let (_, states): (TrailerStart, InitialStates) =
+            self.order.peek_later().unwrap_or_default();
         states.into_iter().filter(|(_, state)| state.is_given()).collect()
     }
 

@@ -387,7 +387,10 @@ mod tests {
             assert!(receive(&mut away, (change.what.clone(), change.by.clone())));
         }
         assert!(away.believes(&now.0, &now.1));
-        assert!(!receive(&mut away, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])), "it is repeated");
+        assert!(
+            !receive(&mut away, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])),
+            "it is repeated"
+        );
     }
 
     #[test]

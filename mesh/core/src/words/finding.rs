@@ -105,7 +105,10 @@ impl fmt::Display for StandbyFinding {
             Self::CarriesOn(active) => write!(f, "holds its state and takes over if {active} dies"),
             Self::Holds => f.write_str("holds its state"),
             Self::Replaced(future_standby) => {
-                write!(f, "holds its state; {future_standby} is being given the state to replace it")
+                write!(
+                    f,
+                    "holds its state; {future_standby} is being given the state to replace it"
+                )
             }
             Self::Fetching => f.write_str("holds its state, and is getting its images ready"),
             Self::NotFilled => f.write_str("is the standby, but does not hold a usable state yet"),

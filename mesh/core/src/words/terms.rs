@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn applications_are_shown_methods_instead_of_commands() {
         let name = || "shop".to_owned();
-        let message = |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
+        let message =
+            |error: CommandError| Reason::from(error).in_terms(Terms::METHODS).to_string();
         assert_eq!(
             message(CommandError::NotServing(name())),
             "`shop` cannot be reached at the moment; `Mesh::services` says why"

@@ -120,7 +120,12 @@ pub(super) fn list(
             };
         }
         let (id, name) = (inode_map.swap(entry.ino()), entry.file_name().to_bytes());
-        if reply.add(INodeNo(id), entry.next_entry_cookie(), kind(file_type), OsStr::from_bytes(name)) {
+        if reply.add(
+            INodeNo(id),
+            entry.next_entry_cookie(),
+            kind(file_type),
+            OsStr::from_bytes(name),
+        ) {
             break;
         }
     }
@@ -142,8 +147,11 @@ fn kind(kind: rustix::fs::FileType) -> FileType {
 
 fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {
     let duration = Duration::from_secs(seconds.unsigned_abs());
-    let time =
-        if seconds < 0 { UNIX_EPOCH.checked_sub(duration) } else { UNIX_EPOCH.checked_add(duration) };
+    let time = if seconds < 0 {
+        UNIX_EPOCH.checked_sub(duration)
+    } else {
+        UNIX_EPOCH.checked_add(duration)
+    };
     time.and_then(|time| time.checked_add(Duration::from_nanos(nanoseconds.into())))
         .unwrap_or(UNIX_EPOCH)
 }

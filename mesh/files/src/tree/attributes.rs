@@ -132,7 +132,8 @@ fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
 /// Also clears the setuid and setgid bits of a file.
 pub(super) fn set_owner(fd: &OwnedFd, uid: Option<u32>, gid: Option<u32>) -> Result<()> {
     let is_valid = |id: &u32| *id != u32::MAX;
-    let (uid, gid) = (uid.filter(is_valid).map(Uid::from_raw), gid.filter(is_valid).map(Gid::from_raw));
+    let (uid, gid) =
+        (uid.filter(is_valid).map(Uid::from_raw), gid.filter(is_valid).map(Gid::from_raw));
     rustix::fs::chownat(fd, c"", uid, gid, AtFlags::EMPTY_PATH)
 }
 

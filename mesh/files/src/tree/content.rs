@@ -51,12 +51,14 @@ impl Tree {
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
-        let old_length = if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
+        let old_length =
+            if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
         let (written, result) = write_all(&fd, offset, bytes);
         let clean = matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG));
         match (Status::of(&fd), old_length) {
             (Ok(status), Ok(old_length)) if clean => {
-                let write = Written { offset, old: &old[..old_length], new: &bytes[..written], size };
+                let write =
+                    Written { offset, old: &old[..old_length], new: &bytes[..written], size };
                 self.log_write(path.as_deref(), &write, &status);
                 self.opened.set_size(id, status.size);
                 if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {

@@ -213,7 +213,8 @@ fn create_entry(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Resul
     match new {
         New::Open(_) => {
             let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOATIME;
-            return rustix::fs::openat(parent, name, flags | OFlags::CLOEXEC, permissions).map(Some);
+            return rustix::fs::openat(parent, name, flags | OFlags::CLOEXEC, permissions)
+                .map(Some);
         }
         New::Folder => rustix::fs::mkdirat(parent, name, permissions)?,
         New::Symlink(target) => rustix::fs::symlinkat(target, parent, name)?,

@@ -138,7 +138,8 @@ impl Unpacker {
                 Ok(())
             }
             (_, false) => {
-                let original = (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
+                let original =
+                    (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
                 let new = (entry, original.transpose()?, existing.is_some());
                 self.replace((&folder, name), new, content).map_err(&failed)
             }

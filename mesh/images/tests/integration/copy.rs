@@ -87,7 +87,11 @@ fn the_destination_is_chosen_as_by_docker() {
     ] {
         let fixture = Fixture::new();
         fixture.copy(from, to, false).unwrap();
-        assert_eq!(fs::read_to_string(fixture.path(expected)).unwrap(), "root/src/a", "{from} {to}");
+        assert_eq!(
+            fs::read_to_string(fixture.path(expected)).unwrap(),
+            "root/src/a",
+            "{from} {to}"
+        );
     }
     for (from, to, why) in [
         ("/none", "/dest", "/none does not exist"),

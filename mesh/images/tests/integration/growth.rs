@@ -27,7 +27,8 @@ fn the_headers_of_a_file_count_together_and_the_image_is_tried_once() {
         let image = blobs.image(architecture(), &[archive(&[headers, file("a", "")])]);
         for is_first in [true, false] {
             let attempted = Cell::new(false);
-            let error = store.fetch("./image", &image, &blobs, &|_| attempted.set(true)).unwrap_err();
+            let error =
+                store.fetch("./image", &image, &blobs, &|_| attempted.set(true)).unwrap_err();
             assert!(error.to_string().contains("the headers of a file are too long"), "{error}");
             assert_eq!(attempted.get(), is_first);
         }

@@ -70,7 +70,8 @@ pub(super) async fn forward(
     traffic: &Traffic,
 ) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    let reached = timeout(TAKEOVER_WAIT, connect_any(&mut upstream, picker, Client { from, at })).await;
+    let reached =
+        timeout(TAKEOVER_WAIT, connect_any(&mut upstream, picker, Client { from, at })).await;
     let Ok(Some((server, route))) = reached else {
         return traffic.counters(&upstream, None).add_failed_client();
     };
@@ -101,7 +102,9 @@ pub(super) async fn proxy(
                 let mut counted = Counted(&mut *server, counters);
                 let copied =
                     copy_bidirectional_with_sizes(&mut client, &mut counted, BUFFER, BUFFER).await;
-                copied.inspect(|_| [&client, &*server].into_iter().for_each(set_graceful_close)).is_ok()
+                copied
+                    .inspect(|_| [&client, &*server].into_iter().for_each(set_graceful_close))
+                    .is_ok()
             }
             Server::Tunnel(tunnel) => {
                 pieces::proxy(&mut client, &mut tunnel.bytes, &counters).await.is_ok()

@@ -211,7 +211,8 @@ impl Tunnels {
         }
         let request = Request { describe_for: Some(Text::capped(own)), ..Request::default() };
         let mut stream = self.request(route, request).await?;
-        let json = timeout(OPEN_TIMEOUT, pieces::read_all(&mut stream.bytes, DESCRIPTIONS_BYTES_MAX));
+        let json =
+            timeout(OPEN_TIMEOUT, pieces::read_all(&mut stream.bytes, DESCRIPTIONS_BYTES_MAX));
         Ok(serde_json::from_slice(&json.await??)?)
     }
 

@@ -121,8 +121,9 @@ pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: 
                     open(upstream.clone(), picker.clone(), route, caller).await.ok()?;
                 let (to_client, to_server, metrics) =
                     (frontend.connected(pair).ok()?, server.clone(), counters.clone());
-                let task =
-                    Task::spawn(async move { exchange((&to_client, client), &to_server, lifetime, &metrics).await });
+                let task = Task::spawn(async move {
+                    exchange((&to_client, client), &to_server, lifetime, &metrics).await
+                });
                 Some(Session { server, counters: counters.clone(), task, capacity: Some(permit) })
             };
             match begin.await {
@@ -244,7 +245,11 @@ async fn exchange(
 }
 
 /// Forwards what the client has sent. The buffer is on the stack, because there may be thousands of sessions.
-fn forward_requests((client, expected): (&UdpSocket, SocketAddr), server: &Server, counters: &Counters) {
+fn forward_requests(
+    (client, expected): (&UdpSocket, SocketAddr),
+    server: &Server,
+    counters: &Counters,
+) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = client.try_recv_from(&mut datagram) else { return };
@@ -329,7 +334,10 @@ impl Server {
             self.socket.readable().await?;
             let mut datagram = Vec::with_capacity(DATAGRAM_MAX);
             // An error is about an earlier datagram.
-            if self.socket.try_recv_buf_from(&mut datagram).is_ok_and(|(_, from)| self.is_valid_sender(from))
+            if self
+                .socket
+                .try_recv_buf_from(&mut datagram)
+                .is_ok_and(|(_, from)| self.is_valid_sender(from))
             {
                 self.last_use.touch();
                 return Ok(datagram);

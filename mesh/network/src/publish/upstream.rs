@@ -13,7 +13,7 @@ use hedgerow_core::service::routing::Weighing;
 use tokio::sync::watch;
 
 use super::Tunnels;
-use super::local::{LocalCall, Local, Loopback, Router};
+use super::local::{Local, LocalCall, Loopback, Router};
 use super::pick::{Choice, Place};
 use super::supervisor_socket::{Call, Client, Visit};
 
@@ -140,7 +140,9 @@ impl Route {
         // A board may get further addresses while clients are connected.
         let Target { node, epoch, address, .. } = &self.target;
         let current = places.target(&self.port);
-        current.is_some_and(|current| (&current.node, &current.epoch, &current.address) == (node, epoch, address))
+        current.is_some_and(|current| {
+            (&current.node, &current.epoch, &current.address) == (node, epoch, address)
+        })
     }
 
     fn has_sibling(&self, places: &Places) -> bool {

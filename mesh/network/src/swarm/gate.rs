@@ -352,9 +352,9 @@ pub(super) fn without_peer(address: &Multiaddr) -> String {
 pub(super) fn describe_dial_error(error: &DialError) -> String {
     match error {
         DialError::Transport(attempts) => {
-            let lines = attempts
-                .iter()
-                .map(|(address, error)| format!("{}: {}", without_peer(address), root_cause(error)));
+            let lines = attempts.iter().map(|(address, error)| {
+                format!("{}: {}", without_peer(address), root_cause(error))
+            });
             lines.collect::<Vec<_>>().join("; ")
         }
         DialError::WrongPeerId { address, .. } => {

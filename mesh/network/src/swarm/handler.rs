@@ -28,10 +28,10 @@ use tokio::time::{Sleep, sleep};
 
 use super::bulk::{BulkError, BulkStream};
 use super::client::Line;
-use super::frame::{ReadEvent, Inbound};
+use super::frame::{Inbound, ReadEvent};
 use super::limits::Traffic;
 use super::peers::{BulkRequest, Lane, Peer, PeerStatus};
-use super::protocol::{Outbound, Offer, Protocol, StreamKind};
+use super::protocol::{Offer, Outbound, Protocol, StreamKind};
 use super::sender::{Sender, Step};
 use super::{
     BULK_OPEN_TIMEOUT, FLUSH_TIMEOUT, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_FRAMES_MAX,

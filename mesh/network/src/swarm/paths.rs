@@ -140,7 +140,8 @@ impl Paths {
     ) {
         let (now, plan) = (Instant::now(), self.plan.borrow().clone());
         let is_report_due = now >= self.last_report + TICK_SLOW;
-        (self.last_tick, self.last_report) = (now, if is_report_due { now } else { self.last_report });
+        (self.last_tick, self.last_report) =
+            (now, if is_report_due { now } else { self.last_report });
         let (me, hub, jobs) = (self.me, &self.hub, &mut self.jobs);
         let cx = &mut TickContext { now, me, hub, plan: &plan, swarm, jobs, out, is_report_due };
         hub.wanted.send_if_modified(|wanted| {

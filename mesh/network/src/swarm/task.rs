@@ -151,9 +151,10 @@ impl Task {
             gate: Gate::new(hub.clone(), hello_timeout),
         };
         let (panicked, panics) = mpsc::channel(1);
-        let swarm_config = libp2p::swarm::Config::with_executor(catching_executor(panicked.clone()))
-            .with_max_negotiating_inbound_streams(NEGOTIATING_MAX)
-            .with_per_connection_event_buffer_size(CONNECTION_EVENTS_MAX);
+        let swarm_config =
+            libp2p::swarm::Config::with_executor(catching_executor(panicked.clone()))
+                .with_max_negotiating_inbound_streams(NEGOTIATING_MAX)
+                .with_per_connection_event_buffer_size(CONNECTION_EVENTS_MAX);
         let transport = guard(transport, hub.clone());
         let swarm = libp2p::Swarm::new(transport, behaviour, me, swarm_config);
         Ok(Self {

@@ -453,9 +453,13 @@ async fn dial_at_once(listen: &str) {
     assert!(a.swarm.admit(b.id) && b.swarm.admit(a.id));
     assert!(a.swarm.send_control(b.id, b"to b".to_vec()));
     assert!(b.swarm.send_control(a.id, b"to a".to_vec()));
-    let (to_a, to_b) = (wait_without_reconnect(&mut a, |event| matches!(event, SwarmEvent::Control { .. })), async {
-        wait_without_reconnect(&mut b, |event| matches!(event, SwarmEvent::Control { .. })).await
-    });
+    let (to_a, to_b) = (
+        wait_without_reconnect(&mut a, |event| matches!(event, SwarmEvent::Control { .. })),
+        async {
+            wait_without_reconnect(&mut b, |event| matches!(event, SwarmEvent::Control { .. }))
+                .await
+        },
+    );
     tokio::join!(to_a, to_b);
     a.swarm.disconnect(b.id);
     wait_without_reconnect(&mut a, |event| matches!(event, SwarmEvent::Disconnected { .. })).await;
@@ -524,7 +528,10 @@ async fn control_frames_pass_bulk_streams_that_a_stalled_disk_does_not_read() {
             let (theirs, ours) = tokio::join!(b.swarm.open_bulk(a.id), a.bulk());
             streams.push((ours, theirs.unwrap()));
         }
-        let taken = futures::future::join_all(streams.iter_mut().map(|(ours, _)| write_until_blocked(ours))).await;
+        let taken = futures::future::join_all(
+            streams.iter_mut().map(|(ours, _)| write_until_blocked(ours)),
+        )
+        .await;
         for nr in 0..100_u8 {
             assert!(a.swarm.send_control(b.id, vec![nr; 10_000]));
             assert_eq!(b.control().await, vec![nr; 10_000], "over {listen}");

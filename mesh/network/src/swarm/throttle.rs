@@ -50,7 +50,9 @@ impl Throttle {
         }
         let limiter = self.limit.0.lock().unwrap_or_else(PoisonError::into_inner);
         let burst = |limiter: &Limiter| limiter.bytes_per_second.get() as f64 * BURST.as_secs_f64();
-        Poll::Ready(limiter.as_ref().map_or(wanted, |limiter| wanted.min(burst(limiter) as usize + 1)))
+        Poll::Ready(
+            limiter.as_ref().map_or(wanted, |limiter| wanted.min(burst(limiter) as usize + 1)),
+        )
     }
 
     /// Records that this many bytes have passed.

@@ -47,7 +47,8 @@ impl Shared {
 
     pub(crate) fn mount(self) {
         let Ok(root) = Folder::open_root("/") else { return };
-        let attached = root.make_folders(&self.mount_point, 0o700).and_then(|it| attach(&self.copy, &it));
+        let attached =
+            root.make_folders(&self.mount_point, 0o700).and_then(|it| attach(&self.copy, &it));
         if attached.is_err() {
             // An empty folder would be mistaken for the copy.
             let _ = root.remove_folder(&self.mount_point);

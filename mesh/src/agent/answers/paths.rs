@@ -161,7 +161,8 @@ impl Client {
             all.push("its link is metered".to_owned());
         }
         if let Path::Relay(_) = route.path {
-            let answer = timeout(QUERY_TIMEOUT, swarm.ping(member.node)).await.ok().and_then(Result::ok);
+            let answer =
+                timeout(QUERY_TIMEOUT, swarm.ping(member.node)).await.ok().and_then(Result::ok);
             all.extend(tried(route));
             all.extend(obstacle("this board", seen.nat));
             all.extend(answer.and_then(|(_, nat)| obstacle(name, nat)));

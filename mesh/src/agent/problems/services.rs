@@ -10,7 +10,7 @@ use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::exit::ExitKind;
 use hedgerow_core::words::Explain as _;
 
-use super::{Examined, Facts, Impact, MeshProblem, Remark, Diagnosis, duration_text};
+use super::{Diagnosis, Examined, Facts, Impact, MeshProblem, Remark, duration_text};
 
 /// A start, a stop or a first copy that takes longer is stuck. The download of images and the longest grace period are shorter.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -144,7 +144,9 @@ impl Facts<'_> {
                 let is_problem = self.status.survives != Some(true) && self.drained.is_empty();
                 (is_problem, problem("unprotected", &sentence))
             }
-            Assessment::Down | Assessment::NeedsMaster => (true, problem("service-down", &sentence)),
+            Assessment::Down | Assessment::NeedsMaster => {
+                (true, problem("service-down", &sentence))
+            }
             Assessment::Problem(code) => (true, problem(code, &sentence)),
             Assessment::Notice(code) => (false, entry(code, view, sentence)),
         };

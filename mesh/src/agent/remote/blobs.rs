@@ -28,7 +28,8 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     let containers = client.containers_of(&task.service).await?;
     let containers = containers.ok_or_else(|| missing.clone())?;
     if is_list {
-        let parts = blocking(move || images.blobs_of(&containers, &digest)).await?.ok_or(missing)?;
+        let parts =
+            blocking(move || images.blobs_of(&containers, &digest)).await?.ok_or(missing)?;
         let parts: Vec<Part> = parts.into_iter().map(|it| Part::new(it.digest, it.bytes)).collect();
         pipe.send_json(&parts).await?;
         return Ok(0);

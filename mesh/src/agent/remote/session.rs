@@ -116,7 +116,10 @@ pub(super) async fn until_unauthorized(client: &Client, incoming: &IncomingReque
     }
 }
 
-pub(super) async fn authorize(client: &Client, incoming: &IncomingRequest) -> Result<Task, Failure> {
+pub(super) async fn authorize(
+    client: &Client,
+    incoming: &IncomingRequest,
+) -> Result<Task, Failure> {
     client
         .call(|answer| Call::Authorize(Box::new(incoming.clone()), answer))
         .await

@@ -16,7 +16,8 @@ use crate::remote::states::{Head, Which, on_thread};
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let Which { state, volume } = details(task)?;
-    let Some((pinned, warning)) = pipe.keep_alive(client.pin_state(&task.service, state)).await?? else {
+    let Some((pinned, warning)) = pipe.keep_alive(client.pin_state(&task.service, state)).await??
+    else {
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
     };

@@ -11,7 +11,7 @@ use hedgerow_core::trust::record::Name;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::agent::problems::{Examined, Gauges, LastCopy, Thresholds, Diagnosis};
+use crate::agent::problems::{Diagnosis, Examined, Gauges, LastCopy, Thresholds};
 use crate::agent::{AskError, Client, MeshProblem};
 
 /// The topic on which boards agree about alerts. Services may not publish on it.

@@ -257,7 +257,9 @@ pub(super) fn needed_containers(node: &Node) -> Option<Vec<String>> {
         if [Some(row.active), row.standby, row.fill].contains(&Some(node.id())) {
             let instance = row.instance();
             let decrypted = node.ordered(&instance).and_then(|(it, _)| node.decrypt(&instance, it));
-            all.extend(decrypted.map(|it| it.later.containers.to_string()).filter(|it| !it.is_empty()));
+            all.extend(
+                decrypted.map(|it| it.later.containers.to_string()).filter(|it| !it.is_empty()),
+            );
         }
     }
     Some(all)

@@ -16,7 +16,7 @@ use hedgerow_core::words::plain::{clean, date};
 use hedgerow_sys::clock::unix_now;
 use tokio::task::spawn_blocking;
 
-use crate::agent::problems::{Examined, Facts, Remark, Diagnosis};
+use crate::agent::problems::{Diagnosis, Examined, Facts, Remark};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
@@ -173,7 +173,11 @@ impl Client {
     }
 
     /// What this board sees of a service that the node's own answers do not contain.
-    fn local_remarks(&self, view: &InstanceView, locked_out: &BTreeMap<String, String>) -> Vec<Remark> {
+    fn local_remarks(
+        &self,
+        view: &InstanceView,
+        locked_out: &BTreeMap<String, String>,
+    ) -> Vec<Remark> {
         let (name, home) = (&view.instance, Home::at(&self.home));
         let problem = |code| move |text: String| Remark::problem(code, text);
         let notice = |code| move |text: String| Remark::notice(code, text);

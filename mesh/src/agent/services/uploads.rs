@@ -84,7 +84,11 @@ impl Waiting {
 }
 
 /// Retries as long as the node waits for the state.
-async fn fetch_with_retries(client: &Client, instance: &Instance, id: CheckpointId) -> Result<(), Gone> {
+async fn fetch_with_retries(
+    client: &Client,
+    instance: &Instance,
+    id: CheckpointId,
+) -> Result<(), Gone> {
     let (mut delay, mut stored) = (RETRY_DELAY_MIN, None::<(Queue, Pin)>);
     loop {
         let of = instance.clone();

@@ -43,8 +43,12 @@ impl Client {
         let (boards, now) = (self.boards().await?, unix_now());
         let (mut history, mut all) = (History::default(), Vec::new());
         for back in (0..SECONDS_MAX / DAY).rev().map(|days| days * DAY) {
-            let query =
-                HistoryQuery { subject: Subject::Service(service.to_owned()), seconds: DAY, now, back };
+            let query = HistoryQuery {
+                subject: Subject::Service(service.to_owned()),
+                seconds: DAY,
+                now,
+                back,
+            };
             let mut day = self.collect_history(&boards, query).await;
             if all.is_empty() {
                 (history.start, history.step) = (day.start, day.step);

@@ -73,14 +73,20 @@ impl Client {
         subject: Subject,
         seconds: u64,
     ) -> TelemetryHistory {
-        self.collect_history(boards, HistoryQuery { subject, seconds, now: unix_now(), back: 0 }).await
+        self.collect_history(boards, HistoryQuery { subject, seconds, now: unix_now(), back: 0 })
+            .await
     }
 
-    pub(super) async fn collect_history(&self, boards: &[NodeView], query: HistoryQuery) -> TelemetryHistory {
+    pub(super) async fn collect_history(
+        &self,
+        boards: &[NodeView],
+        query: HistoryQuery,
+    ) -> TelemetryHistory {
         let (window, mut points, mut silent) =
             (query.window(query.now), Points::default(), Vec::new());
-        let requests =
-            boards.iter().map(|board| self.query_history(board, query.clone()).map(move |it| (board, it)));
+        let requests = boards
+            .iter()
+            .map(|board| self.query_history(board, query.clone()).map(move |it| (board, it)));
         let mut answers: FuturesUnordered<_> = requests.collect();
         while let Some((board, answer)) = answers.next().await {
             match answer {
@@ -97,7 +103,11 @@ impl Client {
         }
     }
 
-    async fn query_history(&self, board: &NodeView, query: HistoryQuery) -> Result<Points, QueryError> {
+    async fn query_history(
+        &self,
+        board: &NodeView,
+        query: HistoryQuery,
+    ) -> Result<Points, QueryError> {
         if board.me {
             self.local_history(query).await
         } else if board.board_state() == BoardState::Up {
@@ -109,7 +119,10 @@ impl Client {
 
     /// This board's part of a history. If the clocks of the two boards differ, the window is relative to this board's
     /// clock.
-    pub(in crate::agent) async fn local_history(&self, query: HistoryQuery) -> Result<Points, QueryError> {
+    pub(in crate::agent) async fn local_history(
+        &self,
+        query: HistoryQuery,
+    ) -> Result<Points, QueryError> {
         let (shared, now) = (self.shared().clone(), unix_now());
         let now = if query.now.abs_diff(now) <= SKEW_MAX { query.now } else { now };
         let read = async {

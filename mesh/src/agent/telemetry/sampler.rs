@@ -87,7 +87,9 @@ impl Sampler {
     async fn sample(&mut self, board: Readings) -> Report {
         let local = self
             .client
-            .local_instances(|it| !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Idle))
+            .local_instances(|it| {
+                !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Idle)
+            })
             .await
             .unwrap_or_default();
         let (details, usage) =

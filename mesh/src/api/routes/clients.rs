@@ -36,8 +36,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{
-    DATA, FILES, IMAGE, LEAVE, NodeClient, Problem, UPDATE_BYTES_MAX, UPDATES, answer,
-    service_name, body_bytes,
+    DATA, FILES, IMAGE, LEAVE, NodeClient, Problem, UPDATE_BYTES_MAX, UPDATES, answer, body_bytes,
+    service_name,
 };
 use crate::api::schema::{DerivedKey, Imported};
 use crate::board::home::{Home, KeyFile};

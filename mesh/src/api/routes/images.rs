@@ -14,7 +14,7 @@ use futures::stream;
 use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
 use tokio::sync::watch;
 
-use super::{Board, PATH_BYTES_MAX, Problem, answer, clean, ndjson, body_bytes};
+use super::{Board, PATH_BYTES_MAX, Problem, answer, body_bytes, clean, ndjson};
 use crate::api::schema::{Imported, Pull, Pulled};
 
 type BodyResult = Result<Bytes, BytesRejection>;
@@ -41,8 +41,9 @@ pub(super) async fn pull(
     body: BodyResult,
 ) -> Result<Response, Problem> {
     refuse_services(&board)?;
-    let Pull { image, logins } = serde_json::from_slice(&body_bytes(body, CONTAINERS_BYTES_MAX)?)
-        .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
+    let Pull { image, logins } =
+        serde_json::from_slice(&body_bytes(body, CONTAINERS_BYTES_MAX)?)
+            .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     // A slow reader gets only the newest line, and the download continues without a reader.
     let (sender, receiver) = watch::channel(Pulled::default());
     tokio::spawn(async move {

@@ -15,7 +15,7 @@ use hedgerow_replication::{CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
 
 use super::priority::Raised;
-use super::{CaptureFailure, Freezer, Frozen, Tracked, page_bytes, check_consistent, state_bytes};
+use super::{CaptureFailure, Freezer, Frozen, Tracked, check_consistent, page_bytes, state_bytes};
 use crate::copies::emptied::StateSize;
 use crate::copies::folder::links;
 use crate::copies::log::{LogFolder, scratch_segment};
@@ -57,7 +57,10 @@ pub(super) fn capture(
     let paused_for = scans.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
     let frozen = scans.end();
     let stored = paused_for.and_then(|paused_for| {
-        check_consistent(folder.report(), frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
+        check_consistent(
+            folder.report(),
+            frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()),
+        )?;
         let ancestor = state.as_ref().map(SealedManifest::hash);
         let sealed = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
         let _durable = draft.commit(&sealed)?;

@@ -109,7 +109,11 @@ impl OpenState {
 impl StoreWorker {
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
     /// newer than `base`.
-    pub(crate) fn before_restore(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
+    pub(crate) fn before_restore(
+        &mut self,
+        epoch: Epoch,
+        base: CheckpointId,
+    ) -> Result<(), FolderError> {
         let service = self.service.clone();
         let last_run = Mark::read(&service)?.map(|mark| mark.epoch);
         if last_run >= Some(epoch) {

@@ -35,7 +35,8 @@ impl Sending<'_> {
         outgoing: &mut Outgoing,
         pace: &mut Pace,
     ) -> Result<(), WireError> {
-        let (want, compression, feed) = (self.want.clone(), self.server.compression.clone(), self.feed());
+        let (want, compression, feed) =
+            (self.want.clone(), self.server.compression.clone(), self.feed());
         let begun = self.pack(move |worker| {
             let encoder = begin(worker, &want)?;
             next_frame(worker, encoder, &compression, &feed, true)

@@ -225,7 +225,8 @@ impl StoreWorker {
     /// Gives a service that has no state yet an empty folder of which there can be snapshots, if its service file asks
     /// for that.
     pub(in crate::copies) fn begin_empty_with_snapshots(&mut self, link: &Path) -> bool {
-        if self.engine != Engine::Snapshots || at(link, |parent, name| parent.status(name)).is_ok() {
+        if self.engine != Engine::Snapshots || at(link, |parent, name| parent.status(name)).is_ok()
+        {
             return false;
         }
         let made = self.snapshots().map(|found| found.is_some()).and_then(|found| {

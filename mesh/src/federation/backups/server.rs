@@ -96,8 +96,10 @@ impl BackupServer {
         cluster: &Cluster,
     ) -> Result<Box<dyn Stream>, OpenError> {
         let all = kept(&self.folder).map_err(OpenError::Permissions)?;
-        let kept =
-            all.into_iter().find(|it| it.mesh == cluster.mesh).ok_or(OpenError::NotAllowed(cluster.mesh))?;
+        let kept = all
+            .into_iter()
+            .find(|it| it.mesh == cluster.mesh)
+            .ok_or(OpenError::NotAllowed(cluster.mesh))?;
         let lock = {
             let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
             locks.entry(kept.folder.clone()).or_default().clone()
@@ -125,7 +127,9 @@ pub(super) async fn serve(stream: Box<dyn Stream>, path: &Path, bytes_max: u64) 
     let Err::<(), io::Error>(error) = served.await else { return Ok(()) };
     wire.send(&Err::<(), _>(error.to_string())).await?;
     // The other side may still send a file, and reads the answer only after that.
-    timeout(super::IDLE_TIMEOUT, tokio::io::copy(&mut wire.0, &mut tokio::io::sink())).await?.map(drop)
+    timeout(super::IDLE_TIMEOUT, tokio::io::copy(&mut wire.0, &mut tokio::io::sink()))
+        .await?
+        .map(drop)
 }
 
 async fn answer(

@@ -28,7 +28,8 @@ async fn names(folder: &TempDir) -> Vec<String> {
 
 #[tokio::test]
 async fn a_copy_gets_what_it_lacks_and_loses_backups_only_with_a_prune() {
-    let local = folder(&[("keys/a.1", 9), ("data/s/2", 99_000), ("backups/2", 5), ("running/x", 0)]);
+    let local =
+        folder(&[("keys/a.1", 9), ("data/s/2", 99_000), ("backups/2", 5), ("running/x", 0)]);
     let remote = folder(&[("keys/a.1", 9), ("data/s/1", 3), ("backups/1", 5), ("inventory/1", 1)]);
     let copied = push(backup_server(&remote, NO_LIMIT), local.path(), false).await.unwrap();
     assert_eq!(copied, Copied { files: 2, bytes: 99_005, removed: 1 });
@@ -44,7 +45,8 @@ async fn a_copy_gets_what_it_lacks_and_loses_backups_only_with_a_prune() {
 
 #[tokio::test]
 async fn other_backups_do_not_replace_a_copy() {
-    let (local, remote) = (folder(&[("keys/new.1", 9)]), folder(&[("keys/a.1", 9), ("backups/1", 5)]));
+    let (local, remote) =
+        (folder(&[("keys/new.1", 9)]), folder(&[("keys/a.1", 9), ("backups/1", 5)]));
     let error = push(backup_server(&remote, NO_LIMIT), local.path(), true).await.unwrap_err();
     assert!(error.to_string().contains("different backups"), "{error}");
     assert_eq!(names(&remote).await, ["backups/1", "keys/a.1"]);
@@ -77,7 +79,8 @@ async fn no_name_leads_out_of_the_folder() {
 #[tokio::test]
 async fn a_damaged_or_incomplete_folder_takes_nothing_from_the_copy() {
     let intact = [("keys/a.1", 9), ("data/s/1", 500), ("backups/1", 5)];
-    let (truncated, fetching) = ([("keys/a.1", 9), ("data/s/1", 100)], [("keys/a.1", 9), (FETCHING, 0)]);
+    let (truncated, fetching) =
+        ([("keys/a.1", 9), ("data/s/1", 100)], [("keys/a.1", 9), (FETCHING, 0)]);
     for (local, why) in [(folder(&truncated), "another size"), (folder(&fetching), "incomplete")] {
         let remote = folder(&intact);
         let error = push(backup_server(&remote, NO_LIMIT), local.path(), true).await.unwrap_err();

@@ -198,7 +198,8 @@ impl Edits<'_> {
             }
             return;
         };
-        let local_path = |name: &str| shown(&tree.file.as_ref().map_or(path.join(name), |_| path.into()));
+        let local_path =
+            |name: &str| shown(&tree.file.as_ref().map_or(path.join(name), |_| path.into()));
         let sent = Listing::of_texts(texts).files;
         let unsent = listing.changed_since(earlier);
         let mut unsent: Vec<&str> =

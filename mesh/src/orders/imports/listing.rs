@@ -43,7 +43,8 @@ impl Tree {
     pub(super) fn open(path: &Path) -> Option<Self> {
         // The operator has chosen `path`. A program may change what is below it.
         let real = Resolution::of(path).ok()?.real;
-        let (parent_folder, last) = (Folder::open_real(real.parent()?).ok()?, real.file_name()?.into());
+        let (parent_folder, last) =
+            (Folder::open_real(real.parent()?).ok()?, real.file_name()?.into());
         let file = match parent_folder.status(&last).ok()?.is_folder() {
             true => None,
             false => Some(path.file_name()?.to_str()?.to_owned()),
@@ -75,7 +76,8 @@ impl Tree {
             } else if found.is_file() {
                 if let Some(name) = name.to_str().filter(|_| listing.files.len() < files_max) {
                     let content = self.parent_folder.read(&path, READ_BYTES_MAX);
-                    let fingerprint = content.map_or_else(|_| by_time(&found), |it| fingerprint(&it));
+                    let fingerprint =
+                        content.map_or_else(|_| by_time(&found), |it| fingerprint(&it));
                     listing.files.insert(name.to_owned(), fingerprint);
                 } else {
                     rest.update(name.as_os_str().as_encoded_bytes());

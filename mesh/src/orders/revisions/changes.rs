@@ -39,7 +39,8 @@ impl Revision {
                 for name in names.collect::<BTreeSet<_>>() {
                     let fingerprints = [before.get(name), after.get(name)];
                     let text = texts.each_ref().map(|it| it.get(name));
-                    let has_both = (0..2).all(|at| text[at].is_some() || fingerprints[at].is_none());
+                    let has_both =
+                        (0..2).all(|at| text[at].is_some() || fingerprints[at].is_none());
                     let path = if is_file { path.clone() } else { path.join(name) };
                     let lines = |at: usize| hiders[at].mounted(name, text[at].map_or("", |it| it));
                     let lines = (has_both && text[0] != text[1]).then(|| [0, 1].map(lines));

@@ -148,7 +148,8 @@ impl std::fmt::Debug for WrittenFile {
 
 /// The absolute path without `.` and `..`, as the reader of compose files makes it.
 fn plain(path: &Path) -> PathBuf {
-    let absolute = std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
+    let absolute =
+        std::path::absolute(Path::new(".").join(path)).unwrap_or_else(|_| path.to_owned());
     absolute.components().fold(PathBuf::new(), |mut plain, part| {
         match part {
             Component::ParentDir => drop(plain.pop()),

@@ -166,7 +166,8 @@ impl Orders {
     ) -> Result<CheckpointId> {
         let instance = Instance { service: service.clone(), ordinal: state.ordinal }.to_string();
         let _step = self.step(Progress::Began(&format!("sending the state of {instance}")));
-        let manifest = with_upload_id(&state.manifest).map_err(|it| Error::Failed(it.to_string()))?;
+        let manifest =
+            with_upload_id(&state.manifest).map_err(|it| Error::Failed(it.to_string()))?;
         let mut boards = self.boards_for(&[]).await?.others;
         boards.retain(|board| current.is_none_or(|it| it.active == board.name));
         let mut failures = Failures::default();

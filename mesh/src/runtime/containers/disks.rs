@@ -139,7 +139,12 @@ fn check_beside(service: &Path, all: &[Container], running: &[Container]) -> Res
     for (container, path) in paths(all) {
         if let Some(point) = recorded.get(path).filter(|point| !is_mount_point(point)) {
             let (container, path, point) = (container.clone(), path.clone(), point.clone());
-            return Err(OciError::NotMounted { container, path, point, note: service.join(RECORD) });
+            return Err(OciError::NotMounted {
+                container,
+                path,
+                point,
+                note: service.join(RECORD),
+            });
         }
         let point = mount_point_of(Path::new(path)).filter(is_disk);
         seen.extend(point.map(|point| (path.clone(), point)));

@@ -121,7 +121,8 @@ impl<'a> Fallback<'a> {
 
 /// Writes the marker of a run. Without it, the next start on this board restores no memory.
 pub(super) fn record_start(service: &Path, run: &Run) {
-    let _ = marker_folder(service).and_then(|folder| folder.replace(MARKER, name_of(run).as_bytes(), 0o600));
+    let _ = marker_folder(service)
+        .and_then(|folder| folder.replace(MARKER, name_of(run).as_bytes(), 0o600));
 }
 
 /// A program that has crashed or hangs must not get its memory back.

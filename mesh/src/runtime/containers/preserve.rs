@@ -167,7 +167,11 @@ impl Volumes {
             // Without a sum, the files count as data.
             let sum = (!has_only_texts).then(|| self.sum(name).ok()).flatten();
             let marker = serde_json::to_vec(&Imported { seed: seed.digest.clone(), sum })?;
-            self.state.folder.replace(Path::new(MARKERS).join(import_marker(name)), &marker, 0o600)?;
+            self.state.folder.replace(
+                Path::new(MARKERS).join(import_marker(name)),
+                &marker,
+                0o600,
+            )?;
         }
         Ok(())
     }
@@ -206,7 +210,8 @@ impl Volumes {
     fn set_layers_aside(&self, all: &Containers) -> io::Result<()> {
         let Ok(layers) = self.state.folder.folder(LAYERS) else { return Ok(()) };
         for name in names_in(&layers).collect::<Vec<_>>() {
-            let image = layers.read_to_string(Path::new(&name).join("image"), MARKER_BYTES_MAX).ok();
+            let image =
+                layers.read_to_string(Path::new(&name).join("image"), MARKER_BYTES_MAX).ok();
             let container = all.containers.iter().find(|it| it.name == name);
             let fits = container.is_some_and(|it| image.is_none_or(|was| was == it.image.digest));
             if fits && (all.disk || all.memory) {

@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::super::state::State;
 use super::super::{Reported, Workers};
-use super::resources::{Assigned, Variables, Resources};
+use super::resources::{Assigned, Resources, Variables};
 use super::{DesiredState, ObservedState, Order, Ordinal, Ports, Wanted};
 use crate::runtime::backend::{Backends, Job, Run};
 use crate::runtime::error::StartError;
@@ -118,7 +118,8 @@ impl Reconciler {
             Report::Found(found) => {
                 let files = self.backends.shims.launcher.files(&instance.service, instance.ordinal);
                 let config = files.ok().and_then(|files| instance::Instance::load(&files).ok());
-                let assigned = Assigned::new(Variables(config.map(|it| it.env).unwrap_or_default()));
+                let assigned =
+                    Assigned::new(Variables(config.map(|it| it.env).unwrap_or_default()));
                 self.running.insert(
                     instance,
                     Running {
@@ -145,9 +146,12 @@ impl Reconciler {
                     // An operator has restarted it.
                     return;
                 }
-                let recent =
-                    self.ended.get(&instance.service).filter(|it| it.at.elapsed() < 2 * BACKOFF_MAX);
-                let backoff = recent.map_or(POLL_INTERVAL / 2, |it| (it.backoff * 2).min(BACKOFF_MAX));
+                let recent = self
+                    .ended
+                    .get(&instance.service)
+                    .filter(|it| it.at.elapsed() < 2 * BACKOFF_MAX);
+                let backoff =
+                    recent.map_or(POLL_INTERVAL / 2, |it| (it.backoff * 2).min(BACKOFF_MAX));
                 // `logs` shows the instance that wrote last, and that may be the old version.
                 let log = self.backends.shims.disk.join(instance.to_string()).join(Files::LOG);
                 let why = match last_line(&log) {
@@ -199,7 +203,9 @@ impl Reconciler {
     fn stop_outdated(&mut self, services: &BTreeMap<Name, Wanted>) {
         for (instance, running) in self.running.iter_mut().filter(|(_, it)| !it.is_stopping) {
             let Some(wanted) = services.get(&instance.service) else { continue };
-            let Some(current) = Variables::by(&wanted.spec, self.resources.as_ref()) else { continue };
+            let Some(current) = Variables::by(&wanted.spec, self.resources.as_ref()) else {
+                continue;
+            };
             let must_end = match running.digest == Some(wanted.digest) {
                 true => running.assigned.is_outdated(&current, Instant::now()),
                 // An old version would wait without success for the new one.

@@ -90,8 +90,9 @@ impl Variables {
 
     fn differs_from(&self, current: &Self) -> bool {
         let memory = self.number(MEMORY).zip(current.number(MEMORY));
-        memory.is_some_and(|(assigned, current)| assigned.abs_diff(current) > assigned / TOLERANCE_DIVISOR)
-            || [ADDRESS, SLOTS].iter().any(|it| self.0.get(*it) != current.0.get(*it))
+        memory.is_some_and(|(assigned, current)| {
+            assigned.abs_diff(current) > assigned / TOLERANCE_DIVISOR
+        }) || [ADDRESS, SLOTS].iter().any(|it| self.0.get(*it) != current.0.get(*it))
     }
 }
 

@@ -55,8 +55,11 @@ fn answers(all: &'static [&'static str]) -> u16 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_works_until_it_has_failed_several_times_in_a_row() {
-    let (healthy, unhealthy) = ("HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 503 Overloaded\r\n\r\n");
-    let port = answers(Box::leak(Box::new([unhealthy, healthy, unhealthy, healthy, unhealthy, unhealthy])));
+    let (healthy, unhealthy) =
+        ("HTTP/1.1 204 No Content\r\n\r\n", "HTTP/1.1 503 Overloaded\r\n\r\n");
+    let port = answers(Box::leak(Box::new([
+        unhealthy, healthy, unhealthy, healthy, unhealthy, unhealthy,
+    ])));
     let checks = start(&health(http(port)), &Arc::default());
     assert_eq!(verdict(&checks), Verdict::Works);
     let Verdict::Fails(why) = verdict(&checks) else { panic!("it works") };

@@ -79,8 +79,10 @@ async fn a_wrong_policy_harms_nothing_and_is_reported() {
     assert!(!meshes[1].why("nonsense").await.unwrap().concat().contains('\u{1b}'));
     let (service, policy) = ("hangs".try_into().unwrap(), "manual".try_into().ok());
     meshes[0].order(Action::ScaleBy { service, policy }).await.unwrap();
-    until("the choice counts", async || why_contains("hangs", "an operator's policy `manual`").await)
-        .await;
+    until("the choice counts", async || {
+        why_contains("hangs", "an operator's policy `manual`").await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use hedgerow::mesh::{Active, BoxFuture, Checkpoint, Fault, Hosted, MeshError, RefusalCode};
 use hedgerow::{Mesh, Restored, Service};
 
-use super::{boards, with_timeout, until_fault_tolerant};
+use super::{boards, until_fault_tolerant, with_timeout};
 use crate::host::until;
 
 /// What the services of one test have done.
@@ -109,7 +109,9 @@ async fn settings_change_without_the_founder_or_the_program_learns_why_not() {
     assert!(!why(&meshes[2]).await.contains("other settings"));
 
     meshes.restart(0).await.unwrap();
-    with_timeout("the founder is back", record.host(&meshes[0], "old", 0).await.declared()).await.unwrap();
+    with_timeout("the founder is back", record.host(&meshes[0], "old", 0).await.declared())
+        .await
+        .unwrap();
     until("it keeps them", async || why(&meshes[0]).await.contains("other settings")).await;
     until_port(&meshes[0], "new").await;
 }
@@ -160,7 +162,10 @@ async fn an_old_release_refuses_a_newer_state_and_nothing_is_lost() {
     })
     .await;
     let (_, state, count) = record.last_start();
-    assert!(state == 0 && count >= committed, "it reads a state without a version: {state} {count}");
+    assert!(
+        state == 0 && count >= committed,
+        "it reads a state without a version: {state} {count}"
+    );
 
     until("the standby says no", async || service.view().await.unwrap().unwrap().unable).await;
     let output = why(&meshes[0]).await;

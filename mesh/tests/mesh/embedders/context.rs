@@ -119,7 +119,10 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
     meshes.crash(active);
     let closed = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
     let closed = closed.expect("the connection ends with the service").unwrap_err();
-    assert!(matches!(closed.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{closed}");
+    assert!(
+        matches!(closed.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset),
+        "{closed}"
+    );
     let ticks = controls[active].ticks.load(Ordering::SeqCst);
     let second = locations.next().await.unwrap();
     assert_ne!(second.board, first.board);

@@ -47,7 +47,9 @@ impl Repository {
         let valid = valid.or_else(|| self.last_lifetime()).unwrap_or(lifetime("timestamp"));
         self.check_clock(now)?;
         for role in self.roles() {
-            if !role.draft && is_due(&role.name, role.expires, now) && self.can_sign(&role.name, signers)
+            if !role.draft
+                && is_due(&role.name, role.expires, now)
+                && self.can_sign(&role.name, signers)
             {
                 self.renew(&role.name)?;
             }
@@ -82,7 +84,8 @@ impl Repository {
     fn can_sign(&self, role: &str, signers: &[impl Signer]) -> bool {
         self.signers(role).is_some_and(|(keys, quorum)| {
             let keys = quorum.keyids.iter().filter_map(|id| keys.get(id));
-            let available = keys.filter(|key| signers.iter().any(|signer| signer.public() == **key));
+            let available =
+                keys.filter(|key| signers.iter().any(|signer| signer.public() == **key));
             available.count() as u64 >= quorum.threshold
         })
     }
@@ -125,7 +128,8 @@ impl Repository {
         let Some(mut rest) = self.published.clone().map(Self::without_drafts) else {
             return Ok(());
         };
-        let mut ready = if rest.can_sign("snapshot", signers) { self.channels() } else { Vec::new() };
+        let mut ready =
+            if rest.can_sign("snapshot", signers) { self.channels() } else { Vec::new() };
         ready.retain(|role| {
             let [old, new] = [&rest, &*self].map(|it| it.signers(role).map(|(_, quorum)| quorum));
             old == new && waiting.iter().all(|waiting| waiting.role != *role)

@@ -161,7 +161,8 @@ impl Slots {
         }
         self.switch_back(None)?;
         let slots = ['a', 'b'].map(|slot| self.path(slot));
-        let side_files = slots.iter().flat_map(|it| [".sum", ".json"].map(|end| with_suffix(it, end)));
+        let side_files =
+            slots.iter().flat_map(|it| [".sum", ".json"].map(|end| with_suffix(it, end)));
         let link = Some(folder.join(ORIGINAL)).filter(|it| !self.is_foreign(it));
         let own = side_files.chain(slots.clone()).chain(link).chain([folder.join(DRAFT)]);
         own.into_iter().try_for_each(|path| remove(&path))?;

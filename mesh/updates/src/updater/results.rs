@@ -23,7 +23,10 @@ impl Updater {
         if !is_empty && last.is_none_or(|last| last.says != statement) {
             // If this board has lost a report with a higher number, gossip brings that report back, and this code
             // replaces it.
-            let note = Note { number: last.map_or(1, |last| last.number.saturating_add(1)), says: statement };
+            let note = Note {
+                number: last.map_or(1, |last| last.number.saturating_add(1)),
+                says: statement,
+            };
             self.accept_note(
                 &self.notary.seal(&serde_json::to_vec(&note).expect("its keys are texts")),
             );

@@ -9,7 +9,12 @@ impl Rules {
     /// `may_ask_for_votes`, `count_pre_votes`. The pre-vote is left out, because it changes nothing at the receiver.
     /// So a board asks for votes whenever it may. From refusals a candidate has learned the terms of the
     /// others.
-    pub(super) fn start_election(&self, next: &mut State, candidate: usize, term: u8) -> Option<()> {
+    pub(super) fn start_election(
+        &self,
+        next: &mut State,
+        candidate: usize,
+        term: u8,
+    ) -> Option<()> {
         let newest = next.masters.iter().map(|m| m.now.term).max()?;
         let board = &mut next.masters[candidate];
         let is_allowed = board.promise == 0 && board.leadership().is_none();

@@ -19,7 +19,8 @@ impl Rules {
             return None;
         }
         // A master has begun to write the table that it has proposed.
-        let table = node.leadership().and(next.sent[usize::from(node.now.term)]).unwrap_or(node.table);
+        let table =
+            node.leadership().and(next.sent[usize::from(node.now.term)]).unwrap_or(node.table);
         let is_allowed = match self.fault {
             Some(Fault::SupportsAfterMove) => true,
             // The table with this epoch is only in the voter's memory.
@@ -85,7 +86,13 @@ impl Rules {
         next.death = Some(self.bounds.lease);
         next.workers[1] = Worker { row: standby.row, ..Worker::default() };
         let node = &mut next.masters[master];
-        *node = Master { board: Board::Dead, role: Role::Follower, promise: 0, restart_wait: 0, ..*node };
+        *node = Master {
+            board: Board::Dead,
+            role: Role::Follower,
+            promise: 0,
+            restart_wait: 0,
+            ..*node
+        };
         Some(())
     }
 }

@@ -11,7 +11,9 @@ impl Rules {
         let standby = 1 - active;
         let requester = next.workers[active];
         let board = &mut next.workers[standby];
-        if next.owners[usize::from(requester.row)] != Some(active as u8) || board.row != requester.row {
+        if next.owners[usize::from(requester.row)] != Some(active as u8)
+            || board.row != requester.row
+        {
             return None;
         }
         if board.restart_wait > 0 {

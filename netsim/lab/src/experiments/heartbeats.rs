@@ -30,7 +30,8 @@ impl Heartbeats {
         let (bytes, rate) = (u64::from(self.size) * 1_000_000, u64::from(self.rate) * 1_000_000);
         let mesh = setup.mesh()?;
         let start_file = mesh.lab.folder().join("go");
-        let command = ["sh", "-c", WRITE_STATE, "sh", &start_file.to_string_lossy(), &bytes.to_string()];
+        let command =
+            ["sh", "-c", WRITE_STATE, "sh", &start_file.to_string_lossy(), &bytes.to_string()];
         let (active, standby) = match self.download {
             true => service::run(&mesh, self.nat, &["python3", "-c", SERVE], PUBLISH)?,
             false => service::run(&mesh, self.nat, &command, "")?,

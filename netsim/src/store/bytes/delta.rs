@@ -96,7 +96,11 @@ impl Bytes {
 
     /// Begins or resumes to receive a delta. `is_one_frame`: its only frame comes with the head. Returns the number of
     /// chunks that have arrived before.
-    pub(crate) fn open_delta(&mut self, head: &[u8], is_one_frame: bool) -> Result<u32, DeltaError> {
+    pub(crate) fn open_delta(
+        &mut self,
+        head: &[u8],
+        is_one_frame: bool,
+    ) -> Result<u32, DeltaError> {
         self.receiving = None;
         let head = Head::open(head)?;
         let opened = DeltaReceiver::open(self.store()?, INSTANCE, head);

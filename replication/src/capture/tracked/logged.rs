@@ -17,7 +17,7 @@ use hedgerow_sys::beneath::{Folder, Status};
 
 use super::{CachedEntry, TrackedFolder};
 use crate::capture::read::{self, Stat};
-use crate::capture::walk::{self, EntryKind, EntryInfo};
+use crate::capture::walk::{self, EntryInfo, EntryKind};
 use crate::capture::{CaptureError, CaptureReport, OpenFiles, io_err};
 use crate::chunk::ChunkSink;
 use crate::cursor::{Cursor, EntryRef, is_gone};
@@ -90,7 +90,8 @@ impl TrackedFolder {
         let top = walk::stat(&root.top())?;
         let root_meta = walk::meta_of(&root.top(), &top)?;
         let is_same = std::mem::replace(&mut self.root_id, (top.device, top.inode)) == self.root_id;
-        let previous = last.zip(touched).filter(|(last, touched)| is_same && last.is_followed_by(touched));
+        let previous =
+            last.zip(touched).filter(|(last, touched)| is_same && last.is_followed_by(touched));
         let mut job = Job::new(paused, self.chunk_bytes, sink);
         let (entries, postponed) = (self.entries.len(), std::mem::take(&mut self.postponed));
         let needs_recheck = std::mem::take(&mut self.needs_recheck);
@@ -118,7 +119,8 @@ impl TrackedFolder {
             || job.before.iter().any(differs);
         self.root_meta = root_meta;
         let lost = self.finish(job);
-        self.logged = Some(Logged { to: touched.map(|touched| touched.to), service_ran: !paused, lost });
+        self.logged =
+            Some(Logged { to: touched.map(|touched| touched.to), service_ran: !paused, lost });
         Ok(())
     }
 
@@ -289,7 +291,15 @@ impl TrackedFolder {
             }
         };
         let device = status.device;
-        Ok(Some(CachedEntry { meta, kind, hard_link, stat, device, times_trusted: false, busy: false }))
+        Ok(Some(CachedEntry {
+            meta,
+            kind,
+            hard_link,
+            stat,
+            device,
+            times_trusted: false,
+            busy: false,
+        }))
     }
 
     /// Returns the files that were not found.
@@ -366,7 +376,9 @@ impl<'s> Job<'s> {
     ) -> Result<Option<FileBody>, CaptureError> {
         let inode = (seen.device, seen.inode);
         let cached = match self.stale.get(&inode) {
-            Some((path, parts)) => self.before.get(path).and_then(CachedEntry::body).zip(Some(parts)),
+            Some((path, parts)) => {
+                self.before.get(path).and_then(CachedEntry::body).zip(Some(parts))
+            }
             None => self.lost.get(&inode).map(|(body, parts)| (body, parts)),
         };
         let read = match cached {

@@ -190,7 +190,12 @@ pub(super) fn write(
     let now_ns = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64);
     // Only a folder that its owner may write to can move to another parent.
     let movable = Manifest { root: Meta { mode: 0o700, ..Meta::default() }, ..state.clone() };
-    restore(&strip_metadata(movable, now_ns)?, chunks, scratch, RestoreOptions { ignore_owners: true })?;
+    restore(
+        &strip_metadata(movable, now_ns)?,
+        chunks,
+        scratch,
+        RestoreOptions { ignore_owners: true },
+    )?;
     if state.ckpt != FOLDER {
         return publish(&scratch.join(FILE_NAME), out);
     }

@@ -114,7 +114,8 @@ impl Service {
 
     pub(crate) fn remove(&mut self, path: &str) {
         let target = self.root.join(path);
-        if !path.is_empty() && fs::remove_file(&target).or_else(|_| fs::remove_dir(&target)).is_ok() {
+        if !path.is_empty() && fs::remove_file(&target).or_else(|_| fs::remove_dir(&target)).is_ok()
+        {
             self.writer.append(&Change::Remove { path: path.as_bytes() });
             self.log_stamp(parent_of(path));
         }

@@ -49,7 +49,8 @@ pub(super) fn ports(board: &Board) -> Vec<Finding> {
         }];
     }
     let Ok(settings) = &board.settings else { return Vec::new() };
-    let tried: Vec<Finding> = settings.listen.iter().filter_map(|address| bind_problem(address)).collect();
+    let tried: Vec<Finding> =
+        settings.listen.iter().filter_map(|address| bind_problem(address)).collect();
     match tried.is_empty() {
         false => tried,
         true => {

@@ -135,8 +135,8 @@ fn command(context: &Context, revision: &Revision, folder: &Path) -> String {
         written.files.iter().filter(|it| matches!(it.kind, FileKind::Compose | FileKind::Service));
     let main_files: Vec<PathBuf> = main_files.map(|it| inside(&it.path)).collect();
     let found = ComposeFiles::at(folder, &|_| None);
-    let is_found =
-        found.is_ok_and(|it| it.paths().iter().cloned().eq(main_files.iter().map(|it| folder.join(it))));
+    let is_found = found
+        .is_ok_and(|it| it.paths().iter().cloned().eq(main_files.iter().map(|it| folder.join(it))));
     let is_compose = written.files[0].kind == FileKind::Compose;
     let mut words = vec!["run".to_owned()];
     for path in main_files.iter().filter(|_| !is_found) {

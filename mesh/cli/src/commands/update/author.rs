@@ -216,8 +216,9 @@ fn rotate(context: &Context, Rotate { role, only, signers, location }: &Rotate) 
 fn keys(context: &Context, location: &Location) -> Outcome {
     let draft = location.edit()?;
     let own_keys = draft.keyring.keys()?;
-    let file =
-        |key: &PublicKey| own_keys.iter().find(|it| it.public() == *key).map(|it| name_of(&it.path));
+    let file = |key: &PublicKey| {
+        own_keys.iter().find(|it| it.public() == *key).map(|it| name_of(&it.path))
+    };
     let mut table = Table::new(&["ROLE", "SIGNERS", "EXPIRES", "KEY", "YOUR FILE"]);
     let mut roles = Vec::new();
     for role in draft.repository.roles() {

@@ -79,7 +79,8 @@ impl Keyring {
     pub(super) fn generate(&self, name: &str, encrypt: bool) -> Outcome<(PublicKey, PathBuf)> {
         hedgerow_tuf::author::check_name(name)?;
         if encrypt && self.passphrase.borrow().is_none() {
-            let passphrase = passphrase::ask_new("Passphrase for the new keys").map_err(signer_error)?;
+            let passphrase =
+                passphrase::ask_new("Passphrase for the new keys").map_err(signer_error)?;
             self.passphrase.replace(Some(passphrase));
         }
         self.refuse_empty_file(self.passphrase.borrow().as_ref())?;
@@ -138,7 +139,9 @@ impl KeyFile<'_> {
         }
         key.ok_or_else(|| {
             let remark = last.as_ref().map_or("", |it| passphrase::remark(it));
-            signer_error(format!("the passphrase for {path} is wrong, or the file is damaged{remark}"))
+            signer_error(format!(
+                "the passphrase for {path} is wrong, or the file is damaged{remark}"
+            ))
         })
     }
 }
@@ -165,7 +168,9 @@ impl Stored {
                 .and_then(|(key, nonce)| {
                     key.seal_in_place_append_tag(nonce, Aad::empty(), &mut *secret).ok()
                 })
-                .ok_or_else(|| signer_error("cannot encrypt the key: Argon2 needs 64 MiB of memory"))?;
+                .ok_or_else(|| {
+                    signer_error("cannot encrypt the key: Argon2 needs 64 MiB of memory")
+                })?;
         }
         Ok(Self {
             public: Key::from_seed(*seed).public(),

@@ -179,7 +179,8 @@ fn read_repository(location: &Location) -> Outcome<(Files, Contents)> {
 
 fn read_archive(file: &Path) -> io::Result<(Files, Contents)> {
     let file = file.canonicalize()?;
-    let damaged = || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
+    let damaged =
+        || io::Error::other("it is damaged, or `hedgerow update export` did not write it");
     let (mut files, mut contents, mut bytes_left) =
         (Files::new(), Contents::new(), METADATA_BYTES_MAX as u64);
     for entry in tar::Archive::new(File::open(&file)?).entries_with_seek()?.take(ENTRIES_MAX) {

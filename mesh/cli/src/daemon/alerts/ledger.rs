@@ -134,7 +134,8 @@ impl Timers {
             return Vec::new();
         }
         // The effects of one cause begin within some seconds. Changes that are almost due therefore join this message.
-        let batch = changes.into_iter().filter(|(_, elapsed, needed)| *elapsed + after / 2 >= *needed);
+        let batch =
+            changes.into_iter().filter(|(_, elapsed, needed)| *elapsed + after / 2 >= *needed);
         batch.map(|(key, ..)| key.clone()).collect()
     }
 }

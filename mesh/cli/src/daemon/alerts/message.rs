@@ -53,7 +53,8 @@ impl Message {
         (opened, resolved): (Vec<MeshProblem>, Vec<Key>),
         open: usize,
     ) -> Self {
-        let to_resolved = |(code, subject): Key| Resolved { code: clean(&code), subject: clean(&subject) };
+        let to_resolved =
+            |(code, subject): Key| Resolved { code: clean(&code), subject: clean(&subject) };
         let resolved: Vec<Resolved> = resolved.into_iter().map(to_resolved).collect();
         let headline = match (&opened[..], open) {
             ([one], _) => format!("{} {}", one.subject, one.code),
@@ -68,7 +69,12 @@ impl Message {
         let ended = resolved.iter().map(|it| format!("WELL {}: {} is over", it.subject, it.code));
         let text = lines(&begun.chain(ended).collect::<Vec<_>>());
         let state = if opened.is_empty() { "well" } else { "wrong" };
-        Self { wrong: opened, well: resolved, open, ..Self::plain(status, id, state, &headline, text) }
+        Self {
+            wrong: opened,
+            well: resolved,
+            open,
+            ..Self::plain(status, id, state, &headline, text)
+        }
     }
 
     pub(super) fn test(status: &Status, id: String) -> Self {
@@ -86,7 +92,18 @@ impl Message {
         let (mesh, board) = (clean(&status.mesh_name), clean(&status.name));
         let title = format!("{mesh}: {}", clean(headline));
         let (opened, resolved) = (Vec::new(), Vec::new());
-        Self { id, state, mesh, board, at: unix_now(), title, text, wrong: opened, well: resolved, open: 0 }
+        Self {
+            id,
+            state,
+            mesh,
+            board,
+            at: unix_now(),
+            title,
+            text,
+            wrong: opened,
+            well: resolved,
+            open: 0,
+        }
     }
 
     pub(super) fn json(&self) -> String {

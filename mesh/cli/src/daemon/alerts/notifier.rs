@@ -9,7 +9,7 @@ use hedgerow_sys::clock::unix_now;
 use super::ledger::{Entry, Key, Ledger, Timers};
 use super::message::Message;
 use super::overview::FAILED;
-use super::reports::{self, SenderState, Reports, key};
+use super::reports::{self, Reports, SenderState, key};
 use crate::base::settings::alerts::Target;
 
 /// A board that has become the sender waits this long for the ledgers of the others.

@@ -261,7 +261,11 @@ mod tests {
     #[test]
     fn the_largest_report_fits_a_publication() {
         let long = "x".repeat(9999);
-        let offer = SenderState { name: long.clone(), failure: Some(long.clone()), ..SenderState::default() };
+        let offer = SenderState {
+            name: long.clone(),
+            failure: Some(long.clone()),
+            ..SenderState::default()
+        };
         let report = Report {
             stamp: (u64::MAX, u64::MAX),
             faults: vec![MeshProblem::new("disk", "pi", long); 500],

@@ -23,7 +23,9 @@ use super::deliver::deliver;
 use super::ledger::{Entry, Key, Ledger};
 use super::notifier::{Notifier, Snapshot};
 use super::overview;
-use super::reports::{self, ENTRIES_MAX, Publication, Report, Reports, Schedule, is_alive, members};
+use super::reports::{
+    self, ENTRIES_MAX, Publication, Report, Reports, Schedule, is_alive, members,
+};
 use crate::base::exit::Outcome;
 use crate::base::settings;
 use crate::base::settings::alerts::{Limits, Targets};
@@ -194,7 +196,8 @@ impl Alerts {
         };
         let Ok(read) = ended else { return Ok(()) };
         let settings_error = read.as_ref().err().map(|it| it.message.clone());
-        if let Some(new) = settings_error.as_ref().filter(|_| settings_error != self.settings_error) {
+        if let Some(new) = settings_error.as_ref().filter(|_| settings_error != self.settings_error)
+        {
             tracing::warn!(target: LOG_TARGET, "the former alerts and thresholds stay: {new}");
         }
         self.settings_error = settings_error;
@@ -269,7 +272,9 @@ impl Alerts {
         for (id, notifier) in &self.notifiers {
             let (digest, senders) =
                 (notifier.ledger.digest(), self.reports.senders(&self.status, id));
-            if senders.iter().any(|(it, offer)| is_alive(&self.status, it) && offer.digest != digest)
+            if senders
+                .iter()
+                .any(|(it, offer)| is_alive(&self.status, it) && offer.digest != digest)
             {
                 for entries in Vec::from(notifier.ledger.clone()).chunks(ENTRIES_MAX) {
                     self.publish(&Publication::Entries {

@@ -364,7 +364,11 @@ impl Maker<'_> {
     }
 
     /// Finishes the packs even if the board has failed, so that the next backup can reuse the received data.
-    fn finish<T>(&mut self, packs: PackSetWriter<'_>, copied: Result<T, SaveError>) -> Result<T, SaveError> {
+    fn finish<T>(
+        &mut self,
+        packs: PackSetWriter<'_>,
+        copied: Result<T, SaveError>,
+    ) -> Result<T, SaveError> {
         if !matches!(copied, Err(SaveError::Backup(_))) {
             self.written_bytes += packs.finish()?;
         }
@@ -373,7 +377,11 @@ impl Maker<'_> {
 
     /// Saves the images and imports of a service. A missing image is only a warning, and so is the missing archive of a
     /// volume that is in a saved state: the data can be restored without them.
-    async fn parts_of(&mut self, service: &mut Service, revision: &Revision) -> Result<(), SaveError> {
+    async fn parts_of(
+        &mut self,
+        service: &mut Service,
+        revision: &Revision,
+    ) -> Result<(), SaveError> {
         let Some(all) = revision.spec.containers() else { return Ok(()) };
         let images: BTreeSet<_> =
             all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
@@ -466,7 +474,8 @@ impl Maker<'_> {
 }
 
 fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, SaveError> {
-    let unknown = || SaveError::Service("no board that is up knows its present revision".to_owned());
+    let unknown =
+        || SaveError::Service("no board that is up knows its present revision".to_owned());
     let present = others.remove(others.iter().position(|it| it.is_present).ok_or_else(unknown)?);
     // A restore signs the revisions again.
     others.retain(|it| !it.is_revoked);

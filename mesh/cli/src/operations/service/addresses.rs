@@ -33,7 +33,8 @@ pub(crate) fn reach_with(instance: &InstanceView, published: &[PublishedView]) -
         at_address.push((label, name, port));
     }
     for (name, address) in instance.bound.iter().filter_map(|port| port.split_once('=')) {
-        let is_loopback = address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
+        let is_loopback =
+            address.parse().is_ok_and(|it: std::net::SocketAddr| it.ip().is_loopback());
         let boards = match is_loopback {
             true if instance.is_everywhere() => boards,
             true => "on active and standby",

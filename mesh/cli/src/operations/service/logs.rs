@@ -161,8 +161,7 @@ pub(crate) async fn last_lines(
     let mut logs: Vec<_> =
         all.iter().map(|it| LogReader::new(&it.origin, it.board.clone(), &query)).collect();
     let mesh = MeshView::new(context);
-    let (lines, mut failures) =
-        merged(join_all(logs.iter_mut().map(|it| mesh.read_all(it))).await);
+    let (lines, mut failures) = merged(join_all(logs.iter_mut().map(|it| mesh.read_all(it))).await);
     let named = |(origin, line): &(usize, String)| format!("{} {line}", all[*origin].origin);
     match failures.pop() {
         Some(failure) if lines.is_empty() => Err(failure),

@@ -44,7 +44,8 @@ impl WithTail {
             return Err(format!("{tmp_dir} lacks {mib} MiB: let TMPDIR name a larger disk").into());
         }
         let private = Permissions::from_mode(0o700);
-        let scratch = Builder::new().prefix("hedgerow-").permissions(private).tempdir_in(tmp_dir)?;
+        let scratch =
+            Builder::new().prefix("hedgerow-").permissions(private).tempdir_in(tmp_dir)?;
         let [folder, packs] = ["folder", "packs"].map(|name| scratch.path().join(name));
         let options = RestoreOptions { ignore_owners: !user.is_root() };
         restore(state, chunks, &folder, options)?;

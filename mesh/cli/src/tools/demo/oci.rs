@@ -54,7 +54,10 @@ pub(super) fn enter_own_network() -> Outcome {
     again
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .args(env::args_os());
-    unsupported(format!("cannot create a network for the demo: {}", again.env(OWN_NETWORK, "1").exec()))
+    unsupported(format!(
+        "cannot create a network for the demo: {}",
+        again.env(OWN_NETWORK, "1").exec()
+    ))
 }
 
 /// Runs all steps.
@@ -185,8 +188,12 @@ async fn check(session: &mut Session, step: &'static str, start: Option<u64>) ->
     )?;
     let Some(start) = start else { return Ok(kept) };
     let is_same = started(session).await? == start;
-    Ok(session.timeline.check("memory", None, is_same, "kv is the same process, with its memory")?
-        && kept)
+    Ok(session.timeline.check(
+        "memory",
+        None,
+        is_same,
+        "kv is the same process, with its memory",
+    )? && kept)
 }
 
 fn paths(step: &str) -> impl Iterator<Item = String> {

@@ -269,7 +269,16 @@ impl Timeline {
         let text = if passed { what.to_owned() } else { format!("FAILED: {what}") };
         let board = board.map(str::to_owned);
         let (first_ms, last_ms, limit_ms) = (None, None, 0);
-        self.record_step(Step { step, board, held: passed, first_ms, last_ms, limit_ms, caller, text })
+        self.record_step(Step {
+            step,
+            board,
+            held: passed,
+            first_ms,
+            last_ms,
+            limit_ms,
+            caller,
+            text,
+        })
     }
 
     /// Marks the script as complete. All times are exact to within `resolution`.

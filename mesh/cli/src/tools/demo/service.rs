@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::board::{self, this_program};
 use super::processes;
 use super::session::Session;
-use super::testbed::{Timer, Testbed};
+use super::testbed::{Testbed, Timer};
 use crate::base::exit::{Failure, Outcome};
 use crate::base::output::{Done, Moved};
 

@@ -61,7 +61,8 @@ async fn run_releases(session: &mut Session) -> Outcome<bool> {
     let visitors = Visitors::start(
         session.testbed.boards.iter().map(|board| (board.host, port).into()).collect(),
     );
-    let passed = first.rollout_state() == RolloutState::Done && visitors.all_show("version 1").await;
+    let passed =
+        first.rollout_state() == RolloutState::Done && visitors.all_show("version 1").await;
     if !session.timeline.check("everywhere", None, passed, "every board serves version 1")? {
         return Ok(false);
     }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::protocol::{self, HEARTBEAT, Job, Order, REPORT_BYTES_MAX, Report, READ_TIMEOUT};
+use super::protocol::{self, HEARTBEAT, Job, Order, READ_TIMEOUT, REPORT_BYTES_MAX, Report};
 use super::rate::{Rate, Share};
 use super::record::{Kind, Recorder};
 use super::script::Group;
@@ -183,7 +183,8 @@ impl Link {
             }
             Ok(())
         };
-        let ended: Outcome = tokio::select! { ended = sending => ended, ended = receiving => ended };
+        let ended: Outcome =
+            tokio::select! { ended = sending => ended, ended = receiving => ended };
         if let Err(failure) = ended {
             record.note_flaw(&format!("clients of {name} are lost: {}", failure.message));
         }
@@ -225,7 +226,8 @@ impl Reader {
                 return report.map(Some).map_err(|_| self.not_understood());
             }
             let name = &self.board.name;
-            let timed_out = |_| Failure::new(Exit::Failed, "unreachable", format!("{name} is silent"));
+            let timed_out =
+                |_| Failure::new(Exit::Failed, "unreachable", format!("{name} is silent"));
             match timeout(READ_TIMEOUT, channel.receive()).await.map_err(timed_out)? {
                 Ok(Frame::Output(bytes)) if self.output.len() <= REPORT_BYTES_MAX => {
                     self.output.extend_from_slice(&bytes);

@@ -81,7 +81,11 @@ impl Sampler {
     }
 
     /// Adds what the board has counted since its last answer. Its first answer has the requests before the experiment.
-    fn count_traffic(&mut self, board: &BoardTelemetry, sums: &mut BTreeMap<String, BalancerStats>) {
+    fn count_traffic(
+        &mut self,
+        board: &BoardTelemetry,
+        sums: &mut BTreeMap<String, BalancerStats>,
+    ) {
         let Some(before) = self.traffic.insert(board.node, board.traffic.clone()) else { return };
         let before = BTreeMap::from_iter(before.iter().map(|it| (key(it), it)));
         for now in &board.traffic {
@@ -103,7 +107,9 @@ fn since(previous: Option<&PortTraffic>, now: &PortTraffic) -> BalancerStats {
     };
     let now = sums(now);
     // A counter that has become smaller was reset.
-    let is_earlier = |previous: &BalancerStats| previous.requests <= now.requests && previous.queue_ms <= now.queue_ms;
+    let is_earlier = |previous: &BalancerStats| {
+        previous.requests <= now.requests && previous.queue_ms <= now.queue_ms
+    };
     let previous = previous.map(sums).filter(is_earlier).unwrap_or_default();
     BalancerStats {
         requests: now.requests - previous.requests,

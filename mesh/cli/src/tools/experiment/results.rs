@@ -43,8 +43,8 @@ impl Folder {
     pub(super) fn make(requested: Option<PathBuf>, name: &str) -> Outcome<Self> {
         let begun = Timestamp::now();
         let time = begun.to_zoned_datetime(TimeZone::system());
-        let path =
-            requested.unwrap_or_else(|| format!("{name}-{}", time.strftime("%Y%m%d-%H%M%S")).into());
+        let path = requested
+            .unwrap_or_else(|| format!("{name}-{}", time.strftime("%Y%m%d-%H%M%S")).into());
         let mut files = TABLES.iter().map(|it| it.0).chain([PAGE]);
         if let Some(file) = files.find(|it| path.join(it).exists()) {
             let message = format!("{} has a {file} already: {ADVICE}", path.display());
@@ -66,7 +66,11 @@ impl Folder {
         Ok(summary)
     }
 
-    fn file(&self, name: &str, write_content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Outcome {
+    fn file(
+        &self,
+        name: &str,
+        write_content: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Outcome {
         let path = self.path.join(name);
         let written = File::create(&path).map(BufWriter::new).and_then(|mut file| {
             write_content(&mut file)?;

@@ -7,9 +7,9 @@ use hedgerow_core::interface::io::InstanceView;
 use tokio::time::sleep;
 
 use super::clients::{Clients, Site};
+use super::invalid_script;
 use super::record::{Kind, Record, Recorder};
 use super::script::{Line, Verb};
-use super::invalid_script;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -31,7 +31,9 @@ pub(super) async fn check(context: &Context, verb: &Verb, record: &Recorder) -> 
         Verb::Policy(service, _) => {
             if check_service(context, service, record).await?.scaling.is_none() {
                 let advice = "add `scale = { max = 4 }` to its file, and run that";
-                return Err(invalid_script(format!("{service} has no limits for a policy: {advice}")));
+                return Err(invalid_script(format!(
+                    "{service} has no limits for a policy: {advice}"
+                )));
             }
         }
         Verb::Power(name, action) => {

@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, sleep_until, timeout, timeout_at};
 
-use super::protocol::{self, HEARTBEAT, Job, ORDER_BYTES_MAX, Order, Report, READ_TIMEOUT};
+use super::protocol::{self, HEARTBEAT, Job, ORDER_BYTES_MAX, Order, READ_TIMEOUT, Report};
 use super::rate::{Arrivals, Rate, Tick};
 use super::tally::{Ending, Tally};
 use crate::base::exit::{Failure, Outcome};
@@ -184,7 +184,8 @@ struct Sender {
 
 impl Sender {
     fn new(job: &Job, address: SocketAddr) -> Outcome<Self> {
-        let setup_error = |error: &dyn Error| Failure::failed(format!("cannot make a client: {error}"));
+        let setup_error =
+            |error: &dyn Error| Failure::failed(format!("cannot make a client: {error}"));
         // reqwest needs a TLS configuration even for plain HTTP.
         let tls =
             ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -201,7 +202,8 @@ impl Sender {
         let path = job.requests.path.strip_prefix('/').ok_or_else(not_understood)?;
         Ok(Self {
             http: http.build().map_err(|error| setup_error(&error))?,
-            url: Url::parse(&format!("http://{address}/{path}")).map_err(|error| setup_error(&error))?,
+            url: Url::parse(&format!("http://{address}/{path}"))
+                .map_err(|error| setup_error(&error))?,
             timeout: job.requests.timeout,
             connections: Semaphore::new(job.requests.connections.into()),
             is_cancelled: watch::Sender::new(false),

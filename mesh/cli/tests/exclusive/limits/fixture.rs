@@ -87,7 +87,9 @@ impl Fixture {
         let rest =
             "name = 'kv'\nstate = 'state'\nport = [{ name = 'http' }]\nplace.labels.is = 'target'";
         fs::write(&file, format!("{command}\n{rest}")).unwrap();
-        until("the service runs", || target.probe(&["run", file.to_str().unwrap()]).code == Some(0));
+        until("the service runs", || {
+            target.probe(&["run", file.to_str().unwrap()]).code == Some(0)
+        });
         let (tcp, quic) = (address(target, "/tcp/"), address(target, "/quic"));
         Self { ticket: Ticket::parse(&target.ticket()).unwrap(), tcp, quic, boards }
     }

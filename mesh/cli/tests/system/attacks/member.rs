@@ -36,7 +36,10 @@ impl Member {
         let mut greeting = connection.write(HELLO, &framed(&encoded(hello))).await.unwrap();
         greeting.close().await.unwrap();
         timeout(TIMEOUT, connection.hear()).await.unwrap().expect("the board answers");
-        Self { stream: connection.write("/hedgerow/updates/1", &[]).await.unwrap(), _connection: connection }
+        Self {
+            stream: connection.write("/hedgerow/updates/1", &[]).await.unwrap(),
+            _connection: connection,
+        }
     }
 
     /// Repeats `bytes` until the answer to `update status` contains `wanted`.

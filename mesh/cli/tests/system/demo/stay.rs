@@ -200,8 +200,7 @@ fn processes_in(folder: &std::path::Path) -> Vec<u32> {
     let names_it = |id: &u32, file| {
         let args = fs::read(format!("/proc/{id}/{file}")).unwrap_or_default();
         // Another test's folder may begin with the same characters.
-        args
-            .windows(wanted.len() + 1)
+        args.windows(wanted.len() + 1)
             .any(|it| it.starts_with(wanted) && matches!(it[wanted.len()], b'/' | 0))
     };
     let all = fs::read_dir("/proc").unwrap().flatten();

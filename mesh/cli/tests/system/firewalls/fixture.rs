@@ -25,8 +25,7 @@ impl Fixture {
         }
         let this = Self { boards: Vec::new(), lan, hosts, dir };
         // A new network namespace inherits the setting of this computer.
-        (0..hosts)
-            .for_each(|host| drop(this.on(host, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
+        (0..hosts).for_each(|host| drop(this.on(host, "echo 0 > /proc/sys/net/ipv4/ip_forward")));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         this.on(
             0,

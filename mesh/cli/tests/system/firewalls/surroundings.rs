@@ -26,7 +26,9 @@ fn each_board_answers_on_both_of_its_cards_through_its_firewall() {
     fixture.run(0, "site", ":", &[("web", "ports: ['8080:80'],")]);
     for host in 0..3 {
         for address in [format!("192.0.2.{}:8080", host + 1), format!("10.{host}.0.1:8080")] {
-            until(&format!("{address} answers"), || fixture.gets(PHONE, &address) == "from the image");
+            until(&format!("{address} answers"), || {
+                fixture.gets(PHONE, &address) == "from the image"
+            });
         }
     }
 }

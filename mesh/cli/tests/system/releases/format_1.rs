@@ -35,6 +35,8 @@ fn the_folders_of_the_first_release_open_whole() {
     founder.json(&["run", release.dir.path().join("counter.toml").to_str().unwrap()]);
     until("the counter continues", || {
         let count = read(active, "counter", "n").trim().parse::<u64>();
-        count.inspect(|it| assert!(*it >= 38, "the counter is back at {it}")).is_ok_and(|it| it > 38)
+        count
+            .inspect(|it| assert!(*it >= 38, "the counter is back at {it}"))
+            .is_ok_and(|it| it > 38)
     });
 }

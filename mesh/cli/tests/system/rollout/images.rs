@@ -20,8 +20,7 @@ fn add(publisher: &Publisher, keys: &str, script: &str, options: &[&str]) -> u64
 }
 
 fn runs(board: &Board, log_end: &str) -> bool {
-    board.ps()[0]["state"] == "running"
-        && board.text(&["logs", "job"]).prose().ends_with(log_end)
+    board.ps()[0]["state"] == "running" && board.text(&["logs", "job"]).prose().ends_with(log_end)
 }
 
 #[test]

@@ -77,8 +77,7 @@ fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     old.up("old");
     publisher.add("1", &[]);
     publisher.push_ok();
-    let results =
-        || publisher.board.updates()["releases"][0]["boards"].as_array().unwrap().clone();
+    let results = || publisher.board.updates()["releases"][0]["boards"].as_array().unwrap().clone();
     until("both have it", || results().iter().filter(|it| it["committed"] == 1).count() == 2);
     publisher.update(&["remove", "app"]).json();
     publisher.push_ok();

@@ -13,7 +13,7 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use rustix::process::{Signal, geteuid};
 use tokio::runtime::Runtime;
 
-use super::{NOTES, current, run, download, state};
+use super::{NOTES, current, download, run, state};
 use crate::harness::loopback::{mesh_of, own_network, save_image_with};
 use crate::harness::orders::{orders, orders_after};
 use crate::harness::program::HEDGEROW;

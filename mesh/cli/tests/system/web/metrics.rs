@@ -99,6 +99,7 @@ fn samples_become_metrics_and_topics_and_a_missing_one_is_never_zero() {
 /// The first value of a metric whose line has this label.
 pub(super) fn sample(metrics: &str, name: &str, label: &str) -> Option<f64> {
     let name = format!("hedgerow_{name}");
-    let is_match = |line: &&str| line.split(['{', ' ']).next() == Some(&name) && line.contains(label);
+    let is_match =
+        |line: &&str| line.split(['{', ' ']).next() == Some(&name) && line.contains(label);
     metrics.lines().find(is_match)?.rsplit(' ').next()?.parse().ok()
 }

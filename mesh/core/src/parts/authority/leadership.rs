@@ -69,7 +69,9 @@ struct Signed {
 impl Peer {
     /// The signature of this statement.
     fn signature(&self, confirmation: &Confirmation) -> Option<Signature> {
-        let of = |signed: &Signed| (signed.version, signed.open) == (confirmation.version, confirmation.open);
+        let of = |signed: &Signed| {
+            (signed.version, signed.open) == (confirmation.version, confirmation.open)
+        };
         self.signed.filter(of).map(|signed| signed.signature)
     }
 }
@@ -205,7 +207,8 @@ impl Authority {
         // A voter that does not know yet that another voter was updated signs a different confirmation. The voter signs
         // again with the next heartbeat.
         if confirmation.is_signed(&from, &signs.signature) {
-            let (version, open, signature) = (confirmation.version, confirmation.open, signs.signature);
+            let (version, open, signature) =
+                (confirmation.version, confirmation.open, signs.signature);
             peer.signed = Some(Signed { version, open, signature });
             self.count_acks(ctx);
         }
@@ -252,7 +255,11 @@ impl Authority {
         });
         let announcement = Announcement { master: me, table: self.table.clone() };
         let announced = match signing {
-            true => SignedTable { announcement, open: confirmation.open, by: self.signatures(ctx, &confirmation) },
+            true => SignedTable {
+                announcement,
+                open: confirmation.open,
+                by: self.signatures(ctx, &confirmation),
+            },
             false => announcement.into(),
         };
         // The signed table that authorizes the next voters must be durable before the first table of these voters.
@@ -346,8 +353,12 @@ mod tests {
         let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
         authority.committed = version;
         let mut leadership = Leadership::new(me, at(0), Preset::LAN.lease);
-        let answers =
-            Peer { acked: Some(at(90)), answered_at: Some(at(100)), durable: version, ..Peer::default() };
+        let answers = Peer {
+            acked: Some(at(90)),
+            answered_at: Some(at(100)),
+            durable: version,
+            ..Peer::default()
+        };
         leadership.peers = BTreeMap::from([(one, answers), (two, answers)]);
         authority.role = Role::Leader(Box::new(leadership));
         authority.govern(&mut around.ctx(100));

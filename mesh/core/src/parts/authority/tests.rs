@@ -117,7 +117,8 @@ impl Fixture {
         for node in peers {
             let (term, durable) = (self.authority.term, self.authority.table.version);
             let number = if *node == self.one { 1 } else { 2 };
-            let confirmation = Confirmation::of(&self.authority.table, self.me, &self.around.members);
+            let confirmation =
+                Confirmation::of(&self.authority.table, self.me, &self.around.members);
             let signature = confirmation.sign(samples::board(number, |_| ()).keypair());
             let signs = Signs { version: durable, signature };
             seen.extend(self.act(ms, |a, ctx| a.on_signs(ctx, *node, &signs)));

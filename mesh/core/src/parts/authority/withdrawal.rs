@@ -57,7 +57,9 @@ impl Authority {
     pub(super) fn supports(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
         let (peer, recent) = (leadership.peer(node), ctx.now - self.preset.heartbeat * 2);
-        peer.acked > Some(recent) && peer.life == ctx.incarnation_of(node) && ctx.links.is_usable(node)
+        peer.acked > Some(recent)
+            && peer.life == ctx.incarnation_of(node)
+            && ctx.links.is_usable(node)
     }
 
     /// Whether that board has announced its stop, and has not restarted since.

@@ -277,7 +277,11 @@ fn the_next_capture_waits_for_the_successor_of_the_standby_but_not_for_long() {
     stored(&mut copies, &mut board, 60_070, next, states[1]);
     assert_eq!(captures_and_offers(&mut board).1, [third, third], "both get the newest state");
     copies.on_commit(&mut board.ctx(61_000), &instance, 2);
-    assert_eq!(captures_and_offers(&mut board).0, [], "the capture waits, since the standby is ahead");
+    assert_eq!(
+        captures_and_offers(&mut board).0,
+        [],
+        "the capture waits, since the standby is ahead"
+    );
     stored(&mut copies, &mut board, 62_000, next, third);
     let fourth = CheckpointId { seq: 4, ..third };
     assert_eq!(captures_and_offers(&mut board).0, [fourth], "both boards hold the same state");
@@ -367,8 +371,7 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
         let cost = Ok(Transferred::default());
         copies.on_fetched(&mut board.ctx(ms), kv(), id(seq), active, cost);
     }
-    let held =
-        |board: &TestBoard| board.holdings.own(&kv()).map(|id| id.seq).collect::<Vec<_>>();
+    let held = |board: &TestBoard| board.holdings.own(&kv()).map(|id| id.seq).collect::<Vec<_>>();
     // The hours end with the states 23, 29 and 35. The last two states always stay.
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
     assert_eq!(copies.evicted_at(&kv()), None);

@@ -207,8 +207,9 @@ mod tests {
         let kept = bench.act(1, |f, ctx, _| f.on_key(ctx, key("kv")));
         assert!(matches!(kept[..], [Effect::Persist { record: Record::Key(..), .. }]));
 
-        let asks =
-            |bench: &mut Fixture| bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()));
+        let asks = |bench: &mut Fixture| {
+            bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()))
+        };
         assert_eq!(asks(&mut bench), []);
         bench.follows(2, vec![Row { fill: Some(other), ..row.clone() }]);
         assert_eq!(asks(&mut bench), [(other, Message::Key(key("kv")))]);

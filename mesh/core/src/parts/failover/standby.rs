@@ -50,7 +50,8 @@ impl Failover {
         // A service is only removed when its standby says that it promises nothing any more.
         let is_standby = |row: &Row| row.standby == Some(me) && (!row.retiring || row.removing);
         let before = self.standby_watches.len();
-        self.standby_watches.retain(|instance, _| newest.table.row(instance).is_some_and(is_standby));
+        self.standby_watches
+            .retain(|instance, _| newest.table.row(instance).is_some_and(is_standby));
         let mut changed = self.standby_watches.len() != before;
         let mut lacking: Vec<Row> = Vec::new();
         for row in newest.table.rows.iter().filter(|row| is_standby(row)) {

@@ -138,7 +138,8 @@ mod tests {
     fn found(probes: impl IntoIterator<Item = (u64, u64)>) -> Option<u64> {
         let (mut duplicate_keys, peer) = (DuplicateKeys::default(), board(1, |_| ()).id());
         duplicate_keys.begins(peer, at(0));
-        let mut is_duplicate = |(second, seq): &(u64, u64)| duplicate_keys.on_probe(peer, *seq, at(*second));
+        let mut is_duplicate =
+            |(second, seq): &(u64, u64)| duplicate_keys.on_probe(peer, *seq, at(*second));
         probes.into_iter().find(|probe| is_duplicate(probe)).map(|(second, _)| second)
     }
 

@@ -398,7 +398,11 @@ mod tests {
             watch.next_probe = at(99_000);
             watch.step(at(21_600), &TIMING()) != Some(Step::Alert)
         };
-        assert_eq!([is_confirmed(750), is_confirmed(751)], [true, false], "the missed probe left at 20 s");
+        assert_eq!(
+            [is_confirmed(750), is_confirmed(751)],
+            [true, false],
+            "the missed probe left at 20 s"
+        );
     }
 
     #[test]

@@ -123,7 +123,8 @@ impl Site {
 fn actives_cannot_take_the_memory_that_is_kept_for_takeovers() {
     let place_until_full = |spare| {
         let mut site = Site::new(&[Class::Med; 3]);
-        let configure = |it: &mut Placement| (it.reserve_bytes, it.spare) = (160 << 20, Some(spare));
+        let configure =
+            |it: &mut Placement| (it.reserve_bytes, it.spare) = (160 << 20, Some(spare));
         let refusal = (0..20).find_map(|_| site.run(&[], configure).err()).unwrap();
         (site.rows.iter().filter(|row| row.standby.is_some()).count(), refusal.reasons)
     };

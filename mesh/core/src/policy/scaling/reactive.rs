@@ -203,13 +203,15 @@ fn weights(service: &ServiceLoad) -> Option<Proposal> {
     let mut closed: Vec<bool> = usages.iter().enumerate().map(is_closed).collect();
     if closed.iter().all(|is| *is) {
         // The shards below the threshold take the clients. If there is none, all shards do.
-        closed = usages.iter().map(|usage| usage.is_none_or(|(_, percent)| percent > above)).collect();
+        closed =
+            usages.iter().map(|usage| usage.is_none_or(|(_, percent)| percent > above)).collect();
     }
     let last = closed.iter().rposition(|is| *is).filter(|_| closed.contains(&false));
     closed.truncate(last.map_or(0, |last| last + 1));
     let weights: Vec<u8> = closed.iter().map(|is| if *is { 0 } else { WEIGHT_UNNAMED }).collect();
-    (weights != service.weights)
-        .then(|| Proposal::weights(service, weights, words::usage_summary(&usages, &service.scaling)))
+    (weights != service.weights).then(|| {
+        Proposal::weights(service, weights, words::usage_summary(&usages, &service.scaling))
+    })
 }
 
 #[cfg(test)]

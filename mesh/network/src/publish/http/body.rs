@@ -40,7 +40,12 @@ impl Body {
         }
     }
 
-    pub(super) fn of_response(frames: Incoming, caller: Rc<Caller>, link: Link, slot: Slot) -> Self {
+    pub(super) fn of_response(
+        frames: Incoming,
+        caller: Rc<Caller>,
+        link: Link,
+        slot: Slot,
+    ) -> Self {
         Self::Forwarded(Forwarded { frames, caller, has_ended: false, held: Some((link, slot)) })
     }
 }

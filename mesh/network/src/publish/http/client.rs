@@ -193,7 +193,9 @@ pub(super) async fn serve(stream: std::net::TcpStream, port: Rc<Port>) -> io::Re
         caller.port.counters.borrow().connections.add(1);
     }
     let is_complete = match (ended, caller.upgraded.take()) {
-        (Some(buffered), Some(upgraded)) => forward_upgraded(&mut stream, &buffered, upgraded, &caller.port).await,
+        (Some(buffered), Some(upgraded)) => {
+            forward_upgraded(&mut stream, &buffered, upgraded, &caller.port).await
+        }
         (ended, _) => ended.is_some(),
     };
     if !is_complete {
@@ -271,7 +273,10 @@ mod tests {
         for is_busy in [true, false] {
             idle_timer.set_busy(is_busy);
             assert!(stream.write_all(b"ab").now_or_never().is_none());
-            assert_eq!((time_to_close(false), idle_timer.is_between_requests()), (STALL_TIMEOUT, false));
+            assert_eq!(
+                (time_to_close(false), idle_timer.is_between_requests()),
+                (STALL_TIMEOUT, false)
+            );
         }
         far.read_u8().now_or_never().unwrap().unwrap();
         stream.write_all(b"b").now_or_never().unwrap().unwrap();

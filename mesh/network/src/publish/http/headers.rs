@@ -34,7 +34,10 @@ pub(super) struct RequestOptions {
 }
 
 /// Rewrites the head of a client's request before it is forwarded to an instance.
-pub(super) fn rewrite_request(head: &mut Parts, caller: &Caller) -> Result<RequestOptions, Refusal> {
+pub(super) fn rewrite_request(
+    head: &mut Parts,
+    caller: &Caller,
+) -> Result<RequestOptions, Refusal> {
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
     }

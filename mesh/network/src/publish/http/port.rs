@@ -239,7 +239,9 @@ impl Port {
         let (key, (selector, _)) = queues
             .iter()
             .filter(|(shard, _)| has_free_slot(&Selector::of(**shard)))
-            .filter_map(|(_, queue)| queue.iter().find(|(_, (selector, _))| has_free_slot(selector)))
+            .filter_map(|(_, queue)| {
+                queue.iter().find(|(_, (selector, _))| has_free_slot(selector))
+            })
             .min_by_key(|(key, _)| **key)?;
         Some((selector.shard, *key, self.free_slot(selector)?))
     }

@@ -145,7 +145,9 @@ impl Exchange<'_> {
             let copy = (may_retry && sends + 1 < SENDS_MAX).then(|| copy_of(&request));
             self.sent.set(Some((slot.instance.clone(), Instant::now())));
             let mut failure = match link.sender.try_send_request(request).await {
-                Ok(response) => return self.forward_response(response, link, slot, options.is_upgrade).await,
+                Ok(response) => {
+                    return self.forward_response(response, link, slot, options.is_upgrade).await;
+                }
                 Err(failure) => failure,
             };
             if is_clients_fault(failure.error()) {
@@ -195,7 +197,11 @@ impl Exchange<'_> {
     }
 
     /// A connection to an instance, and a slot there.
-    async fn acquire_link(&self, shard: Option<u16>, deadline: Instant) -> Result<(Link, Slot), Refusal> {
+    async fn acquire_link(
+        &self,
+        shard: Option<u16>,
+        deadline: Instant,
+    ) -> Result<(Link, Slot), Refusal> {
         let selector = Selector::of(shard);
         let slot = self.caller.port.free_slot(&selector);
         let link = slot.as_ref().and_then(|it| it.instance.pooled(&self.caller.client));
@@ -302,7 +308,9 @@ impl Refusal {
             Self::NoInstance => {
                 (StatusCode::SERVICE_UNAVAILABLE, "The service cannot be reached. Try again.\n")
             }
-            Self::TimedOut => (StatusCode::GATEWAY_TIMEOUT, "The service did not answer in time.\n"),
+            Self::TimedOut => {
+                (StatusCode::GATEWAY_TIMEOUT, "The service did not answer in time.\n")
+            }
         };
         let mut response = Response::new(Body::Text(Some(Bytes::from_static(text.as_bytes()))));
         *response.status_mut() = status;

@@ -71,7 +71,8 @@ async fn send_neighbours(
             known.retain(|name, _| is_neighbour(name));
             false
         });
-        for other in neighbours.iter().filter(|it| wants_descriptions && it.process_ports.is_none()) {
+        for other in neighbours.iter().filter(|it| wants_descriptions && it.process_ports.is_none())
+        {
             let names = (instance.to_owned(), other.instance.clone());
             let poll = || Task::spawn(describe(tunnels.clone(), names, described.clone()));
             pollers.entry(other.instance.clone()).or_insert_with(poll);
@@ -138,7 +139,10 @@ fn store(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descri
 
 /// Forwards the connections that the supervisor passes to the agent. A connection for which there is no capacity is
 /// closed.
-async fn forward_calls(tunnels: &Arc<Tunnels>, supervisor_socket: &SupervisorSocket) -> io::Result<()> {
+async fn forward_calls(
+    tunnels: &Arc<Tunnels>,
+    supervisor_socket: &SupervisorSocket,
+) -> io::Result<()> {
     let mut calls = JoinSet::new();
     let error = loop {
         let (Outgoing { instance, visit, datagrams }, socket) =

@@ -76,10 +76,13 @@ impl Tunnels {
         client: Option<Client>,
     ) -> io::Result<LocalCall> {
         let is_allowed = |it: &PublishedView| {
-            accepts_protocol(it, protocol) && (it.scope.boards.is_empty() || it.scope.boards.contains(&peer))
+            accepts_protocol(it, protocol)
+                && (it.scope.boards.is_empty() || it.scope.boards.contains(&peer))
         };
-        let published = local_target(&self.published, &port, is_allowed).map(|it| (it, Loopback::Last));
-        let named = || local_target(&self.endpoints, &port, |_| true).map(|it| (it, Loopback::Never));
+        let published =
+            local_target(&self.published, &port, is_allowed).map(|it| (it, Loopback::Last));
+        let named =
+            || local_target(&self.endpoints, &port, |_| true).map(|it| (it, Loopback::Never));
         let (target, loopback) = published.or_else(named).ok_or(io::ErrorKind::NotFound)?;
         Ok(LocalCall {
             instance: port.instance,

@@ -163,7 +163,9 @@ mod tests {
             timeout(Duration::from_millis(200), near.write_all(&vec![0; 1 << 20])).await.is_err()
         );
         pieces::write(&mut far, &u64::MAX.to_le_bytes()).await.unwrap();
-        assert!(timeout(CLOSE_TIMEOUT / 2, near.write_all(&vec![0; 1 << 20])).await.unwrap().is_err());
+        assert!(
+            timeout(CLOSE_TIMEOUT / 2, near.write_all(&vec![0; 1 << 20])).await.unwrap().is_err()
+        );
         far.close().await.unwrap();
         far.read_to_end(&mut arrived).await.unwrap();
         assert!((arrived.len() as u64) < 2 * WINDOW_BYTES_MIN);

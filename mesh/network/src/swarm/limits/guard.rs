@@ -85,7 +85,8 @@ impl Transport for FairHandshakes {
         let TransportEvent::Incoming { send_back_addr, .. } = &event else {
             return Poll::Ready(event);
         };
-        let Some(evicted) = self.handshakes.begin(Source::of(send_back_addr), Instant::now()) else {
+        let Some(evicted) = self.handshakes.begin(Source::of(send_back_addr), Instant::now())
+        else {
             // Yield, so that established connections are polled before the next incoming one.
             cx.waker().wake_by_ref();
             return Poll::Pending;

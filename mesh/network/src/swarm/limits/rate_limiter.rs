@@ -97,7 +97,9 @@ impl RateLimiter {
         if self.0.len() >= ACCOUNTS_MAX && !self.0.contains_key(&member) {
             self.0.retain(|_, it| {
                 it.banned_until > Some(now)
-                    || ![it.own, it.gossip, it.topics, it.malformed].iter().all(|it| it.is_full(now))
+                    || ![it.own, it.gossip, it.topics, it.malformed]
+                        .iter()
+                        .all(|it| it.is_full(now))
             });
             if self.0.len() >= ACCOUNTS_MAX {
                 self.0.pop_first();

@@ -119,7 +119,8 @@ impl NetworkBehaviour for Punch {
         role: Endpoint,
         port: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
-        self.new_dcutr().handle_established_outbound_connection(connection, peer, address, role, port)
+        self.new_dcutr()
+            .handle_established_outbound_connection(connection, peer, address, role, port)
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {

@@ -104,7 +104,8 @@ pub(super) async fn observation(
     connection: ConnectionId,
     ip: IpAddr,
 ) -> Option<Observation> {
-    let stream = hub.open(peer, StreamKind::Paths).await.ok().filter(|it| it.connection() == connection)?;
+    let stream =
+        hub.open(peer, StreamKind::Paths).await.ok().filter(|it| it.connection() == connection)?;
     ask(stream, Question::Observation(ip)).await.ok()
 }
 
@@ -118,7 +119,12 @@ pub(super) async fn check(hub: &Hub, peer: NodeId, mut ports: Vec<Port>) -> Opti
 }
 
 /// Answers one question. `address` is the other end of the connection, unless it is relayed.
-pub(super) async fn answer(hub: &Hub, peer: NodeId, address: Option<String>, mut stream: BulkStream) {
+pub(super) async fn answer(
+    hub: &Hub,
+    peer: NodeId,
+    address: Option<String>,
+    mut stream: BulkStream,
+) {
     let observed = address.and_then(|address| ip_in(&address).zip(Port::of(&address)));
     let work = async {
         match (read(&mut stream).await?, observed) {
@@ -133,7 +139,8 @@ pub(super) async fn answer(hub: &Hub, peer: NodeId, address: Option<String>, mut
             // The member chooses only the port, so it cannot make this board connect to other computers.
             (Question::Check(ports), Some((ip, _))) => {
                 let open = join_all(ports.iter().map(|port| dial_back(peer, ip, *port))).await;
-                write(&mut stream, &List::<_, PORTS_MAX>::capped(open.into_iter().flatten())).await?;
+                write(&mut stream, &List::<_, PORTS_MAX>::capped(open.into_iter().flatten()))
+                    .await?;
             }
             (Question::Observation(_) | Question::Check(_), None) => {}
         }

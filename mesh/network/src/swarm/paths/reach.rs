@@ -52,7 +52,11 @@ struct Host {
 }
 
 impl Reach {
-    pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, observed_addresses: &[ObservedAddress]) {
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut TickContext<'_>,
+        observed_addresses: &[ObservedAddress],
+    ) {
         if self.primary_address.as_ref() != cx.plan.addresses.first() {
             self.primary_address = cx.plan.addresses.first().cloned();
             drop(self.close_ports());
@@ -82,7 +86,8 @@ impl Reach {
             (host.is_checking, host.checks) = (true, host.checks + 1);
             host.checkers = host.checkers.max(checkers.len());
             let (hub, ports) = (cx.hub.clone(), ports.clone());
-            let check = async move { JobResult::Checked(ip, query::check(&hub, checker, ports).await) };
+            let check =
+                async move { JobResult::Checked(ip, query::check(&hub, checker, ports).await) };
             cx.jobs.spawn(check);
         }
         let is_behind_nat = |(ip, host): (&IpAddr, &Host)| {

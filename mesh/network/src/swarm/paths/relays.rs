@@ -125,7 +125,8 @@ impl Relays {
     /// Makes the reservations that are missing. Returns the relays that can be used now.
     pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, routes: &Routes) -> Vec<NodeId> {
         self.report_clients(cx);
-        let (now, mut requested, mut ready, mut pending_count) = (cx.now, Vec::new(), Vec::new(), 0);
+        let (now, mut requested, mut ready, mut pending_count) =
+            (cx.now, Vec::new(), Vec::new(), 0);
         for relay in &cx.plan.relays {
             if pending_count == RELAYS {
                 break;

@@ -105,7 +105,8 @@ impl Routes {
         relays::relay_in(address).or_else(|| {
             let address = address.to_string();
             let (outer, _) = address.split_once("/p2p-circuit")?;
-            let has_address = |entry: &&PeerConnections| entry.all.values().any(|it| it.address == outer);
+            let has_address =
+                |entry: &&PeerConnections| entry.all.values().any(|it| it.address == outer);
             // If that connection has just closed, this one closes next.
             Some(self.0.values().find(has_address).map_or(PublicKey([0; 32]), |it| it.peer.id))
         })
@@ -175,7 +176,10 @@ impl Routes {
     }
 
     pub(super) fn is_relayed(&self, peer: &NodeId) -> bool {
-        self.0.get(peer).and_then(PeerConnections::primary).is_some_and(|(_, it)| it.relay.is_some())
+        self.0
+            .get(peer)
+            .and_then(PeerConnections::primary)
+            .is_some_and(|(_, it)| it.relay.is_some())
     }
 
     /// Whether a connection is still relayed after its first hole punches.

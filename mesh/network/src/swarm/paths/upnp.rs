@@ -46,8 +46,9 @@ impl Upnp {
         self.due = Some(cx.now + RENEWAL);
         let permanent = self.permanent.clone();
         let receiver = on_thread(move || forward(ip, &ports, &permanent));
-        cx.jobs
-            .spawn(async move { JobResult::Mapped(receiver.await.unwrap_or(Err(UpnpError::NotAsked))) });
+        cx.jobs.spawn(async move {
+            JobResult::Mapped(receiver.await.unwrap_or(Err(UpnpError::NotAsked)))
+        });
     }
 
     /// Asks the router at once to remove the port mappings that never expire. The future waits for that.

@@ -73,7 +73,8 @@ impl Cursor {
         while let [newer @ .., (file, mark)] = &mut self.files[..] {
             let mut piece = Vec::new();
             let count = file.take(FILE_BYTES_MAX).read_until(b'\n', &mut piece)? as u64;
-            let is_complete = piece.pop_if(|last| *last == b'\n').is_some() || count == FILE_BYTES_MAX;
+            let is_complete =
+                piece.pop_if(|last| *last == b'\n').is_some() || count == FILE_BYTES_MAX;
             // The shim may be writing the last line of the newest file.
             if is_complete || count > 0 && !newer.is_empty() {
                 mark.1 += count;

@@ -85,7 +85,13 @@ impl Runner {
             Arc::new(move || built_in(&name).expect("it was found before")) as Factory
         });
         let factory = own.or_else(|| policies.0.get(name).cloned());
-        Self { factory, thread: None, pending: None, panicked_at: None, wants_history: Arc::default() }
+        Self {
+            factory,
+            thread: None,
+            pending: None,
+            panicked_at: None,
+            wants_history: Arc::default(),
+        }
     }
 
     /// Whether its thread works on a request. A second thread for the same policy might hang, too.
@@ -125,9 +131,10 @@ impl Runner {
     fn send(&mut self, view: View) -> Result<oneshot::Receiver<Vec<Proposal>>, PolicyError> {
         let thread = match self.thread.take() {
             Some(thread) => thread,
-            None => {
-                spawn(self.factory.clone().ok_or(PolicyError::Unknown)?, self.wants_history.clone())?
-            }
+            None => spawn(
+                self.factory.clone().ok_or(PolicyError::Unknown)?,
+                self.wants_history.clone(),
+            )?,
         };
         let (sender, answer) = oneshot::channel();
         // If the thread has ended, the receiver of the answer gets an error.

@@ -41,10 +41,15 @@ pub(super) fn populate<B: Blobs>(
             .map_err(|source| OciError::Seed { name: name.clone(), source })?;
     }
     // A volume may have become writable in an order without its files.
-    let Ok(markers) = Folder::open(volumes).and_then(|it| it.folder(MARKERS)) else { return Ok(()) };
+    let Ok(markers) = Folder::open(volumes).and_then(|it| it.folder(MARKERS)) else {
+        return Ok(());
+    };
     let names = markers.list().into_iter().flatten().flatten();
     for name in names.filter(|name| containers.can_write(&name.to_string_lossy())) {
-        if markers.read_to_string(&name, MARKER_BYTES_MAX).is_ok_and(|recorded| recorded != WRITABLE) {
+        if markers
+            .read_to_string(&name, MARKER_BYTES_MAX)
+            .is_ok_and(|recorded| recorded != WRITABLE)
+        {
             let path = volumes.join(MARKERS).join(&name);
             let written = markers.replace(&name, WRITABLE.as_bytes(), 0o600);
             written.map_err(|source| OciError::Write { path, source })?;

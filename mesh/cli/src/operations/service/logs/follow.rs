@@ -94,7 +94,8 @@ impl<'a> MeshView<'a> {
     }
 
     async fn until(&self, mut condition: impl FnMut(&Status) -> bool) {
-        let _ = self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut condition)).await;
+        let _ =
+            self.status.subscribe().wait_for(|it| it.as_ref().is_some_and(&mut condition)).await;
     }
 
     fn is_up(&self, log: &LogReader) -> bool {

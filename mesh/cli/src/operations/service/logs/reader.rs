@@ -166,7 +166,8 @@ impl LogReader {
                 return Err(bad_answer("it is too long"));
             }
         }
-        serde_json::from_slice(&std::mem::take(json)).map_err(|error| bad_answer(&error.to_string()))
+        serde_json::from_slice(&std::mem::take(json))
+            .map_err(|error| bad_answer(&error.to_string()))
     }
 
     async fn next_of_old(

@@ -48,7 +48,11 @@ impl Proxy {
             })
         };
         let kv = requested.map_or_else(|| or_free(DEFAULT_PORT, "kv"), Port::bind)?;
-        let next = if requested == Some(0) { 0 } else { requested.unwrap_or(DEFAULT_PORT).wrapping_add(1) };
+        let next = if requested == Some(0) {
+            0
+        } else {
+            requested.unwrap_or(DEFAULT_PORT).wrapping_add(1)
+        };
         Ok(Self { kv, web: or_free(next, "web")? })
     }
 

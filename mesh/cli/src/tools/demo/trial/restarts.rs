@@ -36,7 +36,8 @@ pub(super) async fn restarts(session: &mut Session, kills: u32, summary: &mut Su
         let name = &session.testbed.boards[board].name;
         eprintln!("{kill:>4}  {name:<6} {ran:<6} {:>8}", away.as_millis());
         summary.runs = kill;
-        if (kill % CHECK_EVERY == 0 || kill == kills) && !check_mesh(session, kill, summary).await? {
+        if (kill % CHECK_EVERY == 0 || kill == kills) && !check_mesh(session, kill, summary).await?
+        {
             break;
         }
     }

@@ -332,7 +332,11 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
         "another board will become a voter"
     );
     assert_eq!(
-        Fixture::new().authority.judge_departure(&mut bench.around.ctx(START + 1), one, Intent::Asks),
+        Fixture::new().authority.judge_departure(
+            &mut bench.around.ctx(START + 1),
+            one,
+            Intent::Asks
+        ),
         None
     );
 }

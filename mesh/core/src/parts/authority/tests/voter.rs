@@ -78,7 +78,11 @@ fn a_voter_votes_once_in_a_term_for_a_candidate_with_as_new_a_table() {
     );
     assert_eq!(voted(&mut bench, two, NEXT + 1, last), answer(NEXT + 1, true));
     bench.authority.promise.hold_until(at(11));
-    assert_eq!(voted(&mut bench, one, NEXT + 2, last), answer(NEXT + 1, false), "there is a master");
+    assert_eq!(
+        voted(&mut bench, one, NEXT + 2, last),
+        answer(NEXT + 1, false),
+        "there is a master"
+    );
     assert_eq!(bench.authority.term, Term(NEXT + 1));
     let beyond = Vote { term: Term(NEXT + 2 + (1 << 32)), last };
     assert!(misbehaved(&bench.act(20, |a, ctx| a.on_vote(ctx, one, beyond))));
@@ -128,7 +132,8 @@ fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
     assert_eq!(bench.authority.promise.until(), until);
     assert!(bench.authority.next_attempt >= until);
     let stored = DurableVote::Term(VoterState { term: Term(NEXT), vote: None, lease_ms: 1_500 });
-    let answer = |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
+    let answer =
+        |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
     assert_eq!(bench.sent(110, |a, ctx| a.on_stored(ctx, stored)), answer(90));
     assert_eq!(bench.sent(350, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 340))), answer(340));
     assert_eq!(bench.around.links.requested_until(&bench.two), at(30_350));

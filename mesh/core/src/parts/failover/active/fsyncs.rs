@@ -132,9 +132,13 @@ impl Log {
         let before = self.stall.filter(|it| it.node == node);
         if before.is_none_or(|it| now >= it.backoff_until) {
             let before = before.filter(|it| now < it.backoff_until + BACKOFF_RESET_AFTER);
-            let backoff_exponent = before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.backoff_exponent + 1));
-            self.stall =
-                Some(Stall { node, backoff_until: now + BACKOFF_MIN * (1 << backoff_exponent), backoff_exponent });
+            let backoff_exponent =
+                before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.backoff_exponent + 1));
+            self.stall = Some(Stall {
+                node,
+                backoff_until: now + BACKOFF_MIN * (1 << backoff_exponent),
+                backoff_exponent,
+            });
         }
     }
 }
@@ -243,7 +247,8 @@ impl Assignment {
         let Some(standby) = row.standby.filter(|_| self.standby_may_take()) else { return false };
         // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
         let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
-        let is_dead = !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
+        let is_dead =
+            !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
         let is_late = is_fresh && log.waits() >= (preset.lease + preset.grace) * 2;
@@ -263,8 +268,9 @@ impl Assignment {
     /// even a dead standby holds one.
     pub(in crate::parts::failover) fn could_join(&self, now: Time, preset: &Preset) -> bool {
         let must_be_close = self.needs_followers();
-        let is_reached =
-            |node| self.has_recent_grant(node, now, preset) && (!must_be_close || self.log.is_close(node));
+        let is_reached = |node| {
+            self.has_recent_grant(node, now, preset) && (!must_be_close || self.log.is_close(node))
+        };
         self.is_plain() || self.row.standby.is_some_and(is_reached)
     }
 
@@ -297,7 +303,8 @@ impl Assignment {
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
         let held = held.filter(|id| self.belongs_to_epoch(ctx.holdings, *id));
         let log = &self.log;
-        let is_backing_off = log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
+        let is_backing_off =
+            log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
         let is_due = match self.may_write() {
             _ if self.is_unused() => held.is_some(),
             true if log.waits_for_boards() => log.is_close(node) && held.is_some(),
@@ -325,7 +332,8 @@ impl Assignment {
 
     /// Finds out whether the standby has the fsyncs that have not waited for it.
     fn follow_earlier(&mut self, now: Time) {
-        let bypasses = self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
+        let bypasses =
+            self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
         // A board that becomes ready from now on needs a newer state.
         let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
         let log = &mut self.log;
@@ -421,7 +429,12 @@ impl Failover {
     }
 
     /// The catch-up capture for the joining board has ended with this state.
-    pub(crate) fn on_catch_up(&mut self, instance: &Instance, catch_up: (Epoch, u64), id: CheckpointId) {
+    pub(crate) fn on_catch_up(
+        &mut self,
+        instance: &Instance,
+        catch_up: (Epoch, u64),
+        id: CheckpointId,
+    ) {
         let Some(it) = self.assignments.get_mut(instance) else { return };
         if let Some(joining) = &mut it.log.joining
             && catch_up == (it.row.epoch, it.log.joins)

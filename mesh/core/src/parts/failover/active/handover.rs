@@ -274,7 +274,8 @@ impl Failover {
             }
         }
         match handover.stage {
-            Stage::Killing(_) if is_bound && assignment.data.began != Some(assignment.row.epoch) => {}
+            Stage::Killing(_)
+                if is_bound && assignment.data.began != Some(assignment.row.epoch) => {}
             Stage::Killing(last) if matches!(assignment.run, Run::Idle | Run::Waiting(_)) => {
                 handover.stage = Stage::Recording;
                 let (epoch, to) = (assignment.row.epoch, handover.to);
@@ -322,7 +323,11 @@ impl Failover {
     }
 
     /// A promise of this board as active is durable. Now it may be sent to the master.
-    pub(crate) fn on_promise_durable(&mut self, ctx: &mut CallContext<'_>, promise: DurablePromise) {
+    pub(crate) fn on_promise_durable(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        promise: DurablePromise,
+    ) {
         let (DurablePromise::Assigned(instance, _)
         | DurablePromise::Began(instance, _)
         | DurablePromise::Released(instance, _)

@@ -263,7 +263,8 @@ impl Failover {
         let heartbeat = self.preset.heartbeat;
         for assignment in self.assignments.values_mut() {
             // A peer that connects repeatedly is not asked each time.
-            let is_throttled = assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
+            let is_throttled =
+                assignment.lease.linked.is_some_and(|linked| now < linked + heartbeat);
             if assignment.row.standby == Some(peer) && !is_throttled {
                 (assignment.lease.renew_at, assignment.lease.linked) = (now, Some(now));
             }

@@ -45,7 +45,10 @@ fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_
         board.knows(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
-        failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+        failover.on_promise_durable(
+            &mut board.ctx(0),
+            DurablePromise::Assigned(instance.clone(), epoch),
+        );
         let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
         let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
         failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);
@@ -70,7 +73,10 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
         board.knows(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
-        failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+        failover.on_promise_durable(
+            &mut board.ctx(0),
+            DurablePromise::Assigned(instance.clone(), epoch),
+        );
         failover.has_promised(&instance, to, at(5_000));
         let mut starts_at = |ms: u64| {
             let (sent, lease_ms, as_master) = (at(ms - 10).0, 1500, false);
@@ -106,7 +112,8 @@ fn an_instance_that_waits_for_its_specification_starts_when_that_arrives() {
     board.knows(1, vec![row]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
-    failover.on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
+    failover
+        .on_promise_durable(&mut board.ctx(0), DurablePromise::Assigned(instance.clone(), epoch));
     let (sent, lease_ms, as_master) = (at(100).0, 1500, false);
     let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed: 0 };
     failover.on_grant(&mut board.ctx(110), &AuthoritySnapshot::default(), standby, &grant);

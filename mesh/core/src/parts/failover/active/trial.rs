@@ -48,7 +48,11 @@ impl Trial {
     }
 
     /// The trial under a row with another epoch. `standby_spec` is the order for which this board was the standby.
-    pub(in crate::parts::failover) fn next(self, row: &Row, standby_spec: Option<SpecHash>) -> Self {
+    pub(in crate::parts::failover) fn next(
+        self,
+        row: &Row,
+        standby_spec: Option<SpecHash>,
+    ) -> Self {
         match (self, standby_spec) {
             (Self::Failed { trial, exit, .. }, _) if trial.old == row.spec => Self::Reverted(exit),
             (_, Some(old)) if row.released && old != row.spec => Self::Open(old),

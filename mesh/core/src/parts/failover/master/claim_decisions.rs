@@ -195,7 +195,8 @@ impl Failover {
         // program.
         let unable = Row { able: Some(false), ..row.clone() };
         let node = self.choose_untried(ctx, snapshot, &unable, |_| true)?;
-        self.future_standbys.insert(row.instance(), FutureStandby { node, optional: true, able: None });
+        self.future_standbys
+            .insert(row.instance(), FutureStandby { node, optional: true, able: None });
         Some(Row { fill: Some(node), ..row.clone() })
     }
 
@@ -269,7 +270,8 @@ impl Failover {
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
         self.replace_lost_pairs(ctx, snapshot);
         let Some(newest) = ctx.directory.newest() else { return };
-        let has_ended = |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
+        let has_ended =
+            |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
         let has_ended: Vec<Row> = newest.table.rows.iter().filter(has_ended).cloned().collect();
         for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
@@ -303,7 +305,8 @@ impl Failover {
         } else if skip.is_none_or(|skip| skip.until <= ctx.now || skip.why == SkipReason::Silent) {
             self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
         }
-        let fill = self.future_standbys.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
+        let fill =
+            self.future_standbys.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
         let optional = fill.is_some_and(|fill| fill.optional);
         if row.standby == Some(from) {
             // The standby is able now: the board that was to replace it is not needed.
@@ -311,7 +314,8 @@ impl Failover {
             let fill = row.fill.filter(|_| !drops);
             return Some(Row { able: Some(able), fill, ..row.clone() });
         }
-        self.future_standbys.insert(row.instance(), FutureStandby { node: from, optional, able: Some(able) });
+        self.future_standbys
+            .insert(row.instance(), FutureStandby { node: from, optional, able: Some(able) });
         // If there is no other board, one that only keeps the state is better than none.
         // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
         let table = ctx.directory.newest().map(|newest| &newest.table);

@@ -208,7 +208,9 @@ impl Failover {
         let matches_row = assignment.row.epoch == shift.epoch
             && assignment.row.standby == Some(shift.to)
             && !assignment.job.is_busy();
-        if snapshot.masters().contains(&from) && matches_row && ctx.now >= assignment.moves.not_before
+        if snapshot.masters().contains(&from)
+            && matches_row
+            && ctx.now >= assignment.moves.not_before
         {
             // After an error, the master asks again.
             let _ = self.begin_handover(ctx, &shift.instance, Pace::Graceful);

@@ -19,7 +19,8 @@ use crate::state::table::Row;
 const PROVEN_AFTER: Duration = Duration::from_secs(5);
 
 /// As master: the last report of each instance that serves with a new version, and when this board first saw that report.
-pub(in crate::parts::failover) type ServingSince = BTreeMap<Instance, ((Epoch, Incarnation, u64), Time)>;
+pub(in crate::parts::failover) type ServingSince =
+    BTreeMap<Instance, ((Epoch, Incarnation, u64), Time)>;
 
 impl Failover {
     /// As master: advances each rolling update to its next instance, if that is due.

@@ -68,7 +68,8 @@ pub(in crate::parts::failover) fn decide_run(
         ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec)) && !revoked
     };
     let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
-    let initial_states = ctx.specs.order(&hash).map(SignedOrder::uploaded_states).unwrap_or_default();
+    let initial_states =
+        ctx.specs.order(&hash).map(SignedOrder::uploaded_states).unwrap_or_default();
     let mut count = spec.later.placement.instances();
     if spec.later.scaling.is_some() {
         // The count is kept, because autoscaling has set it and each shard has data. After `stop`, the rows still show

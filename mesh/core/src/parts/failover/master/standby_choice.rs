@@ -107,13 +107,17 @@ impl Failover {
             SkipReason::Silent => now < skip.until,
         };
         let skipped_boards = self.skipped_boards.get(&row.instance()).into_iter().flatten();
-        skipped_boards.filter(|(node, skip)| is_skipped(node, skip)).map(|(node, _)| *node).collect()
+        skipped_boards
+            .filter(|(node, skip)| is_skipped(node, skip))
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Makes a board the first standby of a row. If the row has a standby, the board becomes its optional replacement.
     pub(super) fn name_standby(&mut self, ctx: &CallContext<'_>, row: &Row, node: NodeId) -> Row {
         let changed = if row.standby.is_some() {
-            self.future_standbys.insert(row.instance(), FutureStandby { node, optional: true, able: None });
+            self.future_standbys
+                .insert(row.instance(), FutureStandby { node, optional: true, able: None });
             Row { fill: Some(node), ..row.clone() }
         } else {
             let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
@@ -236,7 +240,8 @@ impl Failover {
         skipped.retain(|_, skip| ctx.now < skip.until + UNABLE_FOR_MAX);
         if skipped.len() >= SKIPPED_MAX && !skipped.contains_key(&node) {
             // An expired entry is evicted. Otherwise this board would be tried again at once.
-            let expired = skipped.iter().find(|(_, skip)| skip.until <= ctx.now).map(|(node, _)| *node);
+            let expired =
+                skipped.iter().find(|(_, skip)| skip.until <= ctx.now).map(|(node, _)| *node);
             expired.and_then(|expired| skipped.remove(&expired));
         }
         if skipped.len() < SKIPPED_MAX || skipped.contains_key(&node) {

@@ -60,8 +60,13 @@ impl Failover {
         self.abilities.retain(|instance, _| table.row(instance).is_some_and(|r| concerns(r, &me)));
         for row in table.rows.iter().filter(|row| concerns(row, &me)) {
             let (spec, now) = (row.spec, ctx.now);
-            let new =
-                || Ability { spec, able: None, check_at: now, wants_replacement: false, poll_at: now };
+            let new = || Ability {
+                spec,
+                able: None,
+                check_at: now,
+                wants_replacement: false,
+                poll_at: now,
+            };
             let ability = self.abilities.entry(row.instance()).or_insert_with(new);
             if ability.spec != spec {
                 *ability = new();

@@ -48,7 +48,12 @@ fn make_durable(bench: &mut Fixture, ms: u64, promise: DurablePromise) {
     bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, promise));
 }
 
-fn report_log(bench: &mut Fixture, ms: u64, waits_ms: u32, behind: &[(NodeId, u32)]) -> Vec<Effect> {
+fn report_log(
+    bench: &mut Fixture,
+    ms: u64,
+    waits_ms: u32,
+    behind: &[(NodeId, u32)],
+) -> Vec<Effect> {
     let behind = List::capped(behind.iter().copied());
     let report = LogReport { waits_ms, behind, ..LogReport::default() };
     bench.act(ms, |f, ctx, _| f.on_log(ctx, &kv(), Epoch(3), report))

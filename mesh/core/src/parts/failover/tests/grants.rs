@@ -121,9 +121,13 @@ fn an_active_asks_at_once_when_the_link_to_its_standby_is_back() {
     assert!(asks(&mut bench, 1_130) && !asks(&mut bench, 1_249), "the standby has granted now");
     bench.failover.on_linked(standby, at(2_000));
     bench.failover.on_linked(standby, at(2_001));
-    let mut count_requests = |range: core::ops::Range<u64>| range.filter(|ms| asks(&mut bench, *ms)).count();
+    let mut count_requests =
+        |range: core::ops::Range<u64>| range.filter(|ms| asks(&mut bench, *ms)).count();
     assert_eq!(count_requests(2_000..2_500), 8, "for two heartbeats");
-    assert!(count_requests(2_500..2_750) > 0 && count_requests(2_750..4_000) == 5, "and then as usual");
+    assert!(
+        count_requests(2_500..2_750) > 0 && count_requests(2_750..4_000) == 5,
+        "and then as usual"
+    );
 }
 
 #[test]

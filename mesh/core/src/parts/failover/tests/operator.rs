@@ -222,7 +222,8 @@ fn an_order_that_was_passed_on_is_repeated_until_it_times_out() {
         [passes(&mut bench, 200), passes(&mut bench, 399), passes(&mut bench, 400)],
         [1, 0, 1]
     );
-    let mut expires = |ms| Fixture::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
+    let mut expires =
+        |ms| Fixture::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!([expires(6_099), expires(6_100)], [None, Some("not-carried-out".to_owned())]);
 }
 
@@ -382,7 +383,8 @@ fn the_verdict_is_the_answer_and_a_conflict_is_tried_again_for_a_while() {
     bench.act(400, |f, ctx, snapshot| f.send_to_master(ctx, snapshot));
     let again = bench.change().expect("the order is decided again");
     bench.act(410, |f, ctx, _| f.on_verdict(ctx, again.id, Verdict::Conflict));
-    let mut expires = |ms| Fixture::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
+    let mut expires =
+        |ms| Fixture::reply_code(&bench.act(ms, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!([expires(6_199), expires(6_200)], [None, Some("conflict".to_owned())]);
     let (mut bench, _) = reply_code(Verdict::Conflict);
     bench.act(400, |f, ctx, snapshot| f.send_to_master(ctx, snapshot));
@@ -492,7 +494,11 @@ fn an_order_that_was_carried_out_is_stored_in_the_table_and_not_repeated() {
         bench.act(200, |f, ctx, snapshot| f.on_claim(ctx, snapshot, from, claim(claimed)));
         bench.change().map(|change| change.order)
     };
-    assert_eq!(recorded(two, Claimed::Able(false)), Some(None), "this claim is not the ordered move");
+    assert_eq!(
+        recorded(two, Claimed::Able(false)),
+        Some(None),
+        "this claim is not the ordered move"
+    );
     let recorded = recorded(one, Claimed::Release { to: two, last: state(3, 4) });
     let Some(Some(recorded)) = recorded else { panic!("{recorded:?}") };
     let passes = |bench: &mut Fixture, ms| {

@@ -15,7 +15,8 @@ fn with_new_version() -> (Fixture, SignedOrder) {
     new.command = List::capped([Text::capped("newer")]);
     let signed = order(2, Action::Run(Box::new(new)));
     bench.around.specs.put(signed.clone()).unwrap();
-    let effects = bench.act(10, |f, ctx, snapshot| f.on_order(ctx, snapshot, OpId(1), signed.clone()));
+    let effects =
+        bench.act(10, |f, ctx, snapshot| f.on_order(ctx, snapshot, OpId(1), signed.clone()));
     assert!(matches!(effects[..], [Effect::Check { .. }]), "{effects:?}");
     assert_eq!(bench.changes(), []);
     (bench, signed)

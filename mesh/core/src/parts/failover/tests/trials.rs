@@ -34,7 +34,9 @@ fn reverts(bench: &mut Fixture, ms: u64) -> Option<SpecHash> {
 }
 
 fn sync(bench: &mut Fixture, ms: u64) {
-    bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::TrialFailed(kv(), Epoch(3))));
+    bench.act(ms, |f, ctx, _| {
+        f.on_promise_durable(ctx, DurablePromise::TrialFailed(kv(), Epoch(3)))
+    });
 }
 
 fn is_captured(bench: &mut Fixture) -> bool {

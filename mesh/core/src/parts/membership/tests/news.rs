@@ -360,8 +360,9 @@ fn only_its_own_board_can_say_where_a_service_runs() {
             Signed::seal(&serving(node, stamp), &Keypair::from_seed(&[by; 32])).unwrap(),
         ))
     };
-    let knows =
-        |bench: &Fixture| bench.around.directory.serving(&serving(one, 0).instance).map(|s| s.stamp);
+    let knows = |bench: &Fixture| {
+        bench.around.directory.serving(&serving(one, 0).instance).map(|s| s.stamp)
+    };
     bench.around.knows(1, vec![Row { epoch: Epoch(3), ..row("kv", one, None) }]);
     // The seed of a board's key is 10 plus its number.
     assert_eq!(misbehaved(&bench.facts(2_000, two, sealed(one, 1, 12))), Some(two));

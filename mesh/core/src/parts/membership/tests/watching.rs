@@ -219,15 +219,16 @@ fn strangers_do_not_count_as_observers() {
 #[test]
 fn a_question_says_how_old_an_ack_may_be() {
     let mut bench = Fixture::new(3);
-    let asks = |bench: &mut Fixture, ms, call: fn(&mut Membership, &mut CallContext<'_>, NodeId)| {
-        let one = bench.peers[0];
-        let sent = bench.sent(ms, |m, ctx| call(m, ctx, one));
-        let fresh = |(_, message): (NodeId, Message)| match message {
-            Message::Ask(ask) if ask.subject == one => Some(ask.fresh_ms),
-            _ => None,
+    let asks =
+        |bench: &mut Fixture, ms, call: fn(&mut Membership, &mut CallContext<'_>, NodeId)| {
+            let one = bench.peers[0];
+            let sent = bench.sent(ms, |m, ctx| call(m, ctx, one));
+            let fresh = |(_, message): (NodeId, Message)| match message {
+                Message::Ask(ask) if ask.subject == one => Some(ask.fresh_ms),
+                _ => None,
+            };
+            sent.into_iter().filter_map(fresh).collect::<Vec<_>>()
         };
-        sent.into_iter().filter_map(fresh).collect::<Vec<_>>()
-    };
     // The first probe was sent within the first second, and a new link has a timeout of 3 s.
     let missed = asks(&mut bench, 4_000, |m, ctx, _| m.handle_timeout(ctx));
     assert_eq!(missed, [2_250; 2]);
@@ -392,7 +393,10 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
     };
     assert!(bench.membership.is_isolated() && effects.iter().any(isolated));
     assert!(bench.membership.withholds_verdicts(&bench.around.ctx(30_999)));
-    assert!(!bench.membership.withholds_verdicts(&bench.around.ctx(31_000)), "it still hears one board");
+    assert!(
+        !bench.membership.withholds_verdicts(&bench.around.ctx(31_000)),
+        "it still hears one board"
+    );
     bench.around.links.on_disconnected(&peers[3], "gone".to_owned(), at(1_000));
     assert!(bench.membership.withholds_verdicts(&bench.around.ctx(31_000)), "it hears nobody");
     let seq = bench.seq(peers[0]);

@@ -12,7 +12,7 @@ use hedgerow_core::policy::paths::PathNews;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-use super::{PeerConnections, Connection};
+use super::{Connection, PeerConnections};
 use crate::swarm::paths::dials::DialReason;
 use crate::swarm::paths::{JobResult, Plan, TICK_SLOW, TickContext, query};
 use crate::swarm::protocol::StreamKind;
@@ -75,7 +75,8 @@ impl PeerConnections {
                 Ordering::Greater => false,
             }
         };
-        let mut others = self.all.iter().filter(|(id, it)| **id != primary && it.probed_at.is_none());
+        let mut others =
+            self.all.iter().filter(|(id, it)| **id != primary && it.probed_at.is_none());
         if let Some((id, _)) = others.rfind(|(id, it)| is_better(**id, it)) {
             self.peer.set_primary(*id);
         }
@@ -196,7 +197,9 @@ impl PeerConnections {
         let hub = cx.hub.clone();
         cx.jobs.spawn(async move {
             let observation = query::observation(&hub, peer, id, ip).await;
-            observation.map_or(JobResult::Nothing, |observation| JobResult::Observed(peer, id, observation))
+            observation.map_or(JobResult::Nothing, |observation| {
+                JobResult::Observed(peer, id, observation)
+            })
         });
     }
 

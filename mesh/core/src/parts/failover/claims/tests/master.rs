@@ -104,7 +104,8 @@ fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
     assert!(takes(false, 1_000, |_, _| ()).unwrap().ready, "there is no state to hold");
     let lost = takes(true, 1_000, |row, _| row.lost = true).unwrap();
     assert!(!lost.lost && !lost.released && lost.able.is_none());
-    let with_reports = |row: &mut Row, bench: &Fixture| (row.able, row.fill) = (Some(true), Some(bench.me));
+    let with_reports =
+        |row: &mut Row, bench: &Fixture| (row.able, row.fill) = (Some(true), Some(bench.me));
     let next = takes(true, 1_000, with_reports).unwrap();
     assert_eq!(
         (next.able, next.fill),
@@ -265,7 +266,8 @@ fn a_released_instance_goes_to_the_named_standby_if_that_could_start_it() {
         state(2, 40),
         "never less than the row named"
     );
-    let first = |row: &mut Row, _: &Fixture| (row.ready, row.previous, row.base) = Default::default();
+    let first =
+        |row: &mut Row, _: &Fixture| (row.ready, row.previous, row.base) = Default::default();
     let none = CheckpointId::default();
     assert_eq!(
         released(standby, none, first),
@@ -400,7 +402,8 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
     let better = |ms, change: fn(&mut Row, &Fixture)| {
         let mut m = master(true, change);
         let changes = polls(&mut m.bench, ms);
-        let optional = m.bench.failover.future_standbys.get(&kv()).is_some_and(|fill| fill.optional);
+        let optional =
+            m.bench.failover.future_standbys.get(&kv()).is_some_and(|fill| fill.optional);
         assert_eq!(optional, !changes.is_empty());
         changes.len()
     };
@@ -421,7 +424,8 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
         });
         assert_eq!(polls(&mut m.bench, 10), []);
     }
-    let unready = |row: &mut Row, bench: &Fixture| (row.standby, row.ready) = (Some(bench.me), false);
+    let unready =
+        |row: &mut Row, bench: &Fixture| (row.standby, row.ready) = (Some(bench.me), false);
     assert_eq!(better(30_000, unready), 0, "the standby has to be ready first");
     let mut m = master(true, here);
     m.bench.snapshot.changing.insert(kv(), false);

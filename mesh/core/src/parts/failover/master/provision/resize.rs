@@ -80,7 +80,8 @@ impl Failover {
         };
         let is_recorded = record.wanted == count
             && record.last.as_ref().is_some_and(|last| !matches!(last.deed, Deed::Resizes(..)));
-        Ok((!is_recorded).then(|| (decided(ctx, next, Deed::Waits(count, shortage), why), Vec::new())))
+        Ok((!is_recorded)
+            .then(|| (decided(ctx, next, Deed::Waits(count, shortage), why), Vec::new())))
     }
 
     /// Takes the last instance away. A shard first hands its data over.

@@ -42,7 +42,11 @@ fn an_order_of_a_revoked_operator_is_refused_everywhere() {
         let before = stops(BUILD_UNIX);
         assert_eq!(bench.submit_order(Action::Stop(name())), None, "it waits for a master");
         bench.revokes(target);
-        assert_eq!(bench.submit_order(Action::Stop(name())).as_deref(), Some("refused"), "passed on");
+        assert_eq!(
+            bench.submit_order(Action::Stop(name())).as_deref(),
+            Some("refused"),
+            "passed on"
+        );
         assert_eq!(bench.answer_as_master(before), "refused", "as master");
         let (two, order) = (bench.two, order(8, Action::Checkpoint(name())));
         bench.snapshot = AuthoritySnapshot { master: Some(two), ..Default::default() };
