@@ -57,6 +57,7 @@ async fn start_with_standby(mesh: &Mesh, commit: Commit) -> (Host, Host) {
     let run = order(mesh, Role::Operator, action);
     assert_eq!(submit(&founder, run).await, Reply::Done);
     until_ready(&[&founder, &guest]).await;
+    until("its start is recorded", || async { !starts(&guest, "counts").is_empty() }).await;
     (founder, guest)
 }
 

@@ -104,6 +104,7 @@ async fn a_service_runs_where_the_table_says_and_any_board_knows_where_it_serves
         let Reply::Resolved(resolved) = resolved else { panic!("{resolved:?}") };
         assert!(resolved.endpoints["http"].starts_with("127.0.0.1:"), "{resolved:?}");
     }
+    until("its start is recorded", || async { !starts(&guest, "api").is_empty() }).await;
     // The mesh chooses the master's own board last.
     assert_eq!(starts(&guest, "api").len(), 1);
 
@@ -215,6 +216,7 @@ async fn a_service_that_runs_with_an_older_specification_is_restarted() {
     let run = order(&mesh, Role::Operator, spec("stays", SLEEPS));
     assert_eq!(submit(&host, run).await, Reply::Done);
     until("it runs", || async { state(&host, "stays").await == Some("running") }).await;
+    until("its start is recorded", || async { !starts(&host, "stays").is_empty() }).await;
 
     drop(host.node.take());
     let files = Files::new(&host.home.join("run/live/stays.0")).unwrap();
@@ -268,6 +270,7 @@ async fn a_shutdown_waits_for_no_board_that_is_off() {
     let run = order(&mesh, Role::Operator, spec("api", SLEEPS));
     assert_eq!(submit(&founder, run).await, Reply::Done);
     until("the standby is ready", async || instances(&guest).await.iter().any(|it| it.ready)).await;
+    until("its start is recorded", || async { !starts(&guest, "api").is_empty() }).await;
     assert_eq!(starts(&guest, "api").len(), 1, "the guest is the active");
 
     let standby = founder.node.take().unwrap().id();
