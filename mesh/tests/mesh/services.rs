@@ -168,6 +168,7 @@ async fn a_service_that_ignores_the_request_to_end_stays_stopping_until_it_is_ki
     assert_eq!(submit(&host, run).await, Reply::Done);
     // The service writes its first line after it has begun to ignore signals.
     until("it runs", || async { starts(&host, "deaf").len() == 1 }).await;
+    until("it is reported", || async { state(&host, "deaf").await == Some("running") }).await;
     let stop = order(&mesh, Role::Operator, Action::Stop(Name::capped("deaf")));
     assert_eq!(submit(&host, stop).await, Reply::Done);
     assert_eq!(state(&host, "deaf").await, Some("stopping"));

@@ -71,6 +71,13 @@ async fn a_wrong_policy_harms_nothing_and_is_reported() {
     for (name, message, _) in expected {
         until(message, async || why_contains(name, message).await).await;
     }
+    for (name, _, count) in expected {
+        until(name, async || {
+            let all = meshes[2].status().await.unwrap().workloads;
+            all.iter().filter(|it| it.service() == name && it.state == "running").count() >= count
+        })
+        .await;
+    }
     let all = meshes[2].status().await.unwrap().workloads;
     for (name, _, count) in expected {
         let running = all.iter().filter(|it| it.service() == name && it.state == "running");

@@ -96,6 +96,10 @@ async fn a_service_is_found_when_it_is_ready_and_its_connections_and_tasks_end_w
     }
     let has_ticked = |controls: &Arc<Controls>| controls.ticks.load(Ordering::SeqCst) > 0;
     until("it runs", async || controls.iter().any(has_ticked)).await;
+    until("board 0 knows that it runs", async || {
+        meshes[0].services().await.unwrap().iter().any(|service| service.state == "running")
+    })
+    .await;
     tokio::time::sleep(Duration::from_millis(200)).await;
     let early = meshes[0].resolve("porter").await;
     assert!(matches!(&early, Err(MeshError::Refused { code, .. }) if code == "not-serving"));

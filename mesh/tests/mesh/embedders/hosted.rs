@@ -255,7 +255,7 @@ async fn a_board_reports_that_its_program_does_not_host_the_service() {
     assert!(why.contains("hosts no service called `counter`"), "{why}");
     host(&meshes[1], number).await;
     until("it runs", || async { shared.running.load(Ordering::SeqCst) == 1 }).await;
-    assert_eq!(runs_on(&meshes).await, Some(1));
+    until("board 1 runs it", || async { runs_on(&meshes).await == Some(1) }).await;
 }
 
 /// Waits until an instance ends, and returns the reason.
