@@ -353,7 +353,7 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
     tokio::time::sleep(Duration::from_secs(1)).await;
     until("it serves", async || !ports(&meshes[0]).await.is_empty()).await;
     assert_eq!(ports(&meshes[0]).await, ["http"]);
-    assert!(shared.committed.load(Ordering::SeqCst) > before, "it kept its state");
+    until_committed_above(&shared, before).await;
 }
 
 /// A service that publishes the name of its board. The name and the topic cannot come from the replicated state.
