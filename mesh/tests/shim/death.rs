@@ -122,6 +122,7 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     assert_eq!(board.receive(), "term");
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert_eq!((exit.how, exit.cause), (How::Code(0), Cause::Stopped));
+    hedgerow_testkit::until("the exit is written", || handle.files().exit().exists());
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
 }
 

@@ -63,5 +63,6 @@ fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     handle.kill().unwrap();
     handle.wait_exit(TIMEOUT).unwrap().unwrap();
     assert!(handle.files().exit().starts_with(board.folder.join("run")));
+    hedgerow_testkit::until("the exit is written", || handle.files().exit().exists());
     assert!(matches!(&runtime.adopt().unwrap()[..], [Found::Ended { .. }]));
 }
