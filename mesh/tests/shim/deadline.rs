@@ -10,9 +10,6 @@ use rustix::process::Signal;
 
 use crate::support::*;
 
-/// Long enough for a daemon to start on a busy machine.
-const LEASE: u64 = 2_000 * MS;
-
 fn notices_until_exit(handle: &mut Handle) -> (Vec<Notice>, Exit) {
     let mut all = Vec::new();
     loop {
@@ -84,7 +81,7 @@ fn an_extension_keeps_the_service_alive_unless_it_comes_too_late() {
         board.runtime.start(&board.instance("exec sleep 1000"), clock::now_ns() + LEASE).unwrap();
     let lease = LeaseFile::open(&handle.files().lease()).unwrap();
     let first_end = handle.status().unwrap().until.unwrap();
-    let until = first_end + 500 * MS;
+    let until = first_end + 3_000 * MS;
     assert_eq!(handle.extend(until).unwrap(), until);
     assert_eq!(handle.extend(first_end).unwrap(), until, "the deadline never moves back");
     assert_eq!(lease.read().unwrap().valid_until_ns, until - KILL_BOUND);

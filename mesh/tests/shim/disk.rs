@@ -29,7 +29,7 @@ fn a_service_dies_in_time_while_the_disk_with_its_log_stalls() {
     let stalled = File::options().read(true).write(true).open(&log).unwrap();
 
     let instance = board.instance("say up; yes 'a service that talks a lot'");
-    let until = clock::now_ns() + 4 * KILL_BOUND;
+    let until = clock::now_ns() + LEASE;
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.receive(), "up");
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();

@@ -89,7 +89,7 @@ fn the_ninth_agent_is_refused() {
 #[test]
 fn an_agent_that_does_not_read_is_dropped_and_delays_nothing() {
     let board = Board::new();
-    let until = clock::now_ns() + 2_000 * MS;
+    let until = clock::now_ns() + LEASE;
     let mut handle = board.runtime.start(&board.instance("exec sleep 1000"), until).unwrap();
     let mut non_reader = Connection::open(handle.files(), ANSWER_WAIT).unwrap();
     // Sends requests until the replies fill the socket and the buffer of the shim.
