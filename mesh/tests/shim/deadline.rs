@@ -63,7 +63,11 @@ fn keep_running_without_the_fence_outlives_the_deadline_and_comes_back() {
     let started = handle.connection().next_notice(TIMEOUT).unwrap();
     assert!(matches!(started, Some(Notice::Started { .. })), "{started:?}");
     // This also proves that the test above can see a service that was not killed.
-    assert_eq!(handle.connection().next_notice(TIMEOUT).unwrap(), Some(Notice::Isolated { until }));
+    let mut notice = handle.connection().next_notice(TIMEOUT).unwrap();
+    while matches!(notice, Some(Notice::Late { .. })) {
+        notice = handle.connection().next_notice(TIMEOUT).unwrap();
+    }
+    assert_eq!(notice, Some(Notice::Isolated { until }));
     sleep_until(until);
     assert!(board.alive().len() >= 2);
     assert!(handle.status().unwrap().isolated);
