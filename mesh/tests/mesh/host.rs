@@ -13,6 +13,7 @@ use hedgerow::proto::io::{Command, Event, NodeView, Reply, StatusView};
 use hedgerow::proto::record::Name;
 use hedgerow::proto::ticket::{Bootstrap, Role, Ticket, TicketRequest};
 use hedgerow_testkit::TIMEOUT;
+use rustix::fs::{FlockOperation, flock};
 
 /// A board. Its folder outlives its node, so the board can be started again.
 pub(crate) struct Host {
@@ -97,6 +98,12 @@ impl Host {
     }
 
     pub(crate) async fn start(&mut self, ticket: Option<Ticket>) {
+        // The threads of a dropped node can hold the folder for longer than a new node waits.
+        if let Ok(lock) = std::fs::File::open(self.home.join("lock")) {
+            let try_lock = || flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
+            until("the folder is free", || std::future::ready(try_lock())).await;
+            flock(&lock, FlockOperation::Unlock).unwrap();
+        }
         let node = Node::start(self.settings(ticket)).await.unwrap();
         self.node = Some(node);
         until("the node has started", || async { self.me_if_started().await.is_some() }).await;
