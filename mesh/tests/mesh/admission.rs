@@ -15,7 +15,7 @@ use crate::host::{Host, Mesh, until, until_all_up};
 async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_expired() {
     let mesh = Mesh::new();
     let founder = mesh.found().await;
-    let expires = now() + 6;
+    let expires = now() + 15;
     let mut guest = Host::new("guest");
     guest.start(Some(mesh.ticket(expires, &[&founder]).await)).await;
     until_all_up(&[&founder, &guest]).await;

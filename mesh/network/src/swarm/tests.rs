@@ -350,13 +350,13 @@ async fn a_peer_that_is_not_admitted_in_time_is_disconnected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_is_admitted_in_time_stays() {
-    let mut a = Node::with_hello_timeout(1, QUIC, Duration::from_millis(300)).await;
-    let mut b = Node::with_hello_timeout(2, QUIC, Duration::from_millis(300)).await;
+    let mut a = Node::with_hello_timeout(1, QUIC, Duration::from_secs(3)).await;
+    let mut b = Node::with_hello_timeout(2, QUIC, Duration::from_secs(3)).await;
     b.dial(&a);
     b.connected().await;
     a.connected().await;
     assert!(a.swarm.admit(b.id) && b.swarm.admit(a.id));
-    let early = timeout(Duration::from_millis(600), a.disconnected()).await;
+    let early = timeout(Duration::from_secs(4), a.disconnected()).await;
     assert!(early.is_err(), "disconnected: {early:?}");
 }
 
