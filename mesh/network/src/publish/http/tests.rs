@@ -296,7 +296,8 @@ async fn an_attempt_without_an_answer_is_a_failure_and_no_time_in_the_queue() {
     web.ports[0] = place(0, unresponsive.local_addr().unwrap(), Some(Http::default()));
     web.set_routes(&[0]);
     let client = web.client(GET).await;
-    sleep(Duration::from_secs(2)).await;
+    // The attempt counts as a failure after 250 ms, and ends by itself after 2 s.
+    sleep(Duration::from_millis(1100)).await;
     drop(client);
     web.counts(1, |it| it.requests[3]).await;
     assert_eq!([web.sum(|it| it.failures), web.sum(|it| it.queue_sum_us)], [1, 0]);
