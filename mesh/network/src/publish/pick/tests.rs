@@ -46,7 +46,11 @@ async fn client(picker: &Picker, all: &[Fake]) -> (Result<Fake, Option<Fake>>, V
         tried.borrow_mut().push(fake);
         match fake {
             Answers(_) | Unsteady(_) => {}
-            Slow(_) => sleep(2 * NEXT_AFTER).await,
+            Slow(_) => {
+                while tried.borrow().len() < 2 {
+                    sleep(NEXT_AFTER / 10).await;
+                }
+            }
             Refuses(_) => return Err(fake),
             Silent(_) => std::future::pending().await,
         }
