@@ -14,7 +14,7 @@ use super::*;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn health(check: Check) -> Health {
-    Health { check, every_ms: 100, timeout_ms: 200, fail_after: 2, grace_ms: 0 }
+    Health { check, every_ms: 100, timeout_ms: 20_000, fail_after: 2, grace_ms: 0 }
 }
 
 fn http(port: u16) -> Check {
@@ -82,7 +82,9 @@ async fn each_kind_of_failure_is_reported() {
     // It listens, and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = silent.local_addr().unwrap().port();
-    assert_eq!(failure_of(port).await, format!("port {port} did not answer within 200ms"));
+    let impatient = Health { timeout_ms: 200, ..health(http(port)) };
+    let late = verdict(&start(&impatient, &Arc::default()));
+    assert_eq!(late, Verdict::Fails(format!("port {port} did not answer within 200ms")));
     drop(silent);
     let closed = failure_of(port).await;
     assert!(closed.starts_with(&format!("port {port} does not accept connections")), "{closed}");
@@ -101,7 +103,7 @@ async fn the_time_of_a_service_that_is_frozen_does_not_run() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let frozen = Arc::new(AtomicBool::new(true));
-    let checks = start(&Health { fail_after: 1, ..health(http(port)) }, &frozen);
+    let checks = start(&Health { timeout_ms: 200, fail_after: 1, ..health(http(port)) }, &frozen);
     let (_client, _) = listener.accept().unwrap();
     // If frozen time counted, the verdict would come after 0.2 s.
     let early = checks.verdicts.recv_timeout(Duration::from_secs(1));
