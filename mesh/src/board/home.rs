@@ -458,6 +458,7 @@ mod tests {
         let lock = home.lock().unwrap();
         assert!(matches!(home.lock(), Err(HomeError::Locked(_))));
         drop(lock);
-        assert!(home.lock().is_ok());
+        // The child of another test shares the lock between its fork and its exec.
+        hedgerow_testkit::until("the folder is free", || home.lock().is_ok());
     }
 }

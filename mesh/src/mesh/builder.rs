@@ -370,7 +370,12 @@ mod tests {
         let first = choose_port(home).await;
         save_port(home, first);
         assert_eq!(choose_port(home).await, first);
-        let taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, first)).unwrap();
+        // The child of another test shares the probe's socket between its fork and its exec.
+        let mut taken = None;
+        hedgerow_testkit::until("the port is free", || {
+            taken = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, first)).ok();
+            taken.is_some()
+        });
         assert_ne!(choose_port(home).await, first);
         drop(taken);
         assert_eq!(choose_port(home).await, first, "a start that failed changes nothing");
