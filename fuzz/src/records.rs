@@ -3,11 +3,11 @@
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::{CellId, Incarnation, Keypair, PublicKey};
 use hedgerow_core::base::signed::{Signable, Signed};
-use hedgerow_core::interface::config::Belonging;
+use hedgerow_core::interface::config::Enrollment;
 use hedgerow_core::service::order::{Action, Instance, Order, Serving, SignedOrder};
 use hedgerow_core::state::members::Members;
 use hedgerow_core::trust::admission;
-use hedgerow_core::trust::myself::Myself;
+use hedgerow_core::trust::myself::OwnIdentity;
 use hedgerow_core::trust::record::{Admission, Leave};
 use hedgerow_core::trust::ticket::{Credential, Revocation, Revoked};
 use hedgerow_core::wire::hello::Hello;
@@ -93,8 +93,8 @@ fn assert_not_forged<T: Signable>(data: &[u8], genuine: &Signed<T>, signer: &Key
 fn hello(data: &[u8]) {
     let Some(hello) = read::<Hello>(data) else { return };
     let id = SCENE.me.public();
-    let belonging = Belonging::by_ticket(&SCENE.founding, &id);
-    let me = Myself::new(SCENE.config(), belonging, None, Incarnation(0));
+    let belonging = Enrollment::by_ticket(&SCENE.founding, &id);
+    let me = OwnIdentity::new(SCENE.config(), belonging, None, Incarnation(0));
     let peer = SCENE.peer(0);
     if let Ok(accepted) = admission::judge(hello, &peer, &me, &Members::default(), UNIX) {
         assert_eq!(accepted.record.node, peer);

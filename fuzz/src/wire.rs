@@ -16,12 +16,12 @@ use hedgerow_core::state::voters::{KnownVoters, SignedTable, VoterChange};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::wire;
 use hedgerow_core::wire::authority::{
-    App, AppOk, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal, Word,
+    App, AppOk, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal, Clearance,
 };
 use hedgerow_core::wire::copies::Offer;
 use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, JobClaim, Renew, Submit, WantKey};
 use hedgerow_core::wire::gossip::{
-    Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Standing, Summary,
+    Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Liveness, Summary,
 };
 use hedgerow_core::wire::hello::{Refusal, Refused};
 use hedgerow_core::wire::{FRAME_BYTES_MAX, Message};
@@ -196,7 +196,7 @@ fn voter_messages() -> [Message; 5] {
         Signs { version, signature }.into(),
         Handover { term: Term(10), last: version, binds_ms: 1500 }.into(),
         Withdraw { sent: 7, life: Incarnation(3) }.into(),
-        Withdrawal { sent: 7, word: Word::Wait }.into(),
+        Withdrawal { sent: 7, word: Clearance::Wait }.into(),
     ]
 }
 
@@ -218,7 +218,7 @@ fn service_messages() -> [Message; 5] {
 pub(crate) fn messages() -> Vec<Message> {
     let instance = || Instance { service: service(0), ordinal: 0 };
     let (me, peer) = (SCENE.me.public(), SCENE.peer(1));
-    let entry = Entry { node: peer, incarnation: Incarnation(9), standing: Standing::Up };
+    let entry = Entry { node: peer, incarnation: Incarnation(9), standing: Liveness::Up };
     let facts = vec![
         Fact::Joined(Box::new(SCENE.joined(1))),
         Fact::Alive(Box::new(SCENE.record(0, 7))),

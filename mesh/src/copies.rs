@@ -15,7 +15,7 @@
 
 pub(crate) mod aside;
 pub(crate) mod capture;
-pub(crate) mod efforts;
+pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;
 pub(crate) mod log;
@@ -50,7 +50,7 @@ use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
-use self::efforts::Compression;
+use self::compression::Compression;
 use self::fetch::{FetchError, Fetcher, Job};
 use self::folder::preserve::Superseded;
 use self::log::{Feeds, Inboxes};

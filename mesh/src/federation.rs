@@ -69,9 +69,12 @@ pub(crate) struct Shared {
 }
 
 /// The full id of a mesh, as in JSON. The `Display` form is so short that another cluster could forge it.
-pub fn whole_id(mesh: MeshId) -> String {
+pub fn full_id(mesh: MeshId) -> String {
     PublicKey(mesh.0).to_string()
 }
+
+#[doc(hidden)]
+pub use self::full_id as whole_id;
 
 impl Federation {
     /// Starts the second node of `board`, on the current tokio runtime.

@@ -81,7 +81,7 @@ pub use self::rollback::Pulled;
 pub use self::routing::weights_by_hand;
 pub use self::run::{ImageService, Run, Source, Started};
 #[doc(hidden)]
-pub use self::states::{GivenState, OpenPart, Part, Restored, StateAt, StateReader};
+pub use self::states::{InitialState, OpenPart, Part, Restored, StateAt, StateReader};
 pub use self::syntax::nearest;
 pub use self::syntax::{Mistake, decode};
 pub use crate::board::operator::Operator;
@@ -91,6 +91,9 @@ pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_core::service::order::Pace;
 pub use hedgerow_core::service::routing::{Policy, Steering};
 pub use hedgerow_images::Registries;
+
+#[doc(hidden)]
+pub use self::InitialState as GivenState;
 
 /// The polling interval for the state of an instance.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

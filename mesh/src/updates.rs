@@ -24,7 +24,7 @@ use std::sync::{Arc, mpsc as sync};
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_network::swarm::{BulkStream, Swarm};
-use hedgerow_updates::federation::Cargo;
+use hedgerow_updates::federation::Inventory;
 use hedgerow_updates::{Id, Status};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
@@ -75,7 +75,7 @@ enum Event {
     Request(Request, oneshot::Sender<Result<Status, Refusal>>),
     Done(String, Result<(), tasks::StepError>),
     #[cfg_attr(not(feature = "control"), expect(dead_code, reason = "there is no federation"))]
-    Gateway(GatewayCall, oneshot::Sender<Cargo>),
+    Gateway(GatewayCall, oneshot::Sender<Inventory>),
     Stop,
 }
 
@@ -115,7 +115,7 @@ impl Handle {
 
     /// None: the updater is busy or broken.
     #[cfg(feature = "control")]
-    pub(crate) async fn exchange(&self, call: GatewayCall) -> Option<Cargo> {
+    pub(crate) async fn exchange(&self, call: GatewayCall) -> Option<Inventory> {
         let (reply, answer) = oneshot::channel();
         self.events.try_send(Event::Gateway(call, reply)).ok()?;
         answer.await.ok()

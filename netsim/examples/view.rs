@@ -18,7 +18,7 @@ use anyhow::{Context, Result};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Effect, Event, InstanceView, Reply, StatusView};
 use hedgerow_core::words;
-use hedgerow_netsim::observe::{Observation, Watcher, What};
+use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::replay::Replay;
 use hedgerow_netsim::scenario;
@@ -42,7 +42,7 @@ struct Viewer(Rc<RefCell<View>>);
 
 impl Watcher for Viewer {
     fn see(&mut self, seen: &Observation<'_>) {
-        let (BOARD, What::Effect(effect)) = (seen.board, seen.what) else { return };
+        let (BOARD, SimEvent::Effect(effect)) = (seen.board, seen.what) else { return };
         let mut view = self.0.borrow_mut();
         match effect {
             Effect::Reply { reply, .. } => match words::reply(reply.clone()) {

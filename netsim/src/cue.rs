@@ -20,7 +20,7 @@ use hedgerow_core::interface::journal::Record;
 use hedgerow_core::wire::failover::Claimed;
 use hedgerow_core::wire::{MESSAGE_NAMES, Message};
 
-use crate::observe::{Observation, What};
+use crate::observe::{Observation, SimEvent};
 use crate::queue::BoardIndex;
 use crate::scenario::nearest;
 use crate::service::ServiceEvent;
@@ -64,14 +64,14 @@ impl Cue {
             (Act::Writes(name), what) => {
                 what.record().is_some_and(|(_, r)| record_name(r) == *name)
             }
-            (Act::Sends(name), What::Sent(Effect::Send { message, .. }, _)) => {
+            (Act::Sends(name), SimEvent::Sent(Effect::Send { message, .. }, _)) => {
                 is_called(message, name)
             }
-            (Act::Gets(name), What::Received(Input::Received { message, .. }, _)) => {
+            (Act::Gets(name), SimEvent::Received(Input::Received { message, .. }, _)) => {
                 is_called(message, name)
             }
-            (Act::Begins(name), What::Service(ServiceEvent::Begins { instance, .. }))
-            | (Act::Ends(name), What::Service(ServiceEvent::Ends { instance, .. })) => {
+            (Act::Begins(name), SimEvent::Service(ServiceEvent::Begins { instance, .. }))
+            | (Act::Ends(name), SimEvent::Service(ServiceEvent::Ends { instance, .. })) => {
                 instance.to_string() == *name
             }
             _ => false,

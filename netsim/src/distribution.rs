@@ -14,7 +14,7 @@ use crate::time::{MILLI, Nanos};
 /// The distribution of message delays.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LinkLaw {
+pub enum LinkModel {
     /// Boards in different homes, connected by the internet.
     #[default]
     Wan,
@@ -22,7 +22,10 @@ pub enum LinkLaw {
     Lan,
 }
 
-impl LinkLaw {
+#[doc(hidden)]
+pub use self::LinkModel as LinkLaw;
+
+impl LinkModel {
     /// The lease timing that fits this network.
     pub fn preset(self) -> Preset {
         match self {
@@ -132,11 +135,11 @@ mod tests {
 
     #[test]
     fn the_wan_law_has_its_median_and_its_mean() {
-        let mut distances: Vec<Nanos> = (0..2001).map(|n| LinkLaw::Wan.distance(1, n)).collect();
+        let mut distances: Vec<Nanos> = (0..2001).map(|n| LinkModel::Wan.distance(1, n)).collect();
         distances.sort_unstable();
         assert!((14 * MILLI..16 * MILLI).contains(&distances[1000]), "{}", distances[1000]);
         let mut rng = Stream::new(1, Purpose::Delay, 0, 0);
-        let sum: Nanos = (0..10_000).map(|_| LinkLaw::Wan.jitter(rng.bits())).sum();
+        let sum: Nanos = (0..10_000).map(|_| LinkModel::Wan.jitter(rng.bits())).sum();
         let mean = sum / 10_000;
         assert!((48 * MILLI / 10..52 * MILLI / 10).contains(&mean), "{mean}");
     }

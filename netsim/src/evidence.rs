@@ -29,7 +29,7 @@ pub struct Evidence {
     /// The identity of each board now.
     pub ids: Vec<NodeId>,
     /// Boards that were suspected or declared down while their process existed.
-    pub blamed: Vec<Blame>,
+    pub blamed: Vec<Suspicion>,
     /// All boards that consider themselves master.
     pub masters: Vec<Master>,
     /// The real state of every instance of the plan, by its name.
@@ -131,7 +131,7 @@ pub struct Master {
 
 /// A report that a board with an existing process was suspected or declared down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Blame {
+pub struct Suspicion {
     /// The board that reported it.
     pub by: BoardIndex,
     /// The board that was suspected or declared down.
@@ -141,6 +141,9 @@ pub struct Blame {
     /// True if the board ran without a pause, and packets passed between the two.
     pub falsely: bool,
 }
+
+#[doc(hidden)]
+pub use self::Suspicion as Blame;
 
 impl Evidence {
     /// Groups of running members that know no present identity of a board in another group.
@@ -167,11 +170,11 @@ impl Evidence {
         islands
     }
 
-    pub(crate) fn none_blamed(&self, is_blamed: impl Fn(&Blame) -> bool) -> Result<(), String> {
+    pub(crate) fn none_blamed(&self, is_blamed: impl Fn(&Suspicion) -> bool) -> Result<(), String> {
         match self.blamed.iter().find(|blame| is_blamed(blame)) {
             None => Ok(()),
-            Some(Blame { by, who, down: true, .. }) => Err(format!("n{by} declared n{who} down")),
-            Some(Blame { by, who, .. }) => Err(format!("n{by} suspected n{who}")),
+            Some(Suspicion { by, who, down: true, .. }) => Err(format!("n{by} declared n{who} down")),
+            Some(Suspicion { by, who, .. }) => Err(format!("n{by} suspected n{who}")),
         }
     }
 

@@ -22,7 +22,7 @@ use self::conditions::LinkConditions;
 use self::datagram::Datagrams;
 use self::memory::Memory;
 use self::nat::Nats;
-use crate::distribution::LinkLaw;
+use crate::distribution::LinkModel;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
 use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};
@@ -43,7 +43,7 @@ const LOSSES_MAX: u64 = 8;
 #[derive(Debug)]
 pub struct Net {
     seed: u64,
-    distribution: LinkLaw,
+    distribution: LinkModel,
     /// Percentage of segments that are lost at present.
     pub loss_percent: u64,
     /// Segments lost so far.
@@ -139,7 +139,7 @@ pub enum Arrival {
 
 impl Net {
     /// A network of `boards` boards without cuts.
-    pub fn new(seed: u64, distribution: LinkLaw, loss_percent: u64, boards: usize) -> Self {
+    pub fn new(seed: u64, distribution: LinkModel, loss_percent: u64, boards: usize) -> Self {
         Self {
             seed,
             distribution,
@@ -507,7 +507,7 @@ mod tests {
     }
 
     fn net(loss: u64) -> (Net, ConnIndex, Queue) {
-        let mut net = Net::new(3, LinkLaw::Wan, loss, 2);
+        let mut net = Net::new(3, LinkModel::Wan, loss, 2);
         net.powered = vec![true; 2];
         let [a, b] = nodes();
         let conn = net.connect(a, b, None);

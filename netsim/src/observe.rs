@@ -28,12 +28,12 @@ pub struct Observation<'a> {
     /// The board; for a fault, the first board that the fault names.
     pub board: BoardIndex,
     /// What happened.
-    pub what: What<'a>,
+    pub what: SimEvent<'a>,
 }
 
 /// What happened at a board.
 #[derive(Clone, Copy, Debug)]
-pub enum What<'a> {
+pub enum SimEvent<'a> {
     /// A process starts with the content of its journal.
     Boot(Boot<'a>),
     /// A process has ended.
@@ -76,6 +76,9 @@ pub enum What<'a> {
     Service(&'a ServiceEvent),
 }
 
+#[doc(hidden)]
+pub use self::SimEvent as What;
+
 /// What a process starts with.
 #[derive(Clone, Copy, Debug)]
 pub struct Boot<'a> {
@@ -104,7 +107,9 @@ pub struct Belief {
 /// Kinds of observation, as bits.
 pub mod kind {
     /// Starts and ends of processes, pauses, lost disks, restored journals.
-    pub const LIFE: u16 = 1;
+    pub const LIFECYCLE: u16 = 1;
+    #[doc(hidden)]
+    pub use self::LIFECYCLE as LIFE;
     /// Inputs that are not messages.
     pub const INPUT: u16 = 2;
     /// Received messages.
@@ -125,7 +130,7 @@ pub mod kind {
     pub const SERVICE: u16 = 512;
 }
 
-impl What<'_> {
+impl SimEvent<'_> {
     /// The bit of this observation in [`kind`].
     pub fn kind(&self) -> u16 {
         match self {
@@ -133,7 +138,7 @@ impl What<'_> {
             | Self::Gone { .. }
             | Self::DiskLost
             | Self::SetBack
-            | Self::Paused(_) => kind::LIFE,
+            | Self::Paused(_) => kind::LIFECYCLE,
             Self::Input(_) => kind::INPUT,
             Self::Received(..) => kind::RECEIVED,
             Self::Effect(_) => kind::EFFECT,
@@ -255,7 +260,7 @@ impl Watch {
     }
 
     /// Shows one observation to the trace, the invariants and the watcher.
-    pub fn see(&mut self, at: Nanos, board: BoardIndex, what: What<'_>) {
+    pub fn see(&mut self, at: Nanos, board: BoardIndex, what: SimEvent<'_>) {
         let seen = Observation { at, board, what };
         self.trace.add(&seen);
         if let Some(watcher) = &mut self.watcher {

@@ -8,7 +8,7 @@ use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::MembershipTiming;
 use hedgerow_core::service::order::Instance;
 
-use crate::distribution::LinkLaw;
+use crate::distribution::LinkModel;
 use crate::expect::Expect;
 use crate::faults::{Fault, Timed};
 use crate::hardware::Hardware;
@@ -48,7 +48,7 @@ pub struct Plan {
     /// The boards that differ from [`Hardware::usual`].
     pub hardware: BTreeMap<BoardIndex, Hardware>,
     /// How long messages take.
-    pub link: LinkLaw,
+    pub link: LinkModel,
     /// Percentage of segments that are lost, unless a fault sets another one.
     pub loss_percent: u8,
     /// The transport of the nodes' messages.
@@ -117,7 +117,7 @@ impl Plan {
             relays: BTreeSet::new(),
             older: BTreeSet::new(),
             hardware: BTreeMap::new(),
-            link: LinkLaw::Wan,
+            link: LinkModel::Wan,
             loss_percent: 0,
             carrier: Carrier::Streams,
             bursts: None,

@@ -1,6 +1,6 @@
 //! Programs: real code that runs on boards in place of simulated services.
 //!
-//! The simulator tells a program what happens to it and when. The program returns its actions as [`Deed`]s. Without
+//! The simulator tells a program what happens to it and when. The program returns its actions as [`ProgramAction`]s. Without
 //! [`Programs`] every service is a simulated one. The module `hosted`, behind the feature of that name, implements this
 //! trait for services that implement `hedgerow::hosted::Hosted`.
 
@@ -12,13 +12,13 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::time::{Clock, Nanos};
 
 /// The context of a call to a program: its board and the time.
 #[derive(Clone, Copy, Debug)]
-pub struct Spot {
+pub struct BoardTime {
     /// The board.
     pub board: BoardIndex,
     /// True time.
@@ -26,6 +26,9 @@ pub struct Spot {
     /// The board's clock.
     pub clock: Clock,
 }
+
+#[doc(hidden)]
+pub use self::BoardTime as Spot;
 
 /// The state that a program starts with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,17 +62,20 @@ pub struct Act {
     /// The instance.
     pub instance: Instance,
     /// The action.
-    pub deed: Deed,
+    pub deed: ProgramAction,
 }
 
 /// An action of a program, see [`Act`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Deed {
+pub enum ProgramAction {
     /// The program asks to commit all its writes so far. The commit ID is unique among all programs of a simulation.
     Commits(u64),
     /// The program has ended by itself.
     Ends(Result<(), String>),
 }
+
+#[doc(hidden)]
+pub use self::ProgramAction as Deed;
 
 /// All programs of one simulation. At most one program of each instance runs on a board.
 pub trait Programs {
@@ -85,7 +91,7 @@ pub trait Programs {
     /// Says why the program cannot be started.
     fn begin(
         &mut self,
-        spot: Spot,
+        board_time: BoardTime,
         instance: &Instance,
         lease: Right,
         origin: Origin,
@@ -95,7 +101,7 @@ pub trait Programs {
     fn extend(&mut self, board: BoardIndex, instance: &Instance, until: Time);
 
     /// Tells a program to end. Returns true if it runs.
-    fn fence(&mut self, spot: Spot, instance: &Instance) -> bool;
+    fn fence(&mut self, board_time: BoardTime, instance: &Instance) -> bool;
 
     /// Resumes a frozen program.
     fn go_on(&mut self, board: BoardIndex, instance: &Instance);
@@ -107,7 +113,7 @@ pub trait Programs {
     /// Says why nothing was captured.
     fn checkpoint(
         &mut self,
-        spot: Spot,
+        board_time: BoardTime,
         instance: &Instance,
         id: CheckpointId,
         stays_frozen: bool,
@@ -124,10 +130,10 @@ pub trait Programs {
 
     /// Ends a program at once. Returns `None` if it did not run, and otherwise whether its last state was
     /// just written into its folder.
-    fn end(&mut self, spot: Spot, instance: &Instance) -> Option<bool>;
+    fn end(&mut self, board_time: BoardTime, instance: &Instance) -> Option<bool>;
 
     /// Shows an observation to the programs.
-    fn see(&mut self, board: BoardIndex, what: &What<'_>);
+    fn see(&mut self, board: BoardIndex, what: &SimEvent<'_>);
 
     /// Runs all programs from the true time `now` to `to`, or until one of them acts. `clock` returns the
     /// clocks of boards whose processes are not paused.

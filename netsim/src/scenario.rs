@@ -36,7 +36,7 @@ use toml::{Spanned, Table, Value};
 use self::entries::{BoardEntry, ServiceEntry, add_boards, add_services};
 pub use self::write::{entry_text, line, text};
 use crate::cue::Cue;
-use crate::distribution::LinkLaw;
+use crate::distribution::LinkModel;
 use crate::expect::Expect;
 use crate::faults::{Fault, LOSS_PERCENT_MAX, Timed};
 use crate::plan::Plan;
@@ -55,7 +55,7 @@ struct File {
     #[serde(default)]
     seed: u64,
     #[serde(default)]
-    link: LinkLaw,
+    link: LinkModel,
     #[serde(default)]
     states: States,
     preset: Option<Spanned<String>>,

@@ -11,7 +11,7 @@ use hedgerow_core::service::order::Instance;
 
 use crate::event_names;
 use crate::invariant::lineage::{Lineage, Written};
-use crate::observe::{Observation, What};
+use crate::observe::{Observation, SimEvent};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 use crate::time::{Nanos, Seconds};
@@ -133,17 +133,17 @@ impl StatsCollector {
 
     pub(crate) fn on(&mut self, seen: &Observation<'_>) {
         match seen.what {
-            What::Belief(Some(belief)) => self.on_elected(seen.board, belief.term),
-            What::Effect(Effect::Event(event)) => self.event(event),
-            What::Service(event) => self.service(seen.at, seen.board, event),
-            What::Effect(Effect::Persist {
+            SimEvent::Belief(Some(belief)) => self.on_elected(seen.board, belief.term),
+            SimEvent::Effect(Effect::Event(event)) => self.event(event),
+            SimEvent::Service(event) => self.service(seen.at, seen.board, event),
+            SimEvent::Effect(Effect::Persist {
                 record: Record::Released { instance, epoch, .. },
                 ..
             }) => {
                 self.released.insert((instance.clone(), epoch.0));
             }
-            What::Boot(_) | What::DiskLost | What::Effect(Effect::Persist { .. }) => {
-                if let What::Boot(boot) = seen.what {
+            SimEvent::Boot(_) | SimEvent::DiskLost | SimEvent::Effect(Effect::Persist { .. }) => {
+                if let SimEvent::Boot(boot) = seen.what {
                     self.stats.restarts += u64::from(boot.life > 1);
                 }
                 if let Written::New(version) = self.lineage.on(seen) {

@@ -42,7 +42,7 @@ mod scaling;
 mod services;
 mod shutdowns;
 
-use crate::distribution::LinkLaw;
+use crate::distribution::LinkModel;
 use crate::faults::{Fault, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
@@ -163,7 +163,7 @@ pub(crate) fn plan_with(seed: u64, boards: BoardIndex, family: Schedule, places:
     let boards = if family == Schedule::Power { boards.max(5) } else { boards };
     let mut plan = Plan::calm(seed, boards, 0);
     plan.name = format!("swarm {seed}");
-    plan.link = if options.percent(20) { LinkLaw::Lan } else { LinkLaw::Wan };
+    plan.link = if options.percent(20) { LinkModel::Lan } else { LinkModel::Wan };
     plan.preset = plan.link.preset();
     plan.loss_percent = options.pick(&[0, 0, 5, 20]);
     plan.ppm_max = options.pick(&[50, PPM_MAX]);

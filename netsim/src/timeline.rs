@@ -13,7 +13,7 @@ use hedgerow_core::state::table::{Row, Version};
 use hedgerow_core::wire::Message;
 use hedgerow_core::wire::copies::{Offer, Stored};
 
-use crate::observe::{Finding, Observation, Watcher, What};
+use crate::observe::{Finding, Observation, Watcher, SimEvent};
 use crate::queue::BoardIndex;
 use crate::service::{Point, ServiceEvent};
 use crate::time::{Nanos, Seconds};
@@ -53,7 +53,7 @@ impl Watcher for Timeline {
     fn see(&mut self, seen: &Observation<'_>) {
         let Some(text) = self.words.text(&seen.what) else { return };
         let who = match seen.what {
-            What::Fault(..) | What::Healed => "*".to_owned(),
+            SimEvent::Fault(..) | SimEvent::Healed => "*".to_owned(),
             _ => format!("n{}", seen.board),
         };
         self.line(seen.at, &who, &text);
@@ -88,38 +88,38 @@ impl Words {
     }
 
     /// The description of an observation. `None`: it is routine, and not everything was asked for.
-    pub fn text(&self, what: &What<'_>) -> Option<String> {
+    pub fn text(&self, what: &SimEvent<'_>) -> Option<String> {
         Some(match what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 let known = boot.durable.members.len();
                 format!("boots as process {}, knows {known} members from its journal", boot.life)
             }
-            What::Gone { how } => format!("has ended: {how}"),
-            What::DiskLost => "its disk is lost".to_owned(),
-            What::SetBack => "an old journal was put back".to_owned(),
-            What::Paused(true) => "is paused".to_owned(),
-            What::Paused(false) => "continues".to_owned(),
-            What::Input(input) => self.input(input)?,
-            What::Received(Input::Received { from, message }, _) => {
+            SimEvent::Gone { how } => format!("has ended: {how}"),
+            SimEvent::DiskLost => "its disk is lost".to_owned(),
+            SimEvent::SetBack => "an old journal was put back".to_owned(),
+            SimEvent::Paused(true) => "is paused".to_owned(),
+            SimEvent::Paused(false) => "continues".to_owned(),
+            SimEvent::Input(input) => self.input(input)?,
+            SimEvent::Received(Input::Received { from, message }, _) => {
                 self.message(message, "<-", from)?
             }
-            What::Sent(Effect::Send { to, message }, _) => self.message(message, "->", to)?,
-            What::Effect(effect) => self.effect(effect)?,
-            What::Fault(fault, true) => format!("fault begins: {fault:?}"),
-            What::Fault(fault, false) => format!("fault ends: {fault:?}"),
-            What::Healed => "all faults have ended".to_owned(),
-            What::Service(event) => self.service(event)?,
-            What::Belief(Some(belief)) if self.all => {
+            SimEvent::Sent(Effect::Send { to, message }, _) => self.message(message, "->", to)?,
+            SimEvent::Effect(effect) => self.effect(effect)?,
+            SimEvent::Fault(fault, true) => format!("fault begins: {fault:?}"),
+            SimEvent::Fault(fault, false) => format!("fault ends: {fault:?}"),
+            SimEvent::Healed => "all faults have ended".to_owned(),
+            SimEvent::Service(event) => self.service(event)?,
+            SimEvent::Belief(Some(belief)) if self.all => {
                 format!(
                     "believes that it is master in term {} until {}",
                     belief.term,
                     Seconds(belief.until)
                 )
             }
-            What::Belief(None) => "no longer believes that it is master".to_owned(),
-            What::Belief(Some(_)) => return None,
-            What::Fired | What::Durable(_) | What::Called { .. } => return None,
-            What::Received(..) | What::Sent(..) => return None,
+            SimEvent::Belief(None) => "no longer believes that it is master".to_owned(),
+            SimEvent::Belief(Some(_)) => return None,
+            SimEvent::Fired | SimEvent::Durable(_) | SimEvent::Called { .. } => return None,
+            SimEvent::Received(..) | SimEvent::Sent(..) => return None,
         })
     }
 

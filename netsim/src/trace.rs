@@ -7,7 +7,7 @@ use hedgerow_core::base::codec;
 use hedgerow_core::interface::io::{Effect, Event, Input, Reply};
 use hedgerow_core::interface::reason::Reason;
 
-use crate::observe::{Observation, What};
+use crate::observe::{Observation, SimEvent};
 
 /// The hash of the run so far.
 #[derive(Debug, Default)]
@@ -17,23 +17,23 @@ impl Trace {
     /// Adds one observation.
     pub fn add(&mut self, seen: &Observation<'_>) {
         let tag: u8 = match seen.what {
-            What::Boot(_) => 1,
-            What::Gone { .. } => 2,
-            What::DiskLost => 3,
-            What::Paused(_) => 4,
-            What::Input(_) => 5,
-            What::Received(..) => 6,
-            What::Fired => 7,
-            What::Effect(_) => 8,
-            What::Sent(..) => 9,
-            What::Durable(_) => 10,
-            What::Fault(..) => 11,
-            What::Healed => 12,
-            What::Belief(_) => 13,
-            What::Service(_) => 14,
-            What::SetBack => 15,
+            SimEvent::Boot(_) => 1,
+            SimEvent::Gone { .. } => 2,
+            SimEvent::DiskLost => 3,
+            SimEvent::Paused(_) => 4,
+            SimEvent::Input(_) => 5,
+            SimEvent::Received(..) => 6,
+            SimEvent::Fired => 7,
+            SimEvent::Effect(_) => 8,
+            SimEvent::Sent(..) => 9,
+            SimEvent::Durable(_) => 10,
+            SimEvent::Fault(..) => 11,
+            SimEvent::Healed => 12,
+            SimEvent::Belief(_) => 13,
+            SimEvent::Service(_) => 14,
+            SimEvent::SetBack => 15,
             // The effects of the call are hashed already.
-            What::Called { .. } => return,
+            SimEvent::Called { .. } => return,
         };
         let mut head = [0; 11];
         head[..8].copy_from_slice(&seen.at.to_le_bytes());
@@ -41,29 +41,29 @@ impl Trace {
         head[10] = tag;
         self.0.update(&head);
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.0.update(&boot.node.0).update(&boot.life.to_le_bytes());
                 self.0.update(&boot.durable.incarnation.0.to_le_bytes());
             }
-            What::Input(input) => self.input(input),
+            SimEvent::Input(input) => self.input(input),
             // The content was hashed when the message was sent.
-            What::Received(Input::Received { from, .. }, frame) => {
+            SimEvent::Received(Input::Received { from, .. }, frame) => {
                 self.0.update(&from.0[..8]).update(&(frame.len() as u32).to_le_bytes());
             }
-            What::Effect(effect) => self.effect(effect),
-            What::Sent(Effect::Send { to, .. }, frame) => {
+            SimEvent::Effect(effect) => self.effect(effect),
+            SimEvent::Sent(Effect::Send { to, .. }, frame) => {
                 self.0.update(&to.0[..8]).update(frame);
             }
-            What::Durable(op) => self.number(op.0),
-            What::Belief(Some(belief)) => {
+            SimEvent::Durable(op) => self.number(op.0),
+            SimEvent::Belief(Some(belief)) => {
                 self.number(belief.term);
                 self.number(belief.until);
             }
-            What::Paused(on) => self.number(u64::from(on)),
-            What::Fault(fault, began) => {
+            SimEvent::Paused(on) => self.number(u64::from(on)),
+            SimEvent::Fault(fault, began) => {
                 self.0.update(fault.name().as_bytes()).update(&[u8::from(began)]);
             }
-            What::Service(event) => self.tagged(b"service", format!("{event:?}").as_bytes()),
+            SimEvent::Service(event) => self.tagged(b"service", format!("{event:?}").as_bytes()),
             _ => {}
         }
     }

@@ -51,11 +51,11 @@ use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::state::specs::SpecHash;
 
 use crate::board::{Board, Operator};
-use crate::evidence::{Blame, ServiceRecord};
+use crate::evidence::{Suspicion, ServiceRecord};
 use crate::faults::{Fault, Sort, Timed};
 use crate::ledger::Demand;
 use crate::net::{Arrival, Load, Net};
-use crate::observe::{Observation, Watch, Watcher, What};
+use crate::observe::{Observation, Watch, Watcher, SimEvent};
 use crate::plan::{Outcome, Plan};
 use crate::program::Programs;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
@@ -125,7 +125,7 @@ pub struct World {
     /// Forced recoveries of the mesh that were executed.
     recovered: BTreeSet<u32>,
     /// Boards that were suspected or declared down while their process existed.
-    blamed: Vec<Blame>,
+    blamed: Vec<Suspicion>,
     /// The time from which the mesh could converge, after the operator's last action.
     settling_since: Option<Nanos>,
     settled_after: Option<Nanos>,
@@ -228,7 +228,7 @@ impl World {
             self.prefill();
         }
         for service in self.plan.services.clone() {
-            self.queue_order(service.at, &service.name, operator::What::Run, service.board, None);
+            self.queue_order(service.at, &service.name, operator::SimEvent::Run, service.board, None);
         }
         if self.plan.services.iter().any(|it| it.placing.scale.is_some()) {
             self.later(0, Task::Scale);
@@ -378,8 +378,8 @@ impl World {
         }
     }
 
-    fn see(&mut self, board: BoardIndex, what: What<'_>) {
-        if let What::Service(event) = what {
+    fn see(&mut self, board: BoardIndex, what: SimEvent<'_>) {
+        if let SimEvent::Service(event) = what {
             self.record_service(board, event);
         }
         if let Some(programs) = &mut self.programs {

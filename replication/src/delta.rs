@@ -77,7 +77,10 @@ pub use self::frame::FRAME_BYTES_MAX;
 pub use self::head::{HEAD_BYTES_MAX, Head};
 pub use self::index::{INDEX_BYTES_MAX, Index};
 pub use self::receive::DeltaReceiver;
-pub use self::steps::Makeup;
+pub use self::steps::DeltaStats;
+
+#[doc(hidden)]
+pub use self::DeltaStats as Makeup;
 use crate::chunk::ChunkSource;
 use crate::manifest::SealedManifest;
 

@@ -26,7 +26,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use hedgerow_core::service::containers::is_inside;
 use hedgerow_core::service::networks::{Protocol, hash};
-use hedgerow_network::publish::supervisor_socket::{Call, Visit};
+use hedgerow_network::publish::supervisor_socket::{Call, NeighbourCall};
 use ipnet::Ipv4Net;
 use socket2::{Domain, Socket, Type};
 
@@ -166,7 +166,7 @@ impl Router {
                     .and_then(|it| self.source_address(it.from.ip()));
                 (from.unwrap_or(net.gateway), (ip, port))
             }
-            Call::Visit(Visit { from_instance, from_member, network, member, port }) => {
+            Call::Visit(NeighbourCall { from_instance, from_member, network, member, port }) => {
                 let host = self.layout.hosts.iter().find(|it| it.member.name == *member);
                 let ip = host.and_then(|host| self.layout.address_in(host, network));
                 let ip = ip.ok_or(io::ErrorKind::PermissionDenied)?;

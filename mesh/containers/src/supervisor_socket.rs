@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_network::publish::supervisor_socket::{
-    ANSWER_MAX, Call, Operation, Outgoing, Request, Seen, SupervisorSocket,
+    ANSWER_MAX, Call, Operation, Outgoing, Request, NeighbourView, SupervisorSocket,
 };
 use serde::Serialize;
 use tokio::net::UnixListener;
@@ -29,7 +29,7 @@ const WAITING_MAX: usize = 256;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The other instances in the networks of the containers. None: no agent has sent them yet.
-pub(super) type Neighbours = watch::Receiver<Option<Vec<Seen>>>;
+pub(super) type Neighbours = watch::Receiver<Option<Vec<NeighbourView>>>;
 
 /// Answers the agent.
 pub(super) struct AgentLink {
@@ -37,7 +37,7 @@ pub(super) struct AgentLink {
     pub(super) router: Arc<Router>,
     /// Whether the containers accept clients.
     is_open: AtomicBool,
-    neighbours: watch::Sender<Option<Vec<Seen>>>,
+    neighbours: watch::Sender<Option<Vec<NeighbourView>>>,
     /// The queue of calls for the agent that has connected last.
     agent: watch::Sender<Option<mpsc::Sender<(Outgoing, OwnedFd)>>>,
 }
@@ -121,10 +121,10 @@ impl AgentLink {
     async fn listen_to(
         &self,
         supervisor_socket: &SupervisorSocket,
-        updates: &watch::Sender<Option<Vec<Seen>>>,
+        updates: &watch::Sender<Option<Vec<NeighbourView>>>,
     ) -> io::Result<()> {
         loop {
-            let (all, _) = supervisor_socket.receive::<Vec<Seen>>().await?;
+            let (all, _) = supervisor_socket.receive::<Vec<NeighbourView>>().await?;
             // Creates all virtual IPs now, because a container with restored memory uses them without a DNS query.
             for (other, member) in
                 all.iter().flat_map(|other| other.members.iter().map(move |it| (other, it)))

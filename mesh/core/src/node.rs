@@ -58,7 +58,7 @@ use crate::state::members::Members;
 use crate::state::specs::{SpecHash, Specs};
 use crate::state::table::{Row, Table};
 use crate::trust::effective_time::EffectiveTime;
-use crate::trust::myself::Myself;
+use crate::trust::myself::OwnIdentity;
 use crate::trust::ticket::{Address, Bootstrap, Revoked};
 
 /// How long a peer is not dialled after a refusal, by this node or by the peer.
@@ -81,8 +81,8 @@ pub const REVOKED: &str = "this board was revoked by the operator";
 /// One node.
 #[derive(Debug)]
 pub struct Node {
-    me: Myself,
-    born: Time,
+    me: OwnIdentity,
+    started_at: Time,
     phase: Phase,
     is_revoked: bool,
     clock: EffectiveTime,
@@ -193,7 +193,7 @@ impl Node {
             }
             Input::Spoilt { instance, states } => {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
-                copies.on_spoilt(&mut ctx, &instance, &states);
+                copies.on_corrupt(&mut ctx, &instance, &states);
             }
             Input::Emptied { instance, state } => {
                 let (_, mut ctx) = self.ctx(now, out);
@@ -317,7 +317,7 @@ impl Node {
     /// When to call [`Node::handle_timeout`] next. None: only after the next input.
     pub fn poll_timeout(&self) -> Option<Timeout> {
         match self.phase {
-            Phase::Fresh => Some(Timeout { at: self.born, reason: "start" }),
+            Phase::Fresh => Some(Timeout { at: self.started_at, reason: "start" }),
             Phase::Running => {
                 let bootstrap = Timeout { at: self.bootstrap_at, reason: "bootstrap" };
                 let parts =

@@ -7,7 +7,7 @@ pub mod hosting;
 pub mod jobs;
 pub mod links;
 pub mod members;
-pub(crate) mod noted;
+pub(crate) mod order_id;
 pub mod power;
 pub mod routes;
 pub mod scales;

@@ -52,18 +52,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::{Keypair, NodeId};
-use hedgerow_core::policy::paths::PathNews;
+use hedgerow_core::policy::paths::PathEvent;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
 #[doc(hidden)]
 pub use self::frame::read_frame;
-pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
+pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, NetworkState, UpnpError};
 use self::peers::{Claim, Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};
 pub use self::transport::memory::cut::Cut;
 pub use self::transport::memory::fresh_address as fresh_memory_address;
+
+#[doc(hidden)]
+pub use self::NetworkState as Seen;
 
 /// Longest frame, in bytes after the length.
 pub(crate) const FRAME_BYTES_MAX: usize = 256 * 1024;
@@ -216,7 +219,7 @@ pub enum SwarmEvent {
     /// An admitted peer has a query about paths. The swarm task answers the query, and does not emit this event.
     Asked { peer: NodeId, stream: BulkStream },
     /// A path event for the core.
-    Paths(PathNews),
+    Paths(PathEvent),
     /// The reachability, the need for relays or the outside addresses in [`Swarm::seen`] have changed.
     Reachability,
     /// The swarm panicked and is gone with all its connections; start a new one. Always the last.

@@ -24,7 +24,7 @@ use self::error::AddressError;
 use self::lan::Link;
 use super::client::{ClientError, Connection};
 use super::handle::ANSWER_WAIT;
-use super::instance::{Beside, Files, InstanceError};
+use super::instance::{Extras, Files, InstanceError};
 use super::lease::{LeaseError, LeaseFile};
 use super::wire::{Notice, Request};
 
@@ -287,7 +287,7 @@ pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
 
 fn keep(dir: &Path) -> Result<(), KeeperError> {
     let files = Files::find(dir)?;
-    let extras = Beside::load(&files)?;
+    let extras = Extras::load(&files)?;
     let lease = LeaseFile::open(&files.lease())?;
     let mut floating = Floating::new(extras.addresses);
     let began = clock::now_ns();

@@ -17,7 +17,7 @@ use rustix::io::retry_on_intr;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, setsid};
 use rustix::thread::move_into_link_name_space;
 
-use super::instance::{Beside, Files, Instance};
+use super::instance::{Extras, Files, Instance};
 use super::tree;
 
 /// `shim --dir FOLDER --check SHIM`: prints why the check has failed. `SHIM` is the process id of the shim.
@@ -36,7 +36,7 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     // agent's group must not reach this process.
     let _ = setsid();
     let files = Files::find(dir)?;
-    let (instance, Beside { owner, health, .. }) = (Instance::load(&files)?, Beside::load(&files)?);
+    let (instance, Extras { owner, health, .. }) = (Instance::load(&files)?, Extras::load(&files)?);
     let Check::Command(args) = health.check else { return Ok(()) };
     // The arguments are not shown: they may have a password.
     let program = args.first().ok_or("the command is empty")?;

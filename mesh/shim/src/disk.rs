@@ -24,7 +24,7 @@ use rustix::net::{SendFlags, send};
 use super::client::{after, ready_before};
 use super::frames::Frames;
 use super::init::{receive, stdin_socket};
-use super::instance::{Beside, Files, replace};
+use super::instance::{Extras, Files, replace};
 use super::logs::{Logs, Stream};
 use super::peers::would_wait;
 
@@ -184,7 +184,7 @@ fn write(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     let files = Files::find(dir).map_err(io::Error::other)?;
-    let containers = Beside::load(&files).unwrap_or_default().containers;
+    let containers = Extras::load(&files).unwrap_or_default().containers;
     // The writer of the earlier shim may still wait for the disk.
     let folder = File::open(files.disk())?;
     flock(&folder, FlockOperation::LockExclusive)?;

@@ -19,7 +19,7 @@ use std::{fs, io};
 use rustix::process::{Pid, setsid};
 
 use super::init::SELF;
-use super::instance::{Beside, Files, Instance, InstanceError};
+use super::instance::{Extras, Files, Instance, InstanceError};
 use super::owner::Owner;
 use super::{cgroup, check, tree, view};
 
@@ -49,7 +49,7 @@ impl Setting {
     /// # Errors
     /// The service does not run.
     pub fn of(files: &Files, other: Option<Owner>) -> Result<Self, InstanceError> {
-        let (instance, owner) = (Instance::load(files)?, other.or(Beside::load(files)?.owner));
+        let (instance, owner) = (Instance::load(files)?, other.or(Extras::load(files)?.owner));
         let env = instance.environment_of(files, owner.as_ref());
         let has_containers = view::runs_containers(&instance.command);
         Ok(Self { folder: instance.folder, env, owner, has_containers })

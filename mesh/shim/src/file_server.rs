@@ -20,7 +20,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::init::SELF;
-use super::instance::{Beside, Files};
+use super::instance::{Extras, Files};
 
 /// The server's socket for the agent, in [`WriteLog::folder`].
 pub const SOCKET: &str = "files.sock";
@@ -98,7 +98,7 @@ pub(crate) fn launch_main(dir: &Path) -> ExitCode {
 /// `shim --dir FOLDER --serve-files`: the server.
 pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-files");
-    let extras = Files::new(dir).and_then(|files| Beside::load(&files)).map_err(io::Error::other);
+    let extras = Files::new(dir).and_then(|files| Extras::load(&files)).map_err(io::Error::other);
     let prepared = extras.and_then(|extras| {
         let log = extras.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(&log.folder)?;

@@ -79,13 +79,13 @@ struct InstanceFile<'a> {
     #[serde(flatten)]
     instance: &'a Instance,
     #[serde(flatten)]
-    extras: &'a Beside,
+    extras: &'a Extras,
 }
 
 /// The extra settings that `instance.json` has in addition to the instance. An agent of release 0.1.0 writes none of
 /// them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Beside {
+pub struct Extras {
     /// The folder that is to be hidden from the service.
     #[serde(default)]
     pub(crate) data: Option<DataFolder>,
@@ -107,6 +107,9 @@ pub struct Beside {
     #[serde(default)]
     pub(crate) log: Option<WriteLog>,
 }
+
+#[doc(hidden)]
+pub use self::Extras as Beside;
 
 /// `on_isolation`: what happens when the lease runs out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -183,14 +186,14 @@ impl Instance {
     /// # Errors
     /// If it is out of range or the folder cannot be written.
     pub fn save(&self, files: &Files) -> Result<(), InstanceError> {
-        self.save_with(files, Beside::default())
+        self.save_with(files, Extras::default())
     }
 
     /// The same, with the extra settings for the shim.
-    pub(crate) fn save_with(&self, files: &Files, extras: Beside) -> Result<(), InstanceError> {
+    pub(crate) fn save_with(&self, files: &Files, extras: Extras) -> Result<(), InstanceError> {
         self.check()?;
         let path = files.instance();
-        let extras = &Beside { disk: files.disk.clone(), ..extras };
+        let extras = &Extras { disk: files.disk.clone(), ..extras };
         let json = serde_json::to_vec_pretty(&InstanceFile { instance: self, extras })
             .map_err(|source| InstanceError::Json { path: path.clone(), source })?;
         replace(&path, &json).map_err(|source| InstanceError::Io { path, source })
@@ -348,7 +351,7 @@ impl Instance {
     }
 }
 
-impl Beside {
+impl Extras {
     /// Reads `instance.json`.
     pub fn load(files: &Files) -> Result<Self, InstanceError> {
         read(files)
@@ -390,7 +393,7 @@ impl Files {
     /// As [`Files::new`]. If there is no valid `instance.json`, all files are in `dir`.
     pub fn find(dir: &Path) -> Result<Self, InstanceError> {
         let files = Self::new(dir)?;
-        let disk = read::<Beside>(&files).ok().and_then(|extras| extras.disk);
+        let disk = read::<Extras>(&files).ok().and_then(|extras| extras.disk);
         Ok(Self { disk, ..files })
     }
 

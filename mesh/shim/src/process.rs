@@ -29,7 +29,7 @@ use super::client::{ClientError, Connection, after, ready_before};
 use super::dry_run::DryRun;
 use super::file_server::WriteLog;
 use super::handle::{ANSWER_WAIT, Handle};
-use super::instance::{Beside, DataFolder, Files, Instance, InstanceError};
+use super::instance::{Extras, DataFolder, Files, Instance, InstanceError};
 use super::owner::Owner;
 use super::program::ProgramLookup;
 use super::scope::Scopes;
@@ -363,14 +363,14 @@ impl Runtime for ProcessRuntime {
         if let Some(earlier) = earlier {
             earlier.remove_runtime_files();
         }
-        let extras = Beside {
+        let extras = Extras {
             data: self.data.clone(),
             owner: self.owner.clone(),
             addresses: self.addresses.clone(),
             health: self.health.clone(),
             containers: self.containers.clone(),
             log: self.log.clone(),
-            ..Beside::default()
+            ..Extras::default()
         };
         instance.save_with(&files, extras)?;
         let name = format!("{}.{}", instance.service, instance.ordinal);

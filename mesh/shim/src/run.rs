@@ -23,7 +23,7 @@ use super::instance::{Files, Instance, InstanceError};
 use super::peers::would_wait;
 use super::tree;
 use super::view::{View, runs_containers};
-use super::wire::{Containment, How};
+use super::wire::{Containment, Termination};
 
 /// The processes of one run.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Run {
     init_reaped: bool,
     released: bool,
     ended: [bool; 4],
-    how: Option<How>,
+    how: Option<Termination>,
 }
 
 /// The file descriptors that can be polled.
@@ -192,8 +192,8 @@ impl Run {
                     self.containment.add(*own);
                     self.service = self.find_service();
                 }
-                Report::Code(code) => self.how = Some(How::Code(*code)),
-                Report::Signal(signal) => self.how = Some(How::Signal(*signal)),
+                Report::Code(code) => self.how = Some(Termination::Code(*code)),
+                Report::Signal(signal) => self.how = Some(Termination::Signal(*signal)),
                 Report::Running | Report::TooLate(_) | Report::Failed(_) => {}
             }
         }
@@ -288,7 +288,7 @@ impl Run {
         self.released
     }
 
-    pub(crate) fn how(&self) -> Option<&How> {
+    pub(crate) fn how(&self) -> Option<&Termination> {
         self.how.as_ref()
     }
 

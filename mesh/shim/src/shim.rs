@@ -27,7 +27,7 @@ use super::logs::{Stream, unix_ms};
 use super::owner::Owner;
 use super::peers::{PeerId, Peers};
 use super::run::{Run, Source};
-use super::wire::{Cause, Exit, How, Notice, Phase, Refusal, Reply};
+use super::wire::{Cause, Exit, Termination, Notice, Phase, Refusal, Reply};
 
 /// The whole state of a shim.
 #[derive(Debug)]
@@ -186,7 +186,7 @@ impl Shim {
     fn on_time(&mut self, now: u64) {
         if self.phase == Phase::Waiting {
             if self.peers.is_empty() && now >= self.abandoned_at {
-                self.finish(now, How::NotStarted("no agent said Start".to_owned()));
+                self.finish(now, Termination::NotStarted("no agent said Start".to_owned()));
             }
             return;
         }
@@ -256,12 +256,12 @@ impl Shim {
             run.reports();
             let outcome = match (run.how(), &self.refusal) {
                 (Some(outcome), _) => outcome.clone(),
-                (None, Some(refusal)) => How::NotStarted(refusal.to_string()),
+                (None, Some(refusal)) => Termination::NotStarted(refusal.to_string()),
                 (None, None) if !run.was_released() => {
-                    How::NotStarted("it ended before it was released".to_owned())
+                    Termination::NotStarted("it ended before it was released".to_owned())
                 }
                 // The init was killed before it could report, and the service died with it.
-                (None, None) => How::Signal(SIGKILL),
+                (None, None) => Termination::Signal(SIGKILL),
             };
             if !matches!(killing.cause, Cause::Itself | Cause::CannotStart) {
                 self.peers.notify(Notice::Killed { took_ns: gone.saturating_sub(killing.began) });
@@ -317,7 +317,7 @@ impl Shim {
         self.file_server = None;
         let now = clock::now_ns();
         if self.phase == Phase::Waiting {
-            return self.finish(now, How::NotStarted("its file server has ended".to_owned()));
+            return self.finish(now, Termination::NotStarted("its file server has ended".to_owned()));
         }
         if self.killing.is_none() {
             let line =
@@ -337,7 +337,7 @@ impl Shim {
 
     /// Called when all processes are dead, or none was ever started. Records the exit status, notifies all agents, and
     /// ends the loop.
-    fn finish(&mut self, now: u64, outcome: How) {
+    fn finish(&mut self, now: u64, outcome: Termination) {
         for (source, stream) in [(Source::Out, Stream::Out), (Source::Err, Stream::Err)] {
             for _ in 0..OUTPUT_READS_AT_END_MAX {
                 self.take_output(source, stream);

@@ -263,7 +263,7 @@ pub enum Notice {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exit {
     /// The exit code or signal of the service's first process.
-    pub how: How,
+    pub how: Termination,
     /// The reason of the end.
     pub cause: Cause,
     /// When everything was confirmed dead, lease clock.
@@ -283,7 +283,7 @@ pub struct Exit {
 /// How the service's process ended: with an exit code, by a signal, or without ever starting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum How {
+pub enum Termination {
     /// It returned this code.
     Code(i32),
     /// It died of this signal.
@@ -291,6 +291,9 @@ pub enum How {
     /// It never ran.
     NotStarted(String),
 }
+
+#[doc(hidden)]
+pub use self::Termination as How;
 
 /// The reason why an instance ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -463,7 +466,7 @@ mod tests {
     #[test]
     fn every_shape_survives_the_round_trip() {
         let exit = Exit {
-            how: How::Signal(9),
+            how: Termination::Signal(9),
             cause: Cause::Fenced,
             at_ns: u64::MAX,
             at_unix_ms: 2,

@@ -24,7 +24,7 @@ use crate::agent::error::Gone;
 use crate::board::commit::build_commit;
 use crate::board::faults;
 #[cfg(feature = "net")]
-use crate::copies::efforts::DeltaView;
+use crate::copies::compression::DeltaView;
 
 /// `GET /v1/status`, `hedgerow status`: the mesh as seen from one board, and what runs in it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

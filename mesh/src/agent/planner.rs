@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::node::Node;
-use hedgerow_core::policy::paths::{METERED_COST, PATHS_WIRE_VERSION, PathNews, RELAYED_COST};
+use hedgerow_core::policy::paths::{METERED_COST, PATHS_WIRE_VERSION, PathEvent, RELAYED_COST};
 use hedgerow_core::trust::record::{NodeRecord, Reachability};
 use hedgerow_network::publish::{Folders, Places, Tunnels};
 use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
@@ -103,7 +103,7 @@ impl Planner {
         };
         [
             Input::Addresses(List::capped(all.iter().map(|address| Text::capped(address)))),
-            Input::Paths(PathNews::Own { reachability: seen.reachability, link_cost }),
+            Input::Paths(PathEvent::Own { reachability: seen.reachability, link_cost }),
         ]
     }
 

@@ -15,7 +15,7 @@ pub use crate::board::facts::{Hardware, outlives_power_cut, temp_dir_on_disk};
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;
 #[cfg(feature = "net")]
-pub use crate::copies::efforts::DeltaView;
+pub use crate::copies::compression::DeltaView;
 
 /// Faults of this board's disk, clock and firewall.
 pub mod faults {

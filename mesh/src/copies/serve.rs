@@ -26,7 +26,7 @@ use hedgerow_sys::clock;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::efforts::Compression;
+use super::compression::Compression;
 use super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_SEGMENTS, Want,
     WireError, halves,

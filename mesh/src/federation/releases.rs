@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::MeshId;
 use hedgerow_replication::vfs::OsVfs;
-use hedgerow_updates::federation::{Cargo, Carried, ClusterRollout, Held, hold};
+use hedgerow_updates::federation::{Inventory, StoredRelease, ClusterRollout, Held, hold};
 use hedgerow_updates::message::Versions;
 use hedgerow_updates::{Status, read_metadata};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::Instant;
 
-use super::{Shared, whole_id};
+use super::{Shared, full_id};
 use crate::board::home::{Home, KeyFile};
 use crate::updates::{FOLDER, Refusal, Request};
 
@@ -25,7 +25,7 @@ pub const NO_REPOSITORY: &str =
 const OTHER_REPOSITORY: &str = "it trusts another repository than the federation does";
 
 /// The input of an import: the metadata, unless the cluster has kept its own, and the contents.
-type LastImport = (Option<Versions>, Vec<Carried>);
+type LastImport = (Option<Versions>, Vec<StoredRelease>);
 
 #[derive(Debug, thiserror::Error)]
 enum ImportError {
@@ -60,7 +60,7 @@ impl Importer {
     pub(super) async fn follow<'a>(
         &mut self,
         shared: &Shared,
-        offered: &Cargo,
+        offered: &Inventory,
         (mesh, own): (MeshId, Status),
         rollouts_of: impl Fn(&str) -> Vec<&'a ClusterRollout>,
     ) -> (Status, String) {
@@ -72,7 +72,7 @@ impl Importer {
         }
         let order = |it: Versions| (it.root, it.timestamp, it.snapshot);
         let is_behind = order(own.metadata) < order(offered.versions);
-        let held = hold(&offered.releases, (&whole_id(mesh), &own), rollouts_of);
+        let held = hold(&offered.releases, (&full_id(mesh), &own), rollouts_of);
         let held = held.filter(|_| is_behind).map(|it| explain(&it, shared));
         let input =
             ((is_behind && held.is_none()).then_some(offered.versions), offered.releases.clone());
@@ -93,7 +93,7 @@ impl Importer {
 }
 
 fn explain(held: &Held, shared: &Shared) -> String {
-    match shared.clusters().iter().find(|it| whole_id(it.mesh) == held.mesh) {
+    match shared.clusters().iter().find(|it| full_id(it.mesh) == held.mesh) {
         Some(canary) if canary.is_up => held.to_string(),
         Some(_) => format!("{held}; that cluster does not answer"),
         None => format!("{held}; that cluster is not in the federation: add the release again"),
@@ -113,7 +113,7 @@ async fn import(shared: &Shared, (metadata, releases): &LastImport) -> Result<St
     } else if !files.contains_key("timestamp.json") {
         return Ok(shared.board.updates().request(Request::Status).await?);
     }
-    let location = |it: &Carried| {
+    let location = |it: &StoredRelease| {
         Some((it.release.content, (shared.folder.join(FOLDER).join(it.file.as_ref()?), 0)))
     };
     let files = files.into_iter().map(|(name, it)| (name, String::from_utf8_lossy(&it).into()));

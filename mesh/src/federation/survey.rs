@@ -8,12 +8,12 @@ use hedgerow_core::base::id::{NodeId, PublicKey};
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ViewState};
 use hedgerow_core::interface::views::{BoardState, LinkState, ServiceState};
 use hedgerow_sys::clock::unix_now;
-use hedgerow_updates::federation::{CLUSTER_REPORT_BYTES_MAX, Cargo, ClusterRollout};
+use hedgerow_updates::federation::{CLUSTER_REPORT_BYTES_MAX, Inventory, ClusterRollout};
 use tokio::time::sleep;
 
 use super::clusters::{self, ClusterProblem, ClusterReport, Report, Summary};
 use super::releases::Importer;
-use super::{Shared, whole_id};
+use super::{Shared, full_id};
 use crate::agent::Status;
 use crate::board::home::{Home, KeyFile};
 use crate::updates::{GatewayCall, Request};
@@ -61,7 +61,7 @@ impl Survey {
         self.read(&offered);
         let rollouts_of = |mesh: &str| {
             let reports = self.reports.values().filter_map(|(_, report)| report.as_ref());
-            let of_mesh = reports.filter(|it| whole_id(it.mesh) == mesh);
+            let of_mesh = reports.filter(|it| full_id(it.mesh) == mesh);
             of_mesh.flat_map(|it| &it.cluster_report.summary.releases).collect()
         };
         let (updates, why_behind) = match updates {
@@ -111,7 +111,7 @@ impl Survey {
         }
     }
 
-    fn read(&mut self, offered: &Cargo) {
+    fn read(&mut self, offered: &Inventory) {
         let mut earlier = std::mem::take(&mut self.reports);
         for (id, text) in &offered.bulletins {
             let gateway = PublicKey(id.0);

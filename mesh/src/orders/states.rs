@@ -12,7 +12,7 @@ use hedgerow_core::trust::remote::Verb;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-pub use self::restore::{GivenState, OpenPart, Restored};
+pub use self::restore::{InitialState, OpenPart, Restored};
 use super::{Channel, Error, Orders, Result};
 pub use crate::remote::blobs::Part;
 use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe};

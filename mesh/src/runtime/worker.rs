@@ -15,8 +15,8 @@ use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::Handle;
-use hedgerow_shim::instance::Beside;
-use hedgerow_shim::wire::{Cause, CommitResult, How, Message, Notice, Reply, Request};
+use hedgerow_shim::instance::Extras;
+use hedgerow_shim::wire::{Cause, CommitResult, Termination, Message, Notice, Reply, Request};
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::{mpsc, oneshot};
 
@@ -131,7 +131,7 @@ impl Thread {
         tasks: &tokio::runtime::Handle,
     ) -> Exit {
         let Watched { ports, target, stop_grace } = watched;
-        let health = Beside::load(handle.files()).unwrap_or_default().health;
+        let health = Extras::load(handle.files()).unwrap_or_default().health;
         let is_frozen = self.shared.is_frozen.clone();
         let checks = Checks::start(tasks, &health, target, is_frozen.clone(), self.wake.clone());
         let stop_grace = stop_grace.max(STOP_GRACE);
@@ -157,7 +157,7 @@ impl Thread {
             }
             match handle.connection().receive() {
                 Ok(Some(Message::Notice(Notice::Exited(exit)))) => {
-                    if exit.cause == Cause::Stopped && matches!(exit.how, How::Signal(SIGKILL)) {
+                    if exit.cause == Cause::Stopped && matches!(exit.how, Termination::Signal(SIGKILL)) {
                         tracing::warn!(
                             "service {} was killed, because it had not ended {stop_grace:?} after its stop signal",
                             self.instance
@@ -337,13 +337,13 @@ fn result_of(outcome: CommitOutcome) -> CommitResult {
     }
 }
 
-pub(super) fn exit_of(how: &How, cause: Cause) -> Exit {
+pub(super) fn exit_of(how: &Termination, cause: Cause) -> Exit {
     match (cause, how) {
         (Cause::Fenced, _) => Exit::Fenced,
         (Cause::Stopped | Cause::Killed, _) => Exit::Stopped,
-        (_, How::Code(code)) => Exit::Code { code: *code },
-        (_, How::Signal(signal)) => Exit::Signal { signal: *signal },
-        (_, How::NotStarted(why)) => Exit::Failed { why: why.clone() },
+        (_, Termination::Code(code)) => Exit::Code { code: *code },
+        (_, Termination::Signal(signal)) => Exit::Signal { signal: *signal },
+        (_, Termination::NotStarted(why)) => Exit::Failed { why: why.clone() },
     }
 }
 

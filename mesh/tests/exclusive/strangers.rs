@@ -58,7 +58,7 @@ async fn attack(attack: &Attack, address: &str) -> Outcome {
         }
     }
     let receive_all = async {
-        while let Some(message) = connection.hear().await {
+        while let Some(message) = connection.receive().await {
             match message {
                 Message::Hello(hello) => outcome.hello = Some(hello),
                 Message::Refused(refused) => outcome.refused = Some(refused.reason),
@@ -229,7 +229,7 @@ impl Fixture {
         let mut connection = Line::dial(&board.key, &self.address).await.unwrap();
         let _stream = connection.write(HELLO, &board.writes[0].1).await.unwrap();
         loop {
-            if let Message::Hello(hello) = connection.hear().await.unwrap() {
+            if let Message::Hello(hello) = connection.receive().await.unwrap() {
                 return hello;
             }
         }

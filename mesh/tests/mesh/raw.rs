@@ -74,7 +74,7 @@ impl Line {
     }
 
     /// Receives the next message of the node. None after the node has closed the connection.
-    pub(crate) async fn hear(&mut self) -> Option<Message> {
+    pub(crate) async fn receive(&mut self) -> Option<Message> {
         let frame = self.inbox.recv().await?;
         Some(wire::decode(&frame).expect("a node writes what a node can read"))
     }
@@ -171,7 +171,7 @@ async fn drive(
 
 /// Accepts the protocols `hello` and control, refuses all others, and reads frames to the end.
 async fn listen(mut stream: SubstreamBox, inbox: mpsc::UnboundedSender<Vec<u8>>) {
-    // An error means that the node closed the connection, which `hear` reports.
+    // An error means that the node closed the connection, which `receive` reports.
     let _result: io::Result<()> = async {
         loop {
             let mut length = [0];

@@ -5,7 +5,7 @@ use hedgerow::workload::handle::Handle;
 use hedgerow::workload::instance::Mode;
 use hedgerow::workload::lease::LeaseFile;
 use hedgerow::workload::process::Runtime;
-use hedgerow::workload::wire::{Cause, Exit, How, Notice, Request};
+use hedgerow::workload::wire::{Cause, Exit, Termination, Notice, Request};
 use rustix::process::Signal;
 
 use crate::support::*;
@@ -34,7 +34,7 @@ fn expiry_kills_all(isolate_pids: bool) {
     let (notices, exit) = notices_until_exit(&mut handle);
     all_end_within(&alive, TIMEOUT);
     assert!(board.alive().is_empty());
-    assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Fenced));
+    assert_eq!((exit.how, exit.cause), (Termination::Signal(9), Cause::Fenced));
     assert_eq!(exit.bound_broken_ns, None);
     assert!((until - KILL_BOUND..until).contains(&exit.at_ns), "{} of {until}", exit.at_ns);
     assert!(notices.contains(&Notice::Fenced { until }), "{notices:?}");

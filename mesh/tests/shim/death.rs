@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow::clock;
 use hedgerow::workload::process::{Found, Runtime};
-use hedgerow::workload::wire::{Cause, How};
+use hedgerow::workload::wire::{Cause, Termination};
 use rustix::process::Signal;
 
 use crate::support::*;
@@ -121,7 +121,7 @@ fn a_service_survives_its_agent_and_the_next_agent_adopts_it() {
     handle.stop(TIMEOUT).unwrap();
     assert_eq!(board.receive(), "term");
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
-    assert_eq!((exit.how, exit.cause), (How::Code(0), Cause::Stopped));
+    assert_eq!((exit.how, exit.cause), (Termination::Code(0), Cause::Stopped));
     hedgerow_testkit::until("the exit is written", || handle.files().exit().exists());
     assert!(matches!(board.adopt(), Found::Ended { exit, .. } if exit.pid == Some(pid)));
 }
@@ -151,7 +151,7 @@ fn a_second_shim_is_refused_while_the_first_one_lives() {
     assert!(again.unwrap_err().to_string().contains("living shim"));
     first.kill().unwrap();
     let exit = first.wait_exit(TIMEOUT).unwrap().unwrap();
-    assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Killed));
+    assert_eq!((exit.how, exit.cause), (Termination::Signal(9), Cause::Killed));
     // At once, while the first shim may still be ending.
     let mut second = board.start("exec sleep 1000");
     assert_ne!(first.shim_pid(), second.shim_pid());

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use hedgerow::clock;
 use hedgerow::workload::process::{Found, ProcessRuntime, Runtime};
-use hedgerow::workload::wire::{Cause, How};
+use hedgerow::workload::wire::{Cause, Termination};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use crate::support::*;
@@ -55,7 +55,7 @@ fn what_an_earlier_agent_keeps_on_the_disk_is_adopted() {
     found.clear();
 
     handle.kill().unwrap();
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, How::Signal(9));
+    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Signal(9));
     let mut handle = runtime.start(&instance, until).unwrap();
     assert_eq!(board.receive(), "again");
     let found = runtime.adopt().unwrap();

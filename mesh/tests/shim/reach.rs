@@ -14,7 +14,7 @@ use hedgerow::workload::client::Connection;
 use hedgerow::workload::handle::ANSWER_WAIT;
 use hedgerow::workload::instance::{DataFolder, Files};
 use hedgerow::workload::process::Runtime;
-use hedgerow::workload::wire::{CommitResult, Containment, How, Reply, Request};
+use hedgerow::workload::wire::{CommitResult, Containment, Termination, Reply, Request};
 use rustix::process::geteuid;
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
@@ -75,7 +75,7 @@ fn reached(hides: bool, isolate_pids: bool) -> (Vec<String>, Containment) {
     handle.committed(commit_id, CommitResult::Unprotected).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
     let log = fs::read_to_string(handle.files().log()).unwrap_or_default();
-    assert_eq!(exit.how, How::Code(0), "{log}");
+    assert_eq!(exit.how, Termination::Code(0), "{log}");
     let printed = fs::read_to_string(home.join("services/svc/state/reached")).unwrap();
     (printed.lines().map(str::to_owned).collect(), containment)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hedgerow::clock;
 use hedgerow::workload::client::ClientError;
 use hedgerow::workload::process::{Runtime, RuntimeError, free_ports};
-use hedgerow::workload::wire::{Cause, How, Phase, Refusal};
+use hedgerow::workload::wire::{Cause, Termination, Phase, Refusal};
 
 use crate::support::*;
 
@@ -31,7 +31,7 @@ fn after_the_deadline_nothing_starts() {
     // The start was refused early, so the same shim can still start the service.
     handle.start(clock::now_ns() + TIMEOUT.as_nanos() as u64).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
-    assert_eq!(exit.how, How::Code(0));
+    assert_eq!(exit.how, Termination::Code(0));
     assert!(
         board.state("ran").exists(),
         "with a lease the service must run: the check above can fail"
@@ -56,7 +56,7 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
                 let asked_in_time = handle.status().is_err();
                 let never_ran = !asked_in_time || {
                     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
-                    matches!(exit.how, How::NotStarted(_))
+                    matches!(exit.how, Termination::NotStarted(_))
                 };
                 stopped_late += u32::from(asked_in_time && never_ran);
                 assert!(!(never_ran && board.state("ran").exists()), "ran with {slack} ns left");
@@ -143,11 +143,11 @@ fn a_process_that_waits_for_its_start_has_executed_nothing_of_the_service() {
 #[test]
 fn the_exit_code_or_the_signal_is_reported_and_kept() {
     for (script, how) in [
-        ("exit 0", How::Code(0)),
-        ("exit 7", How::Code(7)),
-        ("kill -TERM $$", How::Signal(15)),
-        ("kill -SEGV $$", How::Signal(11)),
-        ("kill -KILL $$", How::Signal(9)),
+        ("exit 0", Termination::Code(0)),
+        ("exit 7", Termination::Code(7)),
+        ("kill -TERM $$", Termination::Signal(15)),
+        ("kill -SEGV $$", Termination::Signal(11)),
+        ("kill -KILL $$", Termination::Signal(9)),
     ] {
         let board = Board::new();
         let mut handle = board.start(script);
@@ -164,13 +164,13 @@ fn stop_asks_first_and_kills_after_the_grace() {
     assert_eq!(board.receive(), "up");
     handle.stop(TIMEOUT).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
-    assert_eq!((exit.how, exit.cause), (How::Code(3), Cause::Stopped));
+    assert_eq!((exit.how, exit.cause), (Termination::Code(3), Cause::Stopped));
 
     let mut handle = board.start("trap '' TERM; say up; while :; do sleep 1000; done");
     assert_eq!(board.receive(), "up");
     handle.stop(Duration::from_millis(20)).unwrap();
     let exit = handle.wait_exit(TIMEOUT).unwrap().unwrap();
-    assert_eq!((exit.how, exit.cause), (How::Signal(9), Cause::Stopped));
+    assert_eq!((exit.how, exit.cause), (Termination::Signal(9), Cause::Stopped));
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn the_size_of_the_logs_is_limited() {
     let mut handle = board
         .start("echo first; echo bad >&2; head -c 300000 /dev/zero | tr '\\0' '\\n'; echo last");
     let log = handle.files().log();
-    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, How::Code(0));
+    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Code(0));
     // As long as output is being written, the folder is locked.
     let folder = fs::File::open(handle.files().disk()).unwrap();
     rustix::fs::flock(&folder, rustix::fs::FlockOperation::LockShared).unwrap();

@@ -31,7 +31,7 @@ pub struct Canary {
 /// A release that a gateway stores and forwards: the newest one of a package, channel and processor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Carried {
+pub struct StoredRelease {
     /// The release.
     pub release: Release,
     /// The clusters that go first.
@@ -40,17 +40,23 @@ pub struct Carried {
     pub file: Option<String>,
 }
 
+#[doc(hidden)]
+pub use self::StoredRelease as Carried;
+
 /// The inventory of a gateway's updater.
 #[derive(Clone, Default, Debug)]
 #[non_exhaustive]
-pub struct Cargo {
+pub struct Inventory {
     /// The versions of the metadata.
     pub versions: Versions,
     /// The releases.
-    pub releases: Vec<Carried>,
+    pub releases: Vec<StoredRelease>,
     /// The last cluster report of each member.
     pub bulletins: BTreeMap<Id, Arc<str>>,
 }
+
+#[doc(hidden)]
+pub use self::Inventory as Cargo;
 
 /// One rollout in one cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -135,13 +141,13 @@ impl ClusterRollout {
 
 impl Updater {
     /// The inventory of this gateway.
-    pub fn cargo(&self) -> Cargo {
-        let stored = |release: &Release| Carried {
+    pub fn cargo(&self) -> Inventory {
+        let stored = |release: &Release| StoredRelease {
             release: release.clone(),
             canaries: self.metadata.canaries.get(&release.target()).cloned().unwrap_or_default(),
             file: self.store.complete_file(release.content),
         };
-        Cargo {
+        Inventory {
             versions: self.metadata.versions(),
             releases: self.metadata.newest().map(stored).collect(),
             bulletins: self
@@ -159,7 +165,7 @@ impl Updater {
 /// Metadata is imported all at once, so one blocked release blocks all others. A release that the cluster already knows
 /// blocks nothing, and neither does a rollback from a revoked version.
 pub fn hold<'a>(
-    stored: &[Carried],
+    stored: &[StoredRelease],
     (mesh, own): (&str, &Status),
     rollouts_of: impl Fn(&str) -> Vec<&'a ClusterRollout>,
 ) -> Option<Held> {
@@ -169,9 +175,9 @@ pub fn hold<'a>(
                 && it.version >= new.version
         })
     };
-    let is_canary = |it: &Carried| it.canaries.iter().any(|canary| canary.mesh == mesh);
+    let is_canary = |it: &StoredRelease| it.canaries.iter().any(|canary| canary.mesh == mesh);
     let mut waiting = stored.iter().filter(|it| !is_known(&it.release) && !is_canary(it));
-    waiting.find_map(|Carried { release, canaries, .. }| {
+    waiting.find_map(|StoredRelease { release, canaries, .. }| {
         canaries.iter().find_map(|canary| {
             // The release for a second processor may fit no board of the canary. Then the result of another release of
             // the same push counts instead.
@@ -248,8 +254,8 @@ mod tests {
         let canaries = vec![Canary::new("a".into(), "barn".into())];
         let for_arm = |version| Release { arch: "arm".into(), ..release(version) };
         let stored = [
-            Carried { release: release(2), canaries, file: None },
-            Carried { release: for_arm(3), canaries: Vec::new(), file: None },
+            StoredRelease { release: release(2), canaries, file: None },
+            StoredRelease { release: for_arm(3), canaries: Vec::new(), file: None },
         ];
         let (state, why) = Default::default();
         let known = ReleaseStatus {

@@ -10,7 +10,7 @@ use hedgerow_core::interface::io::{Effect, Event, Input};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_netsim::faults::Fault;
 use hedgerow_netsim::net::datagram::Carrier;
-use hedgerow_netsim::observe::{Observation, Watcher, What};
+use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
 use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::time::Nanos;
@@ -79,23 +79,23 @@ impl Watcher for Recorder {
         let Observation { at, board, what } = *seen;
         let mut ledger = self.ledger.borrow_mut();
         match what {
-            What::Boot(boot) => drop(self.boards.insert(boot.node, board)),
-            What::Gone { .. } => ledger.crash(at, board),
-            What::Input(Input::Connected { .. }) => ledger.linked(board, true),
-            What::Input(Input::Disconnected { .. }) => ledger.linked(board, false),
-            What::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
+            SimEvent::Boot(boot) => drop(self.boards.insert(boot.node, board)),
+            SimEvent::Gone { .. } => ledger.crash(at, board),
+            SimEvent::Input(Input::Connected { .. }) => ledger.linked(board, true),
+            SimEvent::Input(Input::Disconnected { .. }) => ledger.linked(board, false),
+            SimEvent::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
                 let board_of = |node: &NodeId| self.boards.get(node).copied();
                 ledger.voters(table.electorate().iter().filter_map(board_of).collect());
             }
-            What::Sent(Effect::Send { message, .. }, frame) => {
+            SimEvent::Sent(Effect::Send { message, .. }, frame) => {
                 ledger.sent(message.name(), frame.len());
             }
-            What::Effect(Effect::Event(Event::MemberDown { node, incarnation, .. })) => {
+            SimEvent::Effect(Effect::Event(Event::MemberDown { node, incarnation, .. })) => {
                 if let Some(who) = self.boards.get(node) {
                     ledger.down(at, board, *who, *incarnation);
                 }
             }
-            What::Effect(Effect::Event(Event::MemberUp { node, .. })) => {
+            SimEvent::Effect(Effect::Event(Event::MemberUp { node, .. })) => {
                 if let Some(who) = self.boards.get(node) {
                     ledger.up(at, board, *who);
                 }

@@ -12,7 +12,7 @@ use foca::{
     AccumulatingRuntime, Config, Foca, Identity, Member, NoCustomBroadcast, OwnedNotification,
     PostcardCodec, Timer,
 };
-use hedgerow_netsim::distribution::LinkLaw;
+use hedgerow_netsim::distribution::LinkModel;
 use hedgerow_netsim::net::Net;
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::seed::{self, Purpose, Stream};
@@ -98,7 +98,7 @@ impl<N: Name> Cluster<N> {
             let rng = ChaCha8Rng::from_seed(secret);
             Some(Foca::new(N::of(board), preset.config(boards), rng, PostcardCodec))
         };
-        let mut net = Net::new(seed, LinkLaw::Wan, 0, usize::from(boards));
+        let mut net = Net::new(seed, LinkModel::Wan, 0, usize::from(boards));
         net.lose_in_bursts(bursts);
         let mut cluster = Self {
             now: 0,

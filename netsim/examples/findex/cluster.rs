@@ -7,7 +7,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, ensure};
 use hedgerow_core::trust::record::Class;
 use hedgerow_netsim::hardware::Hardware;
-use hedgerow_netsim::observe::{Observation, Watcher, What};
+use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::seed::{Purpose, Stream};
 use hedgerow_netsim::service::ServiceEvent;
@@ -158,7 +158,7 @@ struct Starts(Rc<RefCell<BTreeMap<(String, u16), BoardIndex>>>);
 
 impl Watcher for Starts {
     fn see(&mut self, seen: &Observation<'_>) {
-        if let What::Service(ServiceEvent::Begins { instance, .. }) = seen.what {
+        if let SimEvent::Service(ServiceEvent::Begins { instance, .. }) = seen.what {
             let key = (instance.service.to_string(), instance.ordinal);
             self.0.borrow_mut().insert(key, seen.board);
         }

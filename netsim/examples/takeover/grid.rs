@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hedgerow_core::base::promises::Preset;
 use hedgerow_core::service::spec::{Commit, Fsync};
-use hedgerow_netsim::distribution::LinkLaw;
+use hedgerow_netsim::distribution::LinkModel;
 use hedgerow_netsim::time::{MILLI, Nanos, SECOND};
 
 use crate::cases::ACTIVE_CRASHES;
@@ -47,7 +47,7 @@ impl Setting {
     /// None if the mesh of this seed does not fit, see [`Trial::of`].
     fn line(self, seed: u64) -> Result<Option<String>> {
         let Self { fsync, every, preset } = self;
-        let mut plan = trial::plan(seed, ACTIVE_CRASHES.boards, LinkLaw::Lan, 0);
+        let mut plan = trial::plan(seed, ACTIVE_CRASHES.boards, LinkModel::Lan, 0);
         plan.preset = preset;
         for service in &mut plan.services {
             (service.every, service.commit, service.fsync) = (every, Commit::Async, fsync);

@@ -9,7 +9,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Effect, Event};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::Table;
-use hedgerow_netsim::observe::{Belief, Observation, Watcher, What};
+use hedgerow_netsim::observe::{Belief, Observation, Watcher, SimEvent};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::service::{Point, ServiceEvent, WRITE_INTERVAL};
 use hedgerow_netsim::time::Nanos;
@@ -83,19 +83,19 @@ impl Watcher for Recorder {
         let Observation { at, board, what } = *seen;
         let mut ledger = self.0.borrow_mut();
         match what {
-            What::Belief(belief) => ledger.record_master(at, board, belief),
-            What::Gone { .. } => drop(ledger.claimed_masters.remove(&board)),
-            What::Service(event) => ledger.service(at, board, event),
-            What::Effect(Effect::Capture { freeze: true, .. }) => ledger.end_span(at, board),
-            What::Effect(Effect::Thaw { .. }) => ledger.start_span(at, board),
-            What::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
+            SimEvent::Belief(belief) => ledger.record_master(at, board, belief),
+            SimEvent::Gone { .. } => drop(ledger.claimed_masters.remove(&board)),
+            SimEvent::Service(event) => ledger.service(at, board, event),
+            SimEvent::Effect(Effect::Capture { freeze: true, .. }) => ledger.end_span(at, board),
+            SimEvent::Effect(Effect::Thaw { .. }) => ledger.start_span(at, board),
+            SimEvent::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
                 ledger.record_table(table);
             }
-            What::Effect(Effect::Event(Event::TableChosen { term, number, .. })) => {
+            SimEvent::Effect(Effect::Event(Event::TableChosen { term, number, .. })) => {
                 ledger.committed.push((at, (*term, *number)));
             }
-            What::Sent(_, frame) => ledger.messages.push((at, board, frame.len())),
-            What::Fault(_, true) if ledger.roles_at_fault.is_none() => {
+            SimEvent::Sent(_, frame) => ledger.messages.push((at, board, frame.len())),
+            SimEvent::Fault(_, true) if ledger.roles_at_fault.is_none() => {
                 ledger.roles_at_fault = ledger.roles(at)
             }
             _ => {}

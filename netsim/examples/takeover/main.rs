@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use clap::Parser;
 use hedgerow_netsim::campaign;
-use hedgerow_netsim::distribution::LinkLaw;
+use hedgerow_netsim::distribution::LinkModel;
 use hedgerow_netsim::faults::LOSS_PERCENT_MAX;
 use hedgerow_netsim::observe::Finding;
 use hedgerow_netsim::plan::Plan;
@@ -39,7 +39,7 @@ struct Options {
     runs: usize,
     /// Lease timings, each with its link: lan, wan.
     #[arg(long, value_delimiter = ',', default_value = "lan,wan", value_parser = preset)]
-    preset: Vec<LinkLaw>,
+    preset: Vec<LinkModel>,
     /// Losses from the beginning, per cent.
     #[arg(long, value_delimiter = ',', default_value = "0,5,20")]
     loss: Vec<u8>,
@@ -61,7 +61,7 @@ struct Options {
 struct Cell {
     /// The number of the case.
     number: usize,
-    link: LinkLaw,
+    link: LinkModel,
     loss: u8,
     runs: Vec<Run>,
 }
@@ -124,7 +124,7 @@ fn measure(options: &Options) -> Result<bool> {
 
 impl Options {
     /// All faults of meshes of this size at one preset and loss.
-    fn cells(&self, boards: BoardIndex, link: LinkLaw, loss: u8) -> Result<Vec<Cell>> {
+    fn cells(&self, boards: BoardIndex, link: LinkModel, loss: u8) -> Result<Vec<Cell>> {
         let is_wanted = |case: &Case| {
             case.boards == boards && self.only.as_ref().is_none_or(|only| case.name.contains(only))
         };
@@ -198,10 +198,10 @@ fn seconds(took: Option<Nanos>) -> String {
     took.map_or_else(|| "never".to_owned(), |took| format!("{:.2}", took as f64 / SECOND as f64))
 }
 
-fn preset(name: &str) -> Result<LinkLaw> {
+fn preset(name: &str) -> Result<LinkModel> {
     match name {
-        "lan" => Ok(LinkLaw::Lan),
-        "wan" => Ok(LinkLaw::Wan),
+        "lan" => Ok(LinkModel::Lan),
+        "wan" => Ok(LinkModel::Wan),
         _ => bail!("the presets are lan and wan"),
     }
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use anyhow::{Result, ensure};
 use hedgerow_core::service::spec::{Commit, KeepStates, OnIsolation};
 use hedgerow_netsim::campaign;
-use hedgerow_netsim::distribution::LinkLaw;
+use hedgerow_netsim::distribution::LinkModel;
 use hedgerow_netsim::faults::{Fault, Timed};
 use hedgerow_netsim::observe::Finding;
 use hedgerow_netsim::plan::{Outcome, Plan};
@@ -134,7 +134,7 @@ impl Trial {
 }
 
 /// A mesh with one service. The plan ends at a random moment, at which the faults will begin.
-pub(crate) fn plan(seed: u64, boards: BoardIndex, link: LinkLaw, loss_percent: u8) -> Plan {
+pub(crate) fn plan(seed: u64, boards: BoardIndex, link: LinkModel, loss_percent: u8) -> Plan {
     let mut rng = Stream::new(seed, Purpose::Faults, 0, 0);
     let now = rng.between(SETTLED, SETTLED + 10 * SECOND);
     let mut plan = Plan::calm(seed, boards, now);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::OWN_CHECK;
 use crate::observe::Finding;
-use crate::program::Spot;
+use crate::program::BoardTime;
 use crate::queue::BoardIndex;
 use crate::time::{Nanos, Seconds};
 
@@ -57,7 +57,7 @@ impl<E: fmt::Debug> Log<E> {
         CURRENT.with_borrow_mut(|current| {
             let Some(current) = current else { return };
             let note =
-                Note { at: current.at(), board: current.spot.board, epoch: current.epoch, event };
+                Note { at: current.at(), board: current.board_time.board, epoch: current.epoch, event };
             current.trace.add(&note);
             if !current.trace.is_rerun {
                 self.0.lock().unwrap_or_else(PoisonError::into_inner).push(note);
@@ -114,7 +114,7 @@ impl Trace {
 
 /// The service that runs at this moment.
 pub(super) struct Current {
-    pub(super) spot: Spot,
+    pub(super) board_time: BoardTime,
     pub(super) epoch: u64,
     /// While its runtime runs: a moment on tokio's clock, and the board's clock at that moment.
     pub(super) since: Option<(Instant, Time)>,
@@ -123,9 +123,9 @@ pub(super) struct Current {
 
 impl Current {
     fn at(&self) -> Nanos {
-        let Some((since, local)) = self.since else { return self.spot.now };
+        let Some((since, local)) = self.since else { return self.board_time.now };
         let passed = since.elapsed().as_nanos() as u64;
-        self.spot.clock.when(Time(local.0 + passed)).max(self.spot.now)
+        self.board_time.clock.when(Time(local.0 + passed)).max(self.board_time.now)
     }
 
     /// Runs `work` as this service.

@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, advance, timeout_at};
 
 use super::log::{Current, Trace};
-use crate::program::{Deed, Right, Spot};
+use crate::program::{ProgramAction, Right, BoardTime};
 use crate::time::{MILLI, Nanos};
 
 /// Every simulated service has this port, whatever its name. Nothing listens there.
@@ -50,7 +50,7 @@ pub(super) struct Running {
 impl Running {
     pub(super) fn start(
         service: Arc<dyn Hosted>,
-        spot: Spot,
+        board_time: BoardTime,
         lease: Right,
         commit_ids: Arc<AtomicU64>,
         trace: Trace,
@@ -65,7 +65,7 @@ impl Running {
             epoch: lease.epoch,
             kill_bound: lease.kill_bound.as_nanos() as u64,
             until: AtomicU64::new(lease.until.0),
-            since: (runtime.block_on(async { Instant::now() }), spot.clock.local(spot.now)),
+            since: (runtime.block_on(async { Instant::now() }), board_time.clock.local(board_time.now)),
             fenced: watch::channel(false).0,
             ended: AtomicBool::new(false),
             actions: Mutex::default(),
@@ -87,7 +87,7 @@ impl Running {
             paused: false,
             succeeded: false,
         };
-        running.context(spot).scope(|| running.begin());
+        running.context(board_time).scope(|| running.begin());
         Ok(running)
     }
 
@@ -100,15 +100,15 @@ impl Running {
         }
     }
 
-    /// Runs the service from `spot.now` to the simulated time `to`. Returns the first actions of the service, which all
+    /// Runs the service from `board_time.now` to the simulated time `to`. Returns the first actions of the service, which all
     /// have the same time, or nothing.
-    pub(super) fn run(&mut self, spot: Spot, to: Nanos) -> Option<(Nanos, Vec<Deed>)> {
+    pub(super) fn run(&mut self, board_time: BoardTime, to: Nanos) -> Option<(Nanos, Vec<ProgramAction>)> {
         let (start, base) = self.granted.since;
-        let passed = |at| spot.clock.local(at).0.saturating_sub(base.0);
+        let passed = |at| board_time.clock.local(at).0.saturating_sub(base.0);
         if std::mem::take(&mut self.paused) {
             // Time has passed for the service during the pause, but none of its timers has fired.
-            let missed = passed(spot.now).saturating_sub(self.ticks * MILLI);
-            let context = self.context(spot);
+            let missed = passed(board_time.now).saturating_sub(self.ticks * MILLI);
+            let context = self.context(board_time);
             let missed = Duration::from_millis(missed / MILLI);
             context.scope(|| self.runtime.block_on(advance(missed)));
             self.ticks += missed.as_millis() as u64;
@@ -117,7 +117,7 @@ impl Running {
         while self.ticks < ticks && locked(&self.granted.actions).is_empty() {
             locked(&self.slot).polls = 0;
             let until = start + Duration::from_millis(ticks);
-            let context = Current { since: Some(self.granted.since), ..self.context(spot) };
+            let context = Current { since: Some(self.granted.since), ..self.context(board_time) };
             let now = context.scope(|| {
                 self.runtime.block_on(async {
                     let _time_is_over = timeout_at(until, self.granted.changed.notified()).await;
@@ -130,9 +130,9 @@ impl Running {
         if actions.is_empty() {
             return None;
         }
-        self.succeeded |= actions.contains(&Deed::Ends(Ok(())));
-        let at = spot.clock.when(Time(base.0 + self.ticks * MILLI));
-        Some((at.max(spot.now), actions))
+        self.succeeded |= actions.contains(&ProgramAction::Ends(Ok(())));
+        let at = board_time.clock.when(Time(base.0 + self.ticks * MILLI));
+        Some((at.max(board_time.now), actions))
     }
 
     /// The process is paused.
@@ -162,13 +162,13 @@ impl Running {
         }
     }
 
-    pub(super) fn checkpoint(&self, spot: Spot) -> Result<Restored, String> {
+    pub(super) fn checkpoint(&self, board_time: BoardTime) -> Result<Restored, String> {
         let write = || -> Result<Restored, Fault> {
             let mut out = Checkpoint::in_memory();
             self.service.checkpoint(&mut out)?;
             Ok(out.restored())
         };
-        match self.context(spot).scope(|| catch_unwind(AssertUnwindSafe(write))) {
+        match self.context(board_time).scope(|| catch_unwind(AssertUnwindSafe(write))) {
             Ok(written) => written.map_err(|error| format!("its checkpoint failed: {error}")),
             Err(_) => Err("its checkpoint panicked".to_owned()),
         }
@@ -187,13 +187,13 @@ impl Running {
     }
 
     /// Drops the future of the service. Other tasks that it has spawned continue.
-    pub(super) fn kill(&mut self, spot: Spot) {
+    pub(super) fn kill(&mut self, board_time: BoardTime) {
         self.fence();
         self.granted.ended.store(true, Ordering::Release);
         locked(&self.granted.answers).clear();
         let future = locked(&self.slot).future.take();
         self.task.abort();
-        self.context(spot).scope(|| {
+        self.context(board_time).scope(|| {
             // A panic during the cleanup was printed.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(future)));
         });
@@ -204,8 +204,8 @@ impl Running {
         self.runtime.metrics().num_alive_tasks() > 0
     }
 
-    fn context(&self, spot: Spot) -> Current {
-        Current { spot, epoch: self.granted.epoch, since: None, trace: self.trace.clone() }
+    fn context(&self, board_time: BoardTime) -> Current {
+        Current { board_time, epoch: self.granted.epoch, since: None, trace: self.trace.clone() }
     }
 }
 
@@ -263,7 +263,7 @@ struct Granted {
     fenced: watch::Sender<bool>,
     ended: AtomicBool,
     /// The actions of the service that the simulator has not handled yet.
-    actions: Mutex<Vec<Deed>>,
+    actions: Mutex<Vec<ProgramAction>>,
     /// Wakes the runtime when there is such an action.
     changed: Notify,
     answers: Mutex<BTreeMap<u64, oneshot::Sender<CommitOutcome>>>,
@@ -273,10 +273,10 @@ struct Granted {
 impl Granted {
     fn finish(&self, end: Result<(), String>) {
         self.ended.store(true, Ordering::Release);
-        self.push_action(Deed::Ends(end));
+        self.push_action(ProgramAction::Ends(end));
     }
 
-    fn push_action(&self, action: Deed) {
+    fn push_action(&self, action: ProgramAction) {
         locked(&self.actions).push(action);
         self.changed.notify_one();
     }
@@ -314,7 +314,7 @@ impl hosted::Right for Granted {
             let commit_id = self.commit_ids.fetch_add(1, Ordering::Relaxed);
             let (answer, outcome) = oneshot::channel();
             locked(&self.answers).insert(commit_id, answer);
-            self.push_action(Deed::Commits(commit_id));
+            self.push_action(ProgramAction::Commits(commit_id));
             match outcome.await {
                 Ok(outcome) => outcome.into(),
                 Err(_) => Err(CommitError::Unknown),

@@ -19,8 +19,8 @@ use super::log::{Current, Trace};
 use super::service::Running;
 use super::states::States;
 use super::{Factory, Simulation};
-use crate::observe::What;
-use crate::program::{Act, Origin, Programs, Right, Spot};
+use crate::observe::SimEvent;
+use crate::program::{Act, Origin, Programs, Right, BoardTime};
 use crate::queue::BoardIndex;
 use crate::time::{Clock, MILLI, Nanos};
 
@@ -66,11 +66,11 @@ impl Services {
     fn restore(
         &self,
         factory: &Factory,
-        spot: Spot,
+        board_time: BoardTime,
         epoch: u64,
         from: &hedgerow::hosted::Restored,
     ) -> Result<Arc<dyn Hosted>, String> {
-        let current = Current { spot, epoch, since: None, trace: self.trace.clone() };
+        let current = Current { board_time, epoch, since: None, trace: self.trace.clone() };
         let restored = current.scope(|| catch_unwind(AssertUnwindSafe(|| (factory.restore)(from))));
         match restored {
             Ok(Ok(service)) => Ok(service),
@@ -90,7 +90,7 @@ impl Services {
                 running.pause();
                 continue;
             };
-            let Some((at, actions)) = running.run(Spot { board, now: self.at, clock }, to) else {
+            let Some((at, actions)) = running.run(BoardTime { board, now: self.at, clock }, to) else {
                 continue;
             };
             to = to.min(at);
@@ -118,7 +118,7 @@ impl Programs for Services {
 
     fn begin(
         &mut self,
-        spot: Spot,
+        board_time: BoardTime,
         instance: &Instance,
         lease: Right,
         origin: Origin,
@@ -128,16 +128,16 @@ impl Programs for Services {
         };
         let from = match origin {
             Origin::First => Some(factory.first.clone()),
-            Origin::Folder => self.states.in_folder(spot.board, instance),
+            Origin::Folder => self.states.in_folder(board_time.board, instance),
             Origin::State(id) => self.states.kept(instance, id),
         };
         let from = from.ok_or_else(|| format!("the simulator has forgotten {origin:?}"))?;
-        let service = self.restore(&factory, spot, lease.epoch, &from)?;
-        self.states.write(spot.board, instance, from);
-        self.gone.remove(&spot.board);
+        let service = self.restore(&factory, board_time, lease.epoch, &from)?;
+        self.states.write(board_time.board, instance, from);
+        self.gone.remove(&board_time.board);
         let (commit_ids, trace) = (self.commit_ids.clone(), self.trace.clone());
-        let running = Running::start(service, spot, lease, commit_ids, trace)?;
-        self.running.insert((spot.board, instance.clone()), running);
+        let running = Running::start(service, board_time, lease, commit_ids, trace)?;
+        self.running.insert((board_time.board, instance.clone()), running);
         Ok(())
     }
 
@@ -147,8 +147,8 @@ impl Programs for Services {
         }
     }
 
-    fn fence(&mut self, spot: Spot, instance: &Instance) -> bool {
-        let running = self.of(spot.board, instance);
+    fn fence(&mut self, board_time: BoardTime, instance: &Instance) -> bool {
+        let running = self.of(board_time.board, instance);
         running.inspect(|running| running.fence()).is_some()
     }
 
@@ -160,24 +160,24 @@ impl Programs for Services {
 
     fn checkpoint(
         &mut self,
-        spot: Spot,
+        board_time: BoardTime,
         instance: &Instance,
         id: CheckpointId,
         stays_frozen: bool,
     ) -> Result<(), String> {
-        if let Some(running) = self.of(spot.board, instance) {
+        if let Some(running) = self.of(board_time.board, instance) {
             if stays_frozen {
                 running.freeze();
             }
-            match running.checkpoint(spot) {
-                Ok(state) => self.states.write(spot.board, instance, Arc::new(state)),
+            match running.checkpoint(board_time) {
+                Ok(state) => self.states.write(board_time.board, instance, Arc::new(state)),
                 Err(why) => {
                     running.thaw();
                     return Err(why);
                 }
             }
         }
-        self.states.capture(spot.board, instance, id);
+        self.states.capture(board_time.board, instance, id);
         Ok(())
     }
 
@@ -193,22 +193,22 @@ impl Programs for Services {
         }
     }
 
-    fn end(&mut self, spot: Spot, instance: &Instance) -> Option<bool> {
-        let mut running = self.running.remove(&(spot.board, instance.clone()))?;
-        running.kill(spot);
-        let last = running.has_succeeded().then(|| running.checkpoint(spot).ok()).flatten();
-        if running.has_tasks() && !self.gone.contains(&spot.board) {
-            self.leftovers.push((spot.board, instance.clone(), running));
+    fn end(&mut self, board_time: BoardTime, instance: &Instance) -> Option<bool> {
+        let mut running = self.running.remove(&(board_time.board, instance.clone()))?;
+        running.kill(board_time);
+        let last = running.has_succeeded().then(|| running.checkpoint(board_time).ok()).flatten();
+        if running.has_tasks() && !self.gone.contains(&board_time.board) {
+            self.leftovers.push((board_time.board, instance.clone(), running));
         }
-        Some(last.map(|state| self.states.write(spot.board, instance, Arc::new(state))).is_some())
+        Some(last.map(|state| self.states.write(board_time.board, instance, Arc::new(state))).is_some())
     }
 
-    fn see(&mut self, board: BoardIndex, what: &What<'_>) {
+    fn see(&mut self, board: BoardIndex, what: &SimEvent<'_>) {
         match what {
-            What::Service(event) => self.states.see(board, event),
-            What::DiskLost => self.states.wipe(board),
+            SimEvent::Service(event) => self.states.see(board, event),
+            SimEvent::DiskLost => self.states.wipe(board),
             // When a process ends, everything that ran in it ends too.
-            What::Gone { .. } => {
+            SimEvent::Gone { .. } => {
                 self.gone.insert(board);
                 self.leftovers.retain(|(on, ..)| *on != board);
             }

@@ -12,7 +12,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 
@@ -43,13 +43,13 @@ impl Invariant for AcksDurable {
     }
 
     fn wants(&self) -> u16 {
-        kind::SERVICE | kind::SENT | kind::LIFE | kind::EFFECT | kind::DURABLE
+        kind::SERVICE | kind::SENT | kind::LIFECYCLE | kind::EFFECT | kind::DURABLE
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let board = seen.board;
         match seen.what {
-            What::Sent(Effect::Send { message: Message::Stored(stored), .. }, _) => {
+            SimEvent::Sent(Effect::Send { message: Message::Stored(stored), .. }, _) => {
                 let (instance, id) = (&stored.instance, stored.id);
                 let (of, seq) = (id.epoch.0, id.seq);
                 let began = self.began.get(&(board, instance.clone()));
@@ -68,22 +68,22 @@ impl Invariant for AcksDurable {
                 let (at, rule) = (seen.at, self.name());
                 findings.push(Finding { at, rule, board: Some(board), text });
             }
-            What::Boot(boot) => self.on_restart(board, boot.durable),
-            What::Durable(op) => {
+            SimEvent::Boot(boot) => self.on_restart(board, boot.durable),
+            SimEvent::Durable(op) => {
                 if let Some((instance, epoch)) = self.writing.remove(&(board, op)) {
                     self.durable_starts.insert((board, instance), epoch);
                 }
             }
-            What::DiskLost | What::Service(ServiceEvent::StateLost) => {
+            SimEvent::DiskLost | SimEvent::Service(ServiceEvent::StateLost) => {
                 self.stored.retain(|(of, ..)| *of != board);
             }
-            What::Service(ServiceEvent::Kept { instance, id, .. }) => {
+            SimEvent::Service(ServiceEvent::Kept { instance, id, .. }) => {
                 self.stored.insert((board, instance.clone(), *id));
             }
-            What::Service(ServiceEvent::Dropped { instance, id }) => {
+            SimEvent::Service(ServiceEvent::Dropped { instance, id }) => {
                 self.stored.remove(&(board, instance.clone(), *id));
             }
-            What::Service(ServiceEvent::Begins { instance, epoch, .. }) => {
+            SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) => {
                 self.began.insert((board, instance.clone()), *epoch);
             }
             what => match what.record() {

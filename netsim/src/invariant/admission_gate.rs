@@ -9,7 +9,7 @@ use hedgerow_core::interface::io::{Effect, Input};
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct AdmissionGate {
     admitted: Vec<BTreeSet<NodeId>>,
@@ -31,23 +31,23 @@ impl Invariant for AdmissionGate {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::INPUT | kind::RECEIVED | kind::EFFECT | kind::SENT
+        kind::LIFECYCLE | kind::INPUT | kind::RECEIVED | kind::EFFECT | kind::SENT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let admitted = &mut self.admitted[usize::from(seen.board)];
         let (verb, peer, message) = match seen.what {
-            What::Boot(_) | What::Gone { .. } => return admitted.clear(),
-            What::Effect(Effect::Admit { peer }) => {
+            SimEvent::Boot(_) | SimEvent::Gone { .. } => return admitted.clear(),
+            SimEvent::Effect(Effect::Admit { peer }) => {
                 admitted.insert(*peer);
                 return;
             }
-            What::Input(Input::Disconnected { peer, .. }) => {
+            SimEvent::Input(Input::Disconnected { peer, .. }) => {
                 admitted.remove(peer);
                 return;
             }
-            What::Sent(Effect::Send { to, message }, _) => ("sent", to, message),
-            What::Received(Input::Received { from, message }, _) => ("got", from, message),
+            SimEvent::Sent(Effect::Send { to, message }, _) => ("sent", to, message),
+            SimEvent::Received(Input::Received { from, message }, _) => ("got", from, message),
             _ => return,
         };
         if matches!(message, Message::Hello(_) | Message::Refused(_)) || admitted.contains(peer) {

@@ -11,7 +11,7 @@ use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use super::kept::{self, Disks};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct AnswersWait {
     disks: Disks,
@@ -27,7 +27,7 @@ impl AnswersWait {
 
     /// Describes how this message violates the invariant, if it does.
     fn violation(&self, seen: &Observation<'_>) -> Option<String> {
-        let What::Sent(Effect::Send { to, message }, _) = seen.what else { return None };
+        let SimEvent::Sent(Effect::Send { to, message }, _) = seen.what else { return None };
         let disk = self.disks.of(seen.board);
         let early_vote = |term: u64| {
             let is_durable = disk.term == term && disk.vote == Some(*to);
@@ -75,8 +75,8 @@ impl Invariant for AnswersWait {
         self.disks.on(seen);
         let received_terms = &mut self.received_terms[usize::from(seen.board)];
         match seen.what {
-            What::Boot(_) => received_terms.clear(),
-            What::Received(Input::Received { from, message: Message::App(app) }, _) => {
+            SimEvent::Boot(_) => received_terms.clear(),
+            SimEvent::Received(Input::Received { from, message: Message::App(app) }, _) => {
                 let (highest, last) = received_terms.entry(*from).or_default();
                 *last = app.term.0;
                 *highest = (*highest).max(app.term.0);

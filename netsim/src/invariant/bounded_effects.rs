@@ -3,7 +3,7 @@
 //! The limits are high. They catch a flood or a livelock, and are not meant for tuning.
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 /// The limit on the effects of one call grows by this for each simulated board.
 const PER_CALL_AND_BOARD: usize = 16;
@@ -37,7 +37,7 @@ impl Invariant for BoundedEffects {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let What::Called { effects, in_this_second } = seen.what else { return };
+        let SimEvent::Called { effects, in_this_second } = seen.what else { return };
         let text = if effects > PER_CALL + PER_CALL_AND_BOARD * self.boards {
             format!("returns {effects} effects from one call")
         } else if in_this_second > PER_SECOND + PER_SECOND_AND_BOARD * self.boards as u64 {

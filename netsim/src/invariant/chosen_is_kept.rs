@@ -13,7 +13,7 @@ use hedgerow_core::state::table::Version;
 use super::Invariant;
 use super::kept::{self, Disks};
 use super::lineage::Lineage;
-use crate::observe::{Finding, Findings, Observation, What};
+use crate::observe::{Finding, Findings, Observation, SimEvent};
 
 pub(super) struct ChosenIsKept {
     disks: Disks,
@@ -62,7 +62,7 @@ impl Invariant for ChosenIsKept {
                 *newest = (*newest).max(disk.table);
             }
         }
-        let What::Effect(Effect::Event(Event::TableChosen { term, number, .. })) = seen.what else {
+        let SimEvent::Effect(Effect::Event(Event::TableChosen { term, number, .. })) = seen.what else {
             return;
         };
         if !self.lineage.find(*term, *number).is_some_and(|version| self.is_on_majority(version)) {

@@ -11,7 +11,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::{Ancestry, Point, ServiceEvent};
 
@@ -188,13 +188,13 @@ impl Invariant for CommitsKept {
     }
 
     fn wants(&self) -> u16 {
-        kind::SERVICE | kind::LIFE
+        kind::SERVICE | kind::LIFECYCLE
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::DiskLost => self.wipe(seen.board),
-            What::Service(event) => {
+            SimEvent::DiskLost => self.wipe(seen.board),
+            SimEvent::Service(event) => {
                 if let ServiceEvent::Begins { instance, epoch, from, stateful: true, .. } = event {
                     let lost = self.lost(instance, *from);
                     // If the service could not start where it was restored, it continues on another board.
@@ -237,7 +237,7 @@ mod tests {
     fn found(events: &[ServiceEvent]) -> usize {
         let (mut rule, mut findings) = (CommitsKept::default(), Findings::default());
         let mut see = |at, board, event: &ServiceEvent| {
-            rule.on(&Observation { at, board, what: What::Service(event) }, &mut findings);
+            rule.on(&Observation { at, board, what: SimEvent::Service(event) }, &mut findings);
         };
         for (at, event) in (1..).zip(events) {
             see(at, 1, event);

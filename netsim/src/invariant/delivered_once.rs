@@ -7,7 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input};
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 /// The publisher and the content. All publications in a run have different contents.
 type Publication = (NodeId, Vec<u8>);
@@ -41,20 +41,20 @@ impl Invariant for DeliveredOnce {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::INPUT | kind::EFFECT
+        kind::LIFECYCLE | kind::INPUT | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let board = usize::from(seen.board);
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.running[board] = Some(boot.node);
                 self.delivered[board].clear();
             }
-            What::Input(Input::Command { command: Command::Publish { body, .. }, .. }) => {
+            SimEvent::Input(Input::Command { command: Command::Publish { body, .. }, .. }) => {
                 self.published.extend(self.running[board].map(|node| (node, body.to_vec())));
             }
-            What::Effect(Effect::Event(Event::Topic { from, body, .. })) => {
+            SimEvent::Effect(Effect::Event(Event::Topic { from, body, .. })) => {
                 let publication = (*from, body.to_vec());
                 let is_real = self.published.contains(&publication);
                 let is_new = self.delivered[board].insert(publication);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use hedgerow_core::interface::io::{Effect, Event};
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::service::{DONE, ServiceEvent};
@@ -32,7 +32,7 @@ impl DueOnce {
 
     fn violation(&mut self, seen: &Observation<'_>) -> Option<String> {
         match seen.what {
-            What::Service(ServiceEvent::Works { instance, due, number }) => {
+            SimEvent::Service(ServiceEvent::Works { instance, due, number }) => {
                 let job = instance.to_string();
                 let due = if self.single.contains(&job) { 0 } else { *due };
                 self.open.insert((job.clone(), seen.board), *number);
@@ -41,14 +41,14 @@ impl DueOnce {
                     "{instance} runs for the due time {due}, as it did on n{other}"
                 ));
             }
-            What::Service(ServiceEvent::Ends { instance, how: DONE, .. }) => {
+            SimEvent::Service(ServiceEvent::Ends { instance, how: DONE, .. }) => {
                 let number = self.open.remove(&(instance.to_string(), seen.board))?;
                 self.done.push((instance.to_string(), number));
             }
-            What::Service(ServiceEvent::Anew { instance }) => {
+            SimEvent::Service(ServiceEvent::Anew { instance }) => {
                 self.ran.retain(|(job, _), _| **job != *instance.service);
             }
-            What::Effect(Effect::Event(Event::JobEnded { instance, run })) if !run.went_wrong() => {
+            SimEvent::Effect(Effect::Event(Event::JobEnded { instance, run })) if !run.went_wrong() => {
                 let is_done = self.done.contains(&(instance.clone(), run.turn.number));
                 return (!is_done).then(|| format!("{instance} has not done its work, but {run}"));
             }

@@ -14,7 +14,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
 use crate::faults::Fault;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::{Found, ServiceEvent};
 
@@ -94,25 +94,25 @@ impl Invariant for DurableStates {
     }
 
     fn wants(&self) -> u16 {
-        kind::SERVICE | kind::LIFE | kind::FAULT | kind::EFFECT
+        kind::SERVICE | kind::LIFECYCLE | kind::FAULT | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::DiskLost => self.wipe(seen.board),
-            What::Fault(Fault::StoreRot { node }, true) => _ = self.corrupted.insert(*node),
-            What::Fault(Fault::StoreSyncError { node, .. }, began) => {
+            SimEvent::DiskLost => self.wipe(seen.board),
+            SimEvent::Fault(Fault::StoreRot { node }, true) => _ = self.corrupted.insert(*node),
+            SimEvent::Fault(Fault::StoreSyncError { node, .. }, began) => {
                 let failing = self.failing.entry(*node).or_default();
                 *failing = if began { *failing + 1 } else { failing.saturating_sub(1) };
             }
             // The node releases all other states. So those may be missing, whether the store has deleted them yet or
             // not.
-            What::Effect(Effect::Keep { instance, states }) => {
+            SimEvent::Effect(Effect::Keep { instance, states }) => {
                 if let Some(kept) = self.kept.get_mut(&(seen.board, instance.clone())) {
                     kept.retain(|id| states.contains(id));
                 }
             }
-            What::Service(event) => {
+            SimEvent::Service(event) => {
                 if let Some(text) = self.service(seen.board, event) {
                     let (at, rule, board) = (seen.at, self.name(), Some(seen.board));
                     findings.push(Finding { at, rule, board, text });

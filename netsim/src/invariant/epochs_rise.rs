@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use hedgerow_core::service::order::Instance;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 
@@ -30,7 +30,7 @@ impl Invariant for EpochsRise {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let What::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
+        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
         let (newest, by) = self.used.entry(instance.clone()).or_insert((*epoch, seen.board));
         let wrong = *epoch < *newest || (*epoch == *newest && *by != seen.board);
         if wrong {

@@ -12,7 +12,7 @@ use hedgerow_core::state::table::Table;
 
 use super::Invariant;
 use super::commits_kept::CommitsKept;
-use crate::observe::{Findings, Observation, What, kind};
+use crate::observe::{Findings, Observation, SimEvent, kind};
 use crate::plan::Plan;
 use crate::service::ServiceEvent;
 
@@ -59,11 +59,11 @@ impl Invariant for FsyncsKept {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let event = match seen.what {
-            What::Service(ServiceEvent::Acknowledged { .. }) => return,
-            What::Service(ServiceEvent::Synced { instance, point }) => {
+            SimEvent::Service(ServiceEvent::Acknowledged { .. }) => return,
+            SimEvent::Service(ServiceEvent::Synced { instance, point }) => {
                 ServiceEvent::Acknowledged { instance: instance.clone(), point: *point }
             }
-            What::Service(ServiceEvent::Logged { instance, id, point }) => {
+            SimEvent::Service(ServiceEvent::Logged { instance, id, point }) => {
                 return self.writes.extend(seen.board, instance, *id, *point);
             }
             what => {
@@ -73,6 +73,6 @@ impl Invariant for FsyncsKept {
                 return self.writes.on(seen, findings);
             }
         };
-        self.writes.on(&Observation { what: What::Service(&event), ..*seen }, findings);
+        self.writes.on(&Observation { what: SimEvent::Service(&event), ..*seen }, findings);
     }
 }

@@ -18,7 +18,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::wire::Message;
 use hedgerow_core::wire::failover::Claimed;
 
-use crate::observe::{Observation, What, kind};
+use crate::observe::{Observation, SimEvent, kind};
 use crate::time::{MILLI, Nanos};
 
 /// A promise.
@@ -33,7 +33,7 @@ pub(super) struct Promised {
 }
 
 /// The kinds of observation that [`Promises`] needs.
-pub(super) const WANTS: u16 = kind::LIFE | kind::SENT | kind::EFFECT | kind::DURABLE;
+pub(super) const WANTS: u16 = kind::LIFECYCLE | kind::SENT | kind::EFFECT | kind::DURABLE;
 
 /// The promises of all boards.
 pub(super) struct Promises {
@@ -103,7 +103,7 @@ impl Promises {
     pub(super) fn on(&mut self, seen: &Observation<'_>) {
         let board = usize::from(seen.board);
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.nodes[board] = Some(boot.node);
                 self.pending.retain(|(of, _), _| *of != board);
                 // The record may have reached the disk although the board died before it was confirmed.
@@ -113,15 +113,15 @@ impl Promises {
                     }
                 }
             }
-            What::DiskLost => self.nodes[board] = None,
-            What::Durable(op) => {
+            SimEvent::DiskLost => self.nodes[board] = None,
+            SimEvent::Durable(op) => {
                 if let (Some((instance, epoch)), Some(node)) =
                     (self.pending.remove(&(board, op)), self.nodes[board])
                 {
                     self.give_up(node, instance, epoch);
                 }
             }
-            What::Sent(Effect::Send { to, message: Message::Grant(grant) }, _) => {
+            SimEvent::Sent(Effect::Send { to, message: Message::Grant(grant) }, _) => {
                 let Some(node) = self.nodes[board] else { return };
                 let lasts = u64::from(grant.lease_ms) * MILLI * 100 / 99;
                 let (epoch, until) = (grant.epoch.0, seen.at + lasts);
@@ -133,7 +133,7 @@ impl Promises {
                 }
             }
             // The row of that epoch is removed next, so a later instance with the same name is a new instance.
-            What::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
+            SimEvent::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
                 if claim.claim == Claimed::Stopped =>
             {
                 let Some(node) = self.nodes[board] else { return };

@@ -12,7 +12,7 @@ use hedgerow_core::wire::Message;
 use hedgerow_core::wire::gossip::{Fact, Item};
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 
 #[derive(Default)]
@@ -71,24 +71,24 @@ impl Invariant for Incarnations {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::SENT
+        kind::LIFECYCLE | kind::EFFECT | kind::SENT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.current.insert(seen.board, (boot.node, boot.life));
             }
             // With an old journal the board cannot know which incarnations it has used.
-            What::SetBack => {
+            SimEvent::SetBack => {
                 if let Some((node, _)) = self.current.get(&seen.board) {
                     self.used.remove(node);
                 }
             }
-            What::Effect(Effect::Event(Event::Started { incarnation, .. })) => {
+            SimEvent::Effect(Effect::Event(Event::Started { incarnation, .. })) => {
                 self.check_use(seen, *incarnation, findings);
             }
-            What::Sent(Effect::Send { message, .. }, _) => match message {
+            SimEvent::Sent(Effect::Send { message, .. }, _) => match message {
                 Message::Hello(hello) => self.record(seen, &hello.record, findings),
                 Message::Facts(facts) => {
                     facts.facts.iter().for_each(|fact| self.on_fact(seen, fact, findings));

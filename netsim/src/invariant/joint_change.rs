@@ -9,7 +9,7 @@ use hedgerow_core::base::id::NodeId;
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct JointChange {
     lineage: Lineage,
@@ -34,11 +34,11 @@ impl Invariant for JointChange {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT
+        kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let What::Boot(boot) = seen.what {
+        if let SimEvent::Boot(boot) = seen.what {
             self.nodes[usize::from(seen.board)] = Some(boot.node);
         }
         let Written::New(version) = self.lineage.on(seen) else { return };

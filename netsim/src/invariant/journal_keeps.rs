@@ -15,7 +15,7 @@ use hedgerow_core::state::voters::KnownVoters;
 use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 /// The state that a sequence of records leads to, in short form.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -192,14 +192,14 @@ impl Invariant for JournalKeeps {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::DURABLE
+        kind::LIFECYCLE | kind::EFFECT | kind::DURABLE
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let name = self.name();
         let journal = &mut self.expected[usize::from(seen.board)];
         match seen.what {
-            What::Durable(op) => {
+            SimEvent::Durable(op) => {
                 if let Some((first, record)) = journal.pending.pop_front() {
                     journal.acknowledged.add(&record);
                     if first != op {
@@ -210,9 +210,9 @@ impl Invariant for JournalKeeps {
                     }
                 }
             }
-            What::DiskLost => *journal = Expected::default(),
-            What::SetBack => journal.is_restored = true,
-            What::Boot(boot) => {
+            SimEvent::DiskLost => *journal = Expected::default(),
+            SimEvent::SetBack => journal.is_restored = true,
+            SimEvent::Boot(boot) => {
                 let found = Summary::of(boot.durable);
                 // The driver writes the identity before the first process starts.
                 journal.acknowledged.identity = Some(boot.node);

@@ -9,7 +9,7 @@ use hedgerow_core::base::id::{NodeId, OpId};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::Version;
 
-use crate::observe::{Observation, What, kind};
+use crate::observe::{Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 
 /// What the disk of one board holds.
@@ -33,7 +33,7 @@ enum Item {
 }
 
 /// The kinds of observation that [`Disks`] needs.
-pub(super) const WANTS: u16 = kind::LIFE | kind::EFFECT | kind::DURABLE;
+pub(super) const WANTS: u16 = kind::LIFECYCLE | kind::EFFECT | kind::DURABLE;
 
 /// The disks of all boards.
 pub(super) struct Disks(Vec<DiskState>);
@@ -51,7 +51,7 @@ impl Disks {
     pub(super) fn on(&mut self, seen: &Observation<'_>) -> bool {
         let disk = &mut self.0[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 let voter = boot.durable.voter;
                 let table = boot.durable.table.as_ref().map(|table| table.version);
                 *disk = DiskState {
@@ -63,11 +63,11 @@ impl Disks {
                 };
                 true
             }
-            What::DiskLost => {
+            SimEvent::DiskLost => {
                 *disk = DiskState::default();
                 true
             }
-            What::Durable(op) => match disk.pending.remove(&op) {
+            SimEvent::Durable(op) => match disk.pending.remove(&op) {
                 Some(Item::Term(term, vote)) => {
                     (disk.term, disk.vote) = (term, vote);
                     true

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::{Table, Version};
 
-use crate::observe::{Observation, What};
+use crate::observe::{Observation, SimEvent};
 use crate::queue::BoardIndex;
 
 /// One version of the table.
@@ -47,8 +47,8 @@ impl Lineage {
     pub(crate) fn on(&mut self, seen: &Observation<'_>) -> Written {
         let last = &mut self.last[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => *last = boot.durable.table.as_ref().map(|table| table.version),
-            What::DiskLost => *last = None,
+            SimEvent::Boot(boot) => *last = boot.durable.table.as_ref().map(|table| table.version),
+            SimEvent::DiskLost => *last = None,
             what => {
                 let Some((_, Record::Table(table))) = what.record() else {
                     return Written::Nothing;

@@ -7,7 +7,7 @@ use hedgerow_core::interface::io::Effect;
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct LostDisk {
     current: Vec<Option<NodeId>>,
@@ -31,15 +31,15 @@ impl Invariant for LostDisk {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::SENT
+        kind::LIFECYCLE | kind::SENT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let current = &mut self.current[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => *current = Some(boot.node),
-            What::DiskLost => self.lost.extend(current.take()),
-            What::Sent(Effect::Send { message, .. }, _) => {
+            SimEvent::Boot(boot) => *current = Some(boot.node),
+            SimEvent::DiskLost => self.lost.extend(current.take()),
+            SimEvent::Sent(Effect::Send { message, .. }, _) => {
                 let votes = match message {
                     Message::VoteOk(ok) => ok.granted,
                     Message::PreVoteOk(ok) => ok.granted,

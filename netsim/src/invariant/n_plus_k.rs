@@ -24,7 +24,7 @@ use super::lineage::{Lineage, Written};
 use crate::faults::{Fault, Sort};
 use crate::hardware::Hardware;
 use crate::ledger::{Demand, Ledger};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::time::{Nanos, SECOND};
@@ -150,22 +150,22 @@ impl Invariant for NPlusK {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::INPUT | kind::EFFECT | kind::FAULT
+        kind::LIFECYCLE | kind::INPUT | kind::EFFECT | kind::FAULT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::Boot(boot) => _ = self.boards.entry(boot.node).or_insert(seen.board),
-            What::Fault(fault, true) => {
+            SimEvent::Boot(boot) => _ = self.boards.entry(boot.node).or_insert(seen.board),
+            SimEvent::Fault(fault, true) => {
                 self.is_fault_free &= fault.sort() == Sort::Order && fault.service().is_some();
                 self.is_forced |= matches!(fault, Fault::Recover { .. });
             }
-            What::Input(Input::Command { command: Command::Order(signed), .. }) => {
+            SimEvent::Input(Input::Command { command: Command::Order(signed), .. }) => {
                 if let Ok(Action::Run(spec)) = signed.order.peek().map(|order| order.action) {
                     self.orders.insert(signed.hash(), Demand::of(&spec));
                 }
             }
-            What::Input(Input::Workload { instance, report: Report::Memory { bytes, .. } }) => {
+            SimEvent::Input(Input::Workload { instance, report: Report::Memory { bytes, .. } }) => {
                 self.measured.entry(instance.clone()).or_insert((seen.at, bytes >> 20));
             }
             _ => {}

@@ -10,7 +10,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Effect, Event};
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::time::Nanos;
 
@@ -32,21 +32,21 @@ impl Invariant for NoLastingFalseDown {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::FAULT
+        kind::LIFECYCLE | kind::EFFECT | kind::FAULT
     }
 
     fn on(&mut self, seen: &Observation<'_>, _: &mut Findings) {
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.running.insert(seen.board, boot.node);
                 self.left.remove(&boot.node);
                 self.declared_down.remove(&seen.board);
             }
-            What::Gone { .. } => {
+            SimEvent::Gone { .. } => {
                 self.running.remove(&seen.board);
             }
-            What::Healed => self.healed = true,
-            What::Effect(Effect::Event(event)) => match event {
+            SimEvent::Healed => self.healed = true,
+            SimEvent::Effect(Effect::Event(event)) => match event {
                 Event::MemberDown { node, .. } => {
                     self.declared_down.entry(seen.board).or_default().insert(*node);
                 }

@@ -9,7 +9,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::service::{Found, Point, ServiceEvent};
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Invariant for NoWrongByte {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let What::Service(event) = seen.what else { return };
+        let SimEvent::Service(event) = seen.what else { return };
         let (instance, id, found) = match event {
             ServiceEvent::Kept { instance, id, point: Some(point) } => {
                 self.captured.entry((instance.clone(), *id)).or_insert(*point);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hedgerow_core::service::order::Instance;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 
@@ -38,18 +38,18 @@ impl Invariant for OneContainer {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::Service(ServiceEvent::Begins { instance, epoch, run, .. }) => {
+            SimEvent::Service(ServiceEvent::Begins { instance, epoch, run, .. }) => {
                 self.check_start(seen, findings, instance, *run, ("begins", *epoch));
             }
-            What::Service(ServiceEvent::Connected { instance, run, epoch }) => {
+            SimEvent::Service(ServiceEvent::Connected { instance, run, epoch }) => {
                 self.isolated.remove(run);
                 self.check_start(seen, findings, instance, *run, ("gets a lease again", *epoch));
             }
-            What::Service(ServiceEvent::Wakes { run, .. }) if self.isolated.contains(run) => {}
-            What::Service(ServiceEvent::Wakes { instance, run, epoch }) => {
+            SimEvent::Service(ServiceEvent::Wakes { run, .. }) if self.isolated.contains(run) => {}
+            SimEvent::Service(ServiceEvent::Wakes { instance, run, epoch }) => {
                 self.check_start(seen, findings, instance, *run, ("wakes up", *epoch));
             }
-            What::Service(
+            SimEvent::Service(
                 what @ (ServiceEvent::Ends { instance, run, .. }
                 | ServiceEvent::Sleeps { instance, run }
                 | ServiceEvent::Isolated { instance, run }),

@@ -9,7 +9,7 @@ use hedgerow_core::wire::hello::Refusal;
 
 use super::Invariant;
 use crate::faults::Fault;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 
 #[derive(Default)]
@@ -33,12 +33,12 @@ impl Invariant for OneIdentity {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::FAULT
+        kind::LIFECYCLE | kind::EFFECT | kind::FAULT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 if self.alive.values().any(|node| *node == boot.node) {
                     self.duplicated.insert(boot.node);
                 }
@@ -47,12 +47,12 @@ impl Invariant for OneIdentity {
                     self.replaying_ids.insert(boot.node);
                 }
             }
-            What::Gone { .. } => drop(self.alive.remove(&seen.board)),
-            What::Fault(Fault::Replay { node, .. } | Fault::Flood { node, .. }, true) => {
+            SimEvent::Gone { .. } => drop(self.alive.remove(&seen.board)),
+            SimEvent::Fault(Fault::Replay { node, .. } | Fault::Flood { node, .. }, true) => {
                 self.replaying_boards.insert(*node);
                 self.replaying_ids.extend(self.alive.get(node));
             }
-            What::Effect(Effect::Event(Event::Refused { node, reason: Refusal::DuplicateKey }))
+            SimEvent::Effect(Effect::Event(Event::Refused { node, reason: Refusal::DuplicateKey }))
                 if !self.duplicated.contains(node) && !self.replaying_ids.contains(node) =>
             {
                 let text = format!(

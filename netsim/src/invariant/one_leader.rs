@@ -19,7 +19,7 @@ use hedgerow_core::state::table::{Row, Table};
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Belief, Finding, Findings, Observation, What, kind};
+use crate::observe::{Belief, Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::time::{Nanos, Seconds};
 
@@ -99,12 +99,12 @@ impl OneLeader {
 
     fn violation(&mut self, seen: &Observation<'_>) -> Option<String> {
         match seen.what {
-            What::Belief(Some(belief)) => return self.claim(seen, belief),
-            What::Boot(boot) => _ = self.nodes.insert(seen.board, boot.node),
-            What::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
+            SimEvent::Belief(Some(belief)) => return self.claim(seen, belief),
+            SimEvent::Boot(boot) => _ = self.nodes.insert(seen.board, boot.node),
+            SimEvent::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
                 self.successors.insert((vote.last.generation.0, vote.last.term.0), *to);
             }
-            What::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
+            SimEvent::Effect(Effect::Persist { record: Record::Table(table), .. }) => {
                 return self.write(seen, table);
             }
             _ => {}
@@ -124,7 +124,7 @@ impl Invariant for OneLeader {
     }
 
     fn wants(&self) -> u16 {
-        kind::BELIEF | kind::LIFE | kind::SENT | kind::EFFECT
+        kind::BELIEF | kind::LIFECYCLE | kind::SENT | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {

@@ -12,7 +12,7 @@ use hedgerow_core::state::table::Version;
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct OneOrder {
     lineage: Lineage,
@@ -58,7 +58,7 @@ impl Invariant for OneOrder {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT
+        kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
@@ -67,7 +67,7 @@ impl Invariant for OneOrder {
                 Err(format!("writes {version:?} with other content than its first writer"))
             }
             Written::New(_) | Written::Nothing => match seen.what {
-                What::Effect(Effect::Event(Event::TableChosen { term, number, .. })) => {
+                SimEvent::Effect(Effect::Event(Event::TableChosen { term, number, .. })) => {
                     self.choose(*term, *number)
                 }
                 _ => Ok(()),

@@ -10,7 +10,7 @@ use hedgerow_core::interface::journal::Record;
 use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::time::Nanos;
 
@@ -35,22 +35,22 @@ impl Invariant for OneView {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::FAULT
+        kind::LIFECYCLE | kind::EFFECT | kind::FAULT
     }
 
     fn on(&mut self, seen: &Observation<'_>, _: &mut Findings) {
         match seen.what {
-            What::Boot(boot) if !boot.entitled => self.strangers.push(seen.board),
-            What::Gone { .. } => {
+            SimEvent::Boot(boot) if !boot.entitled => self.strangers.push(seen.board),
+            SimEvent::Gone { .. } => {
                 self.views.remove(&seen.board);
             }
-            What::Healed => self.healed = true,
-            What::Effect(Effect::Persist { record: Record::Revocation(signed), .. }) => {
+            SimEvent::Healed => self.healed = true,
+            SimEvent::Effect(Effect::Persist { record: Record::Revocation(signed), .. }) => {
                 if let Ok(Revoked::Node(node)) = signed.peek().map(|revocation| revocation.target) {
                     self.revoked.insert(node);
                 }
             }
-            What::Effect(Effect::Reply { reply: Reply::Status(view), .. }) => {
+            SimEvent::Effect(Effect::Reply { reply: Reply::Status(view), .. }) => {
                 if view.view == ViewState::Left {
                     self.views.remove(&seen.board);
                     return;

@@ -10,7 +10,7 @@ use hedgerow_core::wire::Message;
 
 use super::Invariant;
 use super::kept::{self, Disks};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct OneVote {
     disks: Disks,
@@ -41,10 +41,10 @@ impl Invariant for OneVote {
         let disk = self.disks.of(seen.board);
         let Some(me) = disk.node else { return };
         let (term, candidate) = match seen.what {
-            What::Sent(Effect::Send { to, message: Message::VoteOk(ok) }, _) if ok.granted => {
+            SimEvent::Sent(Effect::Send { to, message: Message::VoteOk(ok) }, _) if ok.granted => {
                 (ok.term.0, *to)
             }
-            What::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
+            SimEvent::Sent(Effect::Send { to, message: Message::Handover(vote) }, _) => {
                 (vote.term.0, *to)
             }
             _ if changed && disk.vote == Some(me) => (disk.term, me),

@@ -2,7 +2,7 @@
 
 use super::Invariant;
 use super::granted::{self, Promises};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::service::ServiceEvent;
 use crate::time::Seconds;
 
@@ -32,7 +32,7 @@ impl Invariant for OwnVote {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         self.promises.on(seen);
-        let What::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
+        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
         let Some(me) = self.promises.node(seen) else { return };
         let other = self.promises.binding(me, instance, seen.at).find(|promised| promised.to != me);
         if let Some(promised) = other {

@@ -11,7 +11,7 @@ use hedgerow_core::wire::failover::Claimed;
 
 use super::Invariant;
 use super::granted::{self, Promises};
-use crate::observe::{Finding, Findings, Observation, What};
+use crate::observe::{Finding, Findings, Observation, SimEvent};
 use crate::time::{Nanos, Seconds};
 
 pub(super) struct PromisesKept {
@@ -28,7 +28,7 @@ impl PromisesKept {
     fn violation(&self, seen: &Observation<'_>) -> Option<String> {
         let me = self.promises.node(seen)?;
         match seen.what {
-            What::Sent(Effect::Send { to, message: Message::Grant(grant) }, _) => {
+            SimEvent::Sent(Effect::Send { to, message: Message::Grant(grant) }, _) => {
                 let (instance, epoch) = (&grant.instance, grant.epoch.0);
                 let wait_until = self.wait_until[usize::from(seen.board)];
                 let is_renewal = |p: &granted::Promised| p.to == *to && p.epoch == epoch;
@@ -49,7 +49,7 @@ impl PromisesKept {
                     Seconds(other.until)
                 ))
             }
-            What::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
+            SimEvent::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
                 if matches!(claim.claim, Claimed::Take { .. }) =>
             {
                 let (instance, epoch) = (&claim.instance, claim.epoch.0);
@@ -87,7 +87,7 @@ impl Invariant for PromisesKept {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let What::Boot(boot) = seen.what {
+        if let SimEvent::Boot(boot) = seen.what {
             self.wait_until[usize::from(seen.board)] = self.promises.until(boot.node);
         }
         if let Some(text) = self.violation(seen) {

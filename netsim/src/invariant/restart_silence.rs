@@ -12,7 +12,7 @@ use hedgerow_core::interface::io::{Effect, Input};
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::time::{MILLI, Nanos, Seconds};
 
 #[derive(Clone, Default)]
@@ -80,13 +80,13 @@ impl Invariant for RestartSilence {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::RECEIVED | kind::SENT
+        kind::LIFECYCLE | kind::RECEIVED | kind::SENT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let voter = &mut self.voters[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 let lease = self.confirmed.get(&boot.node).copied().unwrap_or_default();
                 let silence = u64::from(lease) * MILLI * 100 / 99;
                 *voter = Voter {
@@ -95,11 +95,11 @@ impl Invariant for RestartSilence {
                     asked: BTreeMap::new(),
                 };
             }
-            What::Received(Input::Received { from, message: Message::App(app) }, _) => {
+            SimEvent::Received(Input::Received { from, message: Message::App(app) }, _) => {
                 let asked = voter.asked.entry(*from).or_default();
                 *asked = (*asked).max(app.lease_ms);
             }
-            What::Sent(Effect::Send { to, message }, _) => {
+            SimEvent::Sent(Effect::Send { to, message }, _) => {
                 let until = voter.silent_until;
                 let promise = self.sent(seen, to, message);
                 if let Some(promise) = promise.filter(|_| seen.at < until) {

@@ -12,7 +12,7 @@ use hedgerow_core::interface::journal::Record;
 use hedgerow_core::trust::ticket::Revoked;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct RevokedOut {
     /// The identities that each board knows to be revoked.
@@ -35,20 +35,20 @@ impl Invariant for RevokedOut {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT
+        kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let known = &mut self.known[usize::from(seen.board)];
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 let revoked = boot.durable.revocations.keys();
                 *known = revoked.filter_map(|revoked| node(*revoked)).collect();
             }
-            What::Effect(Effect::Persist { record: Record::Revocation(signed), .. }) => {
+            SimEvent::Effect(Effect::Persist { record: Record::Revocation(signed), .. }) => {
                 known.extend(signed.peek().ok().and_then(|revocation| node(revocation.target)));
             }
-            What::Effect(
+            SimEvent::Effect(
                 effect @ (Effect::Admit { peer }
                 | Effect::Event(Event::MemberUp { node: peer, .. })),
             ) if known.contains(peer) => {

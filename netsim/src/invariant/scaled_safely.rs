@@ -7,12 +7,12 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Command, Input};
 use hedgerow_core::interface::scaling::Provision;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::state::scales::{Deed, ScaleRecord};
+use hedgerow_core::state::scales::{ScaleAction, ScaleRecord};
 use hedgerow_core::state::table::{Row, Table};
 
 use super::Invariant;
 use super::lineage::{Lineage, Written};
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::plan::Plan;
 use crate::service::Placing;
 
@@ -40,7 +40,7 @@ impl ScaledSafely {
         let (name, placing) = (&record.service, self.services.get(&*record.service)?);
         let earlier = before.scale(name)?.last.as_ref();
         let last = record.last.as_ref().filter(|last| Some(*last) != earlier)?;
-        let (Deed::Resizes(from, to), scale) = (&last.deed, placing.scale.as_ref()?) else {
+        let (ScaleAction::Resizes(from, to), scale) = (&last.deed, placing.scale.as_ref()?) else {
             return None;
         };
         let instance = |ordinal| Instance { service: name.clone(), ordinal };
@@ -79,11 +79,11 @@ impl Invariant for ScaledSafely {
     }
 
     fn wants(&self) -> u16 {
-        if self.services.is_empty() { 0 } else { kind::LIFE | kind::INPUT | kind::EFFECT }
+        if self.services.is_empty() { 0 } else { kind::LIFECYCLE | kind::INPUT | kind::EFFECT }
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let What::Input(Input::Command { command: Command::Provision(update), .. }) = seen.what
+        if let SimEvent::Input(Input::Command { command: Command::Provision(update), .. }) = seen.what
             && let Provision::Retired(it, Ok(())) = update
         {
             self.handed_over.insert((it.instance.clone(), it.epoch, it.attempt));

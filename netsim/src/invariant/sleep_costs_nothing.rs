@@ -71,7 +71,7 @@ impl Invariant for SleepCostsNothing {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT
+        kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {

@@ -15,7 +15,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 use crate::service::{Ancestry, Point, ServiceEvent};
 
@@ -77,13 +77,13 @@ impl Invariant for StatesKept {
     }
 
     fn wants(&self) -> u16 {
-        kind::SERVICE | kind::SENT | kind::LIFE | kind::EFFECT
+        kind::SERVICE | kind::SENT | kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         let board = seen.board;
         match seen.what {
-            What::Sent(Effect::Send { message: Message::Stored(stored), .. }, _) => {
+            SimEvent::Sent(Effect::Send { message: Message::Stored(stored), .. }, _) => {
                 let place = (board, stored.instance.clone(), stored.id);
                 if let Some(Some(point)) = self.stored.get(&place) {
                     let confirmed = self.confirmed.entry((board, stored.instance.clone()));
@@ -91,11 +91,11 @@ impl Invariant for StatesKept {
                     *confirmed = (*confirmed).max((stored.id, *point));
                 }
             }
-            What::DiskLost | What::Service(ServiceEvent::StateLost) => {
+            SimEvent::DiskLost | SimEvent::Service(ServiceEvent::StateLost) => {
                 self.stored.retain(|(of, ..), _| *of != board);
                 self.confirmed.retain(|(of, _), _| *of != board);
             }
-            What::Service(event) => {
+            SimEvent::Service(event) => {
                 if let Some(text) = self.check_start(board, event) {
                     let (at, rule) = (seen.at, self.name());
                     findings.push(Finding { at, rule, board: Some(board), text });

@@ -8,7 +8,7 @@ use hedgerow_core::interface::io::Effect;
 use hedgerow_core::wire::Message;
 
 use super::Invariant;
-use crate::observe::{Finding, Findings, Observation, What, kind};
+use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 pub(super) struct Strangers {
     stranger_boards: Vec<bool>,
@@ -31,18 +31,18 @@ impl Invariant for Strangers {
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFE | kind::EFFECT | kind::SENT
+        kind::LIFECYCLE | kind::EFFECT | kind::SENT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            What::Boot(boot) if !boot.entitled => {
+            SimEvent::Boot(boot) if !boot.entitled => {
                 self.stranger_boards[usize::from(seen.board)] = true;
                 self.strangers.insert(boot.node);
             }
-            What::Effect(Effect::Admit { peer }) => self.check(seen, peer, "lets it in", findings),
+            SimEvent::Effect(Effect::Admit { peer }) => self.check(seen, peer, "lets it in", findings),
             // A hello without addresses proves only that its sender is a member.
-            What::Sent(Effect::Send { to, message: Message::Hello(hello) }, _)
+            SimEvent::Sent(Effect::Send { to, message: Message::Hello(hello) }, _)
                 if hello.record.peek().is_ok_and(|record| !record.addresses.is_empty()) =>
             {
                 self.check(seen, to, "says where it is", findings);

@@ -171,11 +171,11 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::distribution::LinkLaw;
+    use crate::distribution::LinkModel;
     use crate::time::MILLI;
 
     fn arrivals(loss: u64, bytes: usize) -> Vec<Option<Nanos>> {
-        let mut net = Net::new(3, LinkLaw::Wan, loss, 2);
+        let mut net = Net::new(3, LinkModel::Wan, loss, 2);
         (0..1000).map(|n| net.datagram(n * 10 * MILLI, 0, 1, bytes)).collect()
     }
 
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn bursts_lose_the_same_share_in_groups() {
-        let mut net = Net::new(3, LinkLaw::Wan, 20, 2);
+        let mut net = Net::new(3, LinkModel::Wan, 20, 2);
         net.lose_in_bursts(Some(300 * MILLI));
         let arrives: Vec<bool> =
             (0..200_000).map(|n| net.datagram(n * 10 * MILLI, 0, 1, 100).is_some()).collect();

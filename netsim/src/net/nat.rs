@@ -225,7 +225,7 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::distribution::LinkLaw;
+    use crate::distribution::LinkModel;
     use crate::net::{Arrival, Load};
     use crate::queue::Due;
 
@@ -241,7 +241,7 @@ mod tests {
     }
 
     fn net(nats: &[(BoardIndex, Kind)]) -> (Net, Queue) {
-        let mut net = Net::new(3, LinkLaw::Wan, 0, 4);
+        let mut net = Net::new(3, LinkModel::Wan, 0, 4);
         net.powered = vec![true; 4];
         for (board, kind) in nats {
             assert!(net.nats.put(0, *board, *kind, &[]));

@@ -92,14 +92,14 @@ impl Net {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::distribution::LinkLaw;
+    use crate::distribution::LinkModel;
     use crate::net::{Arrival, Load};
     use crate::queue::{Due, Queue};
 
     const RELAY: BoardIndex = 2;
 
     fn net(via: Option<BoardIndex>, loss: u64) -> (Net, ConnIndex, Queue) {
-        let mut net = Net::new(3, LinkLaw::Wan, loss, 3);
+        let mut net = Net::new(3, LinkModel::Wan, loss, 3);
         net.powered = vec![true; 3];
         let node = |board| (board, hedgerow_core::base::id::PublicKey([board as u8; 32]));
         let conn = net.connect(node(0), node(1), via);

@@ -5,7 +5,7 @@ use hedgerow_core::interface::journal::Record;
 
 use super::faults::describe;
 use crate::faults::Fault;
-use crate::observe::{Observation, What};
+use crate::observe::{Observation, SimEvent};
 use crate::queue::BoardIndex;
 use crate::service::{Point, ServiceEvent};
 use crate::timeline::Words;
@@ -29,28 +29,28 @@ type Caption = (&'static str, u8, String, String);
 
 /// The mark for an observation, if it gets one.
 pub(super) fn mark(names: &Words, seen: &Observation<'_>) -> Option<Mark> {
-    let of_mesh = matches!(seen.what, What::Fault(..) | What::Healed);
+    let of_mesh = matches!(seen.what, SimEvent::Fault(..) | SimEvent::Healed);
     let (kind, weight, label, text) = match seen.what {
-        What::Boot(boot) if boot.life == 1 => {
+        SimEvent::Boot(boot) if boot.life == 1 => {
             caption("boot", 3, "starts", "starts for the first time")
         }
-        What::Boot(boot) => {
+        SimEvent::Boot(boot) => {
             caption("boot", 3, "restarts", &format!("starts again as process {}", boot.life))
         }
-        What::Gone { how } => caption("gone", 3, how, &format!("its process has ended: {how}")),
-        What::DiskLost => caption("gone", 3, "disk lost", "its disk is lost"),
-        What::SetBack => caption("gone", 3, "set back", "an old journal was put back"),
-        What::Paused(true) => caption("pause", 2, "paused", "its process is paused"),
-        What::Paused(false) => caption("pause", 2, "continues", "its process continues"),
-        What::Fault(fault, true) => fault_begins(fault),
-        What::Fault(fault, false) => {
+        SimEvent::Gone { how } => caption("gone", 3, how, &format!("its process has ended: {how}")),
+        SimEvent::DiskLost => caption("gone", 3, "disk lost", "its disk is lost"),
+        SimEvent::SetBack => caption("gone", 3, "set back", "an old journal was put back"),
+        SimEvent::Paused(true) => caption("pause", 2, "paused", "its process is paused"),
+        SimEvent::Paused(false) => caption("pause", 2, "continues", "its process continues"),
+        SimEvent::Fault(fault, true) => fault_begins(fault),
+        SimEvent::Fault(fault, false) => {
             caption("fault", 2, "ends", &format!("{} ends", describe(fault)))
         }
-        What::Healed => caption("fault", 3, "healed", "all faults have ended"),
-        What::Service(event) => service(event)?,
-        What::Effect(Effect::Event(event)) => self::event(names, event)?,
-        What::Effect(Effect::Persist { record, .. }) => self::record(names, record)?,
-        What::Effect(Effect::Stop { instance, kill }) => {
+        SimEvent::Healed => caption("fault", 3, "healed", "all faults have ended"),
+        SimEvent::Service(event) => service(event)?,
+        SimEvent::Effect(Effect::Event(event)) => self::event(names, event)?,
+        SimEvent::Effect(Effect::Persist { record, .. }) => self::record(names, record)?,
+        SimEvent::Effect(Effect::Stop { instance, kill }) => {
             let how = if *kill { "kills" } else { "stops" };
             caption("ends", 2, &format!("{how} {instance}"), &format!("{how} {instance}"))
         }

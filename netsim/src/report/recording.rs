@@ -19,7 +19,7 @@ use super::faults;
 use super::marks::{self, Mark};
 use super::message::Messages;
 use crate::faults::Fault;
-use crate::observe::{Belief, Boot, Observation, Watcher, What};
+use crate::observe::{Belief, Boot, Observation, Watcher, SimEvent};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, Seconds};
@@ -92,33 +92,33 @@ impl Recording {
             self.mark(at, mark);
         }
         match seen.what {
-            What::Boot(boot) => {
+            SimEvent::Boot(boot) => {
                 self.messages.on_boot(seen.board);
                 self.boot(at, seen.board, &boot);
             }
-            What::Input(Input::Disconnected { peer, .. }) => {
+            SimEvent::Input(Input::Disconnected { peer, .. }) => {
                 if let Some(peer) = self.directory.get(peer).copied() {
                     self.messages.cut(peer, seen.board);
                 }
             }
-            What::Gone { how } => {
+            SimEvent::Gone { how } => {
                 self.end_all(at, seen.board);
                 self.begin(at, board, "off", String::new(), how.to_owned());
             }
-            What::Paused(true) => {
+            SimEvent::Paused(true) => {
                 self.begin(at, board, "pause", String::new(), "paused".to_owned());
             }
-            What::Paused(false) => self.end(at, board, "pause", ""),
-            What::Belief(belief) => self.belief(at, seen.board, belief),
-            What::Fault(fault, true) if !fault.is_moment() => self.fault(at, fault),
-            What::Fault(fault, false) => self.fault_ends(at, fault),
-            What::Service(event) => self.service(at, seen.board, event),
-            What::Effect(Effect::Event(event)) => self.event(at, seen.board, event),
-            What::Effect(Effect::Persist { record, .. }) => self.record(at, seen.board, record),
-            What::Sent(Effect::Send { to, message }, frame) => {
+            SimEvent::Paused(false) => self.end(at, board, "pause", ""),
+            SimEvent::Belief(belief) => self.belief(at, seen.board, belief),
+            SimEvent::Fault(fault, true) if !fault.is_moment() => self.fault(at, fault),
+            SimEvent::Fault(fault, false) => self.fault_ends(at, fault),
+            SimEvent::Service(event) => self.service(at, seen.board, event),
+            SimEvent::Effect(Effect::Event(event)) => self.event(at, seen.board, event),
+            SimEvent::Effect(Effect::Persist { record, .. }) => self.record(at, seen.board, record),
+            SimEvent::Sent(Effect::Send { to, message }, frame) => {
                 self.sent(at, seen.board, to, message, frame);
             }
-            What::Received(Input::Received { from, .. }, frame) => {
+            SimEvent::Received(Input::Received { from, .. }, frame) => {
                 if let Some(from) = self.directory.get(from).copied() {
                     self.messages.received(at, (from, seen.board), frame);
                 }

@@ -9,7 +9,7 @@ use super::task::Task;
 use crate::board::Sleep;
 use crate::disk::Damage;
 use crate::faults::Fault;
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, Due};
 use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, SECOND};
@@ -131,7 +131,7 @@ impl World {
         }
         state.asleep = Some(Sleep { tasks: Vec::new(), stopped });
         for (instance, run) in sleeping {
-            self.see(board, What::Service(&ServiceEvent::Sleeps { instance, run }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Sleeps { instance, run }));
         }
     }
 
@@ -171,7 +171,7 @@ impl World {
             })
             .collect();
         for event in &awake {
-            self.see(board, What::Service(event));
+            self.see(board, SimEvent::Service(event));
         }
         for task in sleep.tasks {
             self.queue.push(now, Due::Task(task));
@@ -219,7 +219,7 @@ impl World {
             return false;
         }
         state.disk.put_back(image);
-        self.see(board, What::SetBack);
+        self.see(board, SimEvent::SetBack);
         true
     }
 
@@ -235,7 +235,7 @@ impl World {
         }
         (copy.id, copy.keypair, copy.is_member) = (keypair.public(), keypair, true);
         copy.disk.put_back(image);
-        self.see(onto, What::SetBack);
+        self.see(onto, SimEvent::SetBack);
         self.switch_on(onto);
         false
     }

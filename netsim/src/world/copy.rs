@@ -26,10 +26,10 @@ use self::delta::Flow;
 use super::World;
 use super::task::Task;
 use crate::board::Wake;
-use crate::distribution::LinkLaw;
+use crate::distribution::LinkModel;
 use crate::faults::Fault;
 use crate::host::{Capturing, Folder};
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::service::{Found, Point, ServiceEvent};
 use crate::store::{Packed, Syncs};
@@ -220,7 +220,7 @@ impl World {
         }
         for id in before.into_iter().filter(|id| !after.contains(id)) {
             let instance = instance.clone();
-            self.see(board, What::Service(&ServiceEvent::Dropped { instance, id }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Dropped { instance, id }));
         }
     }
 
@@ -331,8 +331,8 @@ impl World {
     /// `transit`.
     fn send_part(&mut self, fetch: Fetch, transit: Nanos) {
         let per_second = match self.plan.link {
-            LinkLaw::Wan => 1_000_000,
-            LinkLaw::Lan => 20_000_000,
+            LinkModel::Wan => 1_000_000,
+            LinkModel::Lan => 20_000_000,
         };
         let takes = fetch.left * SECOND / per_second;
         let takes = takes.max(self.net.conditions.bulk(fetch.peer, fetch.left)).max(1);
@@ -421,7 +421,7 @@ impl World {
     ) -> Result<Point, String> {
         let found = self.board(board).host.store.read(instance, id);
         let read = ServiceEvent::Read { instance: instance.clone(), id, found: found.clone() };
-        self.see(board, What::Service(&read));
+        self.see(board, SimEvent::Service(&read));
         match found {
             Found::State(point) => Ok(point),
             Found::OtherBytes => Err("its bytes are no state".to_owned()),
@@ -445,9 +445,9 @@ impl World {
             self.board(board).has_lost = true;
             self.mark_effect(|fault| fails_syncs(fault, board));
         }
-        self.see(board, What::Service(&ServiceEvent::Opened(held.clone())));
+        self.see(board, SimEvent::Service(&ServiceEvent::Opened(held.clone())));
         for (instance, id) in difference(&before, &held) {
-            self.see(board, What::Service(&ServiceEvent::Spoilt { instance, id }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Spoilt { instance, id }));
         }
         // The store may have states that the last process did not list: it had deleted them, or had not finished
         // writing them.
@@ -472,7 +472,7 @@ impl World {
     /// Flips bits in the stores of a board.
     pub(super) fn rot(&mut self, board: BoardIndex) {
         for (instance, id) in self.board(board).host.store.rot() {
-            self.see(board, What::Service(&ServiceEvent::Spoilt { instance, id }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Spoilt { instance, id }));
         }
     }
 
@@ -503,7 +503,7 @@ impl World {
         let now = self.now;
         let state = self.board(board);
         state.host.dates.insert((instance.clone(), id), state.clock.wall(now));
-        self.see(board, What::Service(&ServiceEvent::Kept { instance, id, point }));
+        self.see(board, SimEvent::Service(&ServiceEvent::Kept { instance, id, point }));
     }
 
     /// A store has refused a state.

@@ -17,7 +17,7 @@ use super::task::Task;
 use crate::board::{self, Wake};
 use crate::faults::Fault;
 use crate::host::Capturing;
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, Due};
 use crate::time::{MILLI, Nanos, SECOND};
 
@@ -102,7 +102,7 @@ impl World {
         let mut effects = std::mem::take(&mut state.effects);
         node.handle_timeout(local, &mut effects);
         let still_due = node.poll_timeout().filter(|timeout| timeout.at <= local);
-        self.see(board, What::Fired);
+        self.see(board, SimEvent::Fired);
         self.apply_effects(board, effects);
         if let Some(timeout) = still_due {
             let text = format!("the timer is still due after `handle_timeout`: {}", timeout.reason);
@@ -113,13 +113,13 @@ impl World {
     /// Gives the node an input that is not a message.
     pub(super) fn deliver(&mut self, board: BoardIndex, input: Input) {
         self.fire(board);
-        self.see(board, What::Input(&input));
+        self.see(board, SimEvent::Input(&input));
         self.call(board, input);
     }
 
     pub(super) fn receive(&mut self, board: BoardIndex, input: Input, frame: &[u8]) {
         self.fire(board);
-        self.see(board, What::Received(&input, frame));
+        self.see(board, SimEvent::Received(&input, frame));
         self.call(board, input);
     }
 
@@ -166,7 +166,7 @@ impl World {
         state.load.1 += 1;
         state.load.2 += count as u64;
         let in_this_second = state.load.1 + state.load.2;
-        self.see(board, What::Called { effects: count, in_this_second });
+        self.see(board, SimEvent::Called { effects: count, in_this_second });
         self.update_belief(board);
         self.arm(board);
     }
@@ -179,7 +179,7 @@ impl World {
             let (to, is_hello) = (*to, HELLO_KINDS.contains(&message.kind()));
             match wire::encode(message) {
                 Ok(frame) => {
-                    self.see(board, What::Sent(&effect, &frame));
+                    self.see(board, SimEvent::Sent(&effect, &frame));
                     self.send(board, &to, is_hello, frame);
                 }
                 Err(error) => {
@@ -189,7 +189,7 @@ impl World {
             }
             return;
         }
-        self.see(board, What::Effect(&effect));
+        self.see(board, SimEvent::Effect(&effect));
         match effect {
             Effect::Send { .. } => {}
             Effect::Connect { peer, addresses } => self.dial(board, peer, &addresses),
@@ -300,7 +300,7 @@ impl World {
             Ok((answers, next)) => {
                 for (op, result) in answers {
                     match result {
-                        Ok(()) => self.see(board, What::Durable(op)),
+                        Ok(()) => self.see(board, SimEvent::Durable(op)),
                         Err(_) => self.mark_failed_disk_effect(board),
                     }
                     self.wake(board, Wake::Persisted(op, result));

@@ -8,9 +8,9 @@ use super::World;
 use super::task::Task;
 use crate::board::Wake;
 use crate::disk::{Damage, Failure};
-use crate::evidence::Blame;
+use crate::evidence::Suspicion;
 use crate::faults::{Fault, Sort};
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, ConnIndex};
 use crate::store::Syncs;
 use crate::time::MILLI;
@@ -23,7 +23,7 @@ impl World {
         if matches!(fault, Fault::ClonedIdentity { .. }) {
             self.watch.excuse(fault.may_break());
         }
-        self.see(fault.boards().first().copied().unwrap_or(0), What::Fault(&fault, true));
+        self.see(fault.boards().first().copied().unwrap_or(0), SimEvent::Fault(&fault, true));
         let effective = self.apply(number, &fault);
         if effective {
             self.effective.insert(number);
@@ -171,7 +171,7 @@ impl World {
             return;
         }
         let fault = self.plan.schedule[number as usize].fault.clone();
-        self.see(fault.boards().first().copied().unwrap_or(0), What::Fault(&fault, false));
+        self.see(fault.boards().first().copied().unwrap_or(0), SimEvent::Fault(&fault, false));
         match fault.sort() {
             Sort::Ailment => {
                 let still = self.other(number, |other| *other == fault);
@@ -267,7 +267,7 @@ impl World {
         self.set_clocks_right();
         self.start_all();
         self.net.loss_percent = 0;
-        self.see(0, What::Healed);
+        self.see(0, SimEvent::Healed);
         self.begin_settling();
     }
 
@@ -390,7 +390,7 @@ impl World {
         }
         let is_reachable = !self.net.is_cut(who, by) && !self.net.is_cut(by, who);
         let falsely = is_reachable && !self.net.paused[usize::from(who)];
-        self.blamed.push(Blame { by, who, down, falsely });
+        self.blamed.push(Suspicion { by, who, down, falsely });
     }
 }
 

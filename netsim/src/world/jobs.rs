@@ -9,7 +9,7 @@ use hedgerow_core::trust::effective_time::BUILD_UNIX;
 use super::World;
 use super::task::Task;
 use crate::board::Board;
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::service::{DONE, JobPlan, ServiceEvent};
 use crate::time::{MILLI, SECOND};
@@ -58,7 +58,7 @@ impl World {
         };
         let (due, number) = (turn.due, turn.number);
         let works = ServiceEvent::Works { instance: instance.clone(), due, number };
-        self.see(board, What::Service(&works));
+        self.see(board, SimEvent::Service(&works));
         self.later(self.now + job.takes, Task::Done(board, instance.clone(), serial));
         true
     }

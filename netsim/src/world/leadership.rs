@@ -14,7 +14,7 @@ use hedgerow_core::state::table::{Table, Version};
 
 use super::World;
 use crate::evidence::{Evidence, Master};
-use crate::observe::{Belief, What};
+use crate::observe::{Belief, SimEvent};
 use crate::queue::BoardIndex;
 
 /// The number of voters, if enough boards are up.
@@ -86,7 +86,7 @@ impl World {
             term: term.0,
             until: state.clock.when(until),
         });
-        self.see(board, What::Belief(belief));
+        self.see(board, SimEvent::Belief(belief));
     }
 
     /// All boards that believe at this moment that they are master.

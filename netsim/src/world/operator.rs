@@ -17,7 +17,7 @@ use crate::board::{self, Operator, Wake};
 use crate::expect::Expect;
 use crate::faults::Fault;
 use crate::ledger::Demand;
-use crate::observe::What as Seen;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::seed::{self, Purpose};
 use crate::service::{Found, Point, Release, Service, ServiceEvent};
@@ -30,7 +30,7 @@ pub(super) struct QueuedOrder {
     pub(super) subject: String,
     /// Orders with the same queue are given one after another. The instances of a service share one.
     queue: String,
-    pub(super) what: What,
+    pub(super) what: OrderKind,
     /// The board that is asked first.
     board: BoardIndex,
     pub(super) tries: u32,
@@ -44,7 +44,7 @@ pub(super) struct QueuedOrder {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum What {
+pub(super) enum OrderKind {
     Run,
     Stop,
     Remove,
@@ -79,21 +79,21 @@ impl World {
             return false;
         }
         let what = match fault {
-            Fault::Run { .. } => What::Run,
-            Fault::Move { .. } => What::Move,
-            Fault::MoveTo { node, .. } => What::MoveTo(*node),
-            Fault::Scale { count, .. } => What::Scale(*count),
-            Fault::Update { fails, reserve, .. } => What::Update(*fails, *reserve),
-            Fault::Rebalance => What::Rebalance,
-            Fault::Stop { .. } => What::Stop,
-            Fault::Remove { .. } => What::Remove,
-            Fault::Restore { back, .. } => What::Restore(*back),
-            Fault::Recover { node, .. } => What::Recover(*node),
-            Fault::RecoverMesh { dead, .. } => What::RecoverMesh(dead.clone()),
-            Fault::Drain { node } => What::Drain(self.boards[usize::from(*node)].id, true),
-            Fault::Power { node, verb } => What::Power(self.boards[usize::from(*node)].id, *verb),
-            Fault::Revoke { node } => What::Revoke(self.boards[usize::from(*node)].id),
-            Fault::RevokeOperator => What::Revoke(self.operator.key.public()),
+            Fault::Run { .. } => OrderKind::Run,
+            Fault::Move { .. } => OrderKind::Move,
+            Fault::MoveTo { node, .. } => OrderKind::MoveTo(*node),
+            Fault::Scale { count, .. } => OrderKind::Scale(*count),
+            Fault::Update { fails, reserve, .. } => OrderKind::Update(*fails, *reserve),
+            Fault::Rebalance => OrderKind::Rebalance,
+            Fault::Stop { .. } => OrderKind::Stop,
+            Fault::Remove { .. } => OrderKind::Remove,
+            Fault::Restore { back, .. } => OrderKind::Restore(*back),
+            Fault::Recover { node, .. } => OrderKind::Recover(*node),
+            Fault::RecoverMesh { dead, .. } => OrderKind::RecoverMesh(dead.clone()),
+            Fault::Drain { node } => OrderKind::Drain(self.boards[usize::from(*node)].id, true),
+            Fault::Power { node, verb } => OrderKind::Power(self.boards[usize::from(*node)].id, *verb),
+            Fault::Revoke { node } => OrderKind::Revoke(self.boards[usize::from(*node)].id),
+            Fault::RevokeOperator => OrderKind::Revoke(self.operator.key.public()),
             _ => return false,
         };
         let (subject, board) = match fault {
@@ -115,7 +115,7 @@ impl World {
     /// Lifts the drain. The drained identity may differ from the board's present one.
     pub(super) fn undrain(&mut self, node: BoardIndex, number: u32) {
         let drain = self.wanted.iter_mut().find(|wanted| wanted.fault == Some(number));
-        let Some(QueuedOrder { what: What::Drain(id, _), tries, outcome, .. }) = drain else {
+        let Some(QueuedOrder { what: OrderKind::Drain(id, _), tries, outcome, .. }) = drain else {
             return;
         };
         if *tries == 0 {
@@ -123,7 +123,7 @@ impl World {
             *outcome = Some(false);
             return;
         }
-        let what = What::Drain(*id, false);
+        let what = OrderKind::Drain(*id, false);
         self.queue_order(self.now, &board_subject(node), what, 0, None);
     }
 
@@ -149,14 +149,14 @@ impl World {
 
     /// Whether a board has learnt that this identity is revoked.
     pub(super) fn is_known_revoked(&self, node: &NodeId) -> bool {
-        self.wanted.iter().any(|wanted| wanted.what == What::Revoke(*node) && wanted.tries > 0)
+        self.wanted.iter().any(|wanted| wanted.what == OrderKind::Revoke(*node) && wanted.tries > 0)
     }
 
     /// Identities that were revoked.
     pub(super) fn revoked(&self) -> BTreeSet<NodeId> {
         let done = self.wanted.iter().filter(|wanted| wanted.outcome == Some(true));
         done.filter_map(|wanted| match wanted.what {
-            What::Revoke(node) => Some(node),
+            OrderKind::Revoke(node) => Some(node),
             _ => None,
         })
         .collect()
@@ -166,7 +166,7 @@ impl World {
         &mut self,
         at: Nanos,
         subject: &str,
-        what: What,
+        what: OrderKind,
         board: BoardIndex,
         fault: Option<u32>,
     ) {
@@ -201,14 +201,14 @@ impl World {
         let count = usize::from(self.plan.boards);
         let first = usize::from(wanted.board);
         // A forced recovery must go to the board that is to become the only voter.
-        let asked = if matches!(wanted.what, What::RecoverMesh(_)) { 1 } else { count };
+        let asked = if matches!(wanted.what, OrderKind::RecoverMesh(_)) { 1 } else { count };
         let board = (0..asked).map(|n| (first + n) % count).find(|board| {
             let state = &self.boards[*board];
-            let is_revoked = wanted.what == What::Revoke(state.id);
+            let is_revoked = wanted.what == OrderKind::Revoke(state.id);
             state.node.is_some() && state.is_member && !self.net.paused[*board] && !is_revoked
         });
         let board = board.filter(|_| is_next && !waits).map(|board| board as BoardIndex);
-        if board.is_some() && matches!(wanted.what, What::Restore(_)) {
+        if board.is_some() && matches!(wanted.what, OrderKind::Restore(_)) {
             let wanted = &mut self.wanted[number];
             wanted.polls += 1;
             if wanted.polls > POLLS_MAX {
@@ -233,10 +233,10 @@ impl World {
 
     /// The command for a board. `None`: it cannot be given yet.
     fn command(&mut self, board: BoardIndex, number: usize) -> Option<Command> {
-        if let What::Revoke(node) = self.wanted[number].what {
+        if let OrderKind::Revoke(node) = self.wanted[number].what {
             return Some(Command::Revoke(board::revocation(self.plan.seed, node, self.now)));
         }
-        if self.wanted[number].what == What::Rebalance {
+        if self.wanted[number].what == OrderKind::Rebalance {
             return Some(Command::PlanMoves);
         }
         let mut action = self.action(number)?;
@@ -260,33 +260,33 @@ impl World {
         let instance = self.plan.instance(&wanted.subject);
         let id = |board: &BoardIndex| self.boards[usize::from(*board)].id;
         Some(match what {
-            What::Run | What::Update(..) => {
+            OrderKind::Run | OrderKind::Update(..) => {
                 let service = self.plan.service_of(&name)?.clone();
                 self.forget_removed(number, &service);
                 Action::Run(Box::new(self.spec_of(number, &service)))
             }
-            What::Scale(count) => Action::Scale { service: name, count },
-            What::MoveTo(board) => Action::MoveTo { service: name, to: id(&board) },
-            What::Stop => Action::Stop(name),
-            What::Remove => Action::Remove { service: name, force: false },
-            What::Move => Action::Move(name),
-            What::Power(node, verb) => Action::Power { node, verb },
-            What::Drain(node, drained) => Action::Drain { node, drained },
+            OrderKind::Scale(count) => Action::Scale { service: name, count },
+            OrderKind::MoveTo(board) => Action::MoveTo { service: name, to: id(&board) },
+            OrderKind::Stop => Action::Stop(name),
+            OrderKind::Remove => Action::Remove { service: name, force: false },
+            OrderKind::Move => Action::Move(name),
+            OrderKind::Power(node, verb) => Action::Power { node, verb },
+            OrderKind::Drain(node, drained) => Action::Drain { node, drained },
             // These are no signed orders: the root key signs a revocation, and a query changes nothing.
-            What::Revoke(_) | What::Rebalance => return None,
-            What::RecoverMesh(dead) => {
+            OrderKind::Revoke(_) | OrderKind::Rebalance => return None,
+            OrderKind::RecoverMesh(dead) => {
                 let dead = List::capped(dead.iter().map(id));
                 Action::RecoverMesh { dead, begins: 0, alone: None }
             }
-            What::Recover(board) => {
+            OrderKind::Recover(board) => {
                 let from = id(&board);
-                self.see(board, Seen::Service(&ServiceEvent::Forgiven { instance, from: None }));
+                self.see(board, SimEvent::Service(&ServiceEvent::Forgiven { instance, from: None }));
                 Action::Recover { service: name, from }
             }
-            What::Restore(back) => {
+            OrderKind::Restore(back) => {
                 let (board, at, from) = self.earlier_state(&instance, back)?;
                 let from = Some(from);
-                self.see(board, Seen::Service(&ServiceEvent::Forgiven { instance, from }));
+                self.see(board, SimEvent::Service(&ServiceEvent::Forgiven { instance, from }));
                 Action::Restore { service: name, at }
             }
         })
@@ -296,7 +296,7 @@ impl World {
     fn spec_of(&self, number: usize, service: &Service) -> ServiceSpec {
         let orders = self.wanted[..=number].iter().filter(|it| it.queue == service.name);
         let updates = orders.filter_map(|it| match it.what {
-            What::Update(fails, reserve) => Some((fails, reserve)),
+            OrderKind::Update(fails, reserve) => Some((fails, reserve)),
             _ => None,
         });
         let mut spec = service.spec();
@@ -317,9 +317,9 @@ impl World {
         let earlier = self.wanted[..number].iter().rev().filter(|it| it.queue == service.name);
         let is_done = |it: &QueuedOrder| it.outcome == Some(true);
         let since_last = earlier
-            .take_while(|it| !(matches!(it.what, What::Run | What::Update(..)) && is_done(it)));
+            .take_while(|it| !(matches!(it.what, OrderKind::Run | OrderKind::Update(..)) && is_done(it)));
         let removals: Vec<_> =
-            since_last.filter(|it| it.what == What::Remove && is_done(it)).collect();
+            since_last.filter(|it| it.what == OrderKind::Remove && is_done(it)).collect();
         let is_removed = |instance: &Instance| {
             removals
                 .iter()
@@ -330,7 +330,7 @@ impl World {
             if self.wanted[number].tries == 0 {
                 self.boards.iter_mut().for_each(|board| board.host.reset_instance(&instance));
             }
-            self.see(0, Seen::Service(&ServiceEvent::Anew { instance }));
+            self.see(0, SimEvent::Service(&ServiceEvent::Anew { instance }));
         }
     }
 
@@ -397,19 +397,19 @@ impl World {
                         if *service == wanted.subject && *code == *error.code)
                 };
                 if ["unknown", "not-carried-out", "conflict"].contains(&&*error.code)
-                    || matches!(wanted.what, What::Power(..))
+                    || matches!(wanted.what, OrderKind::Power(..))
                     || self.plan.expects.iter().any(is_expected)
                 {
                     self.effective.extend(wanted.fault);
                 }
                 // An earlier try was executed, but its answer was lost.
-                if wanted.what == What::Remove && wanted.tries > 1 && *error.code == *"not-found" {
+                if wanted.what == OrderKind::Remove && wanted.tries > 1 && *error.code == *"not-found" {
                     wanted.outcome = Some(true);
                 }
                 // A failing version must be replaced, so the operator reserves less memory, as the refusal suggests.
                 let lacks_capacity = *error.code == *"no-room" && wanted.tries >= CAPACITY_TRIES;
-                if lacks_capacity && wanted.what == What::Update(false, None) {
-                    wanted.what = What::Update(false, Some(0));
+                if lacks_capacity && wanted.what == OrderKind::Update(false, None) {
+                    wanted.what = OrderKind::Update(false, Some(0));
                     wanted.tries = 0;
                 }
                 if wanted.what.may_be_impossible() && wanted.tries >= TRIES_MAX {
@@ -420,14 +420,14 @@ impl World {
             _ => {}
         }
         let wanted = &self.wanted[number];
-        if wanted.outcome.is_some() && matches!(wanted.what, What::Restore(_) | What::Recover(_)) {
+        if wanted.outcome.is_some() && matches!(wanted.what, OrderKind::Restore(_) | OrderKind::Recover(_)) {
             let instance = self.plan.instance(&wanted.subject);
             // An order that the operator gave up may still be executed.
             let late = u64::from(wanted.outcome == Some(false));
             let rows = self.newest_table().map_or(&[][..], |table| &table.rows);
             let row = rows.iter().find(|row| row.instance() == instance);
             let upto = row.map_or(0, |row| row.epoch.0) + late;
-            self.see(0, Seen::Service(&ServiceEvent::Answered { instance, upto }));
+            self.see(0, SimEvent::Service(&ServiceEvent::Answered { instance, upto }));
         }
     }
 
@@ -438,14 +438,14 @@ impl World {
         let (board, fault) = (wanted.board, wanted.fault);
         for it in moves {
             let Some(to) = self.directory.get(&it.node).copied() else { continue };
-            self.queue_order(self.now, &it.instance, What::MoveTo(to), board, fault);
+            self.queue_order(self.now, &it.instance, OrderKind::MoveTo(to), board, fault);
             let newest = self.wanted.len() - 1;
             PLACEMENT.clone_into(&mut self.wanted[newest].queue);
         }
     }
 }
 
-impl What {
+impl OrderKind {
     /// Whether the operator gives the order up after some tries.
     fn may_be_impossible(&self) -> bool {
         match self {

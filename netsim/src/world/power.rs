@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::Command;
-use hedgerow_core::interface::power::{Hook, PowerNews, Switch};
+use hedgerow_core::interface::power::{Hook, PowerEvent, Switch};
 use hedgerow_core::trust::power::{PowerAbilities, Switched};
 
 use super::World;
@@ -59,14 +59,14 @@ impl World {
         let others = (0..self.plan.boards).filter(|other| power.switches && *other != board);
         abilities.switches =
             List::capped(others.map(|it| Switched::new(&format!("n{it}"), true, true)));
-        self.ask(board, Command::Power(PowerNews::Abilities(abilities)));
+        self.ask(board, Command::Power(PowerEvent::Abilities(abilities)));
     }
 
     pub(super) fn measure_use(&mut self, board: BoardIndex) {
         if self.boards[usize::from(board)].hardware.power.sleep_after.is_some()
             && !self.sleeps(board)
         {
-            self.ask(board, Command::Power(PowerNews::Used(USED_PERCENT)));
+            self.ask(board, Command::Power(PowerEvent::Used(USED_PERCENT)));
         }
     }
 
@@ -99,7 +99,7 @@ impl World {
         }
         if !works || self.is_healed() {
             let failed =
-                PowerNews::Failed { task: switch.task, why: "the hook has failed".to_owned() };
+                PowerEvent::Failed { task: switch.task, why: "the hook has failed".to_owned() };
             return self.ask(by, Command::Power(failed));
         }
         match switch.how {
@@ -156,7 +156,7 @@ impl World {
         for board in 0..self.plan.boards {
             if self.boards[usize::from(board)].hardware.power != Default::default() {
                 self.finish_wake(board);
-                self.ask(board, Command::Power(PowerNews::Abilities(PowerAbilities::default())));
+                self.ask(board, Command::Power(PowerEvent::Abilities(PowerAbilities::default())));
             }
         }
     }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::base::signed::Signed;
-use hedgerow_core::interface::config::Belonging;
+use hedgerow_core::interface::config::Enrollment;
 use hedgerow_core::interface::journal::Durable;
-use hedgerow_core::trust::myself::Myself;
+use hedgerow_core::trust::myself::OwnIdentity;
 use hedgerow_core::trust::record::Admission;
 use hedgerow_core::wire::gossip::Joined;
 
@@ -29,7 +29,7 @@ impl World {
     pub(super) fn prefill(&mut self) {
         let boards: Vec<BoardIndex> =
             (0..self.plan.boards).filter(|board| !self.plan.late.contains(board)).collect();
-        let selves: Vec<Myself> = boards.iter().map(|board| self.previous_record(*board)).collect();
+        let selves: Vec<OwnIdentity> = boards.iter().map(|board| self.previous_record(*board)).collect();
         let everybody: BTreeMap<NodeId, Joined> =
             selves.iter().map(|me| (me.id(), me.joined())).collect();
         for (board, me) in boards.into_iter().zip(selves) {
@@ -51,15 +51,15 @@ impl World {
 
     /// The record that a board would have signed in its last process, before it starts with a journal without
     /// incarnations.
-    fn previous_record(&self, index: BoardIndex) -> Myself {
+    fn previous_record(&self, index: BoardIndex) -> OwnIdentity {
         let (board, founder) =
             (&self.boards[usize::from(index)], &self.boards[usize::from(FOUNDER)]);
         let contacts = [(board::address(FOUNDER, 0), founder.id)];
         let contacts = if index == FOUNDER { &[][..] } else { &contacts[..] };
         let ticket = board::ticket(self.plan.seed, index, (0, wall(0)), false, contacts);
-        let belonging = Belonging::by_ticket(&ticket, &board.id);
+        let belonging = Enrollment::by_ticket(&ticket, &board.id);
         let config = board.config(self.plan.timing, self.plan.preset, None);
-        let mut me = Myself::new(config, belonging, None, Incarnation(0));
+        let mut me = OwnIdentity::new(config, belonging, None, Incarnation(0));
         me.set_addresses(List::capped([board::address(index, 0)]));
         if index != FOUNDER {
             let admission = Admission {

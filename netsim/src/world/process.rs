@@ -10,7 +10,7 @@ use hedgerow_core::trust::ticket::BOOTSTRAP_NODES_MAX;
 use super::World;
 use crate::board::{self, Wake};
 use crate::disk::CannotOpen;
-use crate::observe::{Boot, What};
+use crate::observe::{Boot, SimEvent};
 use crate::queue::{BoardIndex, Due};
 use crate::seed::{self, Purpose};
 use crate::service::ServiceEvent;
@@ -79,7 +79,7 @@ impl World {
         let entitled = !self.plan.strangers.contains(&board);
         let state = &mut self.boards[usize::from(board)];
         let boot = Boot { node: state.id, life: process, durable: &durable, entitled };
-        self.watch.see(now, board, What::Boot(boot));
+        self.watch.see(now, board, SimEvent::Boot(boot));
         let secret = seed::bytes(seed, Purpose::Life, u64::from(board), u64::from(process));
         let local = state.clock.local(now);
         let held = self.open_stores(board);
@@ -208,7 +208,7 @@ impl World {
         state.host.lose_state(states, seed, u64::from(board) | u64::from(state.process) << 16);
         state.new_identity(seed);
         self.register_identity(board);
-        self.see(board, What::DiskLost);
+        self.see(board, SimEvent::DiskLost);
     }
 
     /// Deletes the folders of services and the store of their states. The journal stays.
@@ -220,7 +220,7 @@ impl World {
         state.host.lose_state(states, seed, u64::from(board) | u64::from(state.process) << 16);
         state.host.began = began;
         state.has_lost |= had_any;
-        self.see(board, What::Service(&ServiceEvent::StateLost));
+        self.see(board, SimEvent::Service(&ServiceEvent::StateLost));
         had_any
     }
 
@@ -240,7 +240,7 @@ impl World {
         self.board(board).pauses += 1;
         self.net.paused[usize::from(board)] = true;
         self.net.changed(self.now, &mut self.queue);
-        self.see(board, What::Paused(true));
+        self.see(board, SimEvent::Paused(true));
         self.boards[usize::from(board)].pauses
     }
 
@@ -253,7 +253,7 @@ impl World {
         }
         self.net.paused[usize::from(board)] = false;
         self.net.changed(self.now, &mut self.queue);
-        self.see(board, What::Paused(false));
+        self.see(board, SimEvent::Paused(false));
         self.board(board).armed = None;
         self.fire(board);
         self.work(board);
@@ -279,7 +279,7 @@ impl World {
         state.grinding = false;
         state.asleep = None;
         self.net.paused[usize::from(board)] = false;
-        self.see(board, What::Gone { how });
+        self.see(board, SimEvent::Gone { how });
         true
     }
 

@@ -13,7 +13,7 @@ use super::World;
 use crate::host::Shim;
 use crate::observe::{Watch, Watcher};
 use crate::plan::{Outcome, Plan};
-use crate::program::{Act, Deed, Origin, Programs, Right, Spot};
+use crate::program::{Act, ProgramAction, Origin, Programs, Right, BoardTime};
 use crate::queue::BoardIndex;
 use crate::time::Nanos;
 
@@ -38,8 +38,8 @@ impl World {
         self.programs.as_ref().is_some_and(|programs| programs.are_of(instance))
     }
 
-    fn spot(&self, board: BoardIndex) -> Spot {
-        Spot { board, now: self.now, clock: self.boards[usize::from(board)].clock }
+    fn board_time(&self, board: BoardIndex) -> BoardTime {
+        BoardTime { board, now: self.now, clock: self.boards[usize::from(board)].clock }
     }
 
     /// Lets programs run until the next event, but not after `end`. Returns true if a program did something
@@ -63,14 +63,14 @@ impl World {
         let (now, board, instance) = (self.now, act.board, act.instance);
         let Some(shim) = self.board(board).host.shims.get_mut(&instance) else { return };
         match act.deed {
-            Deed::Commits(commit_id) => {
+            ProgramAction::Commits(commit_id) => {
                 if let Some(run) = &mut shim.run {
                     let writes = run.point(now).writes;
                     run.asked.insert(commit_id, writes);
                     self.report(board, &instance, Report::Commit { ticket: commit_id });
                 }
             }
-            Deed::Ends(result) => {
+            ProgramAction::Ends(result) => {
                 let was_asked = shim.stopping || shim.dead_at.is_some();
                 let (how, exit) = match result {
                     _ if was_asked => ("it ended as it was told to", shim.killed_as()),
@@ -89,13 +89,13 @@ impl World {
         instance: &Instance,
         origin: Origin,
     ) -> Result<(), String> {
-        let spot = self.spot(board);
+        let board_time = self.board_time(board);
         let Some(programs) = self.programs.as_mut().filter(|p| p.are_of(instance)) else {
             return Ok(());
         };
         let shim = self.boards[usize::from(board)].host.shims.get(instance);
         let Some(&Shim { epoch, until, kill_bound, .. }) = shim else { return Ok(()) };
-        programs.begin(spot, instance, Right { epoch: epoch.0, until, kill_bound }, origin)
+        programs.begin(board_time, instance, Right { epoch: epoch.0, until, kill_bound }, origin)
     }
 
     /// The lease of a service was extended.
@@ -108,8 +108,8 @@ impl World {
 
     /// Tells the service to end. Returns true if it is a program that runs.
     pub(super) fn fence_program(&mut self, board: BoardIndex, instance: &Instance) -> bool {
-        let spot = self.spot(board);
-        self.programs.as_mut().is_some_and(|programs| programs.fence(spot, instance))
+        let board_time = self.board_time(board);
+        self.programs.as_mut().is_some_and(|programs| programs.fence(board_time, instance))
     }
 
     pub(super) fn resume_program(&mut self, board: BoardIndex, instance: &Instance) {
@@ -126,15 +126,15 @@ impl World {
         id: CheckpointId,
         stays_frozen: bool,
     ) -> Result<(), String> {
-        let spot = self.spot(board);
+        let board_time = self.board_time(board);
         let Some(programs) = self.programs.as_mut().filter(|p| p.are_of(instance)) else {
             return Ok(());
         };
-        programs.checkpoint(spot, instance, id, stays_frozen)?;
+        programs.checkpoint(board_time, instance, id, stays_frozen)?;
         let shim = self.board(board).host.shims.get_mut(instance);
         if let Some(run) = shim.and_then(|shim| shim.run.as_mut()) {
             // The folder is synced before a state is captured from it.
-            run.safe = run.point(spot.now).writes;
+            run.safe = run.point(board_time.now).writes;
         }
         Ok(())
     }
@@ -153,8 +153,8 @@ impl World {
 
     /// See [`Programs::end`].
     pub(super) fn program_ends(&mut self, board: BoardIndex, instance: &Instance) -> Option<bool> {
-        let spot = self.spot(board);
-        self.programs.as_mut()?.end(spot, instance)
+        let board_time = self.board_time(board);
+        self.programs.as_mut()?.end(board_time, instance)
     }
 
     /// The agent's process has ended, and its programs with it.

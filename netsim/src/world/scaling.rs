@@ -17,7 +17,7 @@ use hedgerow_core::service::scaling::PolicyName;
 use super::World;
 use super::task::Task;
 use crate::load::{ScalePlan, WILD, level};
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
 use crate::service::ServiceEvent;
@@ -99,7 +99,7 @@ impl World {
     pub(super) fn reset_if_new_shard(&mut self, instance: &Instance, begin: Begin) {
         if matches!(begin, Begin::Empty { .. }) && self.scalers.handed_over.remove(instance) {
             self.boards.iter_mut().for_each(|board| board.host.reset_instance(instance));
-            self.see(0, What::Service(&ServiceEvent::Anew { instance: instance.clone() }));
+            self.see(0, SimEvent::Service(&ServiceEvent::Anew { instance: instance.clone() }));
         }
     }
 

@@ -11,7 +11,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::{CheckpointId, Row, Table};
 
 use super::World;
-use super::operator::What as Asked;
+use super::operator::OrderKind;
 use crate::board::Board;
 use crate::evidence::{Evidence, ServiceEvidence};
 use crate::queue::BoardIndex;
@@ -154,7 +154,7 @@ impl World {
                 })
             };
             let Some(row) = &known.row else {
-                if ordered(Asked::Run) && !ordered(Asked::Remove) {
+                if ordered(OrderKind::Run) && !ordered(OrderKind::Remove) {
                     verdict = Err(format!("{name} is in no table"));
                 }
                 continue;

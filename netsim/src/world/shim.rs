@@ -21,7 +21,7 @@ use crate::board::Wake;
 use crate::expect::Expect;
 use crate::faults::Fault;
 use crate::host::{Capturing, Folder, Run, Shim};
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::program::Origin;
 use crate::queue::BoardIndex;
 use crate::service::{Point, Release, ServiceEvent};
@@ -174,7 +174,7 @@ impl World {
             from,
             stateful,
         };
-        self.see(board, What::Service(&begins));
+        self.see(board, SimEvent::Service(&begins));
         let job = self.plan.service_of(&instance.service).and_then(|service| service.job);
         if job.is_some_and(|job| !self.job_begins(board, instance, job)) {
             return;
@@ -292,7 +292,7 @@ impl World {
             }
         }
         for (instance, run) in isolated {
-            self.see(board, What::Service(&ServiceEvent::Isolated { instance, run }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Isolated { instance, run }));
         }
     }
 
@@ -308,7 +308,7 @@ impl World {
         let epoch = shim.epoch.0;
         if let Some(run) = shim.run.as_ref().map(|run| run.number) {
             let connected = ServiceEvent::Connected { instance: instance.clone(), run, epoch };
-            self.see(board, What::Service(&connected));
+            self.see(board, SimEvent::Service(&connected));
         }
     }
 
@@ -436,7 +436,7 @@ impl World {
             }
             let instance = instance.clone();
             let ends = ServiceEvent::Ends { instance, run: run.number, left, how };
-            self.see(board, What::Service(&ends));
+            self.see(board, SimEvent::Service(&ends));
         }
         if let Some(exit) = exit {
             self.report(board, instance, Report::Ended { epoch: shim.epoch, exit });
@@ -512,7 +512,7 @@ impl World {
         let Some(writes) = run.asked.remove(&commit_id) else { return };
         if matches!(outcome, CommitOutcome::Ok(_)) {
             let point = Point { run: run.number, writes };
-            self.see(board, What::Service(&ServiceEvent::Acknowledged { instance, point }));
+            self.see(board, SimEvent::Service(&ServiceEvent::Acknowledged { instance, point }));
         }
     }
 

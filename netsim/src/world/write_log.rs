@@ -15,7 +15,7 @@ use hedgerow_core::state::table::CheckpointId;
 use super::World;
 use super::task::Task;
 use crate::board::Wake;
-use crate::observe::What;
+use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
 use crate::service::{Point, ServiceEvent, WRITE_INTERVAL};
 use crate::time::{MILLI, Nanos};
@@ -216,7 +216,7 @@ impl World {
         for id in batch.cuts.iter().filter(|id| held.contains(id)) {
             let logged =
                 ServiceEvent::Logged { instance: instance.clone(), id: *id, point: batch.end };
-            self.see(peer, What::Service(&logged));
+            self.see(peer, SimEvent::Service(&logged));
         }
         true
     }
@@ -257,7 +257,7 @@ impl World {
             let point = Point { writes, ..end };
             self.see(
                 board,
-                What::Service(&ServiceEvent::Synced { instance: instance.clone(), point }),
+                SimEvent::Service(&ServiceEvent::Synced { instance: instance.clone(), point }),
             );
         }
     }

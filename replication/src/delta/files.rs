@@ -29,7 +29,7 @@ use thiserror::Error;
 pub use self::tree::FileChunks;
 use self::tree::{FOLDER, Side};
 use super::frame::Frame;
-use super::{Decoder, DeltaError, Effort, Encoder, FRAME_BYTES_MAX, Head, Index, Makeup};
+use super::{Decoder, DeltaError, Effort, Encoder, FRAME_BYTES_MAX, Head, Index, DeltaStats};
 use crate::capture::CaptureError;
 use crate::place::remove_tree;
 use crate::restore::RestoreError;
@@ -50,7 +50,7 @@ pub struct Summary {
     pub frames: u32,
     /// The origin of the new content.
     #[serde(flatten)]
-    pub makeup: Makeup,
+    pub makeup: DeltaStats,
 }
 
 /// A delta file could not be made or used. No output was written.
@@ -149,7 +149,7 @@ pub fn apply(old: &Path, delta: &Path, out: &Path) -> Result<(), FileError> {
 /// Checks every checksum of a delta file, and describes the file. It needs neither of the two states.
 pub fn inspect(delta: &Path) -> Result<Summary, FileError> {
     let (mut records, head) = Records::open(delta)?;
-    let (mut makeup, mut frames) = (Makeup::default(), 0);
+    let (mut makeup, mut frames) = (DeltaStats::default(), 0);
     while let Some(bytes) = records.next()? {
         let chunk = makeup.chunks();
         let frame = Frame::open(&head, chunk, &bytes).map_err(|error| records.refused(error))?;

@@ -235,7 +235,7 @@ fn literal_column(len: usize) -> Column {
 /// Statistics of a delta: where the content of the new state comes from. The list of files counts as content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
-pub struct Makeup {
+pub struct DeltaStats {
     /// Chunks that the receiver has already.
     pub kept_chunks: u32,
     /// All other chunks. The next three fields add up to their size.
@@ -248,7 +248,7 @@ pub struct Makeup {
     pub literal_bytes: u64,
 }
 
-impl Makeup {
+impl DeltaStats {
     pub(super) fn chunks(&self) -> u32 {
         self.kept_chunks + self.new_chunks
     }

@@ -28,7 +28,7 @@ pub(super) fn check(manifest: &Manifest) -> Result<(), ManifestError> {
     if let Some(why) = meta_defect(&manifest.root) {
         return header(why);
     }
-    let mut seen = Seen::default();
+    let mut seen = EarlierEntries::default();
     let mut last: Option<&RelPath> = None;
     for entry in &manifest.entries {
         let refuse = |why| Err(ManifestError::Entry { path: entry.path.clone(), why });
@@ -55,12 +55,12 @@ pub(super) fn check(manifest: &Manifest) -> Result<(), ManifestError> {
 
 /// The kinds of earlier entries.
 #[derive(Default)]
-struct Seen<'a> {
+struct EarlierEntries<'a> {
     folders: BTreeSet<RelPath>,
     files: BTreeSet<&'a RelPath>,
 }
 
-fn kind_defect(kind: &Kind, manifest: &Manifest, seen: &Seen<'_>) -> Option<&'static str> {
+fn kind_defect(kind: &Kind, manifest: &Manifest, seen: &EarlierEntries<'_>) -> Option<&'static str> {
     match kind {
         Kind::File(body) if body.size > FILE_BYTES_MAX => Some("is longer than 2^63 bytes"),
         Kind::File(body) if !body.is_canonical() => Some("has extents that should be one"),

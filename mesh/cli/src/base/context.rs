@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hedgerow::client::{Gateway, Profile, Wishes};
+use hedgerow::client::{Gateway, Profile, ConnectOptions};
 use hedgerow::orders::{Orders, Progress};
 use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};
@@ -97,7 +97,7 @@ impl Context {
     }
 
     /// How a client of this computer looks for the boards of a mesh.
-    pub(crate) fn connect_options(&self) -> Wishes {
+    pub(crate) fn connect_options(&self) -> ConnectOptions {
         let mut connect_options = meshes::connect_options();
         connect_options.detour = self.federation().map(|it| detour::detour(it.client()));
         connect_options

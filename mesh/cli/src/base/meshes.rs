@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use hedgerow::client::{Profile, Wishes};
+use hedgerow::client::{Profile, ConnectOptions};
 use hedgerow::net::Home;
 
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -167,8 +167,8 @@ impl Meshes {
 }
 
 /// The connection options from the environment.
-pub(crate) fn connect_options() -> Wishes {
-    let mut connect_options = Wishes::default();
+pub(crate) fn connect_options() -> ConnectOptions {
+    let mut connect_options = ConnectOptions::default();
     connect_options.no_mdns = env::var("HEDGEROW_NO_MDNS").is_ok_and(|it| it == "true");
     connect_options
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hedgerow::net::Client;
 use hedgerow_core::interface::io::Command;
-use hedgerow_core::interface::power::{Hook, PowerNews, Switch};
+use hedgerow_core::interface::power::{Hook, PowerEvent, Switch};
 use tokio::sync::RwLock;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
@@ -115,7 +115,7 @@ async fn run_hooks(settings: Arc<Power>, node: Client, switching: Arc<RwLock<()>
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                node.tell_power(PowerNews::Abilities(abilities.clone())).await;
+                node.report_power(PowerEvent::Abilities(abilities.clone())).await;
             }
             switch = switches.recv() => match switch {
                 // The table has one command for each board, so these are few.
@@ -146,7 +146,7 @@ async fn run_hook(settings: Arc<Power>, node: Client, Switch { task, board, how,
     let Some(line) = line else { return };
     tracing::info!(target: LOG_TARGET, "running the hook `{key}` for {board}");
     if let Err(error) = line.run(Some(&board), Some(settings.hook_timeout.0)).await {
-        node.tell_power(PowerNews::Failed { task, why: error.of(key) }).await;
+        node.report_power(PowerEvent::Failed { task, why: error.of(key) }).await;
     }
 }
 
@@ -163,7 +163,7 @@ async fn measure(node: Client) {
         before = now;
         // If the load cannot be measured, the board counts as busy.
         let percent = percent.and_then(|it| u8::try_from(it).ok()).map_or(100, |it| it.min(100));
-        node.tell_power(PowerNews::Used(percent)).await;
+        node.report_power(PowerEvent::Used(percent)).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lists the clusters of the federation, and finds one by its name.
 
-use hedgerow::federation::{Cluster, whole_id};
+use hedgerow::federation::{Cluster, full_id};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -52,7 +52,7 @@ pub(crate) async fn all(context: &Context) -> Outcome<Vec<Cluster>> {
 /// # Errors
 /// There is none, or there are several. Anybody with a ticket of the federation can give a cluster any name.
 pub(crate) fn named<'a>(all: &'a [Cluster], name: &str) -> Outcome<&'a Cluster> {
-    let has_id = |it: &Cluster| name.len() >= ID_CHARS && whole_id(it.mesh).starts_with(name);
+    let has_id = |it: &Cluster| name.len() >= ID_CHARS && full_id(it.mesh).starts_with(name);
     // A cluster may have the id of another one as its name.
     let by_id = all.iter().any(has_id);
     let found: Vec<_> =

@@ -35,7 +35,7 @@ async fn strangers(fixture: &Fixture, count: usize, bytes: impl Fn(&mut Rng, &Ke
         let key = random_key(&mut rng);
         let Ok(mut conn) = Line::dial(&key, fixture.address(number)).await else { return false };
         let _open = conn.write(HELLO, &bytes(&mut rng, &key)).await;
-        while let Some(message) = timeout(TIMEOUT, conn.hear()).await.unwrap() {
+        while let Some(message) = timeout(TIMEOUT, conn.receive()).await.unwrap() {
             assert!(matches!(message, Message::Refused(_)), "{message:?}");
         }
         true
@@ -52,14 +52,14 @@ async fn member(ticket: &Ticket, key: &Keypair, address: &str) -> Option<Line> {
     let mut conn = Line::dial(key, address).await.ok()?;
     let _open = conn.write(HELLO, &framed(&encoded(hello(ticket, key, key)))).await.ok()?;
     loop {
-        if let Message::Hello(_) = conn.hear().await? {
+        if let Message::Hello(_) = conn.receive().await? {
             return Some(conn);
         }
     }
 }
 
 async fn until_closed(mut conn: Line) {
-    timeout(TIMEOUT, async { while conn.hear().await.is_some() {} }).await.unwrap();
+    timeout(TIMEOUT, async { while conn.receive().await.is_some() {} }).await.unwrap();
 }
 
 /// A member repeats these bytes until the target bans it.
@@ -107,7 +107,7 @@ fn no_ticket() {
             let _ = timeout(Duration::from_millis(200), control.write_all(&probes)).await;
             conns.push((conn, control));
         }
-        assert_eq!(timeout(TIMEOUT, conns[0].0.hear()).await, Ok(None));
+        assert_eq!(timeout(TIMEOUT, conns[0].0.receive()).await, Ok(None));
     });
 }
 

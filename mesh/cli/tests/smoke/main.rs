@@ -11,7 +11,7 @@ mod blackout;
 mod faults;
 mod flow;
 mod kv;
-mod life;
+mod lifecycle;
 mod messages;
 mod output;
 mod services;

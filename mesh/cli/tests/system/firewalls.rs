@@ -1,7 +1,7 @@
 //! The board's firewall rules for containers, together with other firewalls and other agents.
 
 mod fixture;
-mod surroundings;
+mod topologies;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,6 +1,6 @@
 //! A command downloads a state (a snapshot of a service's data) from a board.
 
-mod given;
+mod uploads;
 mod import;
 
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use hedgerow::orders::{GivenState, Orders, StateAt, StateReader};
+use hedgerow::orders::{InitialState, Orders, StateAt, StateReader};
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::{ChunkSink as _, MemChunks};
 use hedgerow_testkit::{Board, random_bytes, until};
@@ -49,12 +49,12 @@ async fn current(orders: &Orders, instance: &str) -> StateReader {
     orders.read_state(instance, StateAt::Present).await.unwrap().unwrap()
 }
 
-async fn download(mut reader: StateReader, ordinal: u16) -> GivenState {
+async fn download(mut reader: StateReader, ordinal: u16) -> InitialState {
     let ids: Vec<ChunkId> = reader.manifest().chunks().map(|(id, _)| id).collect();
     let mut chunks = MemChunks::default();
     let take = |id, bytes: Vec<u8>| chunks.put(id, &bytes).map_err(std::io::Error::other);
     reader.read_chunks(&ids, take).await.unwrap();
-    GivenState::new(ordinal, reader.manifest().clone(), Arc::new(chunks))
+    InitialState::new(ordinal, reader.manifest().clone(), Arc::new(chunks))
 }
 
 #[test]

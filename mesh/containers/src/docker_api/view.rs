@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::service::networks::Member;
-use hedgerow_network::publish::supervisor_socket::Seen;
+use hedgerow_network::publish::supervisor_socket::NeighbourView;
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -93,7 +93,7 @@ pub(super) fn follow(agent_link: Arc<AgentLink>, container: String) -> Views {
 }
 
 /// Whether the first view need not wait for this neighbour.
-fn is_settled(other: &Seen) -> bool {
+fn is_settled(other: &NeighbourView) -> bool {
     // A process service has no descriptions, and no Docker-style name.
     let is_container = |it: &Member| {
         let docker_name = format!("{}-{}-1", other.service, it.name);
@@ -109,14 +109,14 @@ fn may_start(condition: Condition) -> bool {
     !condition.is_failing && condition.exit_code.is_none()
 }
 
-fn described(other: &Seen) -> impl Iterator<Item = (&String, Description)> {
+fn described(other: &NeighbourView) -> impl Iterator<Item = (&String, Description)> {
     other.descriptions.iter().filter_map(|(name, value)| Some((name, Description::read(value)?)))
 }
 
 fn current_view(
     agent_link: &AgentLink,
     viewer: &str,
-    neighbours: &[Seen],
+    neighbours: &[NeighbourView],
     before: &[Entry],
 ) -> View {
     let (plan, layout) = (&agent_link.group.plan, &agent_link.router.layout);
@@ -143,7 +143,7 @@ fn current_view(
 /// The containers of other instances in `nets`. The signed orders define the members of a network, and a description
 /// cannot add members.
 fn of_neighbours(
-    neighbours: &[Seen],
+    neighbours: &[NeighbourView],
     nets: &[&Net],
     virtual_ip: impl Fn(&Peer) -> Option<Ipv4Addr>,
     before: &[Entry],
@@ -294,10 +294,10 @@ mod tests {
 
     use super::*;
 
-    fn neighbour(instance: &str, runs: bool, description: &Value) -> Seen {
+    fn neighbour(instance: &str, runs: bool, description: &Value) -> NeighbourView {
         let mut member = Member::default();
         (member.name, member.networks) = ("web".into(), [("proxy".into(), Vec::new())].into());
-        Seen {
+        NeighbourView {
             instance: instance.into(),
             service: "shop".into(),
             members: vec![member],
@@ -308,7 +308,7 @@ mod tests {
     }
 
     /// Changes the view, and returns the events.
-    fn step(view: &mut Vec<Entry>, neighbours: &[Seen]) -> Vec<String> {
+    fn step(view: &mut Vec<Entry>, neighbours: &[NeighbourView]) -> Vec<String> {
         let (subnet, gateway) = (Ipv4Net::default(), Ipv4Addr::UNSPECIFIED);
         let net =
             Net { name: "proxy".into(), subnet, gateway, is_internal: false, bridge: "".into() };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::service::networks::{Member, OWN, Protocol};
-use hedgerow_network::publish::supervisor_socket::Seen;
+use hedgerow_network::publish::supervisor_socket::NeighbourView;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -187,7 +187,7 @@ impl Server {
         }
         let neighbours = self.agent_link.neighbours();
         let neighbours = neighbours.borrow();
-        let virtual_ip = |(neighbour, member): (&Seen, &Member)| {
+        let virtual_ip = |(neighbour, member): (&NeighbourView, &Member)| {
             let peer = Peer::new(&network_of(member)?, &neighbour.instance, &member.name);
             Some((router.virtual_ip(&peer).ok()?, neighbour.runs))
         };

@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::supervisor_socket::{Outgoing, Visit};
+use hedgerow_network::publish::supervisor_socket::{Outgoing, NeighbourCall};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, UdpSocket};
@@ -110,7 +110,7 @@ fn outgoing(router: &Router, instance: &str, from: SocketAddr, to: SocketAddr) -
     let (SocketAddr::V4(from), SocketAddr::V4(to)) = (from, to) else { return None };
     let (host, peer) = (router.layout.host_at(*from.ip())?, router.peer_at(*to.ip())?);
     router.layout.address_in(host, &peer.network).filter(|ip| ip == from.ip())?;
-    let visit = Visit {
+    let visit = NeighbourCall {
         from_instance: instance.to_owned(),
         from_member: host.member.name.clone(),
         network: peer.network,

@@ -82,7 +82,7 @@ impl Default for MembershipTiming {
 
 /// The mesh that this node belongs to, and the node's credential for that mesh.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Belonging {
+pub struct Enrollment {
     /// The root public key.
     pub root: PublicKey,
     /// The BLAKE3 hash of the root key.
@@ -91,7 +91,10 @@ pub struct Belonging {
     pub credential: Credential,
 }
 
-impl Belonging {
+#[doc(hidden)]
+pub use self::Enrollment as Belonging;
+
+impl Enrollment {
     /// The mesh and the credential that a ticket gives to `node`.
     pub fn by_ticket(ticket: &Ticket, node: &NodeId) -> Self {
         Self {

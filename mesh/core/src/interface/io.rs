@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::journal::Record;
 pub use super::log::{FsyncNeed, LogReport};
-use super::power::{PowerNews, PowerView, Switch};
+use super::power::{PowerEvent, PowerView, Switch};
 use super::reason::{CommandError, Reason};
 pub use super::report::{Found, Report};
 pub use super::transfer::{Capture, NotFetched, Transferred};
@@ -158,7 +158,7 @@ pub enum Input {
     /// The disk with this board's store is nearly full. Repeated while the disk stays nearly full.
     DiskNearlyFull,
     /// An update from the driver about network paths across NATs.
-    Paths(crate::policy::paths::PathNews),
+    Paths(crate::policy::paths::PathEvent),
     /// The memory that programs other than Hedgerow and its services use, bytes. Given at the start and about every ten seconds.
     OtherMemory(u64),
     /// The status of the write log of an instance on this board. Sent at each change, and every 250 ms while a metric
@@ -712,7 +712,7 @@ pub enum Command {
     /// Apply an update from a scaling policy, or from a `retire` command.
     Provision(super::scaling::Provision),
     /// Apply an update about power from the code that runs the hooks. Answered at once.
-    Power(PowerNews),
+    Power(PowerEvent),
 }
 
 /// The answer to a [`Command`].

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::config::Belonging;
+use super::config::Enrollment;
 use crate::base::bounded::List;
 use crate::base::codec::{self, CodecError};
 use crate::base::id::{Epoch, Incarnation, MeshId, NodeId, PublicKey, Term};
@@ -169,7 +169,7 @@ pub struct FailedTrial {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Durable {
     /// The mesh, once this node belongs to one.
-    pub belonging: Option<Belonging>,
+    pub belonging: Option<Enrollment>,
     /// The signed statement of the member that admitted this node.
     pub admission: Option<Signed<Admission>>,
     /// The highest incarnation that may have been used.
@@ -394,7 +394,7 @@ impl Durable {
         let ticket = credential.ticket.digest();
         let by_this_ticket = |by: &Signed<Admission>| by.peek().is_ok_and(|a| a.ticket == ticket);
         self.admission = self.admission.take().filter(by_this_ticket);
-        self.belonging = Some(Belonging { root, mesh, credential });
+        self.belonging = Some(Enrollment { root, mesh, credential });
         self.left = false;
     }
 
@@ -427,7 +427,7 @@ impl Durable {
     /// The shortest list of records that rebuilds this value.
     pub fn records(&self) -> Vec<Record> {
         let mut records: Vec<Record> = self.identity.map(Record::Identity).into_iter().collect();
-        if let Some(Belonging { root, credential, .. }) = &self.belonging {
+        if let Some(Enrollment { root, credential, .. }) = &self.belonging {
             records.push(Record::Belongs { root: *root, credential: credential.clone() });
         }
         records.extend(self.admission.clone().map(Record::Admission));

@@ -9,7 +9,7 @@ use crate::trust::power::PowerAbilities;
 /// An update from the driver about power.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum PowerNews {
+pub enum PowerEvent {
     /// The power settings of this board. Sent at the start, if there are any.
     Abilities(PowerAbilities),
     /// The CPU usage since the previous report, percent of all processors. Sent every few seconds on a board that can
@@ -23,6 +23,9 @@ pub enum PowerNews {
         why: String,
     },
 }
+
+#[doc(hidden)]
+pub use self::PowerEvent as PowerNews;
 
 /// Names a [`Switch`]: the board that it is about, and the revision of the decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -25,8 +25,8 @@ use crate::parts::ops::Purpose;
 use crate::service::order::Instance;
 use crate::state::members::Member;
 use crate::state::table::Row;
-use crate::wire::authority::{Depart, Departure as Answer, Intent, Word};
-use crate::wire::gossip::Standing;
+use crate::wire::authority::{Depart, Departure as Answer, Intent, Clearance};
+use crate::wire::gossip::Liveness;
 
 /// The time between two questions to the master.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -71,7 +71,7 @@ struct Attempt {
     unanswered_since: Option<Time>,
     needed_since: Option<Time>,
     /// The last answer of the master.
-    answer: Option<Word>,
+    answer: Option<Clearance>,
 }
 
 impl Node {
@@ -168,10 +168,10 @@ impl Node {
         attempt.answer = Some(answer.word);
         attempt.unanswered_since = None;
         attempt.needed_since = match answer.word {
-            Word::Needed => attempt.needed_since.or(Some(now)),
-            Word::Go | Word::Wait => None,
+            Clearance::Needed => attempt.needed_since.or(Some(now)),
+            Clearance::Go | Clearance::Wait => None,
         };
-        if answer.word != Word::Go {
+        if answer.word != Clearance::Go {
             return;
         }
         let command = attempt.command;
@@ -239,7 +239,7 @@ impl Node {
             return Some(CommandError::Stays(StayReason::NoMaster, Moved::Nothing));
         }
         let needed = lasts(attempt.needed_since, NEEDED_FOR) && !attempt.leaves;
-        if needed || (late && attempt.answer == Some(Word::Needed)) {
+        if needed || (late && attempt.answer == Some(Clearance::Needed)) {
             return Some(CommandError::Stays(StayReason::Needed, Moved::Nothing));
         }
         if !late {
@@ -319,7 +319,7 @@ impl Node {
             return leaving || !may_go;
         }
         // The active may be down, and this board may be about to take over.
-        let may_take_over = self.failover.may_be_given(&row.instance(), now);
+        let may_take_over = self.failover.may_be_assigned(&row.instance(), now);
         let gone = !self.members.is_up(&row.active)
             || (leaving && !self.failover.has_active_contact(row, now));
         may_take_over || gone || (leaving && row.fill.is_some())
@@ -346,7 +346,7 @@ impl Node {
         let electorate = self.authority.table().electorate();
         let decides_for_others = electorate.iter().any(|voter| *voter != me);
         let awaited = |(node, member): (&NodeId, &Member)| {
-            *node != me && member.standing != Standing::Left && electorate.contains(&me)
+            *node != me && member.standing != Liveness::Left && electorate.contains(&me)
         };
         !decides_for_others && self.members.up().count() <= 1 && !self.members.iter().any(awaited)
     }

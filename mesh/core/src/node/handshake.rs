@@ -102,7 +102,7 @@ impl Node {
     fn back_off(&mut self, now: Time, peer: &NodeId, reason: Refusal) {
         match reason {
             Refusal::DuplicateKey => self.links.put_off(peer, now + DUPLICATE_KEY_PAUSE),
-            _ => self.links.shun(peer, now + REFUSAL_BACKOFF),
+            _ => self.links.block_dials(peer, now + REFUSAL_BACKOFF),
         }
     }
 
@@ -122,7 +122,7 @@ impl Node {
         if refused.reason == Refusal::DuplicateKey && self.members.get(&from).is_none() {
             let what =
                 "it claims that two boards have this board's key, but it is no member".to_owned();
-            self.links.shun(&from, now + REFUSAL_BACKOFF);
+            self.links.block_dials(&from, now + REFUSAL_BACKOFF);
             return out.push(Effect::Event(Event::Misbehaved { node: from, what }));
         }
         let text: String = refused.text.chars().filter(|c| !c.is_control()).collect();
@@ -201,13 +201,13 @@ pub(super) mod tests {
     use crate::state::table::samples::row;
     use crate::state::table::{Row, Table};
     use crate::trust::effective_time::BUILD_UNIX;
-    use crate::trust::myself::Myself;
+    use crate::trust::myself::OwnIdentity;
     use crate::trust::ticket::{Address, Delegate, Revoked, Role, Ticket, TicketRequest};
     use crate::wire::Message;
     use crate::wire::gossip::Probe;
 
     /// A running node that has admitted one member.
-    pub(in crate::node) fn node() -> (Node, Myself) {
+    pub(in crate::node) fn node() -> (Node, OwnIdentity) {
         let (me, peer) = (board(0, |_| ()), board(1, |_| ()));
         let durable = Durable { belonging: Some(me.belonging.clone()), ..Durable::default() };
         let (config, seed) = (me.config().clone(), [7; 32]);
@@ -227,7 +227,7 @@ pub(super) mod tests {
         (node, peer)
     }
 
-    pub(in crate::node) fn connect(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
+    pub(in crate::node) fn connect(node: &mut Node, peer: &OwnIdentity, ms: u64) -> Vec<Effect> {
         let (peer, address) = (peer.id(), Address::default());
         let mut out = Effects::default();
         node.handle_input(at(ms), Input::Connected { peer, address }, &mut out);
@@ -278,7 +278,7 @@ pub(super) mod tests {
     }
 
     /// The node dials `peer`, and the connection opens.
-    fn dials(node: &mut Node, peer: &Myself, ms: u64) -> Vec<Effect> {
+    fn dials(node: &mut Node, peer: &OwnIdentity, ms: u64) -> Vec<Effect> {
         node.links.want_until(peer.id(), at(ms + 1_000), at(ms));
         node.handle_timeout(at(ms), &mut Effects::default());
         connect(node, peer, ms)
@@ -345,7 +345,7 @@ pub(super) mod tests {
         assert!(shown.starts_with("n2 runs an older version of Hedgerow"), "{shown}");
     }
 
-    fn revoked(node: NodeId, mesh: &Myself) -> Signed<Revocation> {
+    fn revoked(node: NodeId, mesh: &OwnIdentity) -> Signed<Revocation> {
         let target = Revoked::Node(node);
         let revocation = Revocation { mesh: mesh.belonging.mesh, target, at: 0 };
         Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap()

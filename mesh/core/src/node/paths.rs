@@ -7,7 +7,7 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::interface::effects::Effects;
 use crate::interface::io::PublishedView;
-use crate::policy::paths::{self, PathNews};
+use crate::policy::paths::{self, PathEvent};
 use crate::service::order::{Endpoint, Serving};
 use crate::trust::record::NodeRecord;
 
@@ -15,23 +15,23 @@ use crate::trust::record::NodeRecord;
 const WANTED_FOR: Duration = Duration::from_secs(15);
 
 impl Node {
-    pub(super) fn on_paths(&mut self, now: Time, update: PathNews, out: &mut Effects) {
+    pub(super) fn on_paths(&mut self, now: Time, update: PathEvent, out: &mut Effects) {
         let runs = self.phase == Phase::Running;
         match update {
-            PathNews::Own { reachability, link_cost } => {
+            PathEvent::Own { reachability, link_cost } => {
                 if self.me.set_reach(reachability, link_cost) && runs {
                     self.raise_incarnation(now, Incarnation(0), out);
                 }
             }
-            PathNews::Wanted(peer) if peer != self.me.id() && self.members.is_welcome(&peer) => {
+            PathEvent::Wanted(peer) if peer != self.me.id() && self.members.is_welcome(&peer) => {
                 self.links.want_until(peer, now + WANTED_FOR, now);
             }
-            PathNews::Replaced(peer) if runs && self.members.is_welcome(&peer) => {
+            PathEvent::Replaced(peer) if runs && self.members.is_welcome(&peer) => {
                 self.send_hello(peer, out);
             }
-            PathNews::Wanted(_) | PathNews::Replaced(_) => {}
-            PathNews::InUse(peer) => self.links.keep_open(&peer, now),
-            PathNews::Changed => self.links.retry_now(now),
+            PathEvent::Wanted(_) | PathEvent::Replaced(_) => {}
+            PathEvent::InUse(peer) => self.links.keep_open(&peer, now),
+            PathEvent::Changed => self.links.retry_now(now),
         }
     }
 

@@ -17,7 +17,7 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
-use crate::interface::power::{Hook, PowerNews, PowerView, Switch, SwitchId};
+use crate::interface::power::{Hook, PowerEvent, PowerView, Switch, SwitchId};
 use crate::policy::placement::Placer;
 use crate::policy::power::{
     Indispensable, PowerPlanner, can_cycle, can_switch_on, has_unique_name, ipv4_of,
@@ -25,7 +25,7 @@ use crate::policy::power::{
 use crate::state::members::Member;
 use crate::state::power::{Cause, PowerPhase, PowerRecord};
 use crate::trust::power::PowerClaims;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 use crate::wire::power::HookFailed;
 
 /// The time between two polls while something is in progress.
@@ -62,17 +62,17 @@ struct Task {
 }
 
 impl Node {
-    pub(super) fn on_power_update(&mut self, now: Time, update: PowerNews, out: &mut Effects) {
+    pub(super) fn on_power_update(&mut self, now: Time, update: PowerEvent, out: &mut Effects) {
         match update {
-            PowerNews::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
-            PowerNews::Abilities(abilities) => {
+            PowerEvent::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
+            PowerEvent::Abilities(abilities) => {
                 self.power.idle = None;
                 self.update_power_claims(now, out, |claims| {
                     (claims.abilities, claims.idle) = (abilities, None)
                 });
             }
-            PowerNews::Used(percent) => self.record_cpu_usage(now, percent, out),
-            PowerNews::Failed { task, why } => self.fail_switch(now, task, &why, out),
+            PowerEvent::Used(percent) => self.record_cpu_usage(now, percent, out),
+            PowerEvent::Failed { task, why } => self.fail_switch(now, task, &why, out),
         }
     }
 
@@ -199,7 +199,7 @@ impl Node {
     pub(super) fn sleeps(&self, member: &Member) -> bool {
         let record = self.directory.newest().and_then(|it| it.table.power_of(&member.record.node));
         let is_claimed = || member.record.power().is_asleep;
-        member.standing == Standing::Down
+        member.standing == Liveness::Down
             && record
                 .filter(|it| it.phase != PowerPhase::Awake)
                 .map_or_else(is_claimed, PowerRecord::is_asleep)

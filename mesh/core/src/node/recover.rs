@@ -12,7 +12,7 @@ use rand_chacha::rand_core::SeedableRng;
 use super::{Node, Parts, Phase};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
-use crate::interface::config::{Belonging, Config};
+use crate::interface::config::{Enrollment, Config};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::{Durable, KnownAssignment, Record};
@@ -31,7 +31,7 @@ use crate::state::specs::Specs;
 use crate::state::table::Version;
 use crate::trust::admission;
 use crate::trust::effective_time::EffectiveTime;
-use crate::trust::myself::{INCARNATIONS_RESERVED, Myself};
+use crate::trust::myself::{INCARNATIONS_RESERVED, OwnIdentity};
 use crate::trust::ticket::Revoked;
 use crate::wire::gossip::Joined;
 
@@ -71,10 +71,10 @@ impl Node {
     ) -> Result<Self, RecoverError> {
         let id = config.keypair.public();
         let floor = floor(&durable, &id);
-        let offered = config.ticket.as_ref().map(|ticket| Belonging::by_ticket(ticket, &id));
+        let offered = config.ticket.as_ref().map(|ticket| Enrollment::by_ticket(ticket, &id));
         // By giving a member another ticket, an operator declares the boards of that ticket trustworthy. So a board
         // that was away for too long can follow the mesh again (rule `signed-tables`).
-        let ticket = |belonging: &Belonging| belonging.credential.ticket.digest();
+        let ticket = |belonging: &Enrollment| belonging.credential.ticket.digest();
         let (mut voters, mut members) = (durable.voters, Members::default());
         let joined_with = durable.belonging.as_ref().map(ticket);
         if let Some(new) = offered.as_ref().map(ticket).filter(|new| Some(*new) != joined_with) {
@@ -99,9 +99,9 @@ impl Node {
         let mut node = Self {
             is_revoked: false,
             was_admitted: is_founders(&belonging) || admission.is_some(),
-            me: Myself::new(config, belonging, admission, durable.incarnation),
+            me: OwnIdentity::new(config, belonging, admission, durable.incarnation),
             changed_ticket: None,
-            born: now,
+            started_at: now,
             phase: Phase::Fresh,
             clock: EffectiveTime::new(now),
             members,
@@ -222,7 +222,7 @@ impl Node {
             return now < at + OLD_TICKET_GRACE;
         }
         let Some(ticket) = &self.me.config().ticket else { return false };
-        let offered = Belonging::by_ticket(ticket, &self.me.id());
+        let offered = Enrollment::by_ticket(ticket, &self.me.id());
         let is_named = ticket.body().bootstrap.iter().any(|contact| contact.node == refuser);
         if !is_named
             || self.is_founder()
@@ -250,11 +250,11 @@ impl Node {
 
 /// The mesh of a board: the one of its journal, or the one of the ticket that it was given.
 fn belonging_of(
-    known: Option<Belonging>,
-    offered: Option<Belonging>,
+    known: Option<Enrollment>,
+    offered: Option<Enrollment>,
     keeps_credential: bool,
     has_left: bool,
-) -> Result<Belonging, RecoverError> {
+) -> Result<Enrollment, RecoverError> {
     Ok(match (known, offered) {
         (Some(known), Some(offered)) if known.mesh != offered.mesh => {
             return Err(RecoverError::OtherMesh);
@@ -270,7 +270,7 @@ fn belonging_of(
 }
 
 /// Whether this credential founded the mesh: its ticket names no boards to contact.
-fn is_founders(belonging: &Belonging) -> bool {
+fn is_founders(belonging: &Enrollment) -> bool {
     belonging.credential.ticket.peek().is_ok_and(|body| body.bootstrap.is_empty())
 }
 

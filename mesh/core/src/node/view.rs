@@ -14,7 +14,7 @@ use crate::interface::views::{BoardState, LinkState};
 use crate::state::members::Member;
 use crate::state::table::Row;
 use crate::trust::ticket::Revoked;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 use crate::wire::hello::Refusal;
 use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
@@ -105,7 +105,7 @@ impl Node {
         }
         let may_vote = |node: &NodeId, member: &Member| {
             *node != me
-                && member.standing != Standing::Left
+                && member.standing != Liveness::Left
                 && self.directory.voters().may_vote(node)
         };
         let others = self.members.iter().filter(|(node, member)| may_vote(node, member));
@@ -145,10 +145,10 @@ impl Node {
     pub(super) fn why(&self, now: Time, object: &str) -> Reply<Reason> {
         // Another board may have the name of a board that left.
         let is_present =
-            |member: &Member| member.standing != Standing::Left && *member.record.name == *object;
+            |member: &Member| member.standing != Liveness::Left && *member.record.name == *object;
         let is_present = self.members.iter().any(|(_, member)| is_present(member));
         let named = |member: &Member| {
-            let counts = !is_present || member.standing != Standing::Left;
+            let counts = !is_present || member.standing != Liveness::Left;
             counts && *member.record.name == *object
         };
         // A name can look like the beginning of an id.
@@ -253,14 +253,14 @@ impl Node {
         let watch = self.membership.watch(node);
         let suspect = self.membership.suspicions().get(node).is_some();
         let state = match member.standing {
-            Standing::Up if suspect => BoardState::Suspect,
-            Standing::Up => BoardState::Up,
-            Standing::Down if self.sleeps(member) => BoardState::Asleep,
-            Standing::Down => BoardState::Down,
-            Standing::Left => BoardState::Left,
+            Liveness::Up if suspect => BoardState::Suspect,
+            Liveness::Up => BoardState::Up,
+            Liveness::Down if self.sleeps(member) => BoardState::Asleep,
+            Liveness::Down => BoardState::Down,
+            Liveness::Left => BoardState::Left,
         };
         // A connection to a board that was declared down stays open only until that board notices.
-        let linked = self.links.is_usable(node) && member.standing != Standing::Down;
+        let linked = self.links.is_usable(node) && member.standing != Liveness::Down;
         let path = match (me, linked) {
             (true, _) => LinkState::Local,
             (false, true) => LinkState::Linked,
@@ -288,23 +288,23 @@ impl Node {
         let ago = now.since(member.since).as_secs();
         let table = self.directory.newest().map(|newest| &newest.table);
         if self.sleeps(member)
-            || member.standing == Standing::Up && table.is_some_and(|it| it.is_resting(node))
+            || member.standing == Liveness::Up && table.is_some_and(|it| it.is_resting(node))
         {
             let decided =
                 self.power_view(node).filter(|_| table.is_some_and(|it| it.is_resting(node)));
             return Some(BoardReason::Resting(decided.map_or("sleeps".to_owned(), |it| it.why)));
         }
         match (member.standing, self.membership.suspicions().get(node)) {
-            (Standing::Up, Some(suspicion)) => {
+            (Liveness::Up, Some(suspicion)) => {
                 let by = suspicion.by.iter().map(|by| self.name_of(by)).collect();
                 return Some(BoardReason::Suspected(by));
             }
-            (Standing::Up, None) => {}
-            (Standing::Down, _) => return Some(BoardReason::Down(ago)),
-            (Standing::Left, _) if self.members.is_revoked(&Revoked::Node(*node)) => {
+            (Liveness::Up, None) => {}
+            (Liveness::Down, _) => return Some(BoardReason::Down(ago)),
+            (Liveness::Left, _) if self.members.is_revoked(&Revoked::Node(*node)) => {
                 return Some(BoardReason::Revoked);
             }
-            (Standing::Left, _) => return Some(BoardReason::Left(ago)),
+            (Liveness::Left, _) => return Some(BoardReason::Left(ago)),
         }
         if table.is_some_and(|table| table.is_leaving(node)) {
             Some(BoardReason::Leaving)
@@ -362,7 +362,7 @@ impl Node {
             findings.push(Finding::Answers(self.view(now).0));
         }
         if let Some(used) =
-            self.board_use(&member.record).filter(|_| member.standing == Standing::Up)
+            self.board_use(&member.record).filter(|_| member.standing == Liveness::Up)
         {
             let instances = used.instances.clone();
             findings.push(Finding::BoardUse(Box::new(used)));

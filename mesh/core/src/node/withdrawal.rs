@@ -24,7 +24,7 @@ use crate::parts::failover::active::Run;
 use crate::service::order::Instance;
 use crate::state::table::Row;
 use crate::wire::WIRE_HANDS_OVER;
-use crate::wire::authority::{Withdraw, Withdrawal as Answer, Word};
+use crate::wire::authority::{Withdraw, Withdrawal as Answer, Clearance};
 
 /// The time between two checks of the progress, and between two questions to the master.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -152,8 +152,8 @@ impl Node {
             self.withdrawal.as_mut().filter(|withdrawal| (withdrawal.began..=now).contains(&sent))
         {
             let is_final =
-                answer.word == Word::Needed && sent >= withdrawal.began + CONNECTS_WITHIN;
-            withdrawal.cleared = (answer.word == Word::Go || is_final).then_some(sent);
+                answer.word == Clearance::Needed && sent >= withdrawal.began + CONNECTS_WITHIN;
+            withdrawal.cleared = (answer.word == Clearance::Go || is_final).then_some(sent);
         }
     }
 

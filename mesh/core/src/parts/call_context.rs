@@ -19,7 +19,7 @@ use crate::state::specs::Specs;
 use crate::state::table::{CheckpointId, Row, Voters};
 use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
-use crate::trust::myself::Myself;
+use crate::trust::myself::OwnIdentity;
 use crate::trust::record::Board;
 use crate::wire::gossip::{Entries, Fact, Facts, News};
 use crate::wire::{Message, WIRE_GROWS, WIRE_LOG, WIRE_PLACES};
@@ -30,7 +30,7 @@ use crate::wire::{Message, WIRE_GROWS, WIRE_LOG, WIRE_PLACES};
 pub(crate) struct CallContext<'a> {
     pub(crate) now: Time,
     pub(crate) time: EffectiveTime,
-    pub(crate) me: &'a Myself,
+    pub(crate) me: &'a OwnIdentity,
     pub(crate) members: &'a mut Members,
     pub(crate) links: &'a mut Links,
     pub(crate) directory: &'a mut Directory,
@@ -185,19 +185,19 @@ pub(crate) mod samples {
     use crate::base::bounded::Text;
     use crate::base::id::{CellId, Incarnation, Keypair};
     use crate::base::promises::Preset;
-    use crate::interface::config::{Belonging, Config, MembershipTiming};
+    use crate::interface::config::{Enrollment, Config, MembershipTiming};
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;
     use crate::state::table::Table;
     use crate::trust::record::{Admission, Board};
     use crate::trust::ticket::{Address, Role, Ticket};
-    use crate::wire::gossip::Standing;
+    use crate::wire::gossip::Liveness;
     use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
     /// The data of a board that knows nobody yet, to test one part alone.
     pub(crate) struct TestBoard {
-        pub(crate) me: Myself,
+        pub(crate) me: OwnIdentity,
         pub(crate) members: Members,
         pub(crate) links: Links,
         pub(crate) directory: Directory,
@@ -301,7 +301,7 @@ pub(crate) mod samples {
             let peer = board.id();
             let (record, signed) = (board.record().clone(), board.signed().clone());
             let (credential, admission) = (board.belonging.credential, None);
-            let (standing, since) = (Standing::Up, at(0));
+            let (standing, since) = (Liveness::Up, at(0));
             let member = Member { record, signed, credential, admission, standing, since };
             self.members.put(member).expect("there is room");
             peer
@@ -309,13 +309,13 @@ pub(crate) mod samples {
     }
 
     /// The board with that number, including its signing key.
-    pub(crate) fn board(number: u8, configure: impl FnOnce(&mut Config)) -> Myself {
+    pub(crate) fn board(number: u8, configure: impl FnOnce(&mut Config)) -> OwnIdentity {
         board_with(number, &ticket(Role::Member), configure)
     }
 
     /// Like `board`, but the board has joined with a ticket that names a first contact. `by` admitted the board at the
     /// time `at`.
-    pub(crate) fn guest(number: u8, by: &Myself, at: u64) -> Myself {
+    pub(crate) fn guest(number: u8, by: &OwnIdentity, at: u64) -> OwnIdentity {
         let ticket = ticket_with(Role::Member, 0, &[board(0, |_| ()).id()]);
         let mut guest = board_with(number, &ticket, |_| ());
         let (node, ticket, by_id) = (guest.id(), ticket.id(), by.id());
@@ -323,9 +323,9 @@ pub(crate) mod samples {
         guest
     }
 
-    fn board_with(number: u8, ticket: &Ticket, configure: impl FnOnce(&mut Config)) -> Myself {
+    fn board_with(number: u8, ticket: &Ticket, configure: impl FnOnce(&mut Config)) -> OwnIdentity {
         let keypair = Keypair::from_seed(&[10 + number; 32]);
-        let belonging = Belonging::by_ticket(ticket, &keypair.public());
+        let belonging = Enrollment::by_ticket(ticket, &keypair.public());
         let mut config = Config {
             keypair,
             name: Text::capped(&format!("n{number}")),
@@ -341,7 +341,7 @@ pub(crate) mod samples {
             preset: Preset::LAN,
         };
         configure(&mut config);
-        Myself::new(config, belonging, None, Incarnation(0))
+        OwnIdentity::new(config, belonging, None, Incarnation(0))
     }
 
     pub(crate) fn at(ms: u64) -> Time {

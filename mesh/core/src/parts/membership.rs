@@ -8,7 +8,7 @@
 //! - [`suspicion`]: alerts of several observers together declare a member down. The member refutes them by
 //!   signing its record with a higher incarnation.
 //! - [`outbox`]: facts are pushed once over every link, several in one message.
-//! - `news`: the effect of each fact. Every new fact is passed on once.
+//! - `facts`: the effect of each fact. Every new fact is passed on once.
 //! - `digest`: boards compare hashes to find what a push missed, with neighbours and occasionally with a
 //!   random member. A member that is down is dialled occasionally, so that two halves of a split mesh find
 //!   each other.
@@ -24,7 +24,7 @@
 mod digest;
 pub mod duplicate_key;
 mod forgotten;
-mod news;
+mod facts;
 pub mod outbox;
 mod refute;
 pub mod rings;
@@ -55,7 +55,7 @@ use crate::service::order::SignedOrder;
 use crate::state::table::Version;
 use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::Revocation;
-use crate::wire::gossip::{Answer, Ask, Fact, Joined, Probe, ProbeAck, ROUTE_MAX, Standing};
+use crate::wire::gossip::{Answer, Ask, Fact, Joined, Probe, ProbeAck, ROUTE_MAX, Liveness};
 
 /// Questions about one member that wait for the answer to its next probe.
 const QUESTIONS_MAX: usize = 8;
@@ -196,7 +196,7 @@ impl Membership {
         record: NodeRecord,
         joined: Joined,
     ) {
-        let down = ctx.members.get(&peer).filter(|member| member.standing != Standing::Up);
+        let down = ctx.members.get(&peer).filter(|member| member.standing != Liveness::Up);
         let refuted_by_this = down.is_none_or(|member| record.incarnation > member.incarnation());
         let known = ctx.members.get(&peer).is_some();
         if refuted_by_this {
@@ -352,13 +352,13 @@ impl Membership {
         }
         if let Some(watched) = self.watches.get_mut(&answer.subject) {
             let ago = Duration::from_millis(u64::from(answer.heard_ms));
-            watched.watch.on_vouched(ctx.now, ago);
+            watched.watch.on_confirmed(ctx.now, ago);
         }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
         self.judge(ctx);
-        news::resolve_doubt(ctx);
+        facts::resolve_doubt(ctx);
         if ctx.now >= self.random_compare_at {
             self.compare_at_random(ctx);
         }
@@ -499,7 +499,7 @@ impl Membership {
         }
         for node in alerts {
             if let Some(member) = ctx.members.get(&node)
-                && member.standing == Standing::Up
+                && member.standing == Liveness::Up
             {
                 let (incarnation, me) = (member.incarnation(), ctx.me.id());
                 self.on_alert(ctx, me, node, incarnation, me);
@@ -613,7 +613,7 @@ impl Membership {
         alerters: usize,
     ) {
         let name = ctx.name_of(&node);
-        if !ctx.members.set_standing(&node, Standing::Down, ctx.now) {
+        if !ctx.members.set_standing(&node, Liveness::Down, ctx.now) {
             return;
         }
         self.rings_stale = true;

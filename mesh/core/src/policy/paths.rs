@@ -11,7 +11,7 @@ use crate::base::id::NodeId;
 use crate::parts::authority::rank::Rank;
 use crate::state::members::{Member, Members};
 use crate::trust::record::Reachability;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 /// The `link_cost` of a board whose operator pays for each byte.
 pub const METERED_COST: u16 = 100;
@@ -24,7 +24,7 @@ const CANDIDATES_MAX: usize = 8;
 
 /// An update from the driver about network paths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum PathNews {
+pub enum PathEvent {
     /// How others reach this board, for its record.
     Own {
         /// Whether members in other networks can connect.
@@ -42,18 +42,21 @@ pub enum PathNews {
     Changed,
 }
 
+#[doc(hidden)]
+pub use self::PathEvent as PathNews;
+
 /// The members that can relay, the best one first. Boards with equal member lists compute equal lists, so they meet at
 /// the same relays without a message. Members that are down come last, but are listed: the member list of a board that
 /// was away may be stale.
 pub fn relays(members: &Members, voters: &[NodeId]) -> Vec<NodeId> {
     let can_relay = |member: &Member| {
-        member.record.reachability == Reachability::Public && member.standing != Standing::Left
+        member.record.reachability == Reachability::Public && member.standing != Liveness::Left
     };
     let mut all: Vec<_> = members.iter().filter(|(_, member)| can_relay(member)).collect();
     let fitness = |member: &Member| {
         let mut ips = member.record.addresses.iter().map(|address| ip_in(address));
         let is_lan_only = ips.all(|ip| ip.is_some_and(is_private));
-        (member.standing == Standing::Down, is_lan_only, member.record.link_cost)
+        (member.standing == Liveness::Down, is_lan_only, member.record.link_cost)
     };
     all.sort_by_cached_key(|(node, member)| {
         // Some boards can reach only this port, and all other boards must meet them there.
@@ -126,10 +129,10 @@ mod tests {
     fn reachable_voters_relay_first_and_other_reachable_members_follow() {
         let board = &mut TestBoard::new();
         let hidden = peer(board, 1, |it| it.record.reachability = Reachability::Private);
-        let dead = peer(board, 2, |it| it.standing = Standing::Down);
+        let dead = peer(board, 2, |it| it.standing = Liveness::Down);
         let metered = peer(board, 3, |it| it.record.link_cost = METERED_COST);
         let (one, two) = (peer(board, 4, |_| ()), peer(board, 5, |_| ()));
-        peer(board, 6, |it| it.standing = Standing::Left);
+        peer(board, 6, |it| it.standing = Liveness::Left);
         assert_eq!(relays(&board.members, &[hidden, dead, one]), [one, two, metered, dead]);
         assert_eq!(relays(&board.members, &[metered, two]), [two, one, metered, dead]);
     }

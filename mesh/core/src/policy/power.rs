@@ -60,7 +60,7 @@ impl<'a> PowerPlanner<'a> {
         useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
     ) -> Self {
         placer.assumed_awake =
-            table.power.iter().filter(|it| it.is_coming()).map(|it| it.node).collect();
+            table.power.iter().filter(|it| it.is_waking()).map(|it| it.node).collect();
         Self { placer, table, silent, useless }
     }
 

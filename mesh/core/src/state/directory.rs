@@ -89,7 +89,7 @@ struct Statements {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Statement {
-    said: Serving,
+    content: Serving,
     signed: Signed<Serving>,
 }
 
@@ -99,17 +99,17 @@ impl Statements {
     }
 
     /// Whether this statement says nothing new.
-    fn knows(&self, said: &Serving, row: Option<&Row>) -> bool {
-        let newer = |known: &Statement| known.said.age() >= said.age();
-        match is_of_active(said, row) {
+    fn knows(&self, content: &Serving, row: Option<&Row>) -> bool {
+        let newer = |known: &Statement| known.content.age() >= content.age();
+        match is_of_active(content, row) {
             true => self.of_active.as_ref().is_some_and(newer),
             false => self.iter().any(newer),
         }
     }
 
     fn put(&mut self, statement: Statement, row: Option<&Row>) {
-        if is_of_active(&statement.said, row) {
-            self.other.take_if(|other| other.said.age() <= statement.said.age());
+        if is_of_active(&statement.content, row) {
+            self.other.take_if(|other| other.content.age() <= statement.content.age());
             self.of_active = Some(statement);
         } else {
             self.other = Some(statement);
@@ -118,8 +118,8 @@ impl Statements {
 }
 
 /// Whether this is a statement of the row's active, under the row's epoch.
-fn is_of_active(said: &Serving, row: Option<&Row>) -> bool {
-    row.is_some_and(|row| row.active == said.node && row.epoch == said.epoch)
+fn is_of_active(content: &Serving, row: Option<&Row>) -> bool {
+    row.is_some_and(|row| row.active == content.node && row.epoch == content.epoch)
 }
 
 impl Directory {
@@ -261,11 +261,11 @@ impl Directory {
             let row = table.row(instance);
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
-                if is_of_active(&statement.said, row) && row.is_some_and(|row| !row.retiring) {
-                    self.reach.insert(instance.clone(), statement.said.later.exposure());
-                    self.needs.insert(instance.clone(), statement.said.later.need);
+                if is_of_active(&statement.content, row) && row.is_some_and(|row| !row.retiring) {
+                    self.reach.insert(instance.clone(), statement.content.later.exposure());
+                    self.needs.insert(instance.clone(), statement.content.later.need);
                 }
-                if !statements.knows(&statement.said, row) {
+                if !statements.knows(&statement.content, row) {
                     statements.put(statement, row);
                 }
             }
@@ -320,7 +320,7 @@ impl Directory {
     /// Where an instance can be reached, as its active says.
     pub fn serving(&self, instance: &Instance) -> Option<&Serving> {
         let statement = self.serving.get(instance)?.of_active.as_ref()?;
-        Some(&statement.said)
+        Some(&statement.content)
     }
 
     /// All statements about where instances can be reached, to pass them on.
@@ -358,15 +358,15 @@ impl Directory {
             self.reach.insert(serving.instance.clone(), serving.later.exposure());
             self.needs.insert(serving.instance.clone(), serving.later.need);
         }
-        statements.put(Statement { said: serving, signed }, row);
+        statements.put(Statement { content: serving, signed }, row);
         true
     }
 
     /// Forgets the statements of one board.
     pub fn forget_serving(&mut self, node: &NodeId) {
         self.serving.retain(|_, statements| {
-            statements.of_active.take_if(|statement| statement.said.node == *node);
-            statements.other.take_if(|statement| statement.said.node == *node);
+            statements.of_active.take_if(|statement| statement.content.node == *node);
+            statements.other.take_if(|statement| statement.content.node == *node);
             statements.iter().next().is_some()
         });
     }
@@ -379,8 +379,8 @@ impl Directory {
     pub fn hash(&self) -> u64 {
         let version = self.version();
         let stamps =
-            self.serving.values().flat_map(Statements::iter).map(|Statement { said, .. }| {
-                said.epoch.0 ^ said.life.0.rotate_left(20) ^ said.stamp
+            self.serving.values().flat_map(Statements::iter).map(|Statement { content, .. }| {
+                content.epoch.0 ^ content.life.0.rotate_left(20) ^ content.stamp
             });
         let stamps = stamps.fold(0, |hash: u64, stamp| hash.rotate_left(7) ^ stamp);
         let words = [u64::from(version.generation.0), version.term.0, version.number, stamps];

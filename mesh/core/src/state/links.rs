@@ -235,13 +235,17 @@ impl Links {
     }
 
     /// Does not dial `peer` before `until`. The link is no longer wanted.
-    pub fn shun(&mut self, peer: &NodeId, until: Time) {
+    pub fn block_dials(&mut self, peer: &NodeId, until: Time) {
         if let Some(link) = self.peers.get_mut(peer) {
             link.is_permanent = false;
             (link.requested_until, link.linger_until) = (Time::default(), Time::default());
             link.retry_at = until;
         }
     }
+
+    /// The released name of [`Self::block_dials`].
+    #[doc(hidden)]
+    pub fn shun(&mut self, peer: &NodeId, until: Time) { self.block_dials(peer, until); }
 
     /// Dials, closes and forgets links that are due.
     pub fn handle_timeout(&mut self, now: Time, members: &Members, out: &mut Effects) {
@@ -457,7 +461,7 @@ mod tests {
         links.want_standing(&BTreeSet::from([member]), now);
         for nr in 1..=2 * PEERS_MAX as u16 {
             links.on_connected(node(nr), &at, now);
-            links.shun(&node(nr), now + Duration::from_secs(60));
+            links.block_dials(&node(nr), now + Duration::from_secs(60));
             links.on_disconnected(&node(nr), "refused".to_owned(), now);
         }
         assert_eq!(links.peers.len(), PEERS_MAX);

@@ -11,7 +11,7 @@ use crate::base::signed::Signed;
 use crate::service::order::SignedOrder;
 use crate::trust::record::{Admission, NodeRecord};
 use crate::trust::ticket::{Credential, Revocation, Revoked};
-use crate::wire::gossip::{BUCKETS, Entry, Joined, Standing};
+use crate::wire::gossip::{BUCKETS, Entry, Joined, Liveness};
 
 /// The most members of one cell, dead and departed ones included.
 pub const MEMBERS_MAX: usize = 4096;
@@ -30,7 +30,7 @@ pub struct Member {
     /// The statement of the member that admitted this one.
     pub admission: Option<Signed<Admission>>,
     /// The status: up, down or left.
-    pub standing: Standing,
+    pub standing: Liveness,
     /// Since when the member has this status, on this node's clock.
     pub since: Time,
 }
@@ -94,7 +94,7 @@ impl Members {
 
     /// The members that are up, this node included.
     pub fn up(&self) -> impl Iterator<Item = (&NodeId, &Member)> {
-        self.list.iter().filter(|(_, member)| member.standing == Standing::Up)
+        self.list.iter().filter(|(_, member)| member.standing == Liveness::Up)
     }
 
     /// The members that do not speak that wire version yet. Members that are down count too, since they may
@@ -119,7 +119,7 @@ impl Members {
 
     /// Whether `node` is a member that is up.
     pub fn is_up(&self, node: &NodeId) -> bool {
-        self.list.get(node).is_some_and(|member| member.standing == Standing::Up)
+        self.list.get(node).is_some_and(|member| member.standing == Liveness::Up)
     }
 
     /// Adds or replaces a member. If the list is full, the member that has been down or gone for longest
@@ -130,7 +130,7 @@ impl Members {
             let gone = self
                 .list
                 .iter()
-                .filter(|(_, member)| member.standing != Standing::Up)
+                .filter(|(_, member)| member.standing != Liveness::Up)
                 .min_by_key(|(_, member)| member.since)
                 .map(|(node, _)| *node);
             let Some(gone) = gone else { return Err(Box::new(member)) };
@@ -145,7 +145,7 @@ impl Members {
     }
 
     /// Sets the status of a member. Returns whether the status has changed.
-    pub fn set_standing(&mut self, node: &NodeId, standing: Standing, now: Time) -> bool {
+    pub fn set_standing(&mut self, node: &NodeId, standing: Liveness, now: Time) -> bool {
         let Some(member) = self.list.get_mut(node) else { return false };
         if member.standing == standing {
             return false;
@@ -162,7 +162,7 @@ impl Members {
 
     /// Marks a member as left by an operator's order, until the member gets another record or status.
     pub(crate) fn forget(&mut self, node: NodeId, order: SignedOrder, now: Time) {
-        self.set_standing(&node, Standing::Left, now);
+        self.set_standing(&node, Liveness::Left, now);
         self.forgotten.insert(node, order);
     }
 
@@ -237,7 +237,7 @@ impl Members {
 
     /// Whether the node has left on purpose, or was revoked or forgotten.
     pub fn has_left(&self, node: &NodeId) -> bool {
-        let left = self.list.get(node).is_some_and(|member| member.standing == Standing::Left);
+        let left = self.list.get(node).is_some_and(|member| member.standing == Liveness::Left);
         left || self.is_revoked(&Revoked::Node(*node))
     }
 
@@ -275,9 +275,9 @@ impl Members {
             return;
         }
         let standing = match entry.standing {
-            Standing::Up => 1,
-            Standing::Down => 2,
-            Standing::Left => 3,
+            Liveness::Up => 1,
+            Liveness::Down => 2,
+            Liveness::Left => 3,
         };
         let hash = mix(hash_of(&entry.node.0) ^ mix(entry.incarnation.0) ^ mix(!standing));
         self.buckets.0[bucket_of(&entry.node)] ^= hash;

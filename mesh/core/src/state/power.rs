@@ -115,11 +115,11 @@ impl PowerRecord {
 
     /// Whether the board may be silent on purpose. That excludes a board that the master has marked as lost before.
     pub(crate) fn is_asleep(&self) -> bool {
-        matches!(self.phase, PowerPhase::Suspending | PowerPhase::Asleep) || self.is_coming()
+        matches!(self.phase, PowerPhase::Suspending | PowerPhase::Asleep) || self.is_waking()
     }
 
     /// Whether the board is being woken, and the mesh may count on it.
-    pub(crate) fn is_coming(&self) -> bool {
+    pub(crate) fn is_waking(&self) -> bool {
         self.phase == PowerPhase::Waking && self.tries <= TRIES_MAX
     }
 

@@ -66,7 +66,7 @@ pub struct Decision {
     /// The policy at that time.
     pub policy: PolicyName,
     /// What happens.
-    pub deed: Deed,
+    pub deed: ScaleAction,
     /// The metrics that caused it, or the error.
     pub why: Why,
 }
@@ -74,7 +74,7 @@ pub struct Decision {
 /// The action of a scaling decision.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Deed {
+pub enum ScaleAction {
     /// The count changes from the first number to the second one.
     Resizes(u16, u16),
     /// The policy wants this count, and the text says why no further instance fits.
@@ -91,6 +91,9 @@ pub enum Deed {
     Chooses,
 }
 
+#[doc(hidden)]
+pub use self::ScaleAction as Deed;
+
 impl ScaleRecord {
     /// The policy in effect.
     pub fn policy(&self) -> &PolicyName {
@@ -103,7 +106,7 @@ impl ScaleRecord {
     }
 
     /// This revision with that decision.
-    pub(crate) fn deciding(self, at: u64, deed: Deed, why: Why) -> Self {
+    pub(crate) fn deciding(self, at: u64, deed: ScaleAction, why: Why) -> Self {
         let (number, policy) = (self.revision, self.policy().clone());
         Self { last: Some(Decision { number, at, policy, deed, why }), ..self }
     }

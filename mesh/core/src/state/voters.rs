@@ -229,9 +229,9 @@ impl KnownVoters {
 
     /// Whether a majority of the known voters signed this.
     pub fn believes(&self, what: &Confirmation, by: &Signatures) -> bool {
-        let convinced =
+        let is_endorsed =
             |known: &GenerationVoters| known.is_open() || what.is_signed_by(&known.voters, by);
-        self.is_open() || self.of(what.version.generation).is_some_and(convinced)
+        self.is_open() || self.of(what.version.generation).is_some_and(is_endorsed)
     }
 
     /// Whether a table has these voters, or makes them voters.

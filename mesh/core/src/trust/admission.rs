@@ -11,7 +11,7 @@
 //! This part has no state.
 
 use super::judge::CLOCKS_APART_MAX;
-use super::myself::Myself;
+use super::myself::OwnIdentity;
 use super::record::{Admission, NodeRecord};
 use super::ticket::{Credential, Grant, Revoked};
 use crate::base::id::{CellId, NodeId};
@@ -45,7 +45,7 @@ pub struct Accepted {
 pub fn judge(
     hello: Hello,
     peer: &NodeId,
-    me: &Myself,
+    me: &OwnIdentity,
     members: &Members,
     unix: u64,
 ) -> Result<Accepted, Refusal> {
@@ -110,7 +110,7 @@ pub fn came_in_time(
 
 /// The record and credentials of a member, for another board. Newer members do not know revoked boards. So if a revoked
 /// board has signed the admission, this node signs it instead.
-pub fn shown(member: &Member, me: &Myself, members: &Members) -> Joined {
+pub fn shown(member: &Member, me: &OwnIdentity, members: &Members) -> Joined {
     let joined = member.joined();
     let claimed = joined.admission.as_ref().and_then(|signed| signed.peek().ok());
     match claimed.filter(|claimed| members.is_revoked(&Revoked::Node(claimed.by))) {
@@ -130,7 +130,7 @@ pub fn shown(member: &Member, me: &Myself, members: &Members) -> Joined {
 pub fn verify(
     joined: &Joined,
     cell: CellId,
-    me: &Myself,
+    me: &OwnIdentity,
     members: &Members,
 ) -> Result<(NodeRecord, Grant), Refusal> {
     let claimed = joined.record.peek().map_err(|_| Refusal::Garbled)?;
@@ -161,7 +161,7 @@ fn was_admitted_earlier(
     joined: &Joined,
     peer: &NodeId,
     grant: &Grant,
-    me: &Myself,
+    me: &OwnIdentity,
     members: &Members,
     unix: u64,
 ) -> Result<(), Refusal> {

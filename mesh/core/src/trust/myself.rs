@@ -10,7 +10,7 @@ use crate::base::bounded::List;
 use crate::base::codec;
 use crate::base::id::{Incarnation, Keypair, NodeId};
 use crate::base::signed::Signed;
-use crate::interface::config::{Belonging, Config};
+use crate::interface::config::{Enrollment, Config};
 use crate::wire::gossip::Joined;
 use crate::wire::hello::Hello;
 
@@ -21,10 +21,10 @@ pub const INCARNATION_LEAP_MAX: u64 = 1 << 32;
 
 /// This node's identity.
 #[derive(Debug)]
-pub struct Myself {
+pub struct OwnIdentity {
     config: Config,
     /// The mesh, and the chain of signatures that admits this node.
-    pub belonging: Belonging,
+    pub belonging: Enrollment,
     /// The signed statement of the member that admitted this node.
     pub admission: Option<Signed<Admission>>,
     record: NodeRecord,
@@ -35,11 +35,14 @@ pub struct Myself {
     reserved: Incarnation,
 }
 
-impl Myself {
+#[doc(hidden)]
+pub use self::OwnIdentity as Myself;
+
+impl OwnIdentity {
     /// The identity of a node that may have used incarnations up to `used` before it restarted.
     pub fn new(
         config: Config,
-        belonging: Belonging,
+        belonging: Enrollment,
         admission: Option<Signed<Admission>>,
         used: Incarnation,
     ) -> Self {
@@ -126,7 +129,7 @@ impl Myself {
         true
     }
 
-    /// Sets how others reach this node. Returns whether that has changed, as [`Myself::set_addresses`] does.
+    /// Sets how others reach this node. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
     pub fn set_reach(&mut self, reachability: Reachability, link_cost: u16) -> bool {
         if (self.record.reachability, self.record.link_cost) == (reachability, link_cost) {
             return false;
@@ -148,7 +151,7 @@ impl Myself {
         self.signed = seal(&self.config, &self.record);
     }
 
-    /// Sets what this node says about power. Returns whether that has changed, as [`Myself::set_addresses`] does.
+    /// Sets what this node says about power. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
     pub(crate) fn set_power(&mut self, claims: &PowerClaims) -> bool {
         if self.record.power() == *claims {
             return false;

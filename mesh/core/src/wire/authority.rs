@@ -106,12 +106,12 @@ pub struct Departure {
     /// `sent` of the question.
     pub sent: u64,
     /// Whether the board may leave.
-    pub word: Word,
+    pub word: Clearance,
 }
 
 /// The master's verdict on whether a board may leave or stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Word {
+pub enum Clearance {
     /// Yes. To [`Intent::Asks`]: the board may begin to leave. To [`Intent::Leaves`]: the others now decide
     /// without it.
     Go,
@@ -120,6 +120,9 @@ pub enum Word {
     /// No: without this board there is no majority, and no other board can take its place as a voter.
     Needed,
 }
+
+#[doc(hidden)]
+pub use self::Clearance as Word;
 
 /// A master has stepped down, and gives the receiver its vote for the next term. The vote is durable before it
 /// leaves.
@@ -148,5 +151,5 @@ pub struct Withdrawal {
     /// `sent` of the question.
     pub sent: u64,
     /// `Go`: the other voters confirm the lease. `Wait`: they will soon. `Needed`: waiting does not help.
-    pub word: Word,
+    pub word: Clearance,
 }

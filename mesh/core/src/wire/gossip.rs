@@ -236,12 +236,12 @@ pub struct Entry {
     /// The highest incarnation that the sender knows.
     pub incarnation: Incarnation,
     /// The state at that incarnation.
-    pub standing: Standing,
+    pub standing: Liveness,
 }
 
 /// The status of a member at one incarnation. Within an incarnation, a later variant overrides an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum Standing {
+pub enum Liveness {
     /// The member is believed to be there.
     Up,
     /// The member was declared down. A higher incarnation refutes that.
@@ -249,6 +249,9 @@ pub enum Standing {
     /// The member left on purpose, or was revoked or forgotten.
     Left,
 }
+
+#[doc(hidden)]
+pub use self::Liveness as Standing;
 
 /// A message on a topic. It goes to all members, and nothing repairs a loss.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

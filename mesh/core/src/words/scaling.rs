@@ -7,7 +7,7 @@ use super::plain::{clean, date};
 use crate::interface::scaling::ScalingView;
 use crate::policy::scaling::Fill;
 use crate::service::scaling::Scaling;
-use crate::state::scales::{Decision, Deed};
+use crate::state::scales::{Decision, ScaleAction};
 
 pub(crate) const HANDED_OVER: &str = "the last shard has handed its data over";
 pub(crate) const NOT_COPIED: &str =
@@ -16,18 +16,18 @@ pub(crate) const NOT_COPIED: &str =
 /// A decision about a service, as a sentence.
 pub fn decision(service: &str, Decision { policy, deed, why, .. }: &Decision) -> String {
     let what = match deed {
-        Deed::Resizes(from, to) if from < to => {
+        ScaleAction::Resizes(from, to) if from < to => {
             format!("{service} grows from {from} to {to} instances")
         }
-        Deed::Resizes(from, to) => format!("{service} shrinks from {from} instances to {to}"),
-        Deed::Waits(count, lack) => {
+        ScaleAction::Resizes(from, to) => format!("{service} shrinks from {from} instances to {to}"),
+        ScaleAction::Waits(count, lack) => {
             format!("{service} should have {count} instances, but no further one fits ({lack})")
         }
-        Deed::Weighs => format!("{service} has new weights"),
-        Deed::Retires(ordinal) => format!("{service}.{ordinal} hands its data over"),
-        Deed::Keeps(ordinal) => format!("{service}.{ordinal} stays, and gets clients again"),
-        Deed::Fails => format!("{service} keeps its count"),
-        Deed::Chooses => return clean(&format!("{service} has the policy `{policy}` from now on")),
+        ScaleAction::Weighs => format!("{service} has new weights"),
+        ScaleAction::Retires(ordinal) => format!("{service}.{ordinal} hands its data over"),
+        ScaleAction::Keeps(ordinal) => format!("{service}.{ordinal} stays, and gets clients again"),
+        ScaleAction::Fails => format!("{service} keeps its count"),
+        ScaleAction::Chooses => return clean(&format!("{service} has the policy `{policy}` from now on")),
     };
     clean(&format!("{what}: {why} (policy `{policy}`)"))
 }

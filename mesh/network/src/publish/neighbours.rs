@@ -21,7 +21,7 @@ use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::interface::views::Scope;
 use tokio::sync::watch;
 
-use super::supervisor_socket::Visit;
+use super::supervisor_socket::NeighbourCall;
 use super::upstream::{Destination, Port, Upstream};
 use super::{Places, Task, Tunnels};
 
@@ -59,7 +59,7 @@ impl Neighbours {
         &self,
         peer: NodeId,
         instance: &str,
-        visit: &Visit,
+        visit: &NeighbourCall,
     ) -> io::Result<Neighbour> {
         let (from, to) = self.pair(&visit.from_instance, instance)?;
         let wanted = (&*visit.network, [&*visit.from_member, &*visit.member]);
@@ -97,7 +97,7 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
 }
 
 /// The upstream for one connection to an instance, on whichever board the instance runs.
-fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<Visit>) -> Upstream {
+fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<NeighbourCall>) -> Upstream {
     let to = Destination::Instance(Port { instance, name: String::new() });
     let mut upstream =
         Upstream::new(to, tunnels.neighbours.places.subscribe(), Some(tunnels.clone()));

@@ -116,7 +116,7 @@ pub enum Call {
     /// A client wants the port with this name. None: a program of a board, or the client of an older board.
     Port(String, Option<Client>),
     /// A neighbour wants a port of a container or process in a shared network.
-    Visit(Visit),
+    Visit(NeighbourCall),
 }
 
 /// A client of a published port.
@@ -130,7 +130,7 @@ pub struct Client {
 
 /// A connection request between two members (containers or processes) of one network.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Visit {
+pub struct NeighbourCall {
     /// The source instance.
     pub from_instance: String,
     /// The source member, within that instance.
@@ -143,13 +143,16 @@ pub struct Visit {
     pub port: u16,
 }
 
+#[doc(hidden)]
+pub use self::NeighbourCall as Visit;
+
 /// A container connects to a neighbour. The container's socket is passed with the frame.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outgoing {
     /// The destination instance.
     pub instance: String,
     /// The connection request.
-    pub visit: Visit,
+    pub visit: NeighbourCall,
     /// For UDP: the datagrams that arrived before the socket existed.
     pub datagrams: Option<Vec<Vec<u8>>>,
 }
@@ -159,7 +162,7 @@ pub type Descriptions = BTreeMap<String, serde_json::Value>;
 
 /// A neighbour: another instance in a network of the containers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Seen {
+pub struct NeighbourView {
     /// The instance.
     pub instance: String,
     /// The name of its service.
@@ -173,6 +176,9 @@ pub struct Seen {
     /// The last descriptions that were received from the instance. They are kept during a takeover.
     pub descriptions: Descriptions,
 }
+
+#[doc(hidden)]
+pub use self::NeighbourView as Seen;
 
 /// One end of a connection to the supervisor socket.
 #[derive(Debug)]

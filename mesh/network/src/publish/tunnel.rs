@@ -31,7 +31,7 @@ use self::session::Session;
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
 use super::routes::Pickers;
-use super::supervisor_socket::{Call, Client, Descriptions, Visit};
+use super::supervisor_socket::{Call, Client, Descriptions, NeighbourCall};
 use super::traffic::Traffic;
 use super::upstream::Route;
 use super::{Capacity, Frontend, Places, clients_max, udp};
@@ -92,7 +92,7 @@ struct Request {
     /// Wire version 4 added this field and the next ones.
     client: Option<Client>,
     /// For a connection between neighbours. Replaces `port_name`.
-    visit: Option<Visit>,
+    visit: Option<NeighbourCall>,
     /// This instance wants the descriptions of the containers. They follow the answer.
     describe_for: Option<Text<128>>,
 }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use super::Tunnels;
 use super::local::{Local, LocalCall, Loopback, Router};
 use super::pick::{Choice, Place};
-use super::supervisor_socket::{Call, Client, Visit};
+use super::supervisor_socket::{Call, Client, NeighbourCall};
 
 /// The ports of instances, each with its current target (board and address). Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -169,7 +169,7 @@ pub(super) struct Upstream {
     /// In a supervisor: opens sockets to its containers.
     pub(super) router: Option<Router>,
     /// The connection request, if the client is a service in a shared network.
-    pub(super) visit: Option<Visit>,
+    pub(super) visit: Option<NeighbourCall>,
 }
 
 impl Upstream {

@@ -8,7 +8,7 @@
 //!                            punch: from a relayed connection to a direct one
 //! ```
 //!
-//! `Seen` is the observed network state, and `PathNews` are events for the protocol core. Events of libp2p are only
+//! `NetworkState` is the observed network state, and `PathEvent` are events for the protocol core. Events of libp2p are only
 //! recorded. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then nothing here
 //! changes a connection.
 
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::policy::paths::PathNews;
+use hedgerow_core::policy::paths::PathEvent;
 use libp2p::swarm::{ConnectionId, SwarmEvent as Libp2pEvent};
 use libp2p::{ping, relay};
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::dials::{DialReason, Dials};
 pub use self::handle::Carrier;
-pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, Seen, UpnpError};
+pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, NetworkState, UpnpError};
 use self::reach::Reach;
 use self::relays::Relays;
 use self::routes::Routes;
@@ -93,7 +93,7 @@ enum JobResult {
 }
 
 impl TickContext<'_> {
-    fn notify(&mut self, event: PathNews) {
+    fn notify(&mut self, event: PathEvent) {
         self.out.push_back(SwarmEvent::Paths(event));
     }
 }
@@ -145,7 +145,7 @@ impl Paths {
         let (me, hub, jobs) = (self.me, &self.hub, &mut self.jobs);
         let cx = &mut TickContext { now, me, hub, plan: &plan, swarm, jobs, out, is_report_due };
         hub.wanted.send_if_modified(|wanted| {
-            std::mem::take(wanted).into_iter().for_each(|peer| cx.notify(PathNews::Wanted(peer)));
+            std::mem::take(wanted).into_iter().for_each(|peer| cx.notify(PathEvent::Wanted(peer)));
             false
         });
         for (peer, dial_reason) in self.routes.tick(cx) {
@@ -163,7 +163,7 @@ impl Paths {
         for (peer, route) in &mut routes {
             route.punches = cx.swarm.behaviour().punch.rounds(peer);
         }
-        let mut state = Seen { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
+        let mut state = NetworkState { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
         // The flag stays set after the relayed links have closed. The ring topology of the mesh depends on this flag,
         // and would otherwise drop and form these links again and again.
         state.needs_relays = !plan.is_public

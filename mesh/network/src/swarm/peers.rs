@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
 use super::limits::{RateLimiter, Traffic};
-use super::paths::{Plan, Seen};
+use super::paths::{Plan, NetworkState};
 use super::protocol::StreamKind;
 use super::throttle::RelayLimit;
 use super::{
@@ -83,7 +83,7 @@ pub(super) struct Hub {
     listening: Mutex<Vec<String>>,
     dropped: Arc<Notify>,
     pub(super) plan: watch::Sender<Arc<Plan>>,
-    pub(super) seen: watch::Sender<Arc<Seen>>,
+    pub(super) seen: watch::Sender<Arc<NetworkState>>,
     /// The members to which somebody needs a link, since the last tick.
     pub(super) wanted: watch::Sender<BTreeSet<NodeId>>,
     pub(super) relay_limit: RelayLimit,

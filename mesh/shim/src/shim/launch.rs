@@ -26,7 +26,7 @@ use crate::deadline::Deadline;
 use crate::disk::{Disk, DiskError};
 use crate::file_server::FileServer;
 use crate::init::SELF;
-use crate::instance::{Beside, Files, Instance, InstanceError};
+use crate::instance::{Extras, Files, Instance, InstanceError};
 use crate::lease::LeaseWriter;
 use crate::peers::Peers;
 use crate::wire::Phase;
@@ -112,7 +112,7 @@ fn launch(dir: &Path) -> Result<(), LaunchError> {
     }
     match message.trim() {
         READY => {
-            let extras = Beside::load(&files)?;
+            let extras = Extras::load(&files)?;
             if !extras.addresses.is_empty()
                 && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
             {
@@ -133,7 +133,7 @@ impl Shim {
         fs::set_permissions(files.dir(), fs::Permissions::from_mode(0o700)).map_err(failed)?;
         let lock = lock(&files)?;
         let instance = Instance::load(&files)?;
-        let extras = Beside::load(&files)?;
+        let extras = Extras::load(&files)?;
         let disk = Disk::open()?;
         let file_server = extras.log.as_ref().map(|_| FileServer::start(&files));
         let file_server = file_server.transpose().map_err(LaunchError::FileServer)?;

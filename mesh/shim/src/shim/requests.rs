@@ -12,7 +12,7 @@ use crate::peers::PeerId;
 use crate::run::SpawnError;
 use crate::view::View;
 use crate::wire::{
-    Call, Cause, CommitResult, Containment, How, Request, STOP_GRACE_MS_MAX, Status, UNANSWERED,
+    Call, Cause, CommitResult, Containment, Termination, Request, STOP_GRACE_MS_MAX, Status, UNANSWERED,
 };
 
 /// A caller waits until all processes are frozen.
@@ -83,7 +83,7 @@ impl Shim {
                 let what = error.to_string();
                 // The start failed half-way: this process is in namespaces that it cannot use again.
                 let refusal = Refusal::CannotStart { what: what.clone() };
-                self.finish(now, How::NotStarted(what));
+                self.finish(now, Termination::NotStarted(what));
                 return Err(refusal);
             }
         }
@@ -208,7 +208,7 @@ impl Shim {
     fn kill_on_demand(&mut self, now: u64) {
         if self.phase == Phase::Waiting {
             self.killing = Some(Killing { cause: Cause::Killed, began: now, gone: None });
-            self.finish(now, How::NotStarted("killed before it was started".to_owned()));
+            self.finish(now, Termination::NotStarted("killed before it was started".to_owned()));
         } else {
             self.kill(now, Cause::Killed);
         }

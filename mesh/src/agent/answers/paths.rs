@@ -7,7 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
 use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_core::trust::record::Reachability;
-use hedgerow_network::swarm::{Nat, Path, Route, Seen};
+use hedgerow_network::swarm::{Nat, Path, Route, NetworkState};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -192,11 +192,11 @@ const NO_FIREWALL: &str = "both NATs should allow a hole punch. On a Linux route
 const NO_RELAY: &str = "this board has no relay. At least one member must accept connections from \
                         other networks: start that member, or let a router forward the port of a board";
 
-fn has_no_relay(seen: &Seen) -> bool {
+fn has_no_relay(seen: &NetworkState) -> bool {
     seen.reachability == Reachability::Private && seen.relays.is_empty()
 }
 
-fn own_findings(seen: &Seen, nodes: &[NodeView]) -> Vec<String> {
+fn own_findings(seen: &NetworkState, nodes: &[NodeView]) -> Vec<String> {
     let mut all = match seen.reachability {
         Reachability::Unknown => Vec::new(),
         Reachability::Public => {
@@ -240,7 +240,7 @@ fn obstacle(board: &str, nat: Nat) -> Option<String> {
     }
 }
 
-fn upnp(seen: &Seen) -> Option<String> {
+fn upnp(seen: &NetworkState) -> Option<String> {
     Some(match (seen.upnp.as_ref()?, seen.reachability) {
         (Ok(port), Reachability::Public) => format!("UPnP: the router forwards port {port}"),
         (Ok(port), _) => format!(

@@ -30,7 +30,10 @@ use crate::remote::{Channel, Frame};
 use crate::runtime::everywhere::Ordinal;
 
 /// The heartbeat interval: a board that follows a log sends a batch at least this often.
-pub const SIGN_OF_LIFE: Duration = Duration::from_secs(2);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+#[doc(hidden)]
+pub use self::HEARTBEAT_INTERVAL as SIGN_OF_LIFE;
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;
@@ -295,7 +298,7 @@ pub(super) async fn serve(task: &ServiceTask, home: &Path, to: &Channel) -> Resu
     let mut sent: Option<Instant> = None;
     while let Some(batch) = reader.next().await.map_err(unreadable)? {
         let has_content = !batch.lines.is_empty() || batch.has_gap || !reader.query.follows;
-        if has_content || sent.is_none_or(|at| at.elapsed() > SIGN_OF_LIFE) {
+        if has_content || sent.is_none_or(|at| at.elapsed() > HEARTBEAT_INTERVAL) {
             let mut json = serde_json::to_vec(&batch).map_err(failed)?;
             json.push(b'\n');
             send_all(&json[..], Frame::Output, to).await?;

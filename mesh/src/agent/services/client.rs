@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::copies::efforts::Compression;
+use crate::copies::compression::Compression;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
 /// Connects a [`Client`] to the services.

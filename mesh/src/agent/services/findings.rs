@@ -21,7 +21,7 @@ use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
 use crate::board::home::{FEDERATION, GATEWAY_FAULT};
-use crate::copies::efforts::DeltaView;
+use crate::copies::compression::DeltaView;
 use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.

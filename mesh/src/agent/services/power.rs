@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use hedgerow_core::interface::io::Command;
-use hedgerow_core::interface::power::{Hook, PowerNews, Switch};
+use hedgerow_core::interface::power::{Hook, PowerEvent, Switch};
 use tokio::net::UdpSocket;
 use tokio::sync::broadcast;
 
@@ -23,14 +23,18 @@ impl Client {
     }
 
     /// Reports a power event to the node. Returns false if the node has stopped.
-    pub async fn tell_power(&self, mut event: PowerNews) -> bool {
-        if let PowerNews::Abilities(abilities) = &mut event
+    pub async fn report_power(&self, mut event: PowerEvent) -> bool {
+        if let PowerEvent::Abilities(abilities) = &mut event
             && abilities.wake_mac.is_some()
         {
             abilities.wake_network = Interfaces::read().await.main_network();
         }
         self.ask_for_codes(Command::Power(event)).await.is_ok()
     }
+
+    /// The released name of [`Self::report_power`].
+    #[doc(hidden)]
+    pub async fn tell_power(&self, event: PowerEvent) -> bool { self.report_power(event).await }
 
     /// Sends the magic packets that the node asks for, until the node stops.
     pub(super) async fn send_magic_packets(self, mut switches: broadcast::Receiver<Switch>) {
@@ -43,7 +47,7 @@ impl Client {
                 && let Err(error) = send(mac, &addresses).await
             {
                 let why = format!("no magic packet was sent: {error}");
-                self.tell_power(PowerNews::Failed { task, why }).await;
+                self.report_power(PowerEvent::Failed { task, why }).await;
             }
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::trust::record::NodeRecord;
-use hedgerow_core::wire::gossip::Standing;
+use hedgerow_core::wire::gossip::Liveness;
 use hedgerow_core::words::plain::clean;
 use tokio::time::sleep;
 
@@ -52,7 +52,7 @@ impl Client {
 /// The members that are down and have a successor that is up. A board that stays off remains visible.
 fn former_identities(node: &Node) -> Vec<NodeRecord> {
     let members = node.members();
-    let down = members.iter().filter(|(_, it)| it.standing == Standing::Down);
+    let down = members.iter().filter(|(_, it)| it.standing == Liveness::Down);
     down.map(|(_, it)| &it.record)
         .filter(|old| members.up().any(|(_, new)| is_successor(&new.record, old)))
         .cloned()

@@ -16,7 +16,7 @@ use rustix::thread::sched_getaffinity;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc};
 
-use super::super::efforts::{Compression, Feed};
+use super::super::compression::{Compression, Feed};
 use super::super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, Want, WireError,
 };

@@ -40,7 +40,7 @@ pub type OpenPart = Arc<dyn Fn(&Part) -> io::Result<Box<dyn Read + Send>> + Send
 /// The initial state of one instance, which the caller uploads to the mesh.
 #[derive(Clone)]
 #[non_exhaustive]
-pub struct GivenState {
+pub struct InitialState {
     /// The number of the instance: 0, or that of a shard.
     pub ordinal: u16,
     /// Its files.
@@ -54,13 +54,13 @@ pub struct GivenState {
 #[non_exhaustive]
 pub struct Restored {
     /// One state for each instance that has one.
-    pub states: Vec<GivenState>,
+    pub states: Vec<InitialState>,
     /// The blobs of its images and imports that are available, and a function that opens each one. Other images come from
     /// their registries.
     pub parts: Option<(Vec<Part>, OpenPart)>,
 }
 
-impl GivenState {
+impl InitialState {
     /// The state of the instance with this number.
     pub fn new(
         ordinal: u16,
@@ -136,7 +136,7 @@ impl Orders {
     async fn add_instances_for(
         &self,
         revision: &mut Revision,
-        states: &[GivenState],
+        states: &[InitialState],
     ) -> Result<()> {
         let name = revision.spec.name.to_string();
         if revision.is_everywhere || revision.spec.state.is_none() {
@@ -161,7 +161,7 @@ impl Orders {
     async fn put_state(
         &self,
         service: &Name,
-        state: &GivenState,
+        state: &InitialState,
         current: Option<&InstanceView>,
     ) -> Result<CheckpointId> {
         let instance = Instance { service: service.clone(), ordinal: state.ordinal }.to_string();
@@ -290,7 +290,7 @@ async fn send_part(channel: &Channel, part: &Part, open: &OpenPart) -> pipe::Res
     Ok(())
 }
 
-impl Debug for GivenState {
+impl Debug for InitialState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "state {} for instance {}", self.manifest.ckpt, self.ordinal)
     }

@@ -22,7 +22,7 @@ pub(crate) fn detour(federation: Client) -> Arc<dyn Detour> {
 impl Detour for FederationDetour {
     fn open(&self, mesh: MeshId, board: NodeId) -> BoxFuture<'_, Result<Box<dyn Stream>, String>> {
         let open = async move {
-            let mesh = hedgerow::federation::whole_id(mesh);
+            let mesh = hedgerow::federation::full_id(mesh);
             let stream = self.0.upgrade(&format!("/v1/clusters/{mesh}/boards/{board}")).await;
             Ok(Box::new(stream.map_err(|failure| failure.message)?) as _)
         };

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use hedgerow::federation::backups::{fetch as download, push};
-use hedgerow::federation::{Cluster, whole_id};
+use hedgerow::federation::{Cluster, full_id};
 use hedgerow::net::remote::Stream;
 use hedgerow_backup::Repository;
 use indicatif::HumanBytes;
@@ -58,6 +58,6 @@ pub(super) async fn fetch(context: &Context, cluster: &str, dir: &Path) -> Outco
 async fn open(board: &Client, cluster: &str) -> Outcome<(Box<dyn Stream>, String)> {
     let all: Vec<Cluster> = board.get("/v1/clusters").await?;
     let Cluster { mesh, name, .. } = clusters::named(&all, cluster)?;
-    let mesh = whole_id(*mesh);
+    let mesh = full_id(*mesh);
     Ok((Box::new(board.upgrade(&format!("/v1/clusters/{mesh}/backups")).await?), name.clone()))
 }

@@ -237,7 +237,7 @@ async fn command(context: &Context, args: &BackupArgs, dir: &Path) -> Outcome<Ve
     if let Some(name) = &args.copy_to {
         // Another cluster may take the same name later.
         let mesh = clusters::named(&clusters::all(context).await?, name)?.mesh;
-        words.push(format!("--copy-to={}", hedgerow::federation::whole_id(mesh)));
+        words.push(format!("--copy-to={}", hedgerow::federation::full_id(mesh)));
     }
     let switches = [("--images", args.images), ("--existing", args.existing)];
     words.extend(switches.iter().filter(|(_, is_on)| *is_on).map(|(flag, _)| (*flag).to_owned()));

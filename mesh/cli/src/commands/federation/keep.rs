@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hedgerow::federation::backups::{Kept, kept, set_kept};
-use hedgerow::federation::whole_id;
+use hedgerow::federation::full_id;
 use hedgerow::orders::Bytes;
 use hedgerow_backup::Repository;
 use indicatif::HumanBytes;
@@ -94,7 +94,7 @@ fn make(dir: &Path) -> Outcome<PathBuf> {
 fn remove(all: &mut Vec<Kept>, name: &str) -> Outcome {
     let before = all.len();
     all.retain(|it| {
-        ![&it.name, &it.mesh.to_string(), &whole_id(it.mesh)].iter().any(|it| *it == name)
+        ![&it.name, &it.mesh.to_string(), &full_id(it.mesh)].iter().any(|it| *it == name)
     });
     (all.len() < before).then_some(()).ok_or_else(|| {
         let message = format!("this gateway keeps no backups of `{name}`");

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hedgerow::client::Profile;
-use hedgerow::federation::{Cluster, NO_REPOSITORY, whole_id};
+use hedgerow::federation::{Cluster, NO_REPOSITORY, full_id};
 use hedgerow::net::updates::Request;
 use hedgerow::net::{Home, KeyFile};
 use hedgerow_core::base::id::MeshId;
@@ -53,7 +53,7 @@ pub(super) async fn canaries(context: &Context, names: &[String]) -> Outcome<Vec
                 (cluster.mesh, cluster.name.clone())
             }
         };
-        canaries.push(Canary::new(whole_id(mesh), name));
+        canaries.push(Canary::new(full_id(mesh), name));
     }
     Ok(canaries)
 }
@@ -112,14 +112,14 @@ fn refuse_other_canaries(releases: &[(Release, Vec<Canary>)], all: &[Cluster]) -
     let is_pending = |(release, canaries): &&(Release, Vec<Canary>)| {
         let target = release.target();
         let has_passed = |canary: &Canary| {
-            let there = all.iter().filter(|it| whole_id(it.mesh) == canary.mesh);
+            let there = all.iter().filter(|it| full_id(it.mesh) == canary.mesh);
             there
                 .flat_map(|it| &it.summary.releases)
                 .any(|it| it.target == target && it.has_passed())
         };
         // A cluster that is not a canary has the release only if the canaries have passed.
         let is_other =
-            |it: &&Cluster| canaries.iter().all(|canary| canary.mesh != whole_id(it.mesh));
+            |it: &&Cluster| canaries.iter().all(|canary| canary.mesh != full_id(it.mesh));
         !canaries.iter().all(has_passed)
             && !all.iter().filter(is_other).any(|it| knows(it, &target))
     };

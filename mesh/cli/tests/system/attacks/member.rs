@@ -35,7 +35,7 @@ impl Member {
         hello.record = Signed::seal(&record, &key).unwrap();
         let mut greeting = connection.write(HELLO, &framed(&encoded(hello))).await.unwrap();
         greeting.close().await.unwrap();
-        timeout(TIMEOUT, connection.hear()).await.unwrap().expect("the board answers");
+        timeout(TIMEOUT, connection.receive()).await.unwrap().expect("the board answers");
         Self {
             stream: connection.write("/hedgerow/updates/1", &[]).await.unwrap(),
             _connection: connection,

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hedgerow::client::{Gateway, Profile, Wishes};
+use hedgerow::client::{Gateway, Profile, ConnectOptions};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::signed::Signed;
@@ -45,7 +45,7 @@ async fn is_accepted(
 }
 
 async fn post(home: &Path, path: &str, length: usize, body: &str) -> String {
-    let gateway = Gateway::new(home.to_owned(), Wishes::default());
+    let gateway = Gateway::new(home.to_owned(), ConnectOptions::default());
     let mut stream = gateway.open().await.unwrap();
     let request = format!("POST {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}");
     stream.write_all(request.as_bytes()).await.unwrap();

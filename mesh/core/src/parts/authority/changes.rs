@@ -14,7 +14,7 @@ use crate::state::change::ChangeOf;
 #[doc(hidden)]
 pub use crate::state::change::{Change, ChangeOf as What, Verdict};
 use crate::state::jobs::JOBS_MAX;
-use crate::state::noted;
+use crate::state::order_id;
 use crate::state::scales::SCALES_MAX;
 use crate::state::specs::Specs;
 use crate::state::table::{DRAINED_MAX, ROWS_MAX, Row, Table};
@@ -129,7 +129,7 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
     {
         return Err(Verdict::Repeated);
     }
-    if change.order.is_some() && !noted::has_capacity(&table.orders, unix) {
+    if change.order.is_some() && !order_id::has_capacity(&table.orders, unix) {
         return Err(Verdict::Full);
     }
     match &change.what {
@@ -152,7 +152,7 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
     if let Some(order) = change.order {
-        noted::note(&mut table.orders, order, unix);
+        order_id::record(&mut table.orders, order, unix);
     }
     Ok(())
 }

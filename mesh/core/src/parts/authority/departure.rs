@@ -11,8 +11,8 @@ use crate::parts::call_context::CallContext;
 use crate::state::change::{Change, ChangeOf};
 use crate::state::members::Member;
 use crate::state::table::Version;
-use crate::wire::authority::{Depart, Departure, Intent, Word};
-use crate::wire::gossip::Standing;
+use crate::wire::authority::{Depart, Departure, Intent, Clearance};
+use crate::wire::gossip::Liveness;
 
 /// The id of changes whose result nobody waits for.
 const NO_REQUEST: u64 = 0;
@@ -31,7 +31,7 @@ impl Authority {
         ctx: &mut CallContext<'_>,
         node: NodeId,
         intent: Intent,
-    ) -> Option<Word> {
+    ) -> Option<Clearance> {
         self.leadership(ctx.now)?;
         let listed = self.table.is_leaving(&node);
         // An uncommitted change may still change the voters. And a newly elected master does not know yet which boards
@@ -48,25 +48,25 @@ impl Authority {
             return None;
         }
         if !settled || ctx.now.since(leadership.since()) < self.preset.heartbeat * 2 {
-            return Some(Word::Wait);
+            return Some(Clearance::Wait);
         }
         let votes = self.table.voters.contains(&node);
         let replacing = self.new_voters(ctx).next().is_some();
         if votes && !self.can_do_without(ctx, &node) {
             // A voter that has restarted may defer the newest table for a moment (rule `voters-extend-lease`).
             let catches_up = self.has_majority_without(ctx, &node, Version::default());
-            return Some(if replacing || catches_up { Word::Wait } else { Word::Needed });
+            return Some(if replacing || catches_up { Clearance::Wait } else { Clearance::Needed });
         }
         if intent == Intent::Asks {
-            return Some(Word::Go);
+            return Some(Clearance::Go);
         }
         if !listed {
             self.record_departure(ctx, node, true);
-            return Some(Word::Wait);
+            return Some(Clearance::Wait);
         }
         // A master never removes itself: it first steps down, and another board becomes master.
         let waits = node == ctx.me.id() || (votes && replacing);
-        Some(if waits { Word::Wait } else { Word::Go })
+        Some(if waits { Clearance::Wait } else { Clearance::Go })
     }
 
     /// Whether a majority of the voters answers without this board, and none of that majority is leaving.
@@ -108,7 +108,7 @@ impl Authority {
     fn has_died(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let down = |member: &Member| {
             let long = ctx.now.since(member.since) >= self.preset.voter_grace;
-            member.standing == Standing::Down && long
+            member.standing == Liveness::Down && long
         };
         !self.table.electorate().contains(node) && ctx.members.get(node).is_some_and(down)
     }

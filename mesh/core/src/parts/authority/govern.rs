@@ -15,7 +15,7 @@ use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::state::table::{Row, VOTERS_MAX, Voters};
 use crate::state::voters::can_sign;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 /// A master that is drained or leaving waits this long for its services to move to other boards, before it
 /// steps down.
@@ -152,7 +152,7 @@ impl Authority {
         }
         // A crash never reduces the number of voters. A signed leave does: with two boards, one decides.
         let has_left =
-            |node: &NodeId| ctx.members.get(node).is_some_and(|m| m.standing == Standing::Left);
+            |node: &NodeId| ctx.members.get(node).is_some_and(|m| m.standing == Liveness::Left);
         match self.table.voters.iter().any(has_left) {
             true => vec![me],
             false => self.table.voters.iter().copied().collect(),
@@ -168,7 +168,7 @@ impl Authority {
     /// Whether a voter has left, or has not answered for so long that another board should take its place.
     fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
-        let left = ctx.members.get(node).is_none_or(|m| m.standing == Standing::Left);
+        let left = ctx.members.get(node).is_none_or(|m| m.standing == Liveness::Left);
         let silent_since: Time = leadership.peer(node).answered_at.unwrap_or(leadership.since());
         left || ctx.now.since(silent_since) >= self.preset.voter_grace
     }

@@ -23,7 +23,7 @@ use crate::base::promises::promised;
 use crate::parts::call_context::CallContext;
 use crate::state::table::Version;
 use crate::wire::WIRE_HANDS_OVER;
-use crate::wire::authority::{Handover, Word};
+use crate::wire::authority::{Handover, Clearance};
 
 /// The state of a leadership transfer, as the former master or as the successor.
 #[derive(Default, Debug)]
@@ -43,7 +43,7 @@ impl Authority {
         let Role::Leader(_) = &self.role else {
             return self.has_handed_over() && ctx.directory.version().term < self.term;
         };
-        let is_possible = self.judge_withdrawal(ctx, &ctx.me.id()) != Word::Needed
+        let is_possible = self.judge_withdrawal(ctx, &ctx.me.id()) != Clearance::Needed
             && self.table.voters.iter().any(|node| self.could_inherit(ctx, node));
         if is_possible && self.waiting.is_empty() {
             self.hand_over(ctx);

@@ -111,10 +111,10 @@ impl Authority {
         let may_bind = now < self.silent_until || self.supports_any(now);
         // The next voters know nothing of the promises.
         let has_other_voters = (&next.voters, &next.incoming) != (&table.voters, &table.incoming);
-        let takes = |row: &Row| self.must_keep(row, next.row(&row.instance()), now);
+        let must_keep_row = |row: &Row| self.must_keep(row, next.row(&row.instance()), now);
         may_bind
             && table.voters.contains(&ctx.me.id())
             && !table.rows.is_empty()
-            && (has_other_voters || table.rows.iter().any(takes))
+            && (has_other_voters || table.rows.iter().any(must_keep_row))
     }
 }

@@ -12,7 +12,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::state::members::Members;
-use crate::wire::authority::{Withdraw, Withdrawal, Word};
+use crate::wire::authority::{Withdraw, Withdrawal, Clearance};
 
 /// A board that has announced its stop counts as stopped for this long, unless it restarts earlier.
 const WITHDRAWN_FOR: Duration = Duration::from_secs(30);
@@ -38,18 +38,18 @@ impl Authority {
     }
 
     /// Whether this master, or its successor, keeps a lease without that board.
-    pub(super) fn judge_withdrawal(&self, ctx: &CallContext<'_>, node: &NodeId) -> Word {
+    pub(super) fn judge_withdrawal(&self, ctx: &CallContext<'_>, node: &NodeId) -> Clearance {
         let me = ctx.me.id();
         let has_majority = |counts: &dyn Fn(&NodeId) -> bool| {
             let stays = |voter: &NodeId| !self.withdraws(ctx, voter) && counts(voter);
             self.table.is_majority(|voter| voter != node && (*voter == me || stays(voter)))
         };
         if !self.table.electorate().contains(node) || has_majority(&|it| self.supports(ctx, it)) {
-            Word::Go
+            Clearance::Go
         } else if has_majority(&|it| ctx.links.is_usable(it) && ctx.members.is_up(it)) {
-            Word::Wait
+            Clearance::Wait
         } else {
-            Word::Needed
+            Clearance::Needed
         }
     }
 

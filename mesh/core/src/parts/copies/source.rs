@@ -110,7 +110,7 @@ pub(super) struct Capturing {
 struct PendingCommit {
     ticket: u64,
     /// The number of the capture that contains this commit. `None`: that capture has not begun.
-    part_of: Option<u64>,
+    capture_seq: Option<u64>,
     since: Time,
     until: Option<Time>,
 }
@@ -179,7 +179,7 @@ impl Source {
 
     /// Whether somebody waits for the next capture.
     fn is_awaited(&self) -> bool {
-        let commits = self.commits.iter().any(|commit| commit.part_of.is_none());
+        let commits = self.commits.iter().any(|commit| commit.capture_seq.is_none());
         let asked = self.closing || self.is_manual || self.has_new_reader();
         commits || asked || self.logged.requests_capture(self.log())
     }
@@ -203,7 +203,7 @@ impl Source {
         if self.has_new_reader() {
             return true;
         }
-        let asked = self.closing || self.commits.iter().any(|commit| commit.part_of.is_none());
+        let asked = self.closing || self.commits.iter().any(|commit| commit.capture_seq.is_none());
         let asked = asked || self.logged.requests_capture(self.log());
         // A base of an earlier epoch does not count: the service has changed since.
         let newest = self.newest.filter(|(newest, _)| newest.epoch == self.hosting.epoch);
@@ -263,8 +263,8 @@ impl Source {
     }
 
     /// Makes captures rarer if the service is paused for too long.
-    fn limit_pause_share(&mut self, stood_ms: u32, since: Time) {
-        let least = Duration::from_millis(u64::from(stood_ms)) * INTERVAL_PER_PAUSE;
+    fn limit_pause_share(&mut self, paused_ms: u32, since: Time) {
+        let least = Duration::from_millis(u64::from(paused_ms)) * INTERVAL_PER_PAUSE;
         self.stretched = Some(least).filter(|least| *least > self.interval());
         // A waiting request has set an earlier time.
         if !self.is_awaited() && !self.hosting.rests {
@@ -274,8 +274,8 @@ impl Source {
 
     /// The capture with the id `captured` has found that the state is still `newest`.
     fn on_unchanged(&mut self, captured: CheckpointId, newest: CheckpointId, confirmed: bool) {
-        let waiting = self.commits.iter_mut().filter(|it| it.part_of == Some(captured.seq));
-        waiting.for_each(|commit| commit.part_of = Some(newest.seq));
+        let waiting = self.commits.iter_mut().filter(|it| it.capture_seq == Some(captured.seq));
+        waiting.for_each(|commit| commit.capture_seq = Some(newest.seq));
         if confirmed {
             self.confirmed_at = self.newest.map(|(_, at)| at);
         }
@@ -286,7 +286,7 @@ impl Source {
         self.next_at = now + CAPTURE_RETRY * (1 << self.failed.min(BACKOFF_EXPONENT_MAX));
         self.is_manual |= failed.is_manual;
         for commit in &mut self.commits {
-            commit.part_of = commit.part_of.filter(|part| *part != failed.id.seq);
+            commit.capture_seq = commit.capture_seq.filter(|part| *part != failed.id.seq);
         }
         self.failed += 1;
         self.logged.on_no_state();
@@ -498,7 +498,7 @@ impl Copies {
         }
         let timeout = Duration::from_millis(u64::from(source.replicate.commit_timeout_ms));
         let until = (!timeout.is_zero()).then_some(ctx.now + timeout);
-        source.commits.push(PendingCommit { ticket, part_of: None, since: ctx.now, until });
+        source.commits.push(PendingCommit { ticket, capture_seq: None, since: ctx.now, until });
         source.next_at = ctx.now;
         self.proceed(ctx, instance);
     }
@@ -579,7 +579,7 @@ impl Copies {
 
     /// States in this board's store cannot be read, so they no longer count (rule `rot-is-told`). Otherwise
     /// they would be offered forever. The next capture replaces them.
-    pub(crate) fn on_spoilt(
+    pub(crate) fn on_corrupt(
         &mut self,
         ctx: &mut CallContext<'_>,
         instance: &Instance,
@@ -676,8 +676,8 @@ impl Copies {
             source.capturing =
                 Some(Capturing { id, since: ctx.now, last, is_manual, unless, catch_up });
             source.next_at = ctx.now + source.interval();
-            for commit in source.commits.iter_mut().filter(|commit| commit.part_of.is_none()) {
-                commit.part_of = Some(id.seq);
+            for commit in source.commits.iter_mut().filter(|commit| commit.capture_seq.is_none()) {
+                commit.capture_seq = Some(id.seq);
             }
             for (_, capture) in &mut source.readers {
                 capture.get_or_insert(id.seq);
@@ -737,7 +737,7 @@ impl Copies {
             .flatten();
         let Some(held) = held else { return };
         source.commits.retain(|commit| {
-            let done = commit.part_of.is_some_and(|part| part <= held.seq);
+            let done = commit.capture_seq.is_some_and(|part| part <= held.seq);
             if done {
                 let (instance, ticket) = (instance.clone(), commit.ticket);
                 let outcome = CommitOutcome::Ok(held.seq);

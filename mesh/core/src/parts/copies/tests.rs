@@ -78,7 +78,7 @@ fn a_rotten_state_is_no_longer_offered_and_the_next_capture_replaces_it() {
     let (mut copies, instance, standby, states) = active(&mut board);
     copies.handle_timeout(&mut board.ctx(120_000));
     assert_eq!(captures_and_offers(&mut board), (vec![], vec![states[1]]), "the offer is repeated");
-    copies.on_spoilt(&mut board.ctx(120_010), &instance, &states[1..]);
+    copies.on_corrupt(&mut board.ctx(120_010), &instance, &states[1..]);
     let next = CheckpointId { seq: 3, ..states[0] };
     assert_eq!(captures_and_offers(&mut board), (vec![next], vec![]));
     assert_eq!(board.holdings.own(&instance).collect::<Vec<_>>(), states[..1]);
@@ -207,7 +207,7 @@ fn a_commit_is_answered_if_the_standby_holds_the_state_that_is_rotten_here() {
     let (captures, _) = captures_and_offers(&mut board);
     copies.on_captured(&mut board.ctx(120_010), &instance, captures[0], Ok(Capture::default()));
     let corrupt = [states[0], states[1], captures[0]];
-    copies.on_spoilt(&mut board.ctx(120_020), &instance, &corrupt);
+    copies.on_corrupt(&mut board.ctx(120_020), &instance, &corrupt);
     let answers = |board: &mut TestBoard| {
         board.effects().iter().filter(|effect| matches!(effect, Effect::Commit { .. })).count()
     };
@@ -222,12 +222,12 @@ fn a_handover_learns_that_its_last_state_is_rotten() {
     let mut board = TestBoard::new();
     let (mut copies, instance, _, states) = active(&mut board);
     copies.take_notices();
-    copies.on_spoilt(&mut board.ctx(60_020), &instance, &states[..1]);
+    copies.on_corrupt(&mut board.ctx(60_020), &instance, &states[..1]);
     let final_ones = |copies: &mut Copies| {
         copies.take_notices().iter().filter(|n| matches!(n, Notice::Final(_, None))).count()
     };
     assert_eq!(final_ones(&mut copies), 0, "the rotten state is not the newest one");
-    copies.on_spoilt(&mut board.ctx(60_030), &instance, &states[1..]);
+    copies.on_corrupt(&mut board.ctx(60_030), &instance, &states[1..]);
     assert_eq!(final_ones(&mut copies), 1);
 }
 

@@ -322,9 +322,9 @@ impl Failover {
             assignment.end_trial();
         }
         let phase = spec.later.job.as_ref().map(|_| assignment.job.next_phase(&hash, ctx.now));
-        let Some(phase) = phase.unwrap_or(Some(Phase::Rests)) else { return };
+        let Some(phase) = phase.unwrap_or(Some(Phase::Idle)) else { return };
         let spec = Box::new(spec.clone());
-        if phase != Phase::Prepares || !self.refuses_job(ctx, instance) {
+        if phase != Phase::Preparing || !self.refuses_job(ctx, instance) {
             self.start(ctx, instance, spec, phase);
         }
     }
@@ -381,7 +381,7 @@ impl Failover {
             spec,
             begin,
         });
-        if phase != Phase::Rests || has_log {
+        if phase != Phase::Idle || has_log {
             self.notify_copies(instance);
         }
     }

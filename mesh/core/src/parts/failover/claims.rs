@@ -112,7 +112,7 @@ impl Failover {
             return Some(Claimed::Restore(at));
         }
         if assignment.lost {
-            return assignment.has_vouched().then_some(Claimed::Lost);
+            return assignment.may_claim_ready().then_some(Claimed::Lost);
         }
         if (assignment.cannot_begin() || assignment.data.only_base_state_left)
             && let Some(start) = ctx.holdings.start_of(row)
@@ -183,7 +183,7 @@ impl Failover {
         }
         let standby = standby?;
         if !row.ready && holds(&standby) && assignment.has_all_fsyncs(ctx, standby) {
-            return assignment.has_vouched().then_some(Claimed::Ready);
+            return assignment.may_claim_ready().then_some(Claimed::Ready);
         }
         let useless = useless(&standby);
         if !useless && assignment.needs_another(ctx.now) {

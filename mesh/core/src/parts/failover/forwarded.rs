@@ -8,7 +8,7 @@ use crate::base::id::{Epoch, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::{Action, Instance, Order, Pace};
-use crate::state::noted::noted;
+use crate::state::order_id::order_id;
 use crate::state::table::CheckpointId;
 use crate::trust::record::Name;
 use crate::wire::WIRE_GRACEFUL;
@@ -57,8 +57,8 @@ impl Failover {
         let Some(row) = now.filter(|row| row.epoch == epoch) else { return Progress::Silent };
         let instance = row.instance();
         let newest = ctx.directory.newest();
-        let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&noted(order)));
-        if is_done || !self.executed.takes(order, epoch, ctx.time.for_orders(ctx.now)) {
+        let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&order_id(order)));
+        if is_done || !self.executed.accept(order, epoch, ctx.time.for_orders(ctx.now)) {
             return Progress::Silent;
         }
         let me = ctx.name_of(&ctx.me.id());
@@ -131,7 +131,7 @@ impl Failover {
             return Progress::Working;
         }
         let has_failed =
-            assignment.moves.last_order == Some(noted(order)) && !assignment.is_released();
+            assignment.moves.last_order == Some(order_id(order)) && !assignment.is_released();
         if has_failed {
             // Each further attempt would stop the service again.
             return Progress::Failed(CommandError::NotMoved(instance.to_string()));
@@ -141,7 +141,7 @@ impl Failover {
             && let Some(assignment) = self.assignments.get_mut(instance)
             && assignment.handover.is_some_and(|handover| handover.waits_for_end())
         {
-            assignment.moves.last_order = Some(noted(order));
+            assignment.moves.last_order = Some(order_id(order));
         }
         Progress::Silent
     }

@@ -24,7 +24,7 @@ use crate::parts::call_context::CallContext;
 use crate::service::order::{Action, Instance, Order, SignedOrder};
 use crate::service::spec::ServiceSpec;
 use crate::state::change::ChangeOf;
-use crate::state::noted::noted;
+use crate::state::order_id::order_id;
 use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 use crate::wire::WIRE_GRACEFUL;
@@ -172,7 +172,7 @@ pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &Change
     };
     let (is_trial, placer) = (needs_move(ctx, order, change), placer(ctx, &[]));
     // A hosted service needs no preparation: its new version is part of the host program.
-    let is_due = !newest.table.orders.contains(&noted(order)) && !spec.is_hosted();
+    let is_due = !newest.table.orders.contains(&order_id(order)) && !spec.is_hosted();
     let board = |old: &Row| {
         // The active may have started a moment ago, before its report is here.
         let may_run =

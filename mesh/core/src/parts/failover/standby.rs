@@ -132,7 +132,7 @@ impl Failover {
     }
 
     /// Whether this board has asked to take an instance over, and may still get it.
-    pub(crate) fn may_be_given(&self, instance: &Instance, now: Time) -> bool {
+    pub(crate) fn may_be_assigned(&self, instance: &Instance, now: Time) -> bool {
         let asked = self.standby_watches.get(instance).and_then(|watch| watch.asked);
         asked.is_some_and(|asked| now.since(asked) < TAKE_CLAIM_LIFETIME)
     }

@@ -22,7 +22,7 @@ use crate::parts::call_context::CallContext;
 use crate::state::members::bucket_of;
 use crate::trust::admission;
 use crate::trust::ticket::Revoked;
-use crate::wire::gossip::{BUCKETS, ENTRIES_MAX, Entries, Entry, Fact, Standing, Summary};
+use crate::wire::gossip::{BUCKETS, ENTRIES_MAX, Entries, Entry, Fact, Liveness, Summary};
 
 /// Views that differ for a shorter time differ because updates are in transit.
 const COMPARE_DELAY: Duration = Duration::from_secs(2);
@@ -184,16 +184,16 @@ impl Membership {
             facts.push(Fact::Joined(Box::new(admission::shown(member, ctx.me, ctx.members))));
         }
         match member.standing {
-            Standing::Up => {}
-            Standing::Down => {
+            Liveness::Up => {}
+            Liveness::Down => {
                 facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
             }
-            Standing::Left if ctx.members.is_forgotten(node) => {
+            Liveness::Left if ctx.members.is_forgotten(node) => {
                 // If the forgotten board is alive, it refutes this `Down`, whichever version it runs.
                 facts.push(Fact::Down { subject: *node, incarnation: member.incarnation() });
                 facts.push(Fact::Forgotten(Box::new(ctx.members.forgotten()[node].clone())));
             }
-            Standing::Left => {
+            Liveness::Left => {
                 facts
                     .extend(self.leaves.get(node).map(|leave| Fact::Left(Box::new(leave.clone()))));
             }
@@ -209,7 +209,7 @@ impl Membership {
         let me = ctx.me.id();
         // Takes the smaller of two random indexes, so members that changed recently are tried more often. Otherwise a
         // board that has just come back would wait behind all boards that have been down for long.
-        let pick = |standing: Standing, ctx: &mut CallContext<'_>| {
+        let pick = |standing: Liveness, ctx: &mut CallContext<'_>| {
             let mut all: Vec<(Reverse<Time>, NodeId)> = ctx
                 .members
                 .iter()
@@ -221,7 +221,7 @@ impl Membership {
             let draws = [ctx.rng.next_u64() % len, ctx.rng.next_u64() % len];
             all.get(draws[0].min(draws[1]) as usize).map(|(_, node)| *node)
         };
-        for node in [pick(Standing::Up, ctx), pick(Standing::Down, ctx)].into_iter().flatten() {
+        for node in [pick(Liveness::Up, ctx), pick(Liveness::Down, ctx)].into_iter().flatten() {
             ctx.links.want_until(node, ctx.now + LINK_HOLD_TIME, ctx.now);
             if ctx.links.is_usable(&node) {
                 self.send_summary(ctx, node);

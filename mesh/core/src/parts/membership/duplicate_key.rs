@@ -74,17 +74,17 @@ impl DuplicateKeys {
 
     /// A probe of a peer came. Returns whether two boards use the peer's key.
     pub(super) fn on_probe(&mut self, peer: NodeId, seq: u64, now: Time) -> bool {
-        let Some(course) = self.histories.get_mut(&peer) else { return false };
-        let falls = RESTART_SEQ_MAX < seq && seq <= course.last;
-        course.last = seq;
+        let Some(history) = self.histories.get_mut(&peer) else { return false };
+        let falls = RESTART_SEQ_MAX < seq && seq <= history.last;
+        history.last = seq;
         if !falls {
             return false;
         }
-        if now.since(course.since) > FALLS_WITHIN {
-            (course.falls, course.since) = (0, now);
+        if now.since(history.since) > FALLS_WITHIN {
+            (history.falls, history.since) = (0, now);
         }
-        course.falls += 1;
-        course.falls >= FALLS
+        history.falls += 1;
+        history.falls >= FALLS
     }
 
     /// Refuses `peer` from now on, because two boards use its key.
@@ -128,7 +128,7 @@ impl DuplicateKeys {
 mod tests {
     use super::*;
     use crate::parts::call_context::samples::board;
-    use crate::trust::myself::Myself;
+    use crate::trust::myself::OwnIdentity;
 
     fn at(seconds: u64) -> Time {
         Time(seconds * 1_000_000_000)
@@ -194,7 +194,7 @@ mod tests {
     }
 
     /// That board, after this many changes of its record.
-    fn with_record(changes: u64, host: &str) -> Myself {
+    fn with_record(changes: u64, host: &str) -> OwnIdentity {
         let mut one = board(1, |config| {
             config.board.host = crate::base::bounded::Text::capped(host);
         });
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn both_boards_are_refused_until_only_one_has_come_for_a_while() {
         let (mut duplicate_keys, peer) = (DuplicateKeys::default(), with_record(1, "a").id());
-        let mut refuses = |second, record: &Myself| {
+        let mut refuses = |second, record: &OwnIdentity| {
             if second == 0 {
                 duplicate_keys.refuse(peer, at(0));
             }
@@ -239,11 +239,11 @@ mod tests {
     #[test]
     fn if_too_many_are_refused_the_one_that_is_free_first_is_forgotten() {
         let mut duplicate_keys = DuplicateKeys::default();
-        let boards: Vec<Myself> = (0..=TWINS_MAX as u8).map(|nr| board(nr, |_| ())).collect();
+        let boards: Vec<OwnIdentity> = (0..=TWINS_MAX as u8).map(|nr| board(nr, |_| ())).collect();
         for (second, board) in (0..).zip(&boards) {
             duplicate_keys.refuse(board.id(), at(second));
         }
-        let refused = |b: &&Myself| duplicate_keys.refused.contains_key(&b.id());
+        let refused = |b: &&OwnIdentity| duplicate_keys.refused.contains_key(&b.id());
         assert_eq!(boards.iter().filter(refused).count(), TWINS_MAX);
         assert!(!refused(&&boards[0]));
     }

@@ -41,7 +41,7 @@ impl Membership {
             return None;
         }
         ctx.members.forget(node, order.clone(), ctx.now);
-        ctx.links.shun(&node, ctx.now);
+        ctx.links.block_dials(&node, ctx.now);
         self.suspicions.clear(&node);
         self.rings_stale = true;
         Some((node, joined))

@@ -5,7 +5,7 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::trust::myself::INCARNATION_LEAP_MAX;
-use crate::wire::gossip::{Entry, Fact, Standing};
+use crate::wire::gossip::{Entry, Fact, Liveness};
 
 impl Membership {
     /// `by` lost contact with `subject`, and `from` passed this on.
@@ -21,7 +21,7 @@ impl Membership {
             return self.on_accused(ctx, from, incarnation);
         }
         let Some(member) = ctx.members.get(&subject) else { return };
-        let current = member.standing == Standing::Up && member.incarnation() == incarnation;
+        let current = member.standing == Liveness::Up && member.incarnation() == incarnation;
         if !current || !ctx.members.is_welcome(&by) {
             return;
         }
@@ -50,7 +50,7 @@ impl Membership {
             return self.on_accused(ctx, from, incarnation);
         }
         let Some(member) = ctx.members.get(&subject) else { return };
-        if member.standing == Standing::Up && member.incarnation() == incarnation {
+        if member.standing == Liveness::Up && member.incarnation() == incarnation {
             self.suspicions.clear(&subject);
             self.mark_down(ctx, subject, incarnation, 0);
         }

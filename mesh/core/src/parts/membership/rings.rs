@@ -211,7 +211,7 @@ mod tests {
 
     use crate::base::bounded::{List, Text};
     use crate::parts::call_context::samples::TestBoard;
-    use crate::wire::gossip::Standing;
+    use crate::wire::gossip::Liveness;
 
     #[test]
     fn up_to_nine_members_observe_all_others_and_more_observe_four_each() {
@@ -237,7 +237,7 @@ mod tests {
             rings.route(nodes[0], nodes[39], &nodes[20], 40).is_some(),
             "all members are connected"
         );
-        around.members.set_standing(&nodes[3], Standing::Down, Default::default());
+        around.members.set_standing(&nodes[3], Liveness::Down, Default::default());
         assert!(Rings::of(&around.members).watched_by(&nodes[3]).is_empty());
     }
 

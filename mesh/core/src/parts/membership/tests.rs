@@ -2,13 +2,13 @@
 
 mod digest;
 mod forgotten;
-mod news;
+mod facts;
 mod watching;
 
 use super::*;
 use crate::interface::io::Effect;
 use crate::parts::call_context::samples::{TestBoard, at, board, guest};
-use crate::trust::myself::Myself;
+use crate::trust::myself::OwnIdentity;
 use crate::wire::Message;
 use crate::wire::gossip::{Entries, Facts};
 
@@ -75,7 +75,7 @@ impl Fixture {
         self.act(ms, |m, ctx| m.on_probe_ack(ctx, from, ProbeAck { seq, view }));
     }
 
-    fn standing(&self, node: NodeId) -> Standing {
+    fn standing(&self, node: NodeId) -> Liveness {
         self.around.members.get(&node).expect("a member").standing
     }
 
@@ -87,7 +87,7 @@ impl Fixture {
 }
 
 /// That board with a higher incarnation: after a restart or a refutation.
-fn later(number: u8, incarnation: u64) -> Myself {
+fn later(number: u8, incarnation: u64) -> OwnIdentity {
     let mut board = board(number, |_| ());
     board.on_reserved(Incarnation(1_000));
     board.rise_above(Incarnation(incarnation - 1)).expect("it is reserved");
@@ -106,20 +106,20 @@ fn misbehaved(effects: &[Effect]) -> Option<NodeId> {
 fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
     let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
-    let admitted = |bench: &mut Fixture, identity: Myself| {
+    let admitted = |bench: &mut Fixture, identity: OwnIdentity| {
         let (record, joined) = (identity.record().clone(), identity.joined());
         bench.act(2_000, |m, ctx| m.on_admitted(ctx, peer, record, joined))
     };
-    bench.around.members.set_standing(&peer, Standing::Down, at(1_500));
+    bench.around.members.set_standing(&peer, Liveness::Down, at(1_500));
     admitted(&mut bench, board(1, |_| ()));
-    assert_eq!(bench.standing(peer), Standing::Down, "only the board itself can refute that");
+    assert_eq!(bench.standing(peer), Liveness::Down, "only the board itself can refute that");
     let reported = bench.flush_outbox();
     assert!(
         reported.contains(&(peer, Fact::Down { subject: peer, incarnation: FIRST })),
         "{reported:?}"
     );
     let effects = admitted(&mut bench, later(1, 2));
-    assert_eq!(bench.standing(peer), Standing::Up);
+    assert_eq!(bench.standing(peer), Liveness::Up);
     let up = |e: &Effect| matches!(e, Effect::Event(Event::MemberUp { incarnation: 2, .. }));
     assert!(effects.iter().any(up));
 }

@@ -205,12 +205,16 @@ impl Watch {
     }
 
     /// Another observer confirms the member: it had contact `ago` before now.
-    pub fn on_vouched(&mut self, now: Time, ago: Duration) {
+    pub fn on_confirmed(&mut self, now: Time, ago: Duration) {
         self.confirmed_at = self.confirmed_at.max(Some(now - ago));
         if self.confirmed_at >= self.asked || ago <= self.fresh {
             self.asked = None;
         }
     }
+
+    /// The released name of [`Self::on_confirmed`].
+    #[doc(hidden)]
+    pub fn on_vouched(&mut self, now: Time, ago: Duration) { self.on_confirmed(now, ago); }
 
     /// The link is lost, so no answer will come. Returns whether to ask the other observers now.
     pub fn on_link_lost(&mut self, now: Time) -> bool {
@@ -381,7 +385,7 @@ mod tests {
     fn a_confirmation_postpones_the_alert_to_the_next_missed_probe() {
         let mut watch = probed();
         assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
-        watch.on_vouched(at(21_300), Duration::from_millis(100));
+        watch.on_confirmed(at(21_300), Duration::from_millis(100));
         assert_eq!(watch.step(at(21_300), &TIMING()), Some(Step::Probe(2)));
         assert_eq!(watch.step(at(21_700), &TIMING()), None);
         assert_eq!(watch.step(at(22_300), &TIMING()), Some(Step::Ask));
@@ -393,7 +397,7 @@ mod tests {
             let mut watch = probed();
             doubted(&mut watch, at(21_000));
             assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
-            watch.on_vouched(at(21_300), Duration::from_millis(ago));
+            watch.on_confirmed(at(21_300), Duration::from_millis(ago));
             watch.outstanding = None;
             watch.next_probe = at(99_000);
             watch.step(at(21_600), &TIMING()) != Some(Step::Alert)
@@ -410,12 +414,12 @@ mod tests {
         let mut watch = probed();
         assert_eq!(watch.step(at(21_000), &TIMING()), Some(Step::Ask));
         assert_eq!(watch.fresh(), Duration::from_millis(750));
-        watch.on_vouched(at(21_010), Duration::ZERO);
+        watch.on_confirmed(at(21_010), Duration::ZERO);
         assert!(watch.on_link_lost(at(21_100)));
         assert_eq!(watch.fresh(), Duration::ZERO);
-        watch.on_vouched(at(21_150), Duration::from_millis(51));
+        watch.on_confirmed(at(21_150), Duration::from_millis(51));
         assert!(watch.is_silent());
-        watch.on_vouched(at(21_150), Duration::from_millis(50));
+        watch.on_confirmed(at(21_150), Duration::from_millis(50));
         assert!(!watch.is_silent());
     }
 

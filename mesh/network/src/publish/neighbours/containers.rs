@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::upstream;
 use crate::publish::supervisor_socket::{
-    Answer, Descriptions, Operation, Outgoing, Seen, SupervisorSocket,
+    Answer, Descriptions, Operation, Outgoing, NeighbourView, SupervisorSocket,
 };
 use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 
@@ -78,7 +78,7 @@ async fn send_neighbours(
             pollers.entry(other.instance.clone()).or_insert_with(poll);
         }
         let known = descriptions.borrow_and_update().clone();
-        let list = |it: Neighbour| Seen {
+        let list = |it: Neighbour| NeighbourView {
             descriptions: known.get(&it.instance).cloned().unwrap_or_default(),
             members: it.members.to_vec(),
             runs: it.target.is_some(),

@@ -6,7 +6,7 @@ use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::{Member, Protocol, entrance};
 
 use super::upstream;
-use crate::publish::supervisor_socket::Visit;
+use crate::publish::supervisor_socket::NeighbourCall;
 use crate::publish::upstream::Destination;
 use crate::publish::{Faults, Frontend, Tunnels};
 
@@ -57,11 +57,11 @@ impl Tunnels {
 }
 
 /// The service that has this name in a network of the instance, and the connection request for that service.
-fn find(all: &[Neighbour], instance: &str, (name, port): (&str, u16)) -> Option<(String, Visit)> {
+fn find(all: &[Neighbour], instance: &str, (name, port): (&str, u16)) -> Option<(String, NeighbourCall)> {
     let own = all.iter().find(|it| it.instance == instance)?.members.first()?;
     let visit = |member: &Member| {
         let network = own.shared(member).find(|network| member.is_called(network, name))?;
-        Some(Visit {
+        Some(NeighbourCall {
             from_instance: instance.to_owned(),
             from_member: own.name.clone(),
             network: network.clone(),

@@ -15,7 +15,7 @@ use super::{OPEN_TIMEOUT, Request, Tunnels, pieces, session};
 use crate::publish::Places;
 use crate::publish::local::{LocalCall, Loopback};
 use crate::publish::supervisor_socket::{
-    Call, Client, Descriptions, Operation, SupervisorSocket, Visit,
+    Call, Client, Descriptions, Operation, SupervisorSocket, NeighbourCall,
 };
 use crate::publish::upstream::{Port, accepts_protocol};
 use crate::swarm::BulkStream;
@@ -98,7 +98,7 @@ impl Tunnels {
         &self,
         peer: NodeId,
         instance: String,
-        visit: Visit,
+        visit: NeighbourCall,
     ) -> io::Result<LocalCall> {
         let destination = self.neighbours.admit(peer, &instance, &visit)?;
         let target = match destination.process_ports {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::policy::paths::{PathNews, ip_in, is_private};
+use hedgerow_core::policy::paths::{PathEvent, ip_in, is_private};
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError};
 use libp2p::{Multiaddr, Swarm};
@@ -200,7 +200,7 @@ impl Dials {
 
     /// Tries the relays that are due, and ends the attempts that have failed.
     pub(super) fn tick(&mut self, cx: &mut TickContext<'_>, relays: &[NodeId]) {
-        self.replaced.drain(..).for_each(|peer| cx.notify(PathNews::Replaced(peer)));
+        self.replaced.drain(..).for_each(|peer| cx.notify(PathEvent::Replaced(peer)));
         self.poll_lookups(cx);
         for (peer, mut attempt) in std::mem::take(&mut self.attempts) {
             let mut usable: Vec<NodeId> = relays.iter().copied().filter(|it| *it != peer).collect();

@@ -8,7 +8,7 @@ use hedgerow_core::base::id::NodeId;
 use libp2p::swarm::ConnectionId;
 use tokio::time::{sleep, timeout};
 
-use super::{Nat, Plan, Seen, TICK, query};
+use super::{Nat, Plan, NetworkState, TICK, query};
 use crate::swarm::protocol::StreamKind;
 use crate::swarm::{BulkError, BulkStream, Swarm};
 
@@ -39,7 +39,7 @@ impl Swarm {
     }
 
     /// The observed network state of this board (NAT, relays, routes), as of the last tick.
-    pub fn seen(&self) -> Arc<Seen> {
+    pub fn seen(&self) -> Arc<NetworkState> {
         self.hub.seen.borrow().clone()
     }
 

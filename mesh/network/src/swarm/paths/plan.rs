@@ -1,5 +1,5 @@
 //! The input for path finding, which the user of the swarm provides ([`Plan`]), and the network state that the swarm
-//! has observed ([`Seen`]).
+//! has observed ([`NetworkState`]).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -87,7 +87,7 @@ pub enum UpnpError {
 
 /// The observed network state of this board.
 #[derive(Default, Debug)]
-pub struct Seen {
+pub struct NetworkState {
     /// Whether members in other networks can connect to this board.
     pub reachability: Reachability,
     /// The addresses at which a member in another network could connect.

@@ -9,13 +9,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::policy::paths::{PathNews, ip_in, is_private};
+use hedgerow_core::policy::paths::{PathEvent, ip_in, is_private};
 use hedgerow_core::trust::record::Reachability;
 use tokio::time::Instant;
 
 use super::query::{self, Port};
 use super::upnp::Upnp;
-use super::{JobResult, Nat, Plan, Seen, TickContext, UpnpError};
+use super::{JobResult, Nat, Plan, NetworkState, TickContext, UpnpError};
 
 /// The maximum number of outside addresses that are checked.
 const HOSTS_MAX: usize = 4;
@@ -61,7 +61,7 @@ impl Reach {
             self.primary_address = cx.plan.addresses.first().cloned();
             drop(self.close_ports());
             self.hosts.values_mut().for_each(|host| host.due = None);
-            cx.notify(PathNews::Changed);
+            cx.notify(PathEvent::Changed);
         }
         let mut checkers: BTreeMap<IpAddr, Vec<NodeId>> = BTreeMap::new();
         for (peer, (ip, _)) in observed_addresses {
@@ -142,7 +142,7 @@ impl Reach {
         all.take(CANDIDATES_MAX).map(|(ip, port)| port.at(ip)).collect()
     }
 
-    pub(super) fn seen(&self, plan: &Plan, observed_addresses: &[ObservedAddress]) -> Seen {
+    pub(super) fn seen(&self, plan: &Plan, observed_addresses: &[ObservedAddress]) -> NetworkState {
         let (ports, mut outside) = (self.ports(plan), Vec::new());
         for (ip, host) in &self.hosts {
             // Operators and UPnP forward a port for both transports.
@@ -159,7 +159,7 @@ impl Reach {
         let observed: BTreeSet<_> = observed_addresses.iter().map(|(_, at)| *at).collect();
         let observed = observed.iter().take(HOSTS_MAX).map(|(ip, port)| port.at(*ip)).collect();
         let (nat, upnp) = (nat_of(plan, observed_addresses), self.upnp.result.clone());
-        Seen { reachability, outside, observed, nat, upnp, ..Seen::default() }
+        NetworkState { reachability, outside, observed, nat, upnp, ..NetworkState::default() }
     }
 
     /// The ports that may be open from outside.

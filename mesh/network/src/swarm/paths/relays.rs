@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::policy::paths::PathNews;
+use hedgerow_core::policy::paths::PathEvent;
 use libp2p::core::transport::ListenerId;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::ExternalAddrConfirmed;
@@ -136,7 +136,7 @@ impl Relays {
                 continue;
             }
             if cx.is_report_due || !self.own.contains_key(relay) {
-                cx.notify(PathNews::Wanted(*relay));
+                cx.notify(PathEvent::Wanted(*relay));
             }
             let it = self.own.entry(*relay).or_insert(Reservation {
                 listener: None,
@@ -158,7 +158,7 @@ impl Relays {
         }
         self.own.retain(|relay, it| requested.contains(relay) || it.listener.is_some());
         if ready.iter().any(|relay| !self.ready.contains(relay)) {
-            cx.notify(PathNews::Changed);
+            cx.notify(PathEvent::Changed);
         }
         ready.sort_by_key(|relay| cx.plan.cost_of_relay(relay));
         self.ready.clone_from(&ready);
@@ -168,7 +168,7 @@ impl Relays {
     fn report_clients(&mut self, cx: &mut TickContext<'_>) {
         if cx.is_report_due {
             self.clients.retain(|client| cx.hub.peer(client).is_some());
-            self.clients.iter().for_each(|client| cx.notify(PathNews::InUse(*client)));
+            self.clients.iter().for_each(|client| cx.notify(PathEvent::InUse(*client)));
         }
     }
 }

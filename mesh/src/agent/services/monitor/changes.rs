@@ -9,7 +9,7 @@ use hedgerow_core::interface::reason::{Reason, ServiceReason};
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Update;
-use hedgerow_core::state::scales::{Decision, Deed, ScaleRecord};
+use hedgerow_core::state::scales::{Decision, ScaleAction, ScaleRecord};
 use hedgerow_core::state::table::Row;
 use hedgerow_core::words;
 
@@ -230,14 +230,14 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
 
 fn decided(service: &str, decision: &Decision) -> EventLine {
     let kind = match decision.deed {
-        Deed::Resizes(..) => "scaled",
-        Deed::Waits(..) | Deed::Keeps(_) | Deed::Fails => "not-scaled",
+        ScaleAction::Resizes(..) => "scaled",
+        ScaleAction::Waits(..) | ScaleAction::Keeps(_) | ScaleAction::Fails => "not-scaled",
         _ => "scaling",
     };
     let policy = words::plain::clean(&decision.policy);
     let fields = [("instance", service), ("policy", &*policy)];
     let mut line = EventLine::now(kind, words::decision(service, decision), &fields);
-    if let Deed::Resizes(from, to) = decision.deed {
+    if let ScaleAction::Resizes(from, to) = decision.deed {
         line.fields.extend([("before".to_owned(), from.into()), ("count".to_owned(), to.into())]);
     }
     line

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hedgerow::control::schema::{BoardState, InstanceView, ServiceState, Status};
-use hedgerow::net::remote::logs::{Query, SIGN_OF_LIFE};
+use hedgerow::net::remote::logs::{Query, HEARTBEAT_INTERVAL};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The read timeout while a board sends its stored lines. It includes the time to connect.
 const READ_TIMEOUT: Duration = Duration::from_secs(45);
 /// The read timeout while a log is followed. The stream is then opened again.
-const FOLLOW_TIMEOUT: Duration = SIGN_OF_LIFE.saturating_mul(4);
+const FOLLOW_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(4);
 /// The read timeout for a former board. The lines of the new board are delayed meanwhile.
 const FORMER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before a retry on a former board that has timed out.

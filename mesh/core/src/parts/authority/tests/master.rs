@@ -7,8 +7,8 @@ use crate::state::change::ChangeOf;
 use crate::state::table::samples::row;
 use crate::state::table::{DRAINED_MAX, ORDERS_MAX};
 use crate::trust::effective_time::BUILD_UNIX;
-use crate::wire::authority::{Depart, Departure, Intent, Word};
-use crate::wire::gossip::Standing;
+use crate::wire::authority::{Depart, Departure, Intent, Clearance};
+use crate::wire::gossip::Liveness;
 
 const TERM: u64 = BEFORE.0 + 1;
 
@@ -273,7 +273,7 @@ fn changing_rows_are_known_and_whether_their_epoch_changes() {
 }
 
 /// The master's answer to a `Depart` request of `node`.
-fn depart(bench: &mut Fixture, ms: u64, node: NodeId, intent: Intent) -> Option<Word> {
+fn depart(bench: &mut Fixture, ms: u64, node: NodeId, intent: Intent) -> Option<Clearance> {
     let sent = bench.sent(ms, |a, ctx| a.on_depart(ctx, node, Depart { sent: 3, intent }));
     sent.into_iter().find_map(|message| match message {
         Message::Departure(Departure { sent, word: verdict }) => {
@@ -291,17 +291,17 @@ fn a_board_leaves_when_that_is_part_of_a_chosen_table() {
     let (one, two) = (bench.one, bench.two);
     assert_eq!(
         depart(&mut bench, 499, host, Intent::Asks),
-        Some(Word::Wait),
+        Some(Clearance::Wait),
         "the master was elected a moment ago"
     );
     bench.beats(250, 500, &[one, two]);
-    assert_eq!(depart(&mut bench, 500, host, Intent::Asks), Some(Word::Go));
+    assert_eq!(depart(&mut bench, 500, host, Intent::Asks), Some(Clearance::Go));
     assert_eq!(bench.authority.table.leaving, [], "asking changes nothing");
-    assert_eq!(depart(&mut bench, 501, host, Intent::Leaves), Some(Word::Wait));
+    assert_eq!(depart(&mut bench, 501, host, Intent::Leaves), Some(Clearance::Wait));
     assert_eq!(bench.authority.table.leaving, [host]);
-    assert_eq!(depart(&mut bench, 502, host, Intent::Leaves), Some(Word::Wait), "not chosen yet");
+    assert_eq!(depart(&mut bench, 502, host, Intent::Leaves), Some(Clearance::Wait), "not chosen yet");
     bench.answered_by(503, &[one, two]);
-    assert_eq!(depart(&mut bench, 504, host, Intent::Leaves), Some(Word::Go));
+    assert_eq!(depart(&mut bench, 504, host, Intent::Leaves), Some(Clearance::Go));
     assert_eq!(depart(&mut bench, 505, host, Intent::Stays), None);
     assert_eq!(bench.authority.table.leaving, []);
     bench.answered_by(506, &[one, two]);
@@ -315,20 +315,20 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
     let mut bench = Fixture::elected(0);
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.beats(250, 500, &[one, two]);
-    assert_eq!(depart(&mut bench, 500, one, Intent::Asks), Some(Word::Go), "two of three are left");
+    assert_eq!(depart(&mut bench, 500, one, Intent::Asks), Some(Clearance::Go), "two of three are left");
     let own = bench.authority.judge_departure(&mut bench.around.ctx(START + 500), me, Intent::Asks);
-    assert_eq!(own, Some(Word::Go));
+    assert_eq!(own, Some(Clearance::Go));
     bench.beats(750, 1_250, &[one]);
     assert_eq!(
         depart(&mut bench, 1_250, one, Intent::Asks),
-        Some(Word::Needed),
+        Some(Clearance::Needed),
         "the third voter is silent"
     );
-    bench.around.members.set_standing(&two, Standing::Left, at(1_250));
+    bench.around.members.set_standing(&two, Liveness::Left, at(1_250));
     bench.around.peer(3);
     assert_eq!(
         depart(&mut bench, 1_251, one, Intent::Asks),
-        Some(Word::Wait),
+        Some(Clearance::Wait),
         "another board will become a voter"
     );
     assert_eq!(
@@ -354,7 +354,7 @@ fn a_master_that_leaves_steps_down_first() {
     bench.answered_by(502, &[one, two]);
     let verdict =
         bench.authority.judge_departure(&mut bench.around.ctx(START + 503), me, Intent::Leaves);
-    assert_eq!(verdict, Some(Word::Wait));
+    assert_eq!(verdict, Some(Clearance::Wait));
     bench.act(750, Authority::handle_timeout);
     assert!(!bench.is_leader(), "another board can be master");
 }
@@ -387,7 +387,7 @@ fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
     let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
     let new = bench.around.peer(3);
-    bench.around.members.set_standing(&two, Standing::Down, at(1_000));
+    bench.around.members.set_standing(&two, Liveness::Down, at(1_000));
     bench.beats(250, 9_750, &[one]);
     assert!(bench.authority.table.incoming.is_none());
     bench.beats(10_000, 10_000, &[one]);
@@ -410,7 +410,7 @@ fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
     let (one, two) = (bench.one, bench.two);
     let new = [bench.around.peer(3), bench.around.peer(4)];
     let learns = |bench: &Fixture| new.map(|node| bench.authority.is_learner(&node));
-    bench.around.members.set_standing(&two, Standing::Down, at(1_000));
+    bench.around.members.set_standing(&two, Liveness::Down, at(1_000));
     bench.beats(250, 10_000, &[one]);
     let first = learns(&bench);
     assert!(first[0] != first[1], "{first:?}");
@@ -436,9 +436,9 @@ fn the_table_forgets_boards_that_left_or_died_while_leaving() {
     bench.authority.table.drained = listed;
     bench.beats(250, 1_000, &[one, two]);
     assert_eq!(bench.authority.table.leaving.len(), 2);
-    bench.around.members.set_standing(&left, Standing::Left, at(1_000));
+    bench.around.members.set_standing(&left, Liveness::Left, at(1_000));
     for node in [dead, drained_dead] {
-        bench.around.members.set_standing(&node, Standing::Down, at(1_000));
+        bench.around.members.set_standing(&node, Liveness::Down, at(1_000));
     }
     bench.beats(1_250, 10_750, &[one, two]);
     assert_eq!(bench.authority.table.leaving, [dead]);

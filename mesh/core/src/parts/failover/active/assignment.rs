@@ -19,7 +19,7 @@ use crate::service::order::{Condition, Instance};
 use crate::service::placement::CLIENTS_TIME_MAX;
 use crate::service::spec::Restart;
 use crate::state::holdings::Holdings;
-use crate::state::noted::Noted;
+use crate::state::order_id::OrderId;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 
@@ -152,7 +152,7 @@ pub(in crate::parts::failover) struct MoveHistory {
     /// Whether the instance has run well under this epoch. Then `handed_over_by` does not matter any more.
     pub(in crate::parts::failover) has_settled: bool,
     /// The order for which the last handover began.
-    pub(in crate::parts::failover) last_order: Option<Noted>,
+    pub(in crate::parts::failover) last_order: Option<OrderId>,
     /// How many handovers have failed after they had stopped the instance.
     pub(super) failed_stops: u32,
     /// Until then, a service whose handover failed is not handed over again, unless an operator orders it.

@@ -233,7 +233,7 @@ impl Assignment {
 
     /// Whether a claim may make the standby ready. The journal must ensure that this board, even after a restart,
     /// acknowledges no fsync without the standby (rule `vouched-before-claimed`).
-    pub(in crate::parts::failover) fn has_vouched(&self) -> bool {
+    pub(in crate::parts::failover) fn may_claim_ready(&self) -> bool {
         !self.log.is_used || self.log.vouch_durable == Some(self.row.revision)
     }
 
@@ -324,7 +324,7 @@ impl Assignment {
         let is_joined = |node| !row.ready && self.has_all_fsyncs(ctx, node);
         let is_due = self.lost || row.fill.is_none() && row.standby.is_some_and(is_joined);
         let promise = Purpose::Promise(DurablePromise::Vouched(row.instance(), revision));
-        if is_due && !self.has_vouched() && !ctx.ops.any(|open| *open == promise) {
+        if is_due && !self.may_claim_ready() && !ctx.ops.any(|open| *open == promise) {
             ctx.persist(Record::Vouched { instance: row.instance(), revision }, promise);
             self.log.vouched = Some(revision);
         }

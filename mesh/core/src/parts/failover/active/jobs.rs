@@ -65,8 +65,8 @@ pub(in crate::parts::failover) struct JobState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Phase {
     #[default]
-    Rests,
-    Prepares,
+    Idle,
+    Preparing,
     Runs {
         since: Time,
         is_late: bool,
@@ -110,11 +110,11 @@ impl JobState {
 
     /// The purpose of the next start. None: nothing is to start.
     pub(super) fn next_phase(&self, order: &SpecHash, now: Time) -> Option<Phase> {
-        if self.phase != Phase::Rests || self.result.is_some() {
+        if self.phase != Phase::Idle || self.result.is_some() {
             return None;
         }
         let runs = self.claimed().map(|_| Phase::Runs { since: now, is_late: false });
-        runs.or((self.prepared != Some(*order)).then_some(Phase::Prepares))
+        runs.or((self.prepared != Some(*order)).then_some(Phase::Preparing))
     }
 
     pub(super) fn enter(&mut self, phase: Phase) {
@@ -214,7 +214,7 @@ impl Assignment {
     fn end_run(&mut self, now: Time, exit: &Exit) {
         let (since, is_late) = match core::mem::take(&mut self.job.phase) {
             Phase::Runs { since, is_late } => (since, is_late),
-            Phase::Found | Phase::Rests | Phase::Prepares => (now, false),
+            Phase::Found | Phase::Idle | Phase::Preparing => (now, false),
         };
         let (outcome, why) = match outcome_of(exit) {
             (Outcome::Stopped, why) if is_late => (Outcome::TimedOut, why),
@@ -275,7 +275,7 @@ impl Failover {
         if assignment.job.has_program() {
             assignment.end_run(ctx.now, exit);
             assignment.moves.has_settled |= *exit == Exit::Code { code: 0 };
-        } else if core::mem::take(&mut assignment.job.phase) == Phase::Prepares
+        } else if core::mem::take(&mut assignment.job.phase) == Phase::Preparing
             && *exit == (Exit::Code { code: 0 })
         {
             (assignment.job.prepared, assignment.data.missing_since) =
@@ -338,7 +338,7 @@ impl Failover {
         let Some(it) = self.assignments.get_mut(instance) else { return };
         match it.job.phase {
             // The state is lost, or its disk is missing.
-            Phase::Prepares if !it.has_shim() => it.job.phase = Phase::Rests,
+            Phase::Preparing if !it.has_shim() => it.job.phase = Phase::Idle,
             Phase::Runs { .. } if !it.has_shim() => {
                 let lost = || Exit::Failed { why: "its state is lost".to_owned() };
                 it.end_run(ctx.now, &it.last_exit.clone().unwrap_or_else(lost));
@@ -358,7 +358,7 @@ impl Failover {
                     self.ask_to_end(ctx, instance);
                 }
             }
-            Phase::Rests | Phase::Prepares | Phase::Runs { .. } => {}
+            Phase::Idle | Phase::Preparing | Phase::Runs { .. } => {}
         }
     }
 

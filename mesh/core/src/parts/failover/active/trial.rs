@@ -22,7 +22,7 @@ use crate::service::exit::Exit;
 use crate::service::order::{Instance, Order, Update};
 use crate::service::spec::Commit;
 use crate::state::change::ChangeOf;
-use crate::state::noted::noted;
+use crate::state::order_id::order_id;
 use crate::state::specs::SpecHash;
 use crate::state::table::Row;
 
@@ -157,7 +157,7 @@ pub(in crate::parts::failover) fn needs_move(
     };
     let Some(old) = newest.table.row(instance) else { return false };
     let runs = !old.retiring && ctx.directory.serving(instance).is_some_and(|it| it.runs);
-    let is_new = old.spec != new.spec && !newest.table.orders.contains(&noted(order));
+    let is_new = old.spec != new.spec && !newest.table.orders.contains(&order_id(order));
     is_new && runs && old.standby.is_some() && is_by_move(ctx, &new.spec)
 }
 

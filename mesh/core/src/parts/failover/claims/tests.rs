@@ -15,7 +15,7 @@ use crate::service::order::samples::run;
 use crate::state::change::ChangeOf;
 use crate::state::table::samples::row;
 use crate::wire::failover::Grant;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 /// How the master changes the row for this claim of its active, if it does.
 fn judged(board: &mut TestBoard, row: &Row, claim: Claimed) -> Option<Row> {
@@ -148,8 +148,8 @@ fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
     let sooner = 1_000 + SKIPPED_FOR_UNABLE.as_millis() as u64;
     assert_eq!(tried(&mut board, &unable, sooner - 1), None);
     assert_eq!(tried(&mut board, &unable, sooner), Some(peer), "the standby cannot start it");
-    board.members.set_standing(&peer, Standing::Down, at(2_000));
-    board.members.set_standing(&peer, Standing::Up, at(3_000));
+    board.members.set_standing(&peer, Liveness::Down, at(2_000));
+    board.members.set_standing(&peer, Liveness::Up, at(3_000));
     assert_eq!(tried(&mut board, &row, 3_000), Some(peer));
 }
 
@@ -204,7 +204,7 @@ fn a_silent_standby_is_replaced_sooner_if_it_was_declared_down() {
     // A lease and the grace are 1.8 s.
     assert_eq!(claims(&mut board, 3_600), None);
     assert_eq!(claims(&mut board, 3_601), Some(Claimed::NeedStandby));
-    board.members.set_standing(&standby, Standing::Down, at(1));
+    board.members.set_standing(&standby, Liveness::Down, at(1));
     assert_eq!(claims(&mut board, 1_800), None);
     assert_eq!(claims(&mut board, 1_801), Some(Claimed::NeedStandby));
 }

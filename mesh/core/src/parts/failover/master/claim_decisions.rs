@@ -14,7 +14,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::active::trial;
 use crate::parts::failover::{AuthoritySnapshot, Failover, FutureStandby, Notice, SkipReason};
 use crate::state::change::{Change, ChangeOf};
-use crate::state::noted::{Noted, has_capacity};
+use crate::state::order_id::{OrderId, has_capacity};
 use crate::state::power::PowerRecord;
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::{Claim, Claimed};
@@ -139,7 +139,7 @@ impl Failover {
         }
         // Rule `wake-before-takeover`.
         let power = ctx.directory.newest().and_then(|it| it.table.power_of(&row.active));
-        if power.is_some_and(PowerRecord::is_coming) {
+        if power.is_some_and(PowerRecord::is_waking) {
             return None;
         }
         let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
@@ -330,7 +330,7 @@ impl Failover {
         self.change_by(None, row, changed);
     }
 
-    fn change_by(&mut self, order: Option<Noted>, row: &Row, changed: Option<Row>) {
+    fn change_by(&mut self, order: Option<OrderId>, row: &Row, changed: Option<Row>) {
         self.notices.push(Notice::Change(Box::new(Change {
             id: NO_REQUEST,
             what: ChangeOf::Row {

@@ -5,16 +5,16 @@ use crate::base::id::{Incarnation, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
-use crate::state::noted::has_capacity;
+use crate::state::order_id::has_capacity;
 use crate::state::table::Row;
 use crate::wire::WIRE_PLACES;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 /// Whether the other boards can read the order. Those that are down do not count, or two dead boards of an old release would
 /// keep each other in the mesh.
 pub(super) fn all_can_forget(ctx: &CallContext<'_>, node: &NodeId) -> Result<(), CommandError> {
     let old = ctx.members.below(WIRE_PLACES);
-    let old = old.filter(|it| it.standing == Standing::Up && it.record.node != *node);
+    let old = old.filter(|it| it.standing == Liveness::Up && it.record.node != *node);
     let names: Vec<String> = old.map(|it| it.record.name.to_string()).collect();
     match names.is_empty() {
         true => Ok(()),
@@ -30,7 +30,7 @@ pub(super) fn may_forget(
     incarnation: Incarnation,
 ) -> Result<(), CommandError> {
     let member = ctx.members.get(&node).ok_or(CommandError::NoBoard(node))?;
-    if member.standing == Standing::Up || member.incarnation() != incarnation {
+    if member.standing == Liveness::Up || member.incarnation() != incarnation {
         return Err(CommandError::NotDown(ctx.name_of(&node)));
     }
     let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;

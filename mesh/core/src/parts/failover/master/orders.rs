@@ -30,7 +30,7 @@ use crate::parts::failover::{AuthoritySnapshot, Failover, Notice};
 use crate::parts::ops::Purpose;
 use crate::service::order::{Action, Order, OrderError, SignedOrder};
 use crate::state::change::{Change, ChangeOf, Verdict};
-use crate::state::noted::noted;
+use crate::state::order_id::order_id;
 /// Release 0.1.0 has this limit here.
 #[doc(hidden)]
 pub use crate::state::specs::ORDERS_OPEN_MAX;
@@ -480,7 +480,7 @@ impl Failover {
     ) {
         if is_forwarded(&order.action) {
             let newest = ctx.directory.newest();
-            if newest.is_some_and(|newest| newest.table.orders.contains(&noted(&order))) {
+            if newest.is_some_and(|newest| newest.table.orders.contains(&order_id(&order))) {
                 return send_answer(ctx, requester, Ok(()));
             }
             return self.pass(ctx, snapshot, requester, &order, signed);
@@ -539,7 +539,7 @@ impl Failover {
             self.future_standbys.retain(|instance, _| instance.service != spec.name);
         }
         if let Action::Power { node, verb } = order.action {
-            let order = Some(noted(order));
+            let order = Some(order_id(order));
             return match self.decide_power(ctx, snapshot, (node, verb)) {
                 Ok(what) => self.notices.push(Notice::Change(Box::new(Change { id, what, order }))),
                 Err(error) => self.order_queue.close(ctx, id, Err(error)),
@@ -593,7 +593,7 @@ impl Failover {
             self.order_queue.open.remove(&id);
             return self.pass(ctx, snapshot, requester, order, &signed);
         }
-        let order = Some(noted(order));
+        let order = Some(order_id(order));
         self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
     }
 }

@@ -29,7 +29,7 @@ use crate::state::members::Member;
 use crate::state::power::{Cause, PowerPhase, PowerRecord, TRIES_MAX};
 use crate::state::table::{Row, Table, VOTERS_MAX};
 use crate::wire::WIRE_POWER;
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 /// After a failure, the master does not repeat the action with that board for this long.
 const FAULT_COOLDOWN: Duration = Duration::from_secs(600);
@@ -209,7 +209,7 @@ impl Round<'_> {
     }
 
     fn down(&self) -> impl Iterator<Item = &Member> {
-        self.ctx.members.iter().map(|(_, it)| it).filter(|it| it.standing == Standing::Down)
+        self.ctx.members.iter().map(|(_, it)| it).filter(|it| it.standing == Liveness::Down)
     }
 
     /// Whether a board that is down may be cycled without an order (rule `cycle-only-the-dead`).
@@ -221,7 +221,7 @@ impl Round<'_> {
         // This many boards are unlikely to hang at once: their network or their power has failed.
         let are_few =
             || self.down().filter(|it| !is_intended(it)).count() < self.ctx.members.up().count();
-        member.standing == Standing::Down
+        member.standing == Liveness::Down
             && !is_intended(member)
             && are_few()
             && has_unique_name(self.ctx.members, &member.record)
@@ -266,7 +266,7 @@ impl Round<'_> {
 
     /// Whether a board may begin to go to sleep now.
     fn is_calm(&self) -> bool {
-        let is_busy = self.table.power.iter().any(|it| it.is_falling_asleep() || it.is_coming());
+        let is_busy = self.table.power.iter().any(|it| it.is_falling_asleep() || it.is_waking());
         !is_busy && self.snapshot.changing.is_empty() && self.is_protected()
     }
 

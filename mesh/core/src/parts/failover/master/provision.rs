@@ -24,7 +24,7 @@ use crate::service::routing::WEIGHT_UNNAMED;
 use crate::service::scaling::{MANUAL, PolicyName, Scaling};
 use crate::service::spec::ServiceSpec;
 use crate::state::change::{Change, ChangeOf, RowChange};
-use crate::state::scales::{Deed, ScaleRecord, Why};
+use crate::state::scales::{ScaleAction, ScaleRecord, Why};
 use crate::state::table::Row;
 use crate::trust::judge::is_revoked;
 use crate::trust::record::Name;
@@ -79,11 +79,11 @@ impl Failover {
             Provision::PolicyFails(service, why) => {
                 let Subject { record, .. } = self.subject(ctx, snapshot, &service, None)?;
                 let is_recorded = record.last.as_ref().is_some_and(|it| {
-                    it.deed == Deed::Fails && it.why == why && it.policy == *record.policy()
+                    it.deed == ScaleAction::Fails && it.why == why && it.policy == *record.policy()
                 });
                 // The weights are cleared, because the failed policy cannot update them any more.
                 let next = ScaleRecord { weights: List::new(), ..record.next() };
-                (!is_recorded).then(|| (decided(ctx, next, Deed::Fails, &why), Vec::new()))
+                (!is_recorded).then(|| (decided(ctx, next, ScaleAction::Fails, &why), Vec::new()))
             }
             Provision::Propose(policy, Proposal::Count { service, count, avoid, why }) => {
                 let subject = self.subject(ctx, snapshot, &service, Some(&policy))?;
@@ -227,7 +227,7 @@ pub(super) fn decide_policy(
     let mut next = ScaleRecord { chosen: policy.clone(), ..record.next() };
     if next.policy() != record.policy() {
         (next.wanted, next.weights, next.retirement) = Default::default();
-        next = decided(ctx, next, Deed::Chooses, "");
+        next = decided(ctx, next, ScaleAction::Chooses, "");
     }
     Ok(ChangeOf::Scale { record: Box::new(next), rows: Vec::new() })
 }
@@ -245,10 +245,10 @@ fn weigh(
     let weights = List::capped(weights.iter().copied().take(subject.live.len()));
     let next = ScaleRecord { weights, ..subject.record.next() };
     Ok((next.weights != subject.record.weights)
-        .then(|| (decided(ctx, next, Deed::Weighs, why), Vec::new())))
+        .then(|| (decided(ctx, next, ScaleAction::Weighs, why), Vec::new())))
 }
 
-fn decided(ctx: &CallContext<'_>, next: ScaleRecord, action: Deed, why: &str) -> ScaleRecord {
+fn decided(ctx: &CallContext<'_>, next: ScaleRecord, action: ScaleAction, why: &str) -> ScaleRecord {
     next.deciding(ctx.time.shown(ctx.now), action, plain(why))
 }
 

@@ -16,7 +16,7 @@ use crate::state::specs::Specs;
 use crate::state::table::Row;
 
 /// An instance must serve for this long before the next one is stopped. Many faults show only after the start.
-const PROVEN_AFTER: Duration = Duration::from_secs(5);
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// As master: the last report of each instance that serves with a new version, and when this board first saw that report.
 pub(in crate::parts::failover) type ServingSince =
@@ -43,12 +43,12 @@ impl Failover {
                 let known = before.get(&serving.instance).filter(|(age, _)| *age == serving.age());
                 let since = known.map_or(ctx.now, |(_, since)| *since);
                 self.serving_since.insert(row.instance(), (serving.age(), since));
-                ctx.now.since(since) >= PROVEN_AFTER
+                ctx.now.since(since) >= STABLE_AFTER
             };
-            let proven: Vec<bool> = updated.map(is_stable).collect();
+            let stable: Vec<bool> = updated.map(is_stable).collect();
             let is_changing =
                 rows.iter().any(|row| snapshot.changing.contains_key(&row.instance()));
-            if !proven.is_empty() && proven.iter().all(|is| *is) && !is_changing {
+            if !stable.is_empty() && stable.iter().all(|is| *is) && !is_changing {
                 self.change(next, Some(next.with_order(order)));
             }
         }

@@ -3,7 +3,7 @@
 mod capacity;
 mod executed;
 mod forget;
-mod judged;
+mod authorization;
 
 use super::*;
 use crate::base::id::OpId;
@@ -14,7 +14,7 @@ use crate::state::specs::ORDERS_OPEN_MAX;
 use crate::state::table::DRAINED_MAX;
 use crate::trust::effective_time::BUILD_UNIX;
 use crate::wire::failover::{Pass, Submit, Submitted};
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 const OP: OpId = OpId(1);
 
@@ -155,7 +155,7 @@ fn a_running_service_is_not_recovered_and_a_stopped_one_has_no_checkpoint() {
             bench.serves(&row);
         }
         if !up {
-            bench.around.members.set_standing(&bench.one, Standing::Down, at(1));
+            bench.around.members.set_standing(&bench.one, Liveness::Down, at(1));
         }
         let two = bench.two;
         bench.submit_order(action(two))
@@ -276,13 +276,13 @@ fn an_order_that_an_older_board_cannot_read_is_refused_until_that_board_is_updat
     bench.around.specs.put(order(7, about())).unwrap();
     let old = bench.around.member(9, |config| config.board.wire = (1, 1));
     assert_eq!(bench.submit_order(about()).as_deref(), Some("update-first"));
-    bench.around.members.set_standing(&old, Standing::Down, at(1));
+    bench.around.members.set_standing(&old, Liveness::Down, at(1));
     assert_eq!(
         bench.submit_order(about()).as_deref(),
         Some("update-first"),
         "the board comes back with its old version"
     );
-    bench.around.members.set_standing(&old, Standing::Left, at(2));
+    bench.around.members.set_standing(&old, Liveness::Left, at(2));
     assert_eq!(bench.submit_order(about()), None, "the master decides");
 }
 

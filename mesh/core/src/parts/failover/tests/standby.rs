@@ -13,7 +13,7 @@ fn watch(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
     bench
 }
 
-fn takes(bench: &mut Fixture, ms: u64) -> Option<CheckpointId> {
+fn try_takeover(bench: &mut Fixture, ms: u64) -> Option<CheckpointId> {
     bench.claims(ms).into_iter().find_map(|(to, claim)| match claim {
         Claimed::Take { from } => {
             assert_eq!(to, bench.two);
@@ -27,7 +27,7 @@ fn takes(bench: &mut Fixture, ms: u64) -> Option<CheckpointId> {
 fn a_standby_takes_over_after_silence_for_lease_and_grace_and_reports_it_once() {
     let mut bench = watch(false, |_| ());
     let none = CheckpointId::default();
-    assert_eq!(takes(&mut bench, 1_799), None);
+    assert_eq!(try_takeover(&mut bench, 1_799), None);
     assert_eq!(
         bench.around.links.requested_until(&bench.two),
         at(31_799),
@@ -38,8 +38,8 @@ fn a_standby_takes_over_after_silence_for_lease_and_grace_and_reports_it_once() 
     };
     let effects = bench.act(1_800, Failover::handle_timeout);
     assert_eq!(takes_event(&effects), 1);
-    assert_eq!(takes(&mut bench, 2_049), None);
-    assert_eq!(takes(&mut bench, 2_050), Some(none), "the claim is repeated");
+    assert_eq!(try_takeover(&mut bench, 2_049), None);
+    assert_eq!(try_takeover(&mut bench, 2_050), Some(none), "the claim is repeated");
     assert_eq!(takes_event(&bench.act(2_300, Failover::handle_timeout)), 0);
 }
 
@@ -58,16 +58,16 @@ fn silence_counts_from_the_last_request_and_a_promise_delays_the_takeover() {
         lease_ms,
     };
     bench.act(1_000, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew(990, 0, 1_500)));
-    assert_eq!(takes(&mut bench, 2_799), None);
-    assert!(takes(&mut bench, 2_800).is_some());
+    assert_eq!(try_takeover(&mut bench, 2_799), None);
+    assert!(try_takeover(&mut bench, 2_800).is_some());
     let mut bench = watch(false, |_| ());
     bench.failover.has_promised(&kv(), bench.two, at(4_000));
-    assert_eq!(takes(&mut bench, 3_999), None, "a promise to an earlier active");
-    assert!(takes(&mut bench, 4_000).is_some());
+    assert_eq!(try_takeover(&mut bench, 3_999), None, "a promise to an earlier active");
+    assert!(try_takeover(&mut bench, 4_000).is_some());
     let mut bench = watch(false, |_| ());
     bench.failover.silent_until = at(5_000);
-    assert_eq!(takes(&mut bench, 4_999), None, "a promise that was forgotten");
-    assert!(takes(&mut bench, 5_000).is_some());
+    assert_eq!(try_takeover(&mut bench, 4_999), None, "a promise that was forgotten");
+    assert!(try_takeover(&mut bench, 5_000).is_some());
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_standby_takes_over_with_its_newest_state_of_the_lineage_and_only_if_the_row
     let from = |change: fn(&mut Row), own: &[(u64, u64)]| {
         let mut bench = watch(true, change);
         own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
-        takes(&mut bench, 1_800)
+        try_takeover(&mut bench, 1_800)
     };
     assert_eq!(from(|_| (), &[(2, 40), (3, 1), (3, 2)]), Some(state(3, 2)));
     assert_eq!(from(|_| (), &[]), None, "this board has no state");
@@ -117,7 +117,7 @@ fn a_standby_without_the_program_waits_for_the_active_unless_that_lost_its_state
         let spec = bench.around.directory.newest().unwrap().table.rows[0].spec;
         let unable = Report::Checked { order: spec, result: Err("no such file".to_owned()) };
         bench.report(10, unable);
-        [1_800, 31_799, 32_100].map(|ms| takes(&mut bench, ms).is_some())
+        [1_800, 31_799, 32_100].map(|ms| try_takeover(&mut bench, ms).is_some())
     };
     assert_eq!(takes_at(|_| ()), [false, false, true]);
     assert_eq!(takes_at(|row| row.lost = true), [true, true, true]);
@@ -126,14 +126,14 @@ fn a_standby_without_the_program_waits_for_the_active_unless_that_lost_its_state
 #[test]
 fn a_changed_row_is_looked_at_at_once_and_a_new_epoch_restarts_the_count_of_silence() {
     let mut bench = watch(false, |row| row.ready = false);
-    assert_eq!(takes(&mut bench, 1_800), None);
+    assert_eq!(try_takeover(&mut bench, 1_800), None);
     let row = bench.around.directory.newest().unwrap().table.rows[0].clone();
     let ready = Row { ready: true, revision: 10, ..row.clone() };
     bench.follows(1_900, vec![ready.clone()]);
-    assert!(takes(&mut bench, 1_900).is_some());
+    assert!(try_takeover(&mut bench, 1_900).is_some());
     bench.follows(2_000, vec![Row { epoch: Epoch(4), ..ready.clone() }]);
-    assert_eq!(takes(&mut bench, 3_799), None);
-    assert!(takes(&mut bench, 3_800).is_some());
+    assert_eq!(try_takeover(&mut bench, 3_799), None);
+    assert!(try_takeover(&mut bench, 3_800).is_some());
     bench.follows(3_900, vec![Row { epoch: Epoch(5), standby: Some(bench.two), ..ready }]);
     assert!(bench.failover.standby_watches.is_empty(), "this board is not the standby any more");
 }

@@ -114,10 +114,10 @@ fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
         };
         lines(&all.iter().map(change).collect::<Vec<_>>())
     };
-    let (reported, sent) = compare(&mut bench, &changed(0, Standing::Up));
+    let (reported, sent) = compare(&mut bench, &changed(0, Liveness::Up));
     assert!(matches!(&reported[..], [(to, Fact::Joined(_))] if *to == peer), "{reported:?}");
     assert_eq!(sent, []);
-    for theirs in [changed(2, Standing::Up), changed(1, Standing::Down)] {
+    for theirs in [changed(2, Liveness::Up), changed(1, Liveness::Down)] {
         let (reported, sent) = compare(&mut bench, &theirs);
         let [(_, Message::Entries(asked))] = &sent[..] else { panic!("{sent:?}") };
         assert_eq!(
@@ -127,7 +127,7 @@ fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
         let reply = Entries { reply: true, ..theirs };
         assert_eq!(compare(&mut bench, &reply), (vec![], vec![]), "a reply is not answered");
     }
-    bench.around.members.set_standing(&subject, Standing::Down, at(2_000));
+    bench.around.members.set_standing(&subject, Liveness::Down, at(2_000));
     let down = Fact::Down { subject, incarnation: FIRST };
     assert_eq!(
         compare(&mut bench, &lines(&all)),
@@ -168,7 +168,7 @@ fn an_incarnation_that_this_board_forgot_is_refuted() {
     let (me, peer) = (bench.me, bench.peers[0]);
     for (incarnation, refutes) in [(1, false), (2, true)] {
         let entry =
-            Entry { node: me, incarnation: Incarnation(incarnation), standing: Standing::Up };
+            Entry { node: me, incarnation: Incarnation(incarnation), standing: Liveness::Up };
         bench.act(2_000, |m, ctx| m.on_entries(ctx, peer, &lines(&[entry])));
         assert_eq!(bench.membership.take_notices().len() == 1, refutes);
     }
@@ -191,7 +191,7 @@ fn the_facts_about_a_member_include_its_state() {
 fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
     let mut bench = Fixture::new(2);
     let [up, dead] = bench.peers[..] else { panic!() };
-    bench.around.members.set_standing(&dead, Standing::Down, at(1_000));
+    bench.around.members.set_standing(&dead, Liveness::Down, at(1_000));
     bench.around.links.on_disconnected(&dead, "gone".to_owned(), at(1_000));
     let sent = bench.sent(15_000, Membership::handle_timeout);
     assert_eq!(summaries(&sent), 1);

@@ -65,7 +65,7 @@ fn the_journal_keeps_the_order_until_the_board_returns() {
     assert!(is_kept(&mut bench));
     bench.facts(2_001, two, Fact::Alive(Box::new(later(1, 2).signed().clone())));
     bench.facts(2_002, two, forget(one, FIRST));
-    assert_eq!(bench.standing(one), Standing::Up);
+    assert_eq!(bench.standing(one), Liveness::Up);
     assert!(!bench.around.members.is_forgotten(&one) && !is_kept(&mut bench));
 }
 
@@ -77,6 +77,6 @@ fn the_order_ends_with_its_operator() {
     let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
     bench.facts(2_001, two, Fact::Revoked(Box::new(signed)));
     bench.facts(2_002, two, forget(one, FIRST));
-    assert_eq!(bench.standing(one), Standing::Down);
+    assert_eq!(bench.standing(one), Liveness::Down);
     assert!(!bench.around.members.is_forgotten(&one));
 }

@@ -25,7 +25,7 @@ fn a_lost_link_to_a_living_member_makes_this_board_ask_the_others() {
         assert_eq!((ask.subject, ask.at, &ask.route[..]), (lost, 1, &[bench.me, to][..]));
     }
     let mut bench = Fixture::new(3);
-    bench.around.members.set_standing(&lost, Standing::Down, at(1_500));
+    bench.around.members.set_standing(&lost, Liveness::Down, at(1_500));
     assert_eq!(
         bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost)),
         [],
@@ -369,7 +369,7 @@ fn a_board_does_not_declare_a_member_down_that_it_hears() {
     // With one alerter, a member is declared down after 4 s.
     assert_eq!(downs(&mut bench, 5_049), []);
     assert_eq!(downs(&mut bench, 5_050), [two]);
-    assert_eq!(bench.standing(one), Standing::Up);
+    assert_eq!(bench.standing(one), Liveness::Up);
     assert!(bench.membership.suspicions.get(&two).is_none());
     assert!(bench.membership.watch(&two).is_none(), "the rings no longer have it");
 }
@@ -423,7 +423,7 @@ fn the_wait_of_a_suspicion_starts_again_on_an_isolated_board() {
     }
     bench.act(3_000, Membership::handle_timeout);
     bench.act(6_000, Membership::handle_timeout);
-    assert_eq!(bench.standing(one), Standing::Up);
+    assert_eq!(bench.standing(one), Liveness::Up);
     assert_eq!(bench.membership.suspicions.get(&one).unwrap().first, at(6_000));
 }
 
@@ -471,7 +471,7 @@ fn a_former_successor_is_observed_for_ten_more_seconds() {
     bench.act(12_000, Membership::handle_timeout);
     assert_eq!(until(&bench, &former), None);
     let dead = watched[0];
-    bench.around.members.set_standing(&dead, Standing::Down, at(13_000));
+    bench.around.members.set_standing(&dead, Liveness::Down, at(13_000));
     bench.membership.rings_stale = true;
     bench.act(13_000, Membership::handle_timeout);
     assert_eq!(until(&bench, &dead), None);

@@ -8,7 +8,7 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use hedgerow_core::policy::paths::PathNews;
+use hedgerow_core::policy::paths::PathEvent;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
@@ -209,10 +209,10 @@ impl PeerConnections {
             let usage = self.peer.usage(*id);
             let is_active = usage.read_at.is_some_and(|at| cx.now < at + TICK_SLOW);
             if usage.has_sessions || (is_active && self.was_relayed) {
-                cx.notify(PathNews::InUse(self.peer.id));
+                cx.notify(PathEvent::InUse(self.peer.id));
             }
             if let Some(relay) = it.relay {
-                cx.notify(PathNews::InUse(relay));
+                cx.notify(PathEvent::InUse(relay));
             }
         }
     }

@@ -54,9 +54,9 @@ fn a_standby_that_left_or_is_drained_is_replaced_at_once() {
     let (mut bench, _) = running(true, |_| ());
     let one = bench.one;
     assert_eq!(claims(&mut bench, 300), None);
-    bench.around.members.set_standing(&one, Standing::Left, at(250));
+    bench.around.members.set_standing(&one, Liveness::Left, at(250));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::NeedStandby));
-    bench.around.members.set_standing(&one, Standing::Up, at(250));
+    bench.around.members.set_standing(&one, Liveness::Up, at(250));
     let mut announced = bench.around.directory.newest().unwrap().clone();
     (announced.table.version.number, announced.table.drained) = (9, vec![one]);
     assert!(bench.around.directory.put(announced));
@@ -71,12 +71,12 @@ fn the_first_copy_to_a_board_that_is_gone_is_aborted() {
     let two = bench.two;
     assignment(&mut bench).row.fill = Some(two);
     assert_eq!(claims(&mut bench, 9_000), None);
-    bench.around.members.set_standing(&two, Standing::Down, at(250));
+    bench.around.members.set_standing(&two, Liveness::Down, at(250));
     assert_eq!(claims(&mut bench, 3_600), None);
     assert_eq!(claims(&mut bench, 3_601), Some(Claimed::AbortFill));
-    bench.around.members.set_standing(&two, Standing::Left, at(250));
+    bench.around.members.set_standing(&two, Liveness::Left, at(250));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::AbortFill));
-    bench.around.members.set_standing(&two, Standing::Up, at(250));
+    bench.around.members.set_standing(&two, Liveness::Up, at(250));
     bench.around.holdings.record_unable(&kv(), two, at(0));
     assert_eq!(claims(&mut bench, 10_000), None);
     assert_eq!(claims(&mut bench, 10_001), Some(Claimed::AbortFill));

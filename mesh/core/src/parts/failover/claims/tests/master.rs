@@ -78,13 +78,13 @@ fn a_claim_of_a_board_that_does_not_run_the_instance_is_reported() {
 
 #[test]
 fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
-    let takes = |stateful, ms, change: fn(&mut Row, &Fixture)| {
+    let try_takeover = |stateful, ms, change: fn(&mut Row, &Fixture)| {
         let mut m = master(stateful, change);
         m.bench.failover.has_promised(&kv(), m.bench.one, at(1_000));
         let two = m.bench.two;
         m.judged(ms, two, Claimed::Take { from: state(3, 5) })
     };
-    let next = takes(true, 1_000, |_, _| ()).expect("it takes over");
+    let next = try_takeover(true, 1_000, |_, _| ()).expect("it takes over");
     let before = master(true, |_, _| ());
     let expected = Row {
         epoch: Epoch(4),
@@ -97,22 +97,22 @@ fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
         ..before.row
     };
     assert_eq!(next, expected);
-    assert_eq!(takes(true, 999, |_, _| ()), None, "the master's promise binds");
-    assert_eq!(takes(true, 1_000, |row, _| row.ready = false), None);
-    assert_eq!(takes(true, 1_000, |row, _| row.retiring = true), None);
-    assert_eq!(takes(true, 1_000, |row, bench| row.standby = Some(bench.me)), None);
-    assert!(takes(false, 1_000, |_, _| ()).unwrap().ready, "there is no state to hold");
-    let lost = takes(true, 1_000, |row, _| row.lost = true).unwrap();
+    assert_eq!(try_takeover(true, 999, |_, _| ()), None, "the master's promise binds");
+    assert_eq!(try_takeover(true, 1_000, |row, _| row.ready = false), None);
+    assert_eq!(try_takeover(true, 1_000, |row, _| row.retiring = true), None);
+    assert_eq!(try_takeover(true, 1_000, |row, bench| row.standby = Some(bench.me)), None);
+    assert!(try_takeover(false, 1_000, |_, _| ()).unwrap().ready, "there is no state to hold");
+    let lost = try_takeover(true, 1_000, |row, _| row.lost = true).unwrap();
     assert!(!lost.lost && !lost.released && lost.able.is_none());
     let with_reports =
         |row: &mut Row, bench: &Fixture| (row.able, row.fill) = (Some(true), Some(bench.me));
-    let next = takes(true, 1_000, with_reports).unwrap();
+    let next = try_takeover(true, 1_000, with_reports).unwrap();
     assert_eq!(
         (next.able, next.fill),
         (None, Some(before.free)),
         "both fields are about other boards now"
     );
-    let newer = takes(true, 1_000, |row, _| row.base = state(3, 9)).unwrap();
+    let newer = try_takeover(true, 1_000, |row, _| row.base = state(3, 9)).unwrap();
     assert_eq!(newer.base, state(3, 9), "never less than the row names");
     let mut silent = master(true, |_, _| ());
     silent.bench.failover.silent_until = at(2_000);
@@ -124,7 +124,7 @@ fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
 
 #[test]
 fn a_standby_without_the_program_takes_over_only_to_pass_the_service_on() {
-    let takes = |free: bool, lost| {
+    let try_takeover = |free: bool, lost| {
         let mut m = master(true, |row, _| (row.able, row.lost) = (Some(false), lost));
         if !free {
             m.bench.snapshot.suspected.insert(m.free);
@@ -133,9 +133,9 @@ fn a_standby_without_the_program_takes_over_only_to_pass_the_service_on() {
         let two = m.bench.two;
         m.judged(10, two, Claimed::Take { from: state(3, 5) }).map(|row| row.fill.is_some())
     };
-    assert_eq!(takes(true, false), Some(true));
-    assert_eq!(takes(false, false), None, "the former active may come back");
-    assert_eq!(takes(false, true), Some(false), "the former active cannot come back");
+    assert_eq!(try_takeover(true, false), Some(true));
+    assert_eq!(try_takeover(false, false), None, "the former active may come back");
+    assert_eq!(try_takeover(false, true), Some(false), "the former active cannot come back");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_board_whose_fill_was_aborted_is_skipped_unless_it_died_or_is_drained() {
         m.backoff(free)
     };
     let dead = |m: &mut MasterFixture| {
-        m.bench.around.members.set_standing(&m.free, Standing::Down, at(5));
+        m.bench.around.members.set_standing(&m.free, Liveness::Down, at(5));
     };
     assert_eq!(backoff_after(|_| ()), Some((SKIPPED_FOR, SkipReason::Silent)));
     assert_eq!(backoff_after(dead), None);

@@ -12,7 +12,7 @@ use crate::parts::failover::master::order_decisions::service_of;
 use crate::parts::failover::master::repair::names;
 use crate::parts::failover::master::search::Search;
 use crate::service::order::{Action, Instance, Order, SignedOrder};
-use crate::state::noted::{Noted, noted};
+use crate::state::order_id::{OrderId, order_id};
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 
@@ -214,7 +214,7 @@ impl OrderQueue {
         &self,
         before: &Row,
         after: &Row,
-    ) -> Option<Noted> {
+    ) -> Option<OrderId> {
         let instance = before.instance();
         self.open.values().find_map(|open| match &open.stage {
             Stage::WithBoard(InFlight { passed, order, .. })
@@ -223,7 +223,7 @@ impl OrderQueue {
                     && after.epoch != before.epoch
                     && passed.is_done(after) =>
             {
-                Some(noted(order))
+                Some(order_id(order))
             }
             _ => None,
         })

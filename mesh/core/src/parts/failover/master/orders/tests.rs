@@ -20,9 +20,9 @@ fn failover() -> Failover {
 }
 
 /// The codes of the answers to the operator, and the numbers under which orders were sent on.
-fn seen(surroundings: &mut TestBoard) -> (Vec<String>, Vec<u64>) {
+fn seen(test_board: &mut TestBoard) -> (Vec<String>, Vec<u64>) {
     let (mut codes, mut sent) = (Vec::new(), Vec::new());
-    for effect in surroundings.effects() {
+    for effect in test_board.effects() {
         match effect {
             Effect::Reply { op: OP, reply: Reply::Error(error) } => codes.push(error.code),
             Effect::Send { message: Message::Submit(submit), .. } => sent.push(submit.seq),

@@ -12,7 +12,7 @@ use crate::service::spec::ServiceSpec;
 use crate::state::change::ChangeOf;
 use crate::state::members::Member;
 use crate::state::power::{Cause, PowerPhase, PowerVerb};
-use crate::wire::gossip::Standing;
+use crate::wire::gossip::Liveness;
 
 impl Failover {
     /// As master: the change for an operator's order, or the reason why there is none.
@@ -22,7 +22,7 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         (node, verb): (NodeId, PowerVerb),
     ) -> Decided {
-        let member = ctx.members.get(&node).filter(|it| it.standing != Standing::Left);
+        let member = ctx.members.get(&node).filter(|it| it.standing != Liveness::Left);
         let member = member.ok_or(CommandError::NoBoard(node))?;
         let decided = self.in_round(ctx, snapshot, |round| match verb {
             PowerVerb::Sleep => round.order_sleep(member),
@@ -62,7 +62,7 @@ impl Failover {
     ) -> bool {
         let decided = self.in_round(ctx, snapshot, |round| {
             let mut planner = round.planner.clone();
-            let waking = round.table.power.iter().filter(|it| it.is_coming());
+            let waking = round.table.power.iter().filter(|it| it.is_waking());
             let waking = waking.filter(|it| planner.has_capacity(spec, it.node)).count();
             let lacking = usize::from(count).saturating_sub(round.table.rows_of(&spec.name).len());
             let asleep = round.sleepers().into_iter().filter(|it| round.table.is_resting(it));
@@ -74,8 +74,8 @@ impl Failover {
                 next.and_then(|node| round.wake(&node, Cause::Capacity(spec.name.clone()))),
             )
         });
-        let (is_coming, change) = decided.unwrap_or_default();
-        let waits = is_coming || change.is_some();
+        let (is_waking, change) = decided.unwrap_or_default();
+        let waits = is_waking || change.is_some();
         change.into_iter().for_each(|what| self.change_power(what));
         waits
     }
@@ -97,7 +97,7 @@ impl Round<'_> {
             PowerPhase::Clearing | PowerPhase::Suspending | PowerPhase::Asleep => {
                 return Ok(Self::nothing());
             }
-            PowerPhase::Awake if member.standing == Standing::Up => {}
+            PowerPhase::Awake if member.standing == Liveness::Up => {}
             _ => return Err(CommandError::Refused(format!("{name} cannot sleep: it is not up"))),
         }
         if let Some(other) = self.table.power.iter().find(|it| it.is_falling_asleep()) {
@@ -115,8 +115,8 @@ impl Round<'_> {
     fn order_wake(&self, member: &Member) -> Decided {
         let (node, name) = (member.record.node, &member.record.name);
         match (self.phase_of(member), member.standing) {
-            (PowerPhase::Awake, Standing::Up) => Ok(Self::nothing()),
-            (_, Standing::Up) => Ok(self.put(Self::begin(member, PowerPhase::Awake, Cause::Ordered))),
+            (PowerPhase::Awake, Liveness::Up) => Ok(Self::nothing()),
+            (_, Liveness::Up) => Ok(self.put(Self::begin(member, PowerPhase::Awake, Cause::Ordered))),
             _ => self.wake(&node, Cause::Ordered).ok_or_else(|| {
                 CommandError::Refused(format!(
                     "no board that is up can wake {name}: that needs `wake_on_lan` on {name} and a board in its \
@@ -128,7 +128,7 @@ impl Round<'_> {
 
     fn order_cycle(&self, member: &Member) -> Decided {
         let name = &member.record.name;
-        let why = if member.standing == Standing::Up {
+        let why = if member.standing == Liveness::Up {
             "it is up. Only a board that is down can be power-cycled".to_owned()
         } else if self.table.is_resting(&member.record.node) {
             "it sleeps. Wake it instead".to_owned()

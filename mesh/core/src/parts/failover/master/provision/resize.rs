@@ -16,7 +16,7 @@ use crate::policy::growth;
 use crate::policy::placement::NoCapacity;
 use crate::service::order::Instance;
 use crate::state::change::{ChangeOf, RowChange};
-use crate::state::scales::{Deed, Retirement, ScaleRecord};
+use crate::state::scales::{ScaleAction, Retirement, ScaleRecord};
 use crate::state::table::Row;
 use crate::trust::record::Name;
 
@@ -76,12 +76,12 @@ impl Failover {
         let next = ScaleRecord { wanted: if to < count { count } else { 0 }, ..record.next() };
         let Some(shortage) = shortage.filter(|_| to == from) else {
             scale_history.shrinks_at = scale_history.shrinks_at.max(ctx.now + SHRINK_PAUSE);
-            return Ok(Some((decided(ctx, next, Deed::Resizes(from, to), why), rows)));
+            return Ok(Some((decided(ctx, next, ScaleAction::Resizes(from, to), why), rows)));
         };
         let is_recorded = record.wanted == count
-            && record.last.as_ref().is_some_and(|last| !matches!(last.deed, Deed::Resizes(..)));
+            && record.last.as_ref().is_some_and(|last| !matches!(last.deed, ScaleAction::Resizes(..)));
         Ok((!is_recorded)
-            .then(|| (decided(ctx, next, Deed::Waits(count, shortage), why), Vec::new())))
+            .then(|| (decided(ctx, next, ScaleAction::Waits(count, shortage), why), Vec::new())))
     }
 
     /// Takes the last instance away. A shard first hands its data over.
@@ -112,7 +112,7 @@ impl Failover {
         let next = record.next();
         let retirement = Retirement::of(&subject.live.iter().collect::<Vec<_>>(), next.revision);
         let next = ScaleRecord { retirement, wanted: 0, ..next };
-        let action = Deed::Retires(subject.last().ordinal);
+        let action = ScaleAction::Retires(subject.last().ordinal);
         Ok((decided(ctx, next, action, why), vec![subject.first_unchanged()]))
     }
 
@@ -129,7 +129,7 @@ impl Failover {
         let removed = Row { retiring: true, removing: true, ..last.clone() };
         let next =
             ScaleRecord { wanted: 0, weights: List::new(), retirement: None, ..record.next() };
-        let next = decided(ctx, next, Deed::Resizes(subject.count(), last.ordinal), why);
+        let next = decided(ctx, next, ScaleAction::Resizes(subject.count(), last.ordinal), why);
         (next, vec![subject.first_unchanged(), RowChange::of(last, Some(removed))])
     }
 }

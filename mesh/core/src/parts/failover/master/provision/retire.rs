@@ -14,7 +14,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
 use crate::service::order::Instance;
 use crate::service::scaling::Retired;
-use crate::state::scales::{Deed, ScaleRecord, Why};
+use crate::state::scales::{ScaleAction, ScaleRecord, Why};
 use crate::state::table::Row;
 use crate::words::scaling::{HANDED_OVER, NOT_COPIED};
 
@@ -77,6 +77,6 @@ impl Failover {
     ) -> Step {
         self.scale_history(ctx, &subject.record.service).shrinks_at = ctx.now + RETRY_AFTER;
         let next = ScaleRecord { retirement: None, ..subject.record.next() };
-        (decided(ctx, next, Deed::Keeps(subject.last().ordinal), why), Vec::new())
+        (decided(ctx, next, ScaleAction::Keeps(subject.last().ordinal), why), Vec::new())
     }
 }

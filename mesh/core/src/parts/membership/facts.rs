@@ -19,7 +19,7 @@ use crate::state::voters::SignedTable;
 use crate::trust::admission;
 use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::{Revocation, Revoked};
-use crate::wire::gossip::{Fact, Facts, Joined, Standing};
+use crate::wire::gossip::{Fact, Facts, Joined, Liveness};
 
 /// How long the master keeps a link to a board that a change of the table affects.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ impl Membership {
             signed: ctx.me.signed().clone(),
             credential: ctx.me.belonging.credential.clone(),
             admission: ctx.me.admission.clone(),
-            standing: Standing::Up,
+            standing: Liveness::Up,
             since: ctx.now,
         };
         if ctx.members.put(member).is_err() {
@@ -240,7 +240,7 @@ impl Membership {
         }
         let known = before.is_some();
         let was_forgotten = ctx.members.is_forgotten(&node);
-        let was_up = before.is_some_and(|member| member.standing == Standing::Up);
+        let was_up = before.is_some_and(|member| member.standing == Liveness::Up);
         let (power, known_power) = (record.power(), before.map(|it| it.record.power()));
         let moved = before.is_none_or(|Member { record: old, .. }| {
             old.addresses != record.addresses || old.reachability != record.reachability
@@ -295,7 +295,7 @@ impl Membership {
         let (node, power) = (record.node, record.power());
         // A board that only reports a change of its idle status has been up all the time.
         let has_stayed_up = |it: &&Member| {
-            it.standing == Standing::Up
+            it.standing == Liveness::Up
                 && it.record.board == record.board
                 && it.record.power().idle != power.idle
                 && !power.is_asleep
@@ -306,7 +306,7 @@ impl Membership {
             signed: joined.record,
             credential: joined.credential,
             admission: joined.admission,
-            standing: if power.is_asleep { Standing::Down } else { Standing::Up },
+            standing: if power.is_asleep { Liveness::Down } else { Liveness::Up },
             since,
         };
         let fits = ctx.members.put(member).is_ok();
@@ -321,14 +321,14 @@ impl Membership {
             return ctx.misbehaved(from, "a leave that cannot be read");
         };
         let Some(member) = ctx.members.get(&claimed.node) else { return };
-        if member.standing == Standing::Left || member.incarnation() != claimed.incarnation {
+        if member.standing == Liveness::Left || member.incarnation() != claimed.incarnation {
             return;
         }
         if signed.open(&claimed.node).is_err() {
             return ctx.misbehaved(from, format!("forged a leave of {}", claimed.node.short()));
         }
         let name = ctx.name_of(&claimed.node);
-        ctx.members.set_standing(&claimed.node, Standing::Left, ctx.now);
+        ctx.members.set_standing(&claimed.node, Liveness::Left, ctx.now);
         self.suspicions.clear(&claimed.node);
         self.leaves.insert(claimed.node, signed.clone());
         self.rings_stale = true;
@@ -352,7 +352,7 @@ impl Membership {
         }
         if let Revoked::Node(node) = revocation.target {
             self.suspicions.clear(&node);
-            self.rings_stale |= ctx.members.set_standing(&node, Standing::Left, ctx.now);
+            self.rings_stale |= ctx.members.set_standing(&node, Liveness::Left, ctx.now);
             ctx.directory.forget_serving(&node);
         }
         if let Revoked::Ticket(_) = revocation.target {

@@ -22,7 +22,7 @@ fn a_new_member_is_added_remembered_and_passed_on_once() {
     let new = board(7, |_| ());
     let fact = Fact::Joined(Box::new(new.joined()));
     let effects = bench.facts(2_000, one, fact.clone());
-    assert_eq!(bench.standing(new.id()), Standing::Up);
+    assert_eq!(bench.standing(new.id()), Liveness::Up);
     assert!(matches!(&effects[..], [Effect::Event(Event::MemberUp { incarnation: 1, .. })]));
     assert!(matches!(&bench.membership.take_notices()[..], [Notice::Remember(_)]));
     let mut others = vec![two, three];
@@ -79,22 +79,22 @@ fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
 fn a_member_that_leaves_can_come_back() {
     let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
-    let left = |of: &Myself| Fact::Left(Box::new(of.leave()));
+    let left = |of: &OwnIdentity| Fact::Left(Box::new(of.leave()));
     bench.facts(2_000, two, left(&later(1, 2)));
-    assert_eq!(bench.standing(one), Standing::Up, "this is another incarnation");
+    assert_eq!(bench.standing(one), Liveness::Up, "this is another incarnation");
     let forged = Leave { node: one, incarnation: FIRST };
     let forged = Signed::seal(&forged, &Keypair::from_seed(&[77; 32])).unwrap();
     let effects = bench.facts(2_000, two, Fact::Left(Box::new(forged)));
-    assert_eq!((misbehaved(&effects), bench.standing(one)), (Some(two), Standing::Up));
+    assert_eq!((misbehaved(&effects), bench.standing(one)), (Some(two), Liveness::Up));
     let leave = left(&board(1, |_| ()));
     let effects = bench.facts(2_001, two, leave.clone());
     assert!(matches!(effects[..], [Effect::Event(Event::MemberLeft { node, .. })] if node == one));
     assert!(bench.membership.rings_stale && bench.flush_outbox().iter().all(|(to, _)| *to != two));
     assert_eq!(bench.facts(2_002, two, leave), [], "this is known already");
     bench.facts(2_003, two, Fact::Down { subject: one, incarnation: FIRST });
-    assert_eq!(bench.standing(one), Standing::Left, "a member that left is not declared down");
+    assert_eq!(bench.standing(one), Liveness::Left, "a member that left is not declared down");
     bench.facts(2_004, two, Fact::Alive(Box::new(later(1, 2).signed().clone())));
-    assert_eq!(bench.standing(one), Standing::Up);
+    assert_eq!(bench.standing(one), Liveness::Up);
 }
 
 #[test]
@@ -126,17 +126,17 @@ fn a_revoked_board_is_out_and_stays_out() {
     let revocation = Revocation { mesh, target: Revoked::Node(one), at: 0 };
     let by = |seed| Signed::seal(&revocation, &Keypair::from_seed(&[seed; 32])).unwrap();
     let effects = bench.facts(2_000, two, Fact::Revoked(Box::new(by(9))));
-    assert_eq!((misbehaved(&effects), bench.standing(one)), (Some(two), Standing::Up));
+    assert_eq!((misbehaved(&effects), bench.standing(one)), (Some(two), Liveness::Up));
     let root = 1;
     bench.facts(2_001, two, Fact::Revoked(Box::new(by(root))));
-    assert_eq!(bench.standing(one), Standing::Left);
+    assert_eq!(bench.standing(one), Liveness::Left);
     assert!(matches!(&bench.membership.take_notices()[..], [Notice::Revoked(..)]));
     assert!(bench.membership.rings_stale && !bench.flush_outbox().is_empty());
     bench.facts(2_002, two, Fact::Revoked(Box::new(by(root))));
     assert_eq!((bench.membership.take_notices(), bench.flush_outbox()), (vec![], vec![]));
     // The revoked board still runs, and `two` has not received the revocation.
     bench.facts(2_002, two, Fact::Alive(Box::new(later(1, 5).signed().clone())));
-    assert_eq!(bench.standing(one), Standing::Left);
+    assert_eq!(bench.standing(one), Liveness::Left);
     bench.facts(2_002, two, Fact::Alert { subject: two, incarnation: FIRST, by: one });
     assert!(bench.membership.suspicions.get(&two).is_none(), "its alerts do not count");
     assert_eq!(bench.flush_outbox(), vec![]);
@@ -164,7 +164,7 @@ fn after_the_revocation() -> Fixture {
     bench
 }
 
-fn revocation(guest: &Myself, at: u64) -> Fact {
+fn revocation(guest: &OwnIdentity, at: u64) -> Fact {
     let target = Revoked::Ticket(guest.belonging.credential.ticket.digest());
     let revocation = Revocation { mesh: guest.belonging.mesh, target, at };
     Fact::Revoked(Box::new(Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap()))
@@ -185,7 +185,7 @@ fn a_board_that_joined_after_the_revocation_cannot_admit_others() {
         for fact in updates {
             bench.facts(2_000, two, fact);
         }
-        let came_in = |board: &Myself| bench.around.members.get(&board.id()).is_some();
+        let came_in = |board: &OwnIdentity| bench.around.members.get(&board.id()).is_some();
         assert!(![&latecomer, &second[0], &second[1]].into_iter().any(came_in), "{revoked_first}");
     }
 }
@@ -218,7 +218,7 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
     let ticket = early.belonging.credential.ticket.digest();
     assert_eq!(ticket, late.belonging.credential.ticket.digest());
     let revoked = |at| revocation(&early, at);
-    let joined = |board: &Myself| Fact::Joined(Box::new(board.joined()));
+    let joined = |board: &OwnIdentity| Fact::Joined(Box::new(board.joined()));
     let orders = [
         [joined(&early), joined(&late), revoked(REVOKED)],
         [revoked(REVOKED), joined(&early), joined(&late)],
@@ -267,7 +267,7 @@ fn boards_that_came_before_and_after_a_revocation_agree() {
     assert!(before.around.members.get(&one).is_some() && after.around.members.get(&one).is_none());
     assert_eq!(before.around.members.view_hash(), after.around.members.view_hash());
     // No board asks for the record of a revoked one.
-    let entry = Entry { node: one, incarnation: Incarnation(9), standing: Standing::Up };
+    let entry = Entry { node: one, incarnation: Incarnation(9), standing: Liveness::Up };
     let entries = List::capped([entry]);
     let theirs = Entries { buckets: u64::MAX, entries, rest: false, reply: false };
     let sent = after.sent(2_001, |m, ctx| m.on_entries(ctx, two, &theirs));
@@ -393,7 +393,7 @@ fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
     let reported = to(&bench.flush_outbox());
     assert!(reported.contains(&two) && !reported.contains(&three), "{reported:?}");
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), []);
-    bench.around.members.set_standing(&one, Standing::Down, at(2_001));
+    bench.around.members.set_standing(&one, Liveness::Down, at(2_001));
     assert_eq!(bench.facts(2_001, two, alert(FIRST, three)), []);
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use hedgerow::orders::{GivenState, OpenPart, Part, Restored};
+use hedgerow::orders::{InitialState, OpenPart, Part, Restored};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_testkit::{Board, until};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
@@ -21,7 +21,7 @@ use crate::harness::program::HEDGEROW;
 const UPLOADS: &str = ".hedgerow-uploads";
 const ON_GUEST: [&str; 2] = ["--constraint", "node.hostname == guest"];
 
-fn with(states: &[GivenState]) -> Restored {
+fn with(states: &[InitialState]) -> Restored {
     let mut restored = Restored::default();
     restored.states = states.to_vec();
     restored
