@@ -16,12 +16,12 @@ use hedgerow_core::state::voters::{KnownVoters, SignedTable, VoterChange};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::wire;
 use hedgerow_core::wire::authority::{
-    App, AppOk, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal, Clearance,
+    App, AppOk, Clearance, Handover, PreVote, Signs, Vote, Withdraw, Withdrawal,
 };
 use hedgerow_core::wire::copies::Offer;
 use hedgerow_core::wire::failover::{Claim, Claimed, Drilled, JobClaim, Renew, Submit, WantKey};
 use hedgerow_core::wire::gossip::{
-    Ask, Entries, Entry, Fact, Facts, News, Probe, Publication, Liveness, Summary,
+    Ask, Entries, Entry, Fact, Facts, Liveness, News, Probe, Publication, Summary,
 };
 use hedgerow_core::wire::hello::{Refusal, Refused};
 use hedgerow_core::wire::{FRAME_BYTES_MAX, Message};

@@ -18,7 +18,7 @@ use anyhow::{Context, Result};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Effect, Event, InstanceView, Reply, StatusView};
 use hedgerow_core::words;
-use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
+use hedgerow_netsim::observe::{Observation, SimEvent, Watcher};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::replay::Replay;
 use hedgerow_netsim::scenario;

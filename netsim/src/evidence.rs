@@ -173,7 +173,9 @@ impl Evidence {
     pub(crate) fn none_blamed(&self, is_blamed: impl Fn(&Suspicion) -> bool) -> Result<(), String> {
         match self.blamed.iter().find(|blame| is_blamed(blame)) {
             None => Ok(()),
-            Some(Suspicion { by, who, down: true, .. }) => Err(format!("n{by} declared n{who} down")),
+            Some(Suspicion { by, who, down: true, .. }) => {
+                Err(format!("n{by} declared n{who} down"))
+            }
             Some(Suspicion { by, who, .. }) => Err(format!("n{by} suspected n{who}")),
         }
     }

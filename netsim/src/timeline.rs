@@ -13,7 +13,7 @@ use hedgerow_core::state::table::{Row, Version};
 use hedgerow_core::wire::Message;
 use hedgerow_core::wire::copies::{Offer, Stored};
 
-use crate::observe::{Finding, Observation, Watcher, SimEvent};
+use crate::observe::{Finding, Observation, SimEvent, Watcher};
 use crate::queue::BoardIndex;
 use crate::service::{Point, ServiceEvent};
 use crate::time::{Nanos, Seconds};

@@ -51,11 +51,11 @@ use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::state::specs::SpecHash;
 
 use crate::board::{Board, Operator};
-use crate::evidence::{Suspicion, ServiceRecord};
+use crate::evidence::{ServiceRecord, Suspicion};
 use crate::faults::{Fault, Sort, Timed};
 use crate::ledger::Demand;
 use crate::net::{Arrival, Load, Net};
-use crate::observe::{Observation, Watch, Watcher, SimEvent};
+use crate::observe::{Observation, SimEvent, Watch, Watcher};
 use crate::plan::{Outcome, Plan};
 use crate::program::Programs;
 use crate::queue::{BoardIndex, ConnIndex, Due, Queue};
@@ -228,7 +228,13 @@ impl World {
             self.prefill();
         }
         for service in self.plan.services.clone() {
-            self.queue_order(service.at, &service.name, operator::SimEvent::Run, service.board, None);
+            self.queue_order(
+                service.at,
+                &service.name,
+                operator::SimEvent::Run,
+                service.board,
+                None,
+            );
         }
         if self.plan.services.iter().any(|it| it.placing.scale.is_some()) {
             self.later(0, Task::Scale);

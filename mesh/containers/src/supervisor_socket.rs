@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_network::publish::supervisor_socket::{
-    ANSWER_MAX, Call, Operation, Outgoing, Request, NeighbourView, SupervisorSocket,
+    ANSWER_MAX, Call, NeighbourView, Operation, Outgoing, Request, SupervisorSocket,
 };
 use serde::Serialize;
 use tokio::net::UnixListener;

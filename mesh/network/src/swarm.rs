@@ -58,7 +58,9 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::bulk::{BulkError, BulkStream};
 #[doc(hidden)]
 pub use self::frame::read_frame;
-pub use self::paths::{Carrier, Contact, Nat, NatSettings, Path, Plan, Route, NetworkState, UpnpError};
+pub use self::paths::{
+    Carrier, Contact, Nat, NatSettings, NetworkState, Path, Plan, Route, UpnpError,
+};
 use self::peers::{Claim, Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};

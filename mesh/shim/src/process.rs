@@ -29,7 +29,7 @@ use super::client::{ClientError, Connection, after, ready_before};
 use super::dry_run::DryRun;
 use super::file_server::WriteLog;
 use super::handle::{ANSWER_WAIT, Handle};
-use super::instance::{Extras, DataFolder, Files, Instance, InstanceError};
+use super::instance::{DataFolder, Extras, Files, Instance, InstanceError};
 use super::owner::Owner;
 use super::program::ProgramLookup;
 use super::scope::Scopes;

@@ -27,7 +27,7 @@ use super::logs::{Stream, unix_ms};
 use super::owner::Owner;
 use super::peers::{PeerId, Peers};
 use super::run::{Run, Source};
-use super::wire::{Cause, Exit, Termination, Notice, Phase, Refusal, Reply};
+use super::wire::{Cause, Exit, Notice, Phase, Refusal, Reply, Termination};
 
 /// The whole state of a shim.
 #[derive(Debug)]
@@ -317,7 +317,8 @@ impl Shim {
         self.file_server = None;
         let now = clock::now_ns();
         if self.phase == Phase::Waiting {
-            return self.finish(now, Termination::NotStarted("its file server has ended".to_owned()));
+            return self
+                .finish(now, Termination::NotStarted("its file server has ended".to_owned()));
         }
         if self.killing.is_none() {
             let line =

@@ -36,15 +36,15 @@ pub struct Status {
     /// Every instance of every service.
     #[serde(default)]
     pub workloads: Vec<InstanceView>,
-    /// How this board packs the deltas of the services that it runs, and why.
+    /// How this board compresses the deltas of the services that it runs, and why.
     #[cfg(feature = "net")]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deltas: Vec<DeltaView>,
     /// The services on this board that can reach its keys, each with the reason and what to do.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub exposed: BTreeMap<String, String>,
-    /// The paths of the board that each instance can write to, and of which no standby has a copy. Only the boards with its
-    /// order know them.
+    /// For each instance: the writable host paths of which no standby has a copy. Only boards that have the instance's
+    /// order know these paths.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub not_copied: BTreeMap<String, BTreeSet<String>>,
     /// The ports that every board answers on for a service, and where each leads now.

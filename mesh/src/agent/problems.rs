@@ -27,14 +27,14 @@ pub(super) use self::services::{Record, is_in_transition};
 pub(super) use self::thresholds::{Gauges, LastCopy};
 pub use self::thresholds::{Threshold, Thresholds};
 
-/// Something that is wrong, or worth knowing. `code` and `subject` together identify it for as long as it lasts.
+/// A problem or a notice. `code` and `subject` together are its stable identifier.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct MeshProblem {
     /// The kind, for programs, kebab-case. Later versions add codes.
     pub code: String,
-    /// The name of the board, service or package that it is about, or that of the mesh.
+    /// The name of the affected board, service, package or mesh.
     pub subject: String,
     /// What is wrong, for people. It follows the subject and a colon.
     pub text: String,
@@ -44,7 +44,7 @@ pub struct MeshProblem {
     /// The affected instances.
     #[serde(default)]
     pub instances: Vec<String>,
-    /// The other board that has reported it. None: the board that answers has found it.
+    /// The other board that has reported the problem. None: the answering board has found the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub board: Option<String>,
 }

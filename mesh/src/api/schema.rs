@@ -32,9 +32,9 @@ pub const READER_TOKEN: &str = crate::agent::services::READER_TOKEN;
 pub struct Version {
     /// The version of Hedgerow.
     pub version: String,
-    /// The oldest wire version spoken.
+    /// The oldest supported wire version.
     pub wire_min: u16,
-    /// The newest wire version spoken.
+    /// The newest supported wire version.
     pub wire_max: u16,
     /// The processor's architecture.
     pub arch: String,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The environment variable that sets one compression level for all deltas.
 const FIXED: &str = "HEDGEROW_EFFORT";
 
-/// How the answering board packs the deltas of one service for one other board.
+/// How the answering board compresses the deltas of one service for one other board.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -25,9 +25,9 @@ pub struct DeltaView {
     pub effort: String,
     /// The speed of the link, once it is measured.
     pub link_bits_per_second: Option<u64>,
-    /// The part of one core that the board gets for packing, once it is measured.
+    /// The share of one core that is available for compression, once it is measured.
     pub spare_cpu_percent: Option<u8>,
-    /// The reason for the effort, for people.
+    /// The reason for the compression level, for people.
     pub why: String,
 }
 

@@ -10,7 +10,7 @@ use hedgerow_core::trust::ticket::Credential;
 use hedgerow_updates::federation::ClusterRollout;
 use serde::{Deserialize, Serialize};
 
-/// One cluster of the federation. All but its name and its id is what its gateways say.
+/// One cluster of the federation. All fields except the name and the id come from reports of its gateways.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -21,7 +21,7 @@ pub struct Cluster {
     pub mesh: MeshId,
     /// Whether one of its gateways is up. Otherwise the other fields have the last known values.
     pub is_up: bool,
-    /// If it is not up: when it was last heard, unix seconds.
+    /// If the cluster is not up: the time of the last contact, unix seconds.
     pub last_heard: Option<u64>,
     /// Its gateways.
     pub gateways: Vec<GatewayView>,
@@ -49,13 +49,13 @@ pub struct GatewayView {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Summary {
-    /// Its boards.
+    /// The number of boards.
     pub boards: usize,
-    /// Those that are up.
+    /// The number of boards that are up.
     pub boards_up: usize,
-    /// The instances that should run.
+    /// The number of instances that should run.
     pub services: usize,
-    /// Those that run.
+    /// The number of instances that run.
     pub services_running: usize,
     /// The first problems that `status` lists there.
     pub problems: Vec<ClusterProblem>,
@@ -63,7 +63,7 @@ pub struct Summary {
     pub releases: Vec<ClusterRollout>,
     /// The version of the timestamp of its metadata.
     pub timestamp: u64,
-    /// Why it lacks the newest metadata of the federation. Empty if it has that.
+    /// Why the cluster lacks the newest metadata of the federation. Empty if the cluster is up to date.
     pub why_behind: String,
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::MeshId;
 use hedgerow_replication::vfs::OsVfs;
-use hedgerow_updates::federation::{Inventory, StoredRelease, ClusterRollout, Held, hold};
+use hedgerow_updates::federation::{ClusterRollout, Held, Inventory, StoredRelease, hold};
 use hedgerow_updates::message::Versions;
 use hedgerow_updates::{Status, read_metadata};
 use tokio::task::{JoinError, spawn_blocking};

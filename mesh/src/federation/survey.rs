@@ -8,7 +8,7 @@ use hedgerow_core::base::id::{NodeId, PublicKey};
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ViewState};
 use hedgerow_core::interface::views::{BoardState, LinkState, ServiceState};
 use hedgerow_sys::clock::unix_now;
-use hedgerow_updates::federation::{CLUSTER_REPORT_BYTES_MAX, Inventory, ClusterRollout};
+use hedgerow_updates::federation::{CLUSTER_REPORT_BYTES_MAX, ClusterRollout, Inventory};
 use tokio::time::sleep;
 
 use super::clusters::{self, ClusterProblem, ClusterReport, Report, Summary};

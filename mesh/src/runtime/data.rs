@@ -21,9 +21,9 @@ use crate::copies::folder::{self, Mark};
 #[cfg_attr(not(feature = "orders"), expect(unreachable_pub, reason = "only `orders` exports it"))]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Leftover {
-    /// Its name on its board.
+    /// The name of the item on its board.
     pub id: String,
-    /// The service that it comes from. None for images.
+    /// The service that the item comes from. None for images.
     pub service: Option<String>,
     /// When it was set aside by the clock of its board, unix seconds. None for images and mounts.
     pub at: Option<u64>,
@@ -32,9 +32,9 @@ pub struct Leftover {
     /// Why it is left: `removed`, `restored`, `replaced`, `split`, `state-folder`, `volume`, `text`, `layer`, `damaged`,
     /// `mount` or `images`.
     pub reason: String,
-    /// What it is, for people.
+    /// A description, for people.
     pub about: String,
-    /// Where it is.
+    /// The path on the board.
     pub path: String,
     /// Its size.
     pub bytes: u64,

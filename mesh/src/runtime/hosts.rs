@@ -8,7 +8,7 @@
 //! ```text
 //! registry ([`Hosts`])  what this program can host, by name; how each begins
 //! [`Live`]              one that runs: its future, its lease, its commits
-//! thread                `runtime/in_process.rs`: starts it, watches its lease, says how it ended
+//! thread                `runtime/in_process.rs`: starts it, watches its lease, reports how it ended
 //! ```
 
 mod live;

@@ -16,7 +16,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Extras;
-use hedgerow_shim::wire::{Cause, CommitResult, Termination, Message, Notice, Reply, Request};
+use hedgerow_shim::wire::{Cause, CommitResult, Message, Notice, Reply, Request, Termination};
 use rustix::event::{PollFd, PollFlags, poll};
 use tokio::sync::{mpsc, oneshot};
 
@@ -157,7 +157,9 @@ impl Thread {
             }
             match handle.connection().receive() {
                 Ok(Some(Message::Notice(Notice::Exited(exit)))) => {
-                    if exit.cause == Cause::Stopped && matches!(exit.how, Termination::Signal(SIGKILL)) {
+                    if exit.cause == Cause::Stopped
+                        && matches!(exit.how, Termination::Signal(SIGKILL))
+                    {
                         tracing::warn!(
                             "service {} was killed, because it had not ended {stop_grace:?} after its stop signal",
                             self.instance

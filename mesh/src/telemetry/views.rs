@@ -98,7 +98,7 @@ pub struct BoardTelemetry {
     pub readings: Readings,
     /// The instances that run on it.
     pub instances: BTreeMap<String, InstanceTelemetry>,
-    /// The clients that have arrived at it.
+    /// The counters of the client traffic that has arrived at the board.
     pub traffic: Vec<PortTraffic>,
 }
 
@@ -117,7 +117,7 @@ pub struct InstanceTelemetry {
     pub containers: BTreeMap<String, Readings>,
 }
 
-/// `GET /v1/telemetry/history`: the past of one board, service or container.
+/// `GET /v1/telemetry/history`: the past metrics of one board, service or container.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]

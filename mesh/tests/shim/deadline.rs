@@ -5,7 +5,7 @@ use hedgerow::workload::handle::Handle;
 use hedgerow::workload::instance::Mode;
 use hedgerow::workload::lease::LeaseFile;
 use hedgerow::workload::process::Runtime;
-use hedgerow::workload::wire::{Cause, Exit, Termination, Notice, Request};
+use hedgerow::workload::wire::{Cause, Exit, Notice, Request, Termination};
 use rustix::process::Signal;
 
 use crate::support::*;

@@ -14,7 +14,7 @@ use hedgerow::workload::client::Connection;
 use hedgerow::workload::handle::ANSWER_WAIT;
 use hedgerow::workload::instance::{DataFolder, Files};
 use hedgerow::workload::process::Runtime;
-use hedgerow::workload::wire::{CommitResult, Containment, Termination, Reply, Request};
+use hedgerow::workload::wire::{CommitResult, Containment, Reply, Request, Termination};
 use rustix::process::geteuid;
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hedgerow::clock;
 use hedgerow::workload::client::ClientError;
 use hedgerow::workload::process::{Runtime, RuntimeError, free_ports};
-use hedgerow::workload::wire::{Cause, Termination, Phase, Refusal};
+use hedgerow::workload::wire::{Cause, Phase, Refusal, Termination};
 
 use crate::support::*;
 

@@ -69,13 +69,13 @@ pub struct ClusterRollout {
     pub round: u32,
     /// As in `update status`.
     pub state: String,
-    /// The boards that have committed it.
+    /// The number of boards that have committed the release.
     pub committed: usize,
-    /// The boards on which it has failed.
+    /// The number of boards on which the release has failed.
     pub failed: usize,
-    /// The boards that it is for.
+    /// The number of boards that the release is for.
     pub boards: usize,
-    /// Whether it removes its package.
+    /// Whether the release removes its package.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removal: bool,
 }

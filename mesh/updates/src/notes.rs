@@ -110,24 +110,24 @@ impl Report {
     }
 }
 
-/// How far a board is with a release.
+/// The progress of a release on one board.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// It gets the content.
+    /// The board is downloading the content.
     Fetching,
-    /// It has the content, and waits for its turn.
+    /// The board has the content, and waits for its turn.
     Waiting,
-    /// It has begun, and has not committed.
+    /// The board has begun the installation, and has not committed it.
     Installing,
-    /// It has committed this version.
+    /// The board has committed this version.
     Committed,
-    /// It has set this version aside.
+    /// This version has failed on the board.
     Failed,
-    /// It does not install this kind of release, or it has a later version.
+    /// The board does not install this kind of release, or has a later version.
     Skipped,
-    /// It has said nothing.
+    /// The board has reported nothing.
     #[default]
     #[serde(other)]
     Unknown,

@@ -15,28 +15,28 @@ const DAY_MINUTES: u16 = 24 * 60;
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct Release {
-    /// The boards that follow it: `all`, a word (the value of the label `channel`), or a label `key=value`.
+    /// The boards that get the release: `all`, a word (the value of the label `channel`), or a label `key=value`.
     pub channel: String,
     /// The package.
     pub name: String,
-    /// A number from 1 on. A board takes no lower version than it has.
+    /// The version, from 1. A board accepts no lower version than it has.
     pub version: u64,
     /// The processor that it needs, such as `aarch64`. Empty: any.
     pub arch: String,
     /// The labels `key=value` that a board must have.
     pub labels: Vec<String>,
-    /// The classes of boards that it fits. Empty: all.
+    /// The classes of boards that the release is for. Empty: all.
     pub classes: Vec<String>,
     /// How it is installed.
     pub kind: Kind,
     /// For a file or folder: its place on the board. For a service: its file in the content. Empty: see [`Release::is_removal`].
     pub path: String,
-    /// For a file: it is a program.
+    /// For a file: whether the file is executable.
     pub executable: bool,
-    /// The [name](crate::Index::id) of its bytes.
+    /// The [id](crate::Index::id) of the content.
     #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub content: Id,
-    /// The number of its bytes.
+    /// The size of the content.
     pub bytes: u64,
     /// The commands that run during the installation.
     pub hooks: Hooks,
@@ -44,9 +44,11 @@ pub struct Release {
     pub deadline_ms: u32,
     /// When each board installs it.
     pub rollout: Rollout,
-    /// The signer raises it to resume a rollout: pauses and failures count for one round.
+    /// The attempt number. The signer raises it to resume a rollout, because pauses and failures apply to one round
+    /// only.
     pub round: u32,
-    /// Set if the release is revoked: boards leave it for this version. 0: no board begins with it, or with an earlier one.
+    /// Set if the release is revoked: the version to which boards switch. 0: no board starts to install this release or
+    /// an earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe: Option<u64>,
 }
@@ -100,14 +102,14 @@ pub struct Rollout {
     pub window: Option<Window>,
 }
 
-/// Some boards.
+/// The boards that install a release at the same stage of a rollout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Wave {
     /// The boards with this label `key=value`. Empty: all boards.
     pub label: String,
-    /// The share of them that has the release after this wave, rounded up.
+    /// The percentage of these boards that has the release after this wave, rounded up.
     pub percent: u8,
 }
 

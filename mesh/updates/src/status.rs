@@ -20,7 +20,7 @@ pub struct Status {
     pub warnings: Vec<String>,
     /// The services that an operator has ordered to run everywhere (true), or has stopped.
     pub decrees: BTreeMap<String, bool>,
-    /// The number for the next note of an operator.
+    /// The sequence number for the next signed message (note) of an operator.
     pub next_note: u64,
     /// The bytes of all messages about updates that this board has sent since its start.
     pub sent_bytes: u64,
@@ -36,7 +36,7 @@ pub struct ReleaseStatus {
     pub release: Release,
     /// `spreading`, `done`, `halted`, `paused`, `stale`, `stuck` or `no-board`. It can be done without a board that is down and has not begun.
     pub state: String,
-    /// Why it is halted, paused or stuck.
+    /// Why the rollout is halted, paused or stuck.
     pub why: String,
     /// Set if its metadata has expired: when, in unix seconds.
     pub stale_since: Option<u64>,
@@ -110,11 +110,11 @@ pub struct BoardStatus {
     pub name: String,
     /// Its wave, from 1.
     pub wave: usize,
-    /// The version that it has committed, or 0.
+    /// The version that the board has committed, or 0.
     pub committed: u64,
-    /// How far it is.
+    /// The progress of the board.
     pub phase: Phase,
-    /// The reason why it waits or has failed.
+    /// Why the board waits or has failed.
     pub why: String,
 }
 

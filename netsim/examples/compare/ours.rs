@@ -10,7 +10,7 @@ use hedgerow_core::interface::io::{Effect, Event, Input};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_netsim::faults::Fault;
 use hedgerow_netsim::net::datagram::Carrier;
-use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
+use hedgerow_netsim::observe::{Observation, SimEvent, Watcher};
 use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::time::Nanos;

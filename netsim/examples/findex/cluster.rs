@@ -7,7 +7,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result, ensure};
 use hedgerow_core::trust::record::Class;
 use hedgerow_netsim::hardware::Hardware;
-use hedgerow_netsim::observe::{Observation, Watcher, SimEvent};
+use hedgerow_netsim::observe::{Observation, SimEvent, Watcher};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::seed::{Purpose, Stream};
 use hedgerow_netsim::service::ServiceEvent;

@@ -9,7 +9,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Effect, Event};
 use hedgerow_core::interface::journal::Record;
 use hedgerow_core::state::table::Table;
-use hedgerow_netsim::observe::{Belief, Observation, Watcher, SimEvent};
+use hedgerow_netsim::observe::{Belief, Observation, SimEvent, Watcher};
 use hedgerow_netsim::queue::BoardIndex;
 use hedgerow_netsim::service::{Point, ServiceEvent, WRITE_INTERVAL};
 use hedgerow_netsim::time::Nanos;

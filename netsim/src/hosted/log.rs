@@ -56,8 +56,12 @@ impl<E: fmt::Debug> Log<E> {
     pub fn note(&self, event: E) {
         CURRENT.with_borrow_mut(|current| {
             let Some(current) = current else { return };
-            let note =
-                Note { at: current.at(), board: current.board_time.board, epoch: current.epoch, event };
+            let note = Note {
+                at: current.at(),
+                board: current.board_time.board,
+                epoch: current.epoch,
+                event,
+            };
             current.trace.add(&note);
             if !current.trace.is_rerun {
                 self.0.lock().unwrap_or_else(PoisonError::into_inner).push(note);

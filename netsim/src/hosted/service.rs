@@ -23,7 +23,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, advance, timeout_at};
 
 use super::log::{Current, Trace};
-use crate::program::{ProgramAction, Right, BoardTime};
+use crate::program::{BoardTime, ProgramAction, Right};
 use crate::time::{MILLI, Nanos};
 
 /// Every simulated service has this port, whatever its name. Nothing listens there.
@@ -65,7 +65,10 @@ impl Running {
             epoch: lease.epoch,
             kill_bound: lease.kill_bound.as_nanos() as u64,
             until: AtomicU64::new(lease.until.0),
-            since: (runtime.block_on(async { Instant::now() }), board_time.clock.local(board_time.now)),
+            since: (
+                runtime.block_on(async { Instant::now() }),
+                board_time.clock.local(board_time.now),
+            ),
             fenced: watch::channel(false).0,
             ended: AtomicBool::new(false),
             actions: Mutex::default(),
@@ -102,7 +105,11 @@ impl Running {
 
     /// Runs the service from `board_time.now` to the simulated time `to`. Returns the first actions of the service, which all
     /// have the same time, or nothing.
-    pub(super) fn run(&mut self, board_time: BoardTime, to: Nanos) -> Option<(Nanos, Vec<ProgramAction>)> {
+    pub(super) fn run(
+        &mut self,
+        board_time: BoardTime,
+        to: Nanos,
+    ) -> Option<(Nanos, Vec<ProgramAction>)> {
         let (start, base) = self.granted.since;
         let passed = |at| board_time.clock.local(at).0.saturating_sub(base.0);
         if std::mem::take(&mut self.paused) {

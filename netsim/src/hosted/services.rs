@@ -20,7 +20,7 @@ use super::service::Running;
 use super::states::States;
 use super::{Factory, Simulation};
 use crate::observe::SimEvent;
-use crate::program::{Act, Origin, Programs, Right, BoardTime};
+use crate::program::{Act, BoardTime, Origin, Programs, Right};
 use crate::queue::BoardIndex;
 use crate::time::{Clock, MILLI, Nanos};
 
@@ -90,7 +90,8 @@ impl Services {
                 running.pause();
                 continue;
             };
-            let Some((at, actions)) = running.run(BoardTime { board, now: self.at, clock }, to) else {
+            let Some((at, actions)) = running.run(BoardTime { board, now: self.at, clock }, to)
+            else {
                 continue;
             };
             to = to.min(at);
@@ -200,7 +201,10 @@ impl Programs for Services {
         if running.has_tasks() && !self.gone.contains(&board_time.board) {
             self.leftovers.push((board_time.board, instance.clone(), running));
         }
-        Some(last.map(|state| self.states.write(board_time.board, instance, Arc::new(state))).is_some())
+        Some(
+            last.map(|state| self.states.write(board_time.board, instance, Arc::new(state)))
+                .is_some(),
+        )
     }
 
     fn see(&mut self, board: BoardIndex, what: &SimEvent<'_>) {

@@ -62,7 +62,8 @@ impl Invariant for ChosenIsKept {
                 *newest = (*newest).max(disk.table);
             }
         }
-        let SimEvent::Effect(Effect::Event(Event::TableChosen { term, number, .. })) = seen.what else {
+        let SimEvent::Effect(Effect::Event(Event::TableChosen { term, number, .. })) = seen.what
+        else {
             return;
         };
         if !self.lineage.find(*term, *number).is_some_and(|version| self.is_on_majority(version)) {

@@ -48,7 +48,9 @@ impl DueOnce {
             SimEvent::Service(ServiceEvent::Anew { instance }) => {
                 self.ran.retain(|(job, _), _| **job != *instance.service);
             }
-            SimEvent::Effect(Effect::Event(Event::JobEnded { instance, run })) if !run.went_wrong() => {
+            SimEvent::Effect(Effect::Event(Event::JobEnded { instance, run }))
+                if !run.went_wrong() =>
+            {
                 let is_done = self.done.contains(&(instance.clone(), run.turn.number));
                 return (!is_done).then(|| format!("{instance} has not done its work, but {run}"));
             }

@@ -30,7 +30,9 @@ impl Invariant for EpochsRise {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
+        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else {
+            return;
+        };
         let (newest, by) = self.used.entry(instance.clone()).or_insert((*epoch, seen.board));
         let wrong = *epoch < *newest || (*epoch == *newest && *by != seen.board);
         if wrong {

@@ -52,9 +52,10 @@ impl Invariant for OneIdentity {
                 self.replaying_boards.insert(*node);
                 self.replaying_ids.extend(self.alive.get(node));
             }
-            SimEvent::Effect(Effect::Event(Event::Refused { node, reason: Refusal::DuplicateKey }))
-                if !self.duplicated.contains(node) && !self.replaying_ids.contains(node) =>
-            {
+            SimEvent::Effect(Effect::Event(Event::Refused {
+                node,
+                reason: Refusal::DuplicateKey,
+            })) if !self.duplicated.contains(node) && !self.replaying_ids.contains(node) => {
                 let text = format!(
                     "believes that two boards have the key of {}, but only one has it",
                     node.short()

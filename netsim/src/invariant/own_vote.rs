@@ -32,7 +32,9 @@ impl Invariant for OwnVote {
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         self.promises.on(seen);
-        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else { return };
+        let SimEvent::Service(ServiceEvent::Begins { instance, epoch, .. }) = seen.what else {
+            return;
+        };
         let Some(me) = self.promises.node(seen) else { return };
         let other = self.promises.binding(me, instance, seen.at).find(|promised| promised.to != me);
         if let Some(promised) = other {

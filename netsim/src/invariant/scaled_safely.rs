@@ -83,7 +83,8 @@ impl Invariant for ScaledSafely {
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
-        if let SimEvent::Input(Input::Command { command: Command::Provision(update), .. }) = seen.what
+        if let SimEvent::Input(Input::Command { command: Command::Provision(update), .. }) =
+            seen.what
             && let Provision::Retired(it, Ok(())) = update
         {
             self.handed_over.insert((it.instance.clone(), it.epoch, it.attempt));

@@ -40,7 +40,9 @@ impl Invariant for Strangers {
                 self.stranger_boards[usize::from(seen.board)] = true;
                 self.strangers.insert(boot.node);
             }
-            SimEvent::Effect(Effect::Admit { peer }) => self.check(seen, peer, "lets it in", findings),
+            SimEvent::Effect(Effect::Admit { peer }) => {
+                self.check(seen, peer, "lets it in", findings)
+            }
             // A hello without addresses proves only that its sender is a member.
             SimEvent::Sent(Effect::Send { to, message: Message::Hello(hello) }, _)
                 if hello.record.peek().is_ok_and(|record| !record.addresses.is_empty()) =>

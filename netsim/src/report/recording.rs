@@ -19,7 +19,7 @@ use super::faults;
 use super::marks::{self, Mark};
 use super::message::Messages;
 use crate::faults::Fault;
-use crate::observe::{Belief, Boot, Observation, Watcher, SimEvent};
+use crate::observe::{Belief, Boot, Observation, SimEvent, Watcher};
 use crate::queue::BoardIndex;
 use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, Seconds};

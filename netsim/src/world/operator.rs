@@ -91,7 +91,9 @@ impl World {
             Fault::Recover { node, .. } => OrderKind::Recover(*node),
             Fault::RecoverMesh { dead, .. } => OrderKind::RecoverMesh(dead.clone()),
             Fault::Drain { node } => OrderKind::Drain(self.boards[usize::from(*node)].id, true),
-            Fault::Power { node, verb } => OrderKind::Power(self.boards[usize::from(*node)].id, *verb),
+            Fault::Power { node, verb } => {
+                OrderKind::Power(self.boards[usize::from(*node)].id, *verb)
+            }
             Fault::Revoke { node } => OrderKind::Revoke(self.boards[usize::from(*node)].id),
             Fault::RevokeOperator => OrderKind::Revoke(self.operator.key.public()),
             _ => return false,
@@ -280,7 +282,10 @@ impl World {
             }
             OrderKind::Recover(board) => {
                 let from = id(&board);
-                self.see(board, SimEvent::Service(&ServiceEvent::Forgiven { instance, from: None }));
+                self.see(
+                    board,
+                    SimEvent::Service(&ServiceEvent::Forgiven { instance, from: None }),
+                );
                 Action::Recover { service: name, from }
             }
             OrderKind::Restore(back) => {
@@ -316,8 +321,9 @@ impl World {
     fn forget_removed(&mut self, number: usize, service: &Service) {
         let earlier = self.wanted[..number].iter().rev().filter(|it| it.queue == service.name);
         let is_done = |it: &QueuedOrder| it.outcome == Some(true);
-        let since_last = earlier
-            .take_while(|it| !(matches!(it.what, OrderKind::Run | OrderKind::Update(..)) && is_done(it)));
+        let since_last = earlier.take_while(|it| {
+            !(matches!(it.what, OrderKind::Run | OrderKind::Update(..)) && is_done(it))
+        });
         let removals: Vec<_> =
             since_last.filter(|it| it.what == OrderKind::Remove && is_done(it)).collect();
         let is_removed = |instance: &Instance| {
@@ -403,7 +409,10 @@ impl World {
                     self.effective.extend(wanted.fault);
                 }
                 // An earlier try was executed, but its answer was lost.
-                if wanted.what == OrderKind::Remove && wanted.tries > 1 && *error.code == *"not-found" {
+                if wanted.what == OrderKind::Remove
+                    && wanted.tries > 1
+                    && *error.code == *"not-found"
+                {
                     wanted.outcome = Some(true);
                 }
                 // A failing version must be replaced, so the operator reserves less memory, as the refusal suggests.
@@ -420,7 +429,9 @@ impl World {
             _ => {}
         }
         let wanted = &self.wanted[number];
-        if wanted.outcome.is_some() && matches!(wanted.what, OrderKind::Restore(_) | OrderKind::Recover(_)) {
+        if wanted.outcome.is_some()
+            && matches!(wanted.what, OrderKind::Restore(_) | OrderKind::Recover(_))
+        {
             let instance = self.plan.instance(&wanted.subject);
             // An order that the operator gave up may still be executed.
             let late = u64::from(wanted.outcome == Some(false));

@@ -29,7 +29,8 @@ impl World {
     pub(super) fn prefill(&mut self) {
         let boards: Vec<BoardIndex> =
             (0..self.plan.boards).filter(|board| !self.plan.late.contains(board)).collect();
-        let selves: Vec<OwnIdentity> = boards.iter().map(|board| self.previous_record(*board)).collect();
+        let selves: Vec<OwnIdentity> =
+            boards.iter().map(|board| self.previous_record(*board)).collect();
         let everybody: BTreeMap<NodeId, Joined> =
             selves.iter().map(|me| (me.id(), me.joined())).collect();
         for (board, me) in boards.into_iter().zip(selves) {

@@ -13,7 +13,7 @@ use super::World;
 use crate::host::Shim;
 use crate::observe::{Watch, Watcher};
 use crate::plan::{Outcome, Plan};
-use crate::program::{Act, ProgramAction, Origin, Programs, Right, BoardTime};
+use crate::program::{Act, BoardTime, Origin, ProgramAction, Programs, Right};
 use crate::queue::BoardIndex;
 use crate::time::Nanos;
 

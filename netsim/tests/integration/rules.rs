@@ -37,7 +37,10 @@ const WITHOUT_MUTANT: [(&str, &str); 10] = [
         "the simulator has no uploads; mesh/cli/tests/system/states/uploads.rs has real ones",
     ),
     ("lent-states-stay", "the driver pins states; mesh/cli/tests/system/states.rs tests it"),
-    ("only-named-parts", "the driver sends parts; mesh/cli/tests/system/states/uploads.rs tests it"),
+    (
+        "only-named-parts",
+        "the driver sends parts; mesh/cli/tests/system/states/uploads.rs tests it",
+    ),
     ("read-is-fresh", "nobody reads states in the simulator; mesh/cli/tests/system/states.rs does"),
     ("crystal-clock", "the driver reads the clock; the simulator has one of its own"),
     (

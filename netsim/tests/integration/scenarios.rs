@@ -99,7 +99,7 @@ impl Watcher for NoopWatcher {
 }
 
 #[test]
-fn boards_with_filled_journals_need_not_join() {
+fn boards_with_prefilled_journals_need_not_join() {
     let mut plan = Plan::calm(1, 32, 12 * SECOND);
     plan.acquainted = true;
     plan.expects = vec![(10 * SECOND, Expect::AllUp), (10 * SECOND, Expect::SameView)];

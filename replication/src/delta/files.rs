@@ -29,7 +29,7 @@ use thiserror::Error;
 pub use self::tree::FileChunks;
 use self::tree::{FOLDER, Side};
 use super::frame::Frame;
-use super::{Decoder, DeltaError, Effort, Encoder, FRAME_BYTES_MAX, Head, Index, DeltaStats};
+use super::{Decoder, DeltaError, DeltaStats, Effort, Encoder, FRAME_BYTES_MAX, Head, Index};
 use crate::capture::CaptureError;
 use crate::place::remove_tree;
 use crate::restore::RestoreError;

@@ -60,7 +60,11 @@ struct EarlierEntries<'a> {
     files: BTreeSet<&'a RelPath>,
 }
 
-fn kind_defect(kind: &Kind, manifest: &Manifest, seen: &EarlierEntries<'_>) -> Option<&'static str> {
+fn kind_defect(
+    kind: &Kind,
+    manifest: &Manifest,
+    seen: &EarlierEntries<'_>,
+) -> Option<&'static str> {
     match kind {
         Kind::File(body) if body.size > FILE_BYTES_MAX => Some("is longer than 2^63 bytes"),
         Kind::File(body) if !body.is_canonical() => Some("has extents that should be one"),

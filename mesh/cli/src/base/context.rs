@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hedgerow::client::{Gateway, Profile, ConnectOptions};
+use hedgerow::client::{ConnectOptions, Gateway, Profile};
 use hedgerow::orders::{Orders, Progress};
 use hedgerow_core::words::shell::quoted;
 use rustix::fs::{Access, access};

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use hedgerow::client::{Profile, ConnectOptions};
+use hedgerow::client::{ConnectOptions, Profile};
 use hedgerow::net::Home;
 
 use crate::base::exit::{Exit, Failure, Outcome};

@@ -59,7 +59,7 @@ pub(crate) struct Item {
     pub(crate) board: String,
     #[serde(flatten)]
     pub(crate) left: Leftover,
-    /// The place of its board among those that were asked.
+    /// The index of the item's board in the list of queried boards.
     #[serde(skip)]
     asked: usize,
 }

@@ -55,7 +55,7 @@ struct Session {
     role: Role,
     /// Whether the role allows orders, and this computer has an operator's key.
     can_order: bool,
-    /// Why not. Empty if it can.
+    /// Why the caller cannot give orders. Empty if the caller can.
     why: String,
 }
 

@@ -19,7 +19,7 @@ use crate::operations::target::Target;
 
 #[derive(Deserialize, JsonSchema)]
 struct Service {
-    /// The name of a service. Where its command takes one, also that of an instance, such as `web.2`.
+    /// The name of a service. An instance name such as `web.2` also works if the matching command accepts one.
     #[schemars(with = "String", regex(pattern = r"^[A-Za-z0-9._-]{1,63}$"))]
     service: ShortName,
 }

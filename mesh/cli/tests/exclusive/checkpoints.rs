@@ -63,7 +63,7 @@ fn a_power_cut_in_a_checkpoint_keeps_the_previous_copy() {
 }
 
 #[test]
-fn a_full_disk_fails_the_checkpoint_and_spoils_no_later_one() {
+fn a_full_disk_fails_the_checkpoint_and_corrupts_no_later_one() {
     // The arguments are `PROGRAM --home FOLDER …`, so `$3` is the data folder.
     let mount =
         r#"mkdir -p "$3/services" && mount -t tmpfs -o size=256M none "$3/services" && exec "$@""#;

@@ -173,7 +173,7 @@ fn two_agents_share_the_rules_and_a_later_router_works() {
 }
 
 #[test]
-fn containers_of_release_0_3_go_on_under_the_rules_of_today() {
+fn containers_of_release_0_3_continue_under_the_rules_of_today() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let Some(mut fixture) = between_two_networks(3) else { return };
     let mut board = Board::new(HEDGEROW);

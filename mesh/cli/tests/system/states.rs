@@ -1,7 +1,7 @@
 //! A command downloads a state (a snapshot of a service's data) from a board.
 
-mod uploads;
 mod import;
+mod uploads;
 
 use std::fs;
 use std::path::PathBuf;

@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::supervisor_socket::{Outgoing, NeighbourCall};
+use hedgerow_network::publish::supervisor_socket::{NeighbourCall, Outgoing};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, UdpSocket};

@@ -44,19 +44,19 @@ pub struct Retiring {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct ScalingView {
-    /// The policy that counts.
+    /// The policy in effect.
     pub policy: String,
-    /// Whether an operator has chosen it in place of that of the file.
+    /// Whether an operator has overridden the policy of the service file.
     pub is_chosen: bool,
-    /// The fewest instances.
+    /// The minimum number of instances.
     pub min: u16,
-    /// The most instances.
+    /// The maximum number of instances.
     pub max: u16,
     /// The count that the policy wants, while no board has capacity for that.
     pub wanted: Option<u16>,
     /// The shard that hands its data over.
     pub retiring: Option<String>,
-    /// A stopped or removed instance below the last one. While there is one, the count stays.
+    /// A stopped or removed instance with a lower number than the last instance. Such a gap blocks scaling.
     pub gap: Option<String>,
     /// The use of memory and disk below which a shard may retire, percent. None: no shard retires.
     pub retire_below_percent: Option<u8>,

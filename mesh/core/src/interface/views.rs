@@ -111,13 +111,13 @@ pub struct MasterView<W = String> {
 pub enum ViewState {
     /// The first record of the node is not on disk yet.
     Starting,
-    /// The node has a ticket, but no member has let it in yet.
+    /// The node has a ticket, but no member has admitted the node yet.
     Joining,
     /// The node knows no other member that is up.
     Alone,
-    /// Enough of the members that the node watches answer.
+    /// The normal case: enough of the monitored members answer.
     Whole,
-    /// The node hears too few of the members that it watches, so it declares nobody down.
+    /// Too few of the monitored members answer, so the node declares no member down.
     Isolated,
     /// The node has left the mesh.
     Left,
@@ -138,7 +138,7 @@ pub struct NodeView<W = String> {
     /// `up`, `suspect`, `down`, `asleep` or `left`.
     #[serde(deserialize_with = "one_of_names")]
     pub state: StateName,
-    /// How much it may host.
+    /// The size class, which limits what the member may run.
     pub class: Class,
     /// The highest incarnation known.
     pub incarnation: u64,
@@ -147,13 +147,13 @@ pub struct NodeView<W = String> {
     /// `self`, `linked` (a connection is open), or `-` (known through others).
     #[serde(deserialize_with = "one_of_names")]
     pub path: StateName,
-    /// Milliseconds since this node heard it directly. None if this node does not watch it.
+    /// Milliseconds since the last direct contact with the member. None if this node does not monitor the member.
     pub seen_ms: Option<u64>,
     /// Round trip of the last probe, microseconds.
     pub rtt_us: Option<u64>,
-    /// The addresses at which it says that it can be reached.
+    /// The addresses that the member advertises.
     pub addresses: Vec<String>,
-    /// Why it is in a state other than `up`.
+    /// Why the member is not `up`.
     pub why: W,
     /// The last decision about its power, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -166,11 +166,12 @@ pub struct NodeView<W = String> {
 pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
-    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs). Or `unknown`: since this node started,
-    /// no master has sent it a table, so the other fields are what it remembers.
+    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs), or `unknown`.
+    /// With `unknown`, this node has received no table from a master since it started, so the other fields have stored
+    /// values.
     #[serde(deserialize_with = "one_of_names")]
     pub state: StateName,
-    /// The name of the board that runs it. Empty if this node remembers only its state.
+    /// The name of the board that runs the instance. Empty if this node knows only the instance's state.
     pub active: String,
     /// The name of the standby. None: the instance is unprotected.
     pub standby: Option<String>,
@@ -178,18 +179,18 @@ pub struct InstanceView<W = String> {
     pub epoch: u64,
     /// `name=host:port`.
     pub endpoints: Vec<String>,
-    /// How often it was started in this epoch. Only its own board knows.
+    /// The number of starts in this epoch. Only the active board reports this.
     pub starts: Option<u64>,
-    /// The milliseconds until its lease ends. Only its own board knows.
+    /// The milliseconds until the lease ends. Only the active board reports this.
     pub lease_ms: Option<u64>,
     /// Whether the standby could take over: it is up, and it has a state and the program.
     pub ready: bool,
     /// Whether the standby reported that it does not have the program.
     #[serde(default)]
     pub unable: bool,
-    /// The name of the board that is being filled to become the standby.
+    /// The name of the future standby, which is receiving its first copy of the state.
     pub fill: Option<String>,
-    /// The age of the newest state that another board holds, milliseconds. Only its own board knows.
+    /// The age of the newest copy on another board, milliseconds. Only the active board reports this.
     pub copy_age_ms: Option<u64>,
     /// The digest of its specification. None if this node does not know the order with the specification.
     #[serde(default)]
@@ -197,13 +198,13 @@ pub struct InstanceView<W = String> {
     /// Whether the running process was started with the present specification of its service. With containers, their start must be over, too.
     #[serde(default)]
     pub current: bool,
-    /// Why it is not both running and protected, and what to do next.
+    /// Why the instance is not running or not protected, and what to do next.
     pub why: W,
     /// The purpose of the service, from its service file. Empty if the file names none.
     #[serde(default)]
     pub about: String,
-    /// Whether it has ended or could not be started, and is started again. Or it runs, and one of its containers fails. Or it
-    /// is a job that [went wrong](JobView::went_wrong).
+    /// Whether the instance is being restarted after an exit or a failed start, has a failing container, or is a job
+    /// that [went wrong](JobView::went_wrong).
     #[serde(default)]
     pub failing: bool,
     /// The ports on which every board answers, `name=port`.
@@ -218,7 +219,7 @@ pub struct InstanceView<W = String> {
     /// Why one of these addresses does not lead to the service. Empty: each one does.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address_fault: String,
-    /// The last time that its standby tried to start its copy.
+    /// The last test start of the copy on the standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
     /// The state of an update by a planned move. None: there is none, or it is done.
@@ -230,15 +231,15 @@ pub struct InstanceView<W = String> {
     /// Its runs, if it is a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobView>,
-    /// The ids of its active, its standby and the board that is being filled. Boards may have the same name.
+    /// The ids of the active, the standby and the future standby. Board names need not be unique.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub boards: Vec<NodeId>,
-    /// What its fsyncs are worth. `protected`: each answered one is on the ready standby. `unprotected`: they are answered
-    /// without another board. `waiting`: they wait for a standby. `local`: they never wait for one. `off`: its board cannot see
-    /// them. Empty: it has no write log.
+    /// The guarantee that an fsync gives. `protected`: each acknowledged fsync is on the ready standby. `unprotected`:
+    /// fsyncs are acknowledged without another board. `waiting`: fsyncs wait for a standby. `local`: fsyncs never wait
+    /// for a standby. `off`: the board cannot intercept fsyncs. Empty: the instance has no write log.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub fsync: String,
-    /// How its service scales, if its file has `scale`. Only the first instance tells it.
+    /// How the service scales, if its file has `scale`. Only the first instance has this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scaling: Option<super::scaling::ScalingView>,
 }
@@ -254,15 +255,15 @@ pub struct JobView {
     pub time_zone: String,
     /// The next due time.
     pub next: Option<u64>,
-    /// Whether a run beside the schedule waits for its start.
+    /// Whether a run that was requested outside the schedule waits to start.
     pub is_asked: bool,
     /// The run in progress.
     pub running: Option<Turn>,
-    /// The last run that is over.
+    /// The last finished run.
     pub last: Option<JobRun>,
     /// Whether `next` has passed without a run, by the clock of this node.
     pub is_overdue: bool,
-    /// Whether it is overdue, or its last run has not succeeded.
+    /// Whether the job is overdue, or its last run has not succeeded.
     pub went_wrong: bool,
 }
 
@@ -321,10 +322,10 @@ pub struct ResolvedView {
     /// As [`Target::is_unsteady`].
     #[serde(skip)]
     pub is_unsteady: bool,
-    /// Where its weight comes from.
+    /// The source of the instance's load-balancing weight.
     #[serde(skip)]
     pub weighing: crate::service::routing::Weighing,
-    /// All instances that the name means and that serve, each under its own name. The first one is the one above.
+    /// All serving instances that match the name, each under its own name. The other fields describe the first one.
     #[serde(skip)]
     pub instances: Vec<ResolvedView>,
 }
@@ -379,7 +380,7 @@ pub struct Scope {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Dial {
-    /// Whether its board takes all clients through a tunnel, with their addresses.
+    /// Whether the target's board receives all clients through a tunnel, which preserves their addresses.
     pub takes_tunnel: bool,
     /// For a process on this board: whether all clients come from loopback.
     pub loopback: bool,
@@ -402,7 +403,7 @@ impl Dial {
     }
 }
 
-/// The present place of a service.
+/// The current location of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Target {
@@ -412,12 +413,12 @@ pub struct Target {
     pub epoch: u64,
     /// `host:port` of the service's own port. Empty: the port of a container that answers on single addresses only.
     pub address: String,
-    /// Whether it is this node.
+    /// Whether the service runs on this node.
     pub is_here: bool,
     /// All hosts of the board. A service without connections may answer from any of them.
     #[serde(skip)]
     pub hosts: Vec<String>,
-    /// Whether its containers still start or keep failing. Its port may then accept clients that nobody answers.
+    /// Whether the containers are still starting or keep failing. The port may then accept clients and never answer.
     #[serde(skip)]
     pub is_unsteady: bool,
     /// How a client is connected.
@@ -425,7 +426,7 @@ pub struct Target {
     pub dial: Dial,
 }
 
-/// The states of a service that boards have in their stores.
+/// The stored states of a service. A state is a snapshot of the service's data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct StatesView {
@@ -443,7 +444,7 @@ pub struct StatesView {
 pub struct StateView {
     /// Its name: `EPOCH.NUMBER`.
     pub state: String,
-    /// When it came to that board by the clock of that board, unix seconds. None: not known.
+    /// When the board stored the state, in unix seconds by that board's clock. None: unknown.
     pub at: Option<u64>,
     /// The board.
     pub node: NodeId,
@@ -451,7 +452,7 @@ pub struct StateView {
     pub board: String,
     /// `active`, `standby` or `other`.
     pub role: String,
-    /// Whether it is kept until newer ones are, because of `checkpoint` or `restore`.
+    /// Whether `checkpoint` or `restore` has pinned the state. The state is then kept until newer states are pinned.
     pub pinned: bool,
 }
 

@@ -25,7 +25,7 @@ use crate::parts::ops::Purpose;
 use crate::service::order::Instance;
 use crate::state::members::Member;
 use crate::state::table::Row;
-use crate::wire::authority::{Depart, Departure as Answer, Intent, Clearance};
+use crate::wire::authority::{Clearance, Depart, Departure as Answer, Intent};
 use crate::wire::gossip::Liveness;
 
 /// The time between two questions to the master.

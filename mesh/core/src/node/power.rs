@@ -64,7 +64,8 @@ struct Task {
 impl Node {
     pub(super) fn on_power_update(&mut self, now: Time, update: PowerEvent, out: &mut Effects) {
         match update {
-            PowerEvent::Abilities(abilities) if abilities == self.me.record().power().abilities => {}
+            PowerEvent::Abilities(abilities) if abilities == self.me.record().power().abilities => {
+            }
             PowerEvent::Abilities(abilities) => {
                 self.power.idle = None;
                 self.update_power_claims(now, out, |claims| {

@@ -12,7 +12,7 @@ use rand_chacha::rand_core::SeedableRng;
 use super::{Node, Parts, Phase};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
-use crate::interface::config::{Enrollment, Config};
+use crate::interface::config::{Config, Enrollment};
 use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::{Durable, KnownAssignment, Record};

@@ -24,7 +24,7 @@ use crate::parts::failover::active::Run;
 use crate::service::order::Instance;
 use crate::state::table::Row;
 use crate::wire::WIRE_HANDS_OVER;
-use crate::wire::authority::{Withdraw, Withdrawal as Answer, Clearance};
+use crate::wire::authority::{Clearance, Withdraw, Withdrawal as Answer};
 
 /// The time between two checks of the progress, and between two questions to the master.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -185,7 +185,7 @@ pub(crate) mod samples {
     use crate::base::bounded::Text;
     use crate::base::id::{CellId, Incarnation, Keypair};
     use crate::base::promises::Preset;
-    use crate::interface::config::{Enrollment, Config, MembershipTiming};
+    use crate::interface::config::{Config, Enrollment, MembershipTiming};
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;

@@ -23,8 +23,8 @@
 
 mod digest;
 pub mod duplicate_key;
-mod forgotten;
 mod facts;
+mod forgotten;
 pub mod outbox;
 mod refute;
 pub mod rings;
@@ -55,7 +55,7 @@ use crate::service::order::SignedOrder;
 use crate::state::table::Version;
 use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::Revocation;
-use crate::wire::gossip::{Answer, Ask, Fact, Joined, Probe, ProbeAck, ROUTE_MAX, Liveness};
+use crate::wire::gossip::{Answer, Ask, Fact, Joined, Liveness, Probe, ProbeAck, ROUTE_MAX};
 
 /// Questions about one member that wait for the answer to its next probe.
 const QUESTIONS_MAX: usize = 8;

@@ -84,7 +84,7 @@ pub struct DueTimes {
 pub struct Turn {
     /// Counts the runs of the job, from 1.
     pub number: u64,
-    /// Its due time, unix seconds. Without a schedule, or for an operator: the same as `started`.
+    /// The due time, unix seconds. Equals `started` if the job has no schedule, or if an operator requested the run.
     pub due: u64,
     /// When it began by the clock of its board, unix seconds.
     pub started: u64,
@@ -92,7 +92,7 @@ pub struct Turn {
     pub missed: u32,
 }
 
-/// A run that is over.
+/// A finished run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -119,11 +119,11 @@ pub enum Outcome {
     Failed,
     /// It took longer than its timeout.
     TimedOut,
-    /// An operator or a move has stopped it.
+    /// An operator or a move has stopped the run.
     Stopped,
-    /// Its board failed or lost its lease. It may have done all, a part or nothing of its work.
+    /// The board failed or lost its lease. The run may have done all, part or none of its work.
     CutOff,
-    /// No board could run it in time.
+    /// No board could run the job in time.
     Missed,
 }
 

@@ -59,7 +59,7 @@ pub enum Policy {
     Cpu,
     /// All instances have the same weight.
     Equal,
-    /// By the time that they need to answer.
+    /// By the response time of the instances.
     Latency,
 }
 

@@ -378,10 +378,11 @@ impl Directory {
     /// Differs if two boards know different tables or different statements.
     pub fn hash(&self) -> u64 {
         let version = self.version();
-        let stamps =
-            self.serving.values().flat_map(Statements::iter).map(|Statement { content, .. }| {
+        let stamps = self.serving.values().flat_map(Statements::iter).map(
+            |Statement { content, .. }| {
                 content.epoch.0 ^ content.life.0.rotate_left(20) ^ content.stamp
-            });
+            },
+        );
         let stamps = stamps.fold(0, |hash: u64, stamp| hash.rotate_left(7) ^ stamp);
         let words = [u64::from(version.generation.0), version.term.0, version.number, stamps];
         words

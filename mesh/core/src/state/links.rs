@@ -245,7 +245,9 @@ impl Links {
 
     /// The released name of [`Self::block_dials`].
     #[doc(hidden)]
-    pub fn shun(&mut self, peer: &NodeId, until: Time) { self.block_dials(peer, until); }
+    pub fn shun(&mut self, peer: &NodeId, until: Time) {
+        self.block_dials(peer, until);
+    }
 
     /// Dials, closes and forgets links that are due.
     pub fn handle_timeout(&mut self, now: Time, members: &Members, out: &mut Effects) {

@@ -43,17 +43,17 @@ pub enum PowerVerb {
 pub enum PowerPhase {
     /// Nothing is in progress.
     Awake,
-    /// Its roles move to other boards.
+    /// The board's roles are moving to other boards.
     Clearing,
-    /// It is to run its hook `suspend`.
+    /// The board must run its `suspend` hook.
     Suspending,
-    /// It sleeps.
+    /// The board is asleep.
     Asleep,
-    /// Another board switches it on.
+    /// Another board is switching this board on.
     Waking,
-    /// Another board cycles its power.
+    /// Another board is switching this board off and on.
     Cycling,
-    /// It has not come back.
+    /// The board has not come back.
     Lost,
 }
 

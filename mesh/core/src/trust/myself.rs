@@ -10,7 +10,7 @@ use crate::base::bounded::List;
 use crate::base::codec;
 use crate::base::id::{Incarnation, Keypair, NodeId};
 use crate::base::signed::Signed;
-use crate::interface::config::{Enrollment, Config};
+use crate::interface::config::{Config, Enrollment};
 use crate::wire::gossip::Joined;
 use crate::wire::hello::Hello;
 

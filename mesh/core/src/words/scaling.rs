@@ -19,7 +19,9 @@ pub fn decision(service: &str, Decision { policy, deed, why, .. }: &Decision) ->
         ScaleAction::Resizes(from, to) if from < to => {
             format!("{service} grows from {from} to {to} instances")
         }
-        ScaleAction::Resizes(from, to) => format!("{service} shrinks from {from} instances to {to}"),
+        ScaleAction::Resizes(from, to) => {
+            format!("{service} shrinks from {from} instances to {to}")
+        }
         ScaleAction::Waits(count, lack) => {
             format!("{service} should have {count} instances, but no further one fits ({lack})")
         }
@@ -27,7 +29,9 @@ pub fn decision(service: &str, Decision { policy, deed, why, .. }: &Decision) ->
         ScaleAction::Retires(ordinal) => format!("{service}.{ordinal} hands its data over"),
         ScaleAction::Keeps(ordinal) => format!("{service}.{ordinal} stays, and gets clients again"),
         ScaleAction::Fails => format!("{service} keeps its count"),
-        ScaleAction::Chooses => return clean(&format!("{service} has the policy `{policy}` from now on")),
+        ScaleAction::Chooses => {
+            return clean(&format!("{service} has the policy `{policy}` from now on"));
+        }
     };
     clean(&format!("{what}: {why} (policy `{policy}`)"))
 }

@@ -54,7 +54,7 @@ pub struct RouteTarget {
     pub address: String,
     /// The weight that an operator has set. None: a policy decides.
     pub weight: Option<u8>,
-    /// Its part of the next clients, from 0 to 1.
+    /// The instance's share of new clients, from 0 to 1.
     pub share: f64,
 }
 

@@ -74,7 +74,7 @@ pub struct ContainerView {
     pub name: String,
     /// The name of its image.
     pub image: String,
-    /// What it is doing.
+    /// What the container is doing.
     pub state: ContainerState,
     /// Whether it has passed its health check since its start. None: it has no check, or does not run.
     pub healthy: Option<bool>,
@@ -94,17 +94,17 @@ pub struct ContainerView {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ContainerState {
-    /// It waits for its first start.
+    /// The container waits for its first start.
     Waiting,
-    /// It runs.
+    /// The container runs.
     Running,
-    /// It has ended, and is started again.
+    /// The container has exited, and will restart.
     Restarting,
-    /// It has ended, and is not started again.
+    /// The container has exited, and will not restart.
     Exited,
-    /// Its service does not run.
+    /// The container's service does not run.
     Stopped,
-    /// Its supervisor does not answer.
+    /// The container's supervisor does not answer.
     #[default]
     #[serde(other)]
     Unknown,

@@ -29,7 +29,7 @@ pub const LATENCY_BOUNDS_US: [u64; 24] = [
 pub struct PortTraffic {
     /// The service.
     pub service: String,
-    /// The instance, such as `web.1`. Empty for clients that got none.
+    /// The instance, such as `web.1`. Empty for clients that were assigned to no instance.
     pub instance: String,
     /// The name of the port.
     pub port: String,
@@ -47,8 +47,8 @@ pub struct PortTraffic {
     pub bytes_in: u64,
     /// Bytes to clients.
     pub bytes_out: u64,
-    /// Requests by their time to the head of the answer: a count for each bound, not cumulative, and one for all that took longer.
-    /// Empty unless the port speaks HTTP.
+    /// A histogram of the time until the response header: a count for each bound, not cumulative, and one for all
+    /// slower requests. Empty unless the port uses HTTP.
     pub latency: Vec<u64>,
     /// The sum of those times, microseconds.
     pub latency_sum_us: u64,

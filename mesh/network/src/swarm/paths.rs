@@ -8,7 +8,7 @@
 //!                            punch: from a relayed connection to a direct one
 //! ```
 //!
-//! `NetworkState` is the observed network state, and `PathEvent` are events for the protocol core. Events of libp2p are only
+//! Events of libp2p are only
 //! recorded. [`Paths::tick`] makes the decisions. A mesh that is in one network has no relay, and then nothing here
 //! changes a connection.
 
@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::dials::{DialReason, Dials};
 pub use self::handle::Carrier;
-pub use self::plan::{Contact, Nat, NatSettings, Path, Plan, Route, NetworkState, UpnpError};
+pub use self::plan::{Contact, Nat, NatSettings, NetworkState, Path, Plan, Route, UpnpError};
 use self::reach::Reach;
 use self::relays::Relays;
 use self::routes::Routes;
@@ -163,7 +163,8 @@ impl Paths {
         for (peer, route) in &mut routes {
             route.punches = cx.swarm.behaviour().punch.rounds(peer);
         }
-        let mut state = NetworkState { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
+        let mut state =
+            NetworkState { routes, relays, ..self.reach.seen(&plan, &observed_addresses) };
         // The flag stays set after the relayed links have closed. The ring topology of the mesh depends on this flag,
         // and would otherwise drop and form these links again and again.
         state.needs_relays = !plan.is_public

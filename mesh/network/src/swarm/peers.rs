@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 pub(super) use self::usage::Share;
 use super::bulk::{BulkError, BulkStream};
 use super::limits::{RateLimiter, Traffic};
-use super::paths::{Plan, NetworkState};
+use super::paths::{NetworkState, Plan};
 use super::protocol::StreamKind;
 use super::throttle::RelayLimit;
 use super::{

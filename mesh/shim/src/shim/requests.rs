@@ -12,7 +12,8 @@ use crate::peers::PeerId;
 use crate::run::SpawnError;
 use crate::view::View;
 use crate::wire::{
-    Call, Cause, CommitResult, Containment, Termination, Request, STOP_GRACE_MS_MAX, Status, UNANSWERED,
+    Call, Cause, CommitResult, Containment, Request, STOP_GRACE_MS_MAX, Status, Termination,
+    UNANSWERED,
 };
 
 /// A caller waits until all processes are frozen.

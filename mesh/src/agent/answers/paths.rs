@@ -7,7 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
 use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_core::trust::record::Reachability;
-use hedgerow_network::swarm::{Nat, Path, Route, NetworkState};
+use hedgerow_network::swarm::{Nat, NetworkState, Path, Route};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -6,7 +6,7 @@
 //!   `Task::Control`, signed for this board ──▶
 //!                                              ◀── Welcome, or Refused
 //!   streams with requests of the control API ◀──▶
-//!                                              ◀── a sign of life each second
+//!                                              ◀── a heartbeat each second
 //! ```
 //!
 //! The challenge depends on the random number and on the key of the connection (rule `clients-prove-first`). The core

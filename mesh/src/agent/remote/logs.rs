@@ -34,6 +34,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 #[doc(hidden)]
 pub use self::HEARTBEAT_INTERVAL as SIGN_OF_LIFE;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// A batch ends after this many bytes of the files.
 const BATCH_BYTES: u64 = 128 * 1024;

@@ -24,7 +24,7 @@ use crate::runtime::Workers;
 /// A supervisor is paused while its state is captured. The other instances must not wait for that.
 const LIST_WAIT: Duration = Duration::from_millis(500);
 
-/// What only the board of an instance knows about it.
+/// The details of an instance that only its own board knows.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -32,7 +32,7 @@ const LIST_WAIT: Duration = Duration::from_millis(500);
 pub struct Detail {
     /// The time since its last start, if it runs.
     pub uptime_ms: Option<u64>,
-    /// How often the current agent has started it again in this epoch.
+    /// How often the current agent has restarted the instance in this epoch.
     pub restarts: u64,
     /// Its containers. A process has none.
     pub containers: Vec<ContainerView>,

@@ -34,7 +34,9 @@ impl Client {
 
     /// The released name of [`Self::report_power`].
     #[doc(hidden)]
-    pub async fn tell_power(&self, event: PowerEvent) -> bool { self.report_power(event).await }
+    pub async fn tell_power(&self, event: PowerEvent) -> bool {
+        self.report_power(event).await
+    }
 
     /// Sends the magic packets that the node asks for, until the node stops.
     pub(super) async fn send_magic_packets(self, mut switches: broadcast::Receiver<Switch>) {

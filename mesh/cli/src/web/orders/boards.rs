@@ -48,7 +48,7 @@ struct PruneOrder {
     /// Only on this board.
     #[schemars(with = "Option<String>")]
     board: Option<ShortName>,
-    /// Only data that was set aside longer ago, and no images.
+    /// Only data that was set aside more than this many seconds ago, and no images.
     older_than_seconds: Option<u64>,
 }
 
@@ -79,7 +79,7 @@ struct Moves {
 struct Leftovers {
     /// What was listed or removed.
     items: Vec<Item>,
-    /// The size of all that.
+    /// The total size of the items.
     bytes: u64,
     /// The boards that did not answer.
     skipped: Vec<Skipped>,

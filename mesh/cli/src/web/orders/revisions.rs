@@ -92,7 +92,7 @@ struct Difference {
     diff: String,
 }
 
-/// What an edit can replace, with its secrets.
+/// The editable files of a service, with their secrets.
 #[derive(Serialize, JsonSchema)]
 struct EditableText {
     kind: Kind,

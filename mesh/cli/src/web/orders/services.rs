@@ -22,7 +22,7 @@ use crate::web::problem::{Body, Path, Query};
 
 #[derive(Deserialize, JsonSchema)]
 struct Removal {
-    /// Do not wait for its boards: they are gone permanently.
+    /// Do not wait for the boards of the service, because they are gone permanently.
     #[serde(default)]
     force: bool,
 }
@@ -55,7 +55,7 @@ struct ScaleOrder {
     count: u16,
 }
 
-/// Give one of the two.
+/// Set either `policy` or `weights`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct RouteOrder {
@@ -83,7 +83,7 @@ struct RestoreOrder {
 
 #[derive(Serialize, JsonSchema)]
 struct Moved {
-    /// The board that runs it, if that is known already.
+    /// The board that runs the service, if already known.
     to: Option<String>,
 }
 

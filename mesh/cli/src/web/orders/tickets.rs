@@ -57,9 +57,9 @@ enum RevokeOrder {
 
 #[derive(Serialize, JsonSchema)]
 struct NewTicket {
-    /// Everybody who has it can join.
+    /// The secret text of the ticket. Anyone who has this text can join.
     ticket: String,
-    /// Its public name, by which it can be revoked.
+    /// The public id, by which the ticket can be revoked.
     id: String,
     /// Unix seconds.
     expires: u64,

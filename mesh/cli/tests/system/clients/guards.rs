@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hedgerow::client::{Gateway, Profile, ConnectOptions};
+use hedgerow::client::{ConnectOptions, Gateway, Profile};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::signed::Signed;

@@ -11,7 +11,7 @@ use crate::parts::call_context::CallContext;
 use crate::state::change::{Change, ChangeOf};
 use crate::state::members::Member;
 use crate::state::table::Version;
-use crate::wire::authority::{Depart, Departure, Intent, Clearance};
+use crate::wire::authority::{Clearance, Depart, Departure, Intent};
 use crate::wire::gossip::Liveness;
 
 /// The id of changes whose result nobody waits for.

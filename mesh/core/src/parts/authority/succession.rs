@@ -23,7 +23,7 @@ use crate::base::promises::promised;
 use crate::parts::call_context::CallContext;
 use crate::state::table::Version;
 use crate::wire::WIRE_HANDS_OVER;
-use crate::wire::authority::{Handover, Clearance};
+use crate::wire::authority::{Clearance, Handover};
 
 /// The state of a leadership transfer, as the former master or as the successor.
 #[derive(Default, Debug)]

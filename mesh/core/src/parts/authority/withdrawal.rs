@@ -12,7 +12,7 @@ use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::state::members::Members;
-use crate::wire::authority::{Withdraw, Withdrawal, Clearance};
+use crate::wire::authority::{Clearance, Withdraw, Withdrawal};
 
 /// A board that has announced its stop counts as stopped for this long, unless it restarts earlier.
 const WITHDRAWN_FOR: Duration = Duration::from_secs(30);

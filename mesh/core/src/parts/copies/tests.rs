@@ -137,7 +137,7 @@ fn a_state_from_a_handover_that_was_given_up_is_not_the_last_one_of_the_next() {
 }
 
 #[test]
-fn after_the_last_state_of_an_epoch_no_commit_lets_the_service_go_on() {
+fn after_the_last_state_of_an_epoch_no_commit_resumes_the_service() {
     let mut board = TestBoard::new();
     let (mut copies, instance, _, _) = active(&mut board);
     copies.close(&mut board.ctx(70_000), &instance, true);

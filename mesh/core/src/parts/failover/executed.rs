@@ -22,7 +22,7 @@ impl ExecutedOrders {
     /// Whether to execute an order for this epoch, at the time `unix`. The master repeats an order until the table
     /// shows that the order is done, so a repetition for the same epoch is accepted. A `checkpoint` is accepted only
     /// once.
-    pub(super) fn accept(&mut self, order: &Order, epoch: Epoch, unix: u64) -> bool {
+    pub(super) fn try_add(&mut self, order: &Order, epoch: Epoch, unix: u64) -> bool {
         // An entry stays as long as its order would be accepted as new.
         self.0.retain(|((_, expires), _)| expires.saturating_add(CLOCKS_APART_MAX) > unix);
         let id = order_id(order);

@@ -58,7 +58,7 @@ impl Failover {
         let instance = row.instance();
         let newest = ctx.directory.newest();
         let is_done = newest.is_some_and(|newest| newest.table.orders.contains(&order_id(order)));
-        if is_done || !self.executed.accept(order, epoch, ctx.time.for_orders(ctx.now)) {
+        if is_done || !self.executed.try_add(order, epoch, ctx.time.for_orders(ctx.now)) {
             return Progress::Silent;
         }
         let me = ctx.name_of(&ctx.me.id());

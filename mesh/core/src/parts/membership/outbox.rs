@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_news_waits_only_for_a_short_pause() {
+    fn urgent_gossip_waits_only_for_a_short_pause() {
         let down_fact = || Fact::Down { subject: LINK, incarnation: Incarnation(1) };
         let table_fact = || {
             let table = Default::default();

@@ -1,8 +1,8 @@
 //! The membership of one board alone.
 
 mod digest;
-mod forgotten;
 mod facts;
+mod forgotten;
 mod watching;
 
 use super::*;

@@ -3,12 +3,12 @@
 //! ```text
 //!  ┌─────────── ack ───────────┐
 //!  ▼                           │
-//! calm ──ack timeout──▶ asked ─┴─nobody vouches in time──▶ alerted ──ack──▶ calm
-//!                        └─somebody vouches──▶ calm (until the next probe is missed)
+//! idle ──ack timeout──▶ asked ─┴─no confirmation comes───▶ alerted ──ack──▶ idle
+//!                        └─an observer confirms──▶ idle (until the next probe is missed)
 //! ```
 //!
 //! Only the answer to this node's own probe counts as contact with the member, because it proves both directions.
-//! Another observer can confirm that the member is alive (it "vouches"), but that only postpones the alert. This file
+//! Another observer can confirm that the member is alive, but that only postpones the alert. This file
 //! knows nothing of the mesh and sends no messages.
 //!
 //! Another observer may have had contact with the member before the question. That counts if its probe was sent well
@@ -214,7 +214,9 @@ impl Watch {
 
     /// The released name of [`Self::on_confirmed`].
     #[doc(hidden)]
-    pub fn on_vouched(&mut self, now: Time, ago: Duration) { self.on_confirmed(now, ago); }
+    pub fn on_vouched(&mut self, now: Time, ago: Duration) {
+        self.on_confirmed(now, ago);
+    }
 
     /// The link is lost, so no answer will come. Returns whether to ask the other observers now.
     pub fn on_link_lost(&mut self, now: Time) -> bool {

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::upstream;
 use crate::publish::supervisor_socket::{
-    Answer, Descriptions, Operation, Outgoing, NeighbourView, SupervisorSocket,
+    Answer, Descriptions, NeighbourView, Operation, Outgoing, SupervisorSocket,
 };
 use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 

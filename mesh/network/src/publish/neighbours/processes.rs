@@ -57,7 +57,11 @@ impl Tunnels {
 }
 
 /// The service that has this name in a network of the instance, and the connection request for that service.
-fn find(all: &[Neighbour], instance: &str, (name, port): (&str, u16)) -> Option<(String, NeighbourCall)> {
+fn find(
+    all: &[Neighbour],
+    instance: &str,
+    (name, port): (&str, u16),
+) -> Option<(String, NeighbourCall)> {
     let own = all.iter().find(|it| it.instance == instance)?.members.first()?;
     let visit = |member: &Member| {
         let network = own.shared(member).find(|network| member.is_called(network, name))?;

@@ -15,7 +15,7 @@ use super::{OPEN_TIMEOUT, Request, Tunnels, pieces, session};
 use crate::publish::Places;
 use crate::publish::local::{LocalCall, Loopback};
 use crate::publish::supervisor_socket::{
-    Call, Client, Descriptions, Operation, SupervisorSocket, NeighbourCall,
+    Call, Client, Descriptions, NeighbourCall, Operation, SupervisorSocket,
 };
 use crate::publish::upstream::{Port, accepts_protocol};
 use crate::swarm::BulkStream;

@@ -8,7 +8,7 @@ use hedgerow_core::base::id::NodeId;
 use libp2p::swarm::ConnectionId;
 use tokio::time::{sleep, timeout};
 
-use super::{Nat, Plan, NetworkState, TICK, query};
+use super::{Nat, NetworkState, Plan, TICK, query};
 use crate::swarm::protocol::StreamKind;
 use crate::swarm::{BulkError, BulkStream, Swarm};
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::query::{self, Port};
 use super::upnp::Upnp;
-use super::{JobResult, Nat, Plan, NetworkState, TickContext, UpnpError};
+use super::{JobResult, Nat, NetworkState, Plan, TickContext, UpnpError};
 
 /// The maximum number of outside addresses that are checked.
 const HOSTS_MAX: usize = 4;

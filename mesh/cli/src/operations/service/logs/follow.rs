@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hedgerow::control::schema::{BoardState, InstanceView, ServiceState, Status};
-use hedgerow::net::remote::logs::{Query, HEARTBEAT_INTERVAL};
+use hedgerow::net::remote::logs::{HEARTBEAT_INTERVAL, Query};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

@@ -7,7 +7,7 @@ use crate::state::change::ChangeOf;
 use crate::state::table::samples::row;
 use crate::state::table::{DRAINED_MAX, ORDERS_MAX};
 use crate::trust::effective_time::BUILD_UNIX;
-use crate::wire::authority::{Depart, Departure, Intent, Clearance};
+use crate::wire::authority::{Clearance, Depart, Departure, Intent};
 use crate::wire::gossip::Liveness;
 
 const TERM: u64 = BEFORE.0 + 1;
@@ -299,7 +299,11 @@ fn a_board_leaves_when_that_is_part_of_a_chosen_table() {
     assert_eq!(bench.authority.table.leaving, [], "asking changes nothing");
     assert_eq!(depart(&mut bench, 501, host, Intent::Leaves), Some(Clearance::Wait));
     assert_eq!(bench.authority.table.leaving, [host]);
-    assert_eq!(depart(&mut bench, 502, host, Intent::Leaves), Some(Clearance::Wait), "not chosen yet");
+    assert_eq!(
+        depart(&mut bench, 502, host, Intent::Leaves),
+        Some(Clearance::Wait),
+        "not chosen yet"
+    );
     bench.answered_by(503, &[one, two]);
     assert_eq!(depart(&mut bench, 504, host, Intent::Leaves), Some(Clearance::Go));
     assert_eq!(depart(&mut bench, 505, host, Intent::Stays), None);
@@ -315,7 +319,11 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
     let mut bench = Fixture::elected(0);
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.beats(250, 500, &[one, two]);
-    assert_eq!(depart(&mut bench, 500, one, Intent::Asks), Some(Clearance::Go), "two of three are left");
+    assert_eq!(
+        depart(&mut bench, 500, one, Intent::Asks),
+        Some(Clearance::Go),
+        "two of three are left"
+    );
     let own = bench.authority.judge_departure(&mut bench.around.ctx(START + 500), me, Intent::Asks);
     assert_eq!(own, Some(Clearance::Go));
     bench.beats(750, 1_250, &[one]);

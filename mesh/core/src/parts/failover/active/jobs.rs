@@ -1,7 +1,7 @@
 //! The active of a job, and the master's decisions about its claims.
 //!
 //! ```text
-//! prepares ─▶ rests ─▶ claims a due time ─▶ the table names this agent ─▶ runs ─▶ claims the result ─▶ rests
+//! prepares ─▶ idle ─▶ claims a due time ─▶ the table names this agent ─▶ runs ─▶ claims the result ─▶ idle
 //! ```
 //!
 //! To prepare is a start without a program: the board checks that it could run the job, and puts the state into its folder. So

@@ -248,7 +248,12 @@ fn weigh(
         .then(|| (decided(ctx, next, ScaleAction::Weighs, why), Vec::new())))
 }
 
-fn decided(ctx: &CallContext<'_>, next: ScaleRecord, action: ScaleAction, why: &str) -> ScaleRecord {
+fn decided(
+    ctx: &CallContext<'_>,
+    next: ScaleRecord,
+    action: ScaleAction,
+    why: &str,
+) -> ScaleRecord {
     next.deciding(ctx.time.shown(ctx.now), action, plain(why))
 }
 

@@ -1,10 +1,8 @@
 //! Moves to a chosen board, and the repair of broken rules of placement (rule `repair-one-at-a-time`).
 //!
 //! ```text
-//! the board is filled ─▶ it becomes the standby ─▶ the active hands over
+//! the board gets its first copy ─▶ it becomes the standby ─▶ the active hands over
 //! ```
-//!
-//! "Filled" means that the board gets its first copy of the state.
 //!
 //! Each step is one that the mesh also takes for other reasons. So a move that is interrupted leaves nothing to clean
 //! up.

@@ -77,7 +77,7 @@ fn an_instance_starts_from_the_newest_state_of_its_lineage_and_never_from_less()
 }
 
 #[test]
-fn an_instance_that_began_in_this_epoch_goes_on_with_its_folder_unless_the_store_is_lost() {
+fn an_instance_that_began_in_this_epoch_continues_with_its_folder_unless_the_store_is_lost() {
     let resumes = |commit, ready, own: bool| {
         let mut bench = Fixture::new();
         let replicate = Replicate { every_ms: 1_000, commit, commit_timeout_ms: 0 };
@@ -254,7 +254,7 @@ fn a_report_of_a_start_counts_only_during_a_start_and_is_announced() {
 }
 
 #[test]
-fn a_service_whose_state_is_lost_during_its_start_cannot_go_on_here() {
+fn a_service_whose_state_is_lost_during_its_start_cannot_continue_here() {
     let (mut bench, row) = assigned(true, |_| ());
     bench.around.holdings.put(&kv(), state(2, 40));
     begins(&mut bench, 100, &row);

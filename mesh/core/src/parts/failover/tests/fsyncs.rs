@@ -140,7 +140,7 @@ fn a_board_that_stalls_while_it_joins_is_not_waited_for() {
 }
 
 #[test]
-fn only_a_service_that_may_go_on_alone_gives_a_ready_standby_up() {
+fn only_a_service_that_may_continue_alone_gives_a_ready_standby_up() {
     for (fsync, gives_up) in [(Fsync::Standby, true), (Fsync::Strict, false), (Fsync::Local, false)]
     {
         let (mut bench, row) = running(fsync);

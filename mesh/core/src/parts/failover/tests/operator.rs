@@ -1,9 +1,9 @@
 //! Tests of operators' orders and of the answers.
 
+mod authorization;
 mod capacity;
 mod executed;
 mod forget;
-mod authorization;
 
 use super::*;
 use crate::base::id::OpId;

@@ -241,7 +241,7 @@ fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
 }
 
 #[test]
-fn a_board_that_is_being_filled_checks_its_ability_and_an_uninvolved_board_does_not() {
+fn a_future_standby_checks_its_ability_and_an_uninvolved_board_does_not() {
     let polls = |change: fn(&mut Row, NodeId)| {
         let mut bench = Fixture::new();
         let spec = bench.runs(true);

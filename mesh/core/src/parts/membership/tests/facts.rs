@@ -109,7 +109,7 @@ fn a_board_that_leaves_tells_all_linked_boards_at_once() {
 }
 
 #[test]
-fn a_board_of_wire_version_1_gets_news_in_the_form_that_it_reads() {
+fn a_board_of_wire_version_1_gets_gossip_in_the_form_that_it_reads() {
     let mut bench = Fixture::new(1);
     let old = bench.around.member(9, |config| config.board.wire = (1, 1));
     bench.around.links(old);
@@ -211,7 +211,7 @@ fn revoking_a_ticket_drops_no_board_because_of_a_wrong_clock_and_no_voter() {
 
 /// A board that has not received the revocation admits the holder of the ticket.
 #[test]
-fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the_news_comes() {
+fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the_facts_arrive() {
     let host = board(1, |_| ());
     let [early, late] =
         [(7, REVOKED + DAY), (8, REVOKED + DAY + 1)].map(|(n, at)| guest(n, &host, at));

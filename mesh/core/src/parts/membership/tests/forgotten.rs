@@ -33,7 +33,7 @@ fn only_an_operator_forgets_a_board_and_only_its_present_incarnation() {
 }
 
 #[test]
-fn a_forgotten_board_counts_as_left_and_old_news_does_not_bring_it_back() {
+fn a_forgotten_board_counts_as_left_and_old_gossip_does_not_bring_it_back() {
     let (mut bench, one, two) = after_the_order();
     assert!(bench.flush_outbox().contains(&(bench.peers[2], forget(one, FIRST))));
     bench.facts(2_001, two, forget(one, FIRST));

@@ -106,7 +106,7 @@ fn a_replacement_is_aborted_if_the_standby_is_usable_again() {
 }
 
 #[test]
-fn a_filled_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out() {
+fn a_synced_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out() {
     let (mut bench, _) = running(true, |_| ());
     (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =
         (Some(9), at(2_000));
@@ -115,7 +115,7 @@ fn a_filled_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out
 }
 
 #[test]
-fn a_filled_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier() {
+fn a_synced_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier() {
     let is_filled = |sent_ms| {
         let (mut bench, row) = running(true, |_| ());
         (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =

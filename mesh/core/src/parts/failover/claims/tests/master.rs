@@ -154,7 +154,7 @@ fn a_service_is_removed_when_its_active_has_stopped_it_or_no_promise_binds_its_s
 }
 
 #[test]
-fn a_board_is_filled_if_one_is_needed_and_none_is_being_filled() {
+fn a_first_copy_starts_if_a_standby_is_needed_and_none_is_in_progress() {
     for claim in [Claimed::NeedStandby, Claimed::NeedAnother] {
         let mut m = master(true, |_, _| ());
         let one = m.bench.one;
@@ -166,7 +166,7 @@ fn a_board_is_filled_if_one_is_needed_and_none_is_being_filled() {
 }
 
 #[test]
-fn a_board_whose_fill_was_aborted_is_skipped_unless_it_died_or_is_drained() {
+fn a_board_whose_first_copy_was_aborted_is_skipped_unless_it_died_or_is_drained() {
     let backoff_after = |change: fn(&mut MasterFixture)| {
         let mut m = master(true, |_, _| ());
         let (one, free) = (m.bench.one, m.free);
@@ -190,7 +190,7 @@ fn a_board_whose_fill_was_aborted_is_skipped_unless_it_died_or_is_drained() {
 }
 
 #[test]
-fn the_filled_board_becomes_the_standby() {
+fn the_synced_board_becomes_the_standby() {
     let filled = |optional: Option<bool>, change: fn(&mut Row)| {
         let mut m = master(true, |_, _| ());
         let (one, two, free) = (m.bench.one, m.bench.two, m.free);
@@ -327,7 +327,7 @@ fn the_ability_of_a_standby_is_noted_and_an_unable_one_is_skipped_for_longer_eac
 }
 
 #[test]
-fn filling_a_board_without_the_program_is_aborted_if_there_is_another_board() {
+fn the_first_copy_to_a_board_without_the_program_is_aborted_if_there_is_another_board() {
     let drops = |optional, free: bool, able| {
         let mut m = master(true, |row, bench| row.fill = Some(bench.me));
         m.bench

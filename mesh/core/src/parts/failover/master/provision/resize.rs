@@ -16,7 +16,7 @@ use crate::policy::growth;
 use crate::policy::placement::NoCapacity;
 use crate::service::order::Instance;
 use crate::state::change::{ChangeOf, RowChange};
-use crate::state::scales::{ScaleAction, Retirement, ScaleRecord};
+use crate::state::scales::{Retirement, ScaleAction, ScaleRecord};
 use crate::state::table::Row;
 use crate::trust::record::Name;
 
@@ -79,7 +79,10 @@ impl Failover {
             return Ok(Some((decided(ctx, next, ScaleAction::Resizes(from, to), why), rows)));
         };
         let is_recorded = record.wanted == count
-            && record.last.as_ref().is_some_and(|last| !matches!(last.deed, ScaleAction::Resizes(..)));
+            && record
+                .last
+                .as_ref()
+                .is_some_and(|last| !matches!(last.deed, ScaleAction::Resizes(..)));
         Ok((!is_recorded)
             .then(|| (decided(ctx, next, ScaleAction::Waits(count, shortage), why), Vec::new())))
     }

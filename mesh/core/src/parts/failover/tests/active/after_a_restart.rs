@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_service_that_its_shim_still_runs_goes_on_if_epoch_and_order_are_the_same() {
+fn a_service_that_its_shim_still_runs_continues_if_epoch_and_order_are_the_same() {
     let adopts = |epoch, spec: Option<crate::base::id::Digest16>, before_the_row: bool| {
         let mut bench = Fixture::new();
         let hash = bench.runs(false);

@@ -52,7 +52,7 @@ fn nothing_is_captured_before_it_is_durable_that_the_instance_began() {
 }
 
 #[test]
-fn a_board_that_lost_its_store_does_not_go_on_if_commits_may_have_been_acknowledged() {
+fn a_board_that_lost_its_store_does_not_continue_if_commits_may_have_been_acknowledged() {
     let resumes = |ready: bool, switching: bool| {
         let mut bench = Fixture::new();
         let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
@@ -79,7 +79,7 @@ fn a_board_that_lost_its_store_does_not_go_on_if_commits_may_have_been_acknowled
 
 #[test]
 fn a_standby_that_was_not_ready_confirms_nothing_before_the_switch_is_durable() {
-    let required = |ready: bool| {
+    let needed = |ready: bool| {
         let fill = Fixture::new().two;
         let change = |row: &mut Row| (row.ready, row.fill) = (ready, Some(fill));
         let (mut bench, row) = assigned(true, change);
@@ -90,6 +90,6 @@ fn a_standby_that_was_not_ready_confirms_nothing_before_the_switch_is_durable() 
         bench.act(10, |f, ctx, _| f.on_promise_durable(ctx, promise));
         [before, hosting(&mut bench).required.len()]
     };
-    assert_eq!(required(true), [2, 2]);
-    assert_eq!(required(false), [0, 2]);
+    assert_eq!(needed(true), [2, 2]);
+    assert_eq!(needed(false), [0, 2]);
 }
