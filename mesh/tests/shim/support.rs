@@ -22,10 +22,10 @@ pub(crate) const PROGRAM: &str = "SHIM_TEST_PROGRAM";
 pub(crate) const MS: u64 = 1_000_000;
 /// The kill bound in these tests: the time that the shim has to kill a service. It is long, because the machine is
 /// shared.
-pub(crate) const KILL_BOUND_MS: u32 = 1_000;
+pub(crate) const KILL_BOUND_MS: u32 = 400;
 pub(crate) const KILL_BOUND: u64 = KILL_BOUND_MS as u64 * MS;
 /// Long enough for a daemon to start on a busy machine.
-pub(crate) const LEASE: u64 = 5_000 * MS;
+pub(crate) const LEASE: u64 = 4_000 * MS;
 
 pub(crate) struct Board {
     pub(crate) runtime: ProcessRuntime,
