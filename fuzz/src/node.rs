@@ -156,7 +156,7 @@ impl Driver {
                     _ => Command::Why(Text::capped(&SCENE.peer(0).to_string())),
                 });
             }
-            // A claim, or a message about a state, that matches the current table.
+            // A claim, or a message about a state, that matches the current placement table.
             14 => self.claim(steps),
             _ => match steps.below(16) {
                 0 => {

@@ -93,8 +93,8 @@ fn assert_not_forged<T: Signable>(data: &[u8], genuine: &Signed<T>, signer: &Key
 fn hello(data: &[u8]) {
     let Some(hello) = read::<Hello>(data) else { return };
     let id = SCENE.me.public();
-    let belonging = Enrollment::by_ticket(&SCENE.founding, &id);
-    let me = OwnIdentity::new(SCENE.config(), belonging, None, Incarnation(0));
+    let enrollment = Enrollment::by_ticket(&SCENE.founding, &id);
+    let me = OwnIdentity::new(SCENE.config(), enrollment, None, Incarnation(0));
     let peer = SCENE.peer(0);
     if let Ok(accepted) = admission::judge(hello, &peer, &me, &Members::default(), UNIX) {
         assert_eq!(accepted.record.node, peer);

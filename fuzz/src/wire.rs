@@ -72,7 +72,7 @@ fn scan(file: &[u8]) -> Option<Durable> {
     assert_eq!((again.torn, &again.durable), (0, &scan.durable));
     let snapshot = journal::snapshot(&scan.durable).expect("what was read can be written");
     let compacted = journal::scan(&snapshot).expect("a snapshot is readable").durable;
-    // Compacting drops orders that no row names. A second time it drops nothing.
+    // Compacting drops orders that no row of the placement table names. A second time it drops nothing.
     assert_eq!(compacted.records(), scan.durable.records());
     Some(scan.durable)
 }

@@ -100,14 +100,14 @@ impl Copies {
         (copies, outcomes)
     }
 
-    /// Captures the state of the service in `folder`, unless it is still the state `unless`.
+    /// Captures the state of the service in `folder`, unless it is still the state `skip_if`.
     ///
     /// # Errors
     /// Why the capture cannot even be tried, for users. Then there is no result in the queue.
     pub(crate) fn capture(
         &self,
         instance: &Instance,
-        (id, unless): (CheckpointId, Option<CheckpointId>),
+        (id, skip_if): (CheckpointId, Option<CheckpointId>),
         folder: PathBuf,
         last: bool,
         freezer: impl Freezer + Send + 'static,
@@ -117,7 +117,7 @@ impl Copies {
         let job = move |worker: &mut StoreWorker| {
             // The node waits for a result, also after a panic. The store's thread survives the panic.
             let captured =
-                AssertUnwindSafe(|| capture_as(worker, &folder, (id, unless), last, &freezer));
+                AssertUnwindSafe(|| capture_as(worker, &folder, (id, skip_if), last, &freezer));
             let (result, panic) = match catch_unwind(captured) {
                 Ok(result) => (result, None),
                 Err(panic) => (Err(CaptureFailure::Panicked), Some(panic)),

@@ -38,7 +38,7 @@ pub struct Evidence {
     pub would_fail: Option<String>,
     /// Which board has run more heavy instances than it has slots, or would after one failure.
     pub too_heavy: Option<String>,
-    /// Boards that are drained or leaving according to the newest table of any running board, in order.
+    /// Boards that are drained or leaving according to the newest placement table of any running board, in order.
     pub drained: Vec<NodeId>,
     /// Simulated time, ns.
     pub now: Nanos,

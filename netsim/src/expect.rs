@@ -60,7 +60,7 @@ pub enum Expect {
         /// The boards.
         nodes: Vec<BoardIndex>,
     },
-    /// A service runs on this board alone, under the epoch of the newest table.
+    /// A service runs on this board alone, under the epoch of the newest placement table.
     RunsOn {
         /// The name of the service.
         service: String,

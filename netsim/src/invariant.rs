@@ -2,7 +2,7 @@
 //!
 //! An invariant computes what it needs from observations alone, and shares no code with what it checks. It
 //! knows the true time, which no node knows. `kept`, `lineage` and `granted` are not invariants but shared by
-//! several of them: what disks hold for voters, which table was made from which, and what was promised to
+//! several of them: what disks hold for voters, which placement table was made from which, and what was promised to
 //! actives.
 
 mod acks_durable;

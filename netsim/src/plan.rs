@@ -196,7 +196,7 @@ impl Plan {
     }
 
     /// The time after the last fault within which three living boards must be voters: first a master is
-    /// elected, then the master waits for the dead voter, then it writes two tables.
+    /// elected, then the master waits for the dead voter, then it writes two placement tables.
     pub fn voters_bound(&self) -> Nanos {
         self.master_bound() + self.preset.voter_grace.as_nanos() as Nanos + 10 * SECOND
     }

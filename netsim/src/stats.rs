@@ -21,8 +21,8 @@ use crate::time::{Nanos, Seconds};
 pub use self::{CampaignStats as Reigns, RunStats as Deeds};
 
 /// Coverage marks, which are rare situations: one voter became three; a voter was replaced; another board than the last
-/// master was elected; a master stepped down; a joint table (with old and new voters) was completed by another master
-/// than the one that made it; a service was taken over; a service was moved.
+/// master was elected; a master stepped down; a joint placement table (with old and new voters) was completed by
+/// another master than the one that made it; a service was taken over; a service was moved.
 pub const MARKS: [&str; 7] = [
     "grew-to-three",
     "voter-replaced",

@@ -417,7 +417,7 @@ impl World {
         });
     }
 
-    fn find(&mut self, rule: &'static str, board: Option<BoardIndex>, text: String) {
+    fn report_violation(&mut self, rule: &'static str, board: Option<BoardIndex>, text: String) {
         self.watch.find(self.now, rule, board, text);
     }
 

@@ -9,9 +9,9 @@
 //! parent must be a *folder of the same manifest*, so nothing can be written through a symlink, and paths
 //! cannot leave the state's folder ([`crate::path`]).
 //!
-//! A manifest has no file content. It does not say which state is the newest: the master's table does. `ancestor` is
-//! the previously captured state. A transfer names its own base, the last *acknowledged* state, which may be older.
-//! Memory images and files are consistent because they are entries of one manifest.
+//! A manifest has no file content. It does not say which state is the newest: the master's placement table does.
+//! `ancestor` is the previously captured state. A transfer names its own base, the last *acknowledged* state, which may
+//! be older. Memory images and files are consistent because they are entries of one manifest.
 
 mod build;
 mod check;

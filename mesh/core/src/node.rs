@@ -522,7 +522,7 @@ impl Node {
                 }
                 failover::Notice::Forget(order) => {
                     membership.on_forgotten(&mut ctx, None, order);
-                    // The journal gets the order before the table that answers the operator.
+                    // The journal gets the order before the placement table that answers the operator.
                     self.act_on_membership(now, out);
                 }
                 failover::Notice::WantSupport(want) => {

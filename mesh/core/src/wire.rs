@@ -58,7 +58,7 @@ pub const WIRE_LOG: u16 = 4;
 pub const WIRE_SCALES: u16 = 4;
 /// The first wire version in which boards sleep.
 pub const WIRE_POWER: u16 = 4;
-/// The first wire version with [extensions](crate::base::extensions) in specifications, orders and tables.
+/// The first wire version with [extensions](crate::base::extensions) in specifications, orders and placement tables.
 pub(crate) const WIRE_EXTENSIONS: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;

@@ -1,4 +1,5 @@
-//! Pins the bytes of specifications, orders and tables, on which the signatures and hashes of released boards depend.
+//! Pins the bytes of specifications, orders and placement tables, on which the signatures and hashes of released boards
+//! depend.
 //!
 //! Each line in `golden/` has the name of a sample and its bytes in hexadecimal. Lines are added, never changed.
 

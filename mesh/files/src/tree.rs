@@ -240,7 +240,7 @@ impl Tree {
     }
 
     /// Logs the mode, the owner and the time that a node has now.
-    fn log_stamp(&mut self, id: u64) {
+    fn log_metadata(&mut self, id: u64) {
         match self.status(id) {
             Ok(status) => self.log_status(id, &status),
             Err(_) => self.journal.abandon(),

@@ -119,7 +119,7 @@ impl RevisionStore {
         Self { home: Home::at(home), folder: home.join(format!("{RESERVED}-revisions")) }
     }
 
-    /// The names of the revisions of a service that the table names, oldest first.
+    /// The names of the revisions of a service that the placement table names, oldest first.
     pub(crate) fn names(&self, service: &str) -> Vec<String> {
         names_in(&self.folder.join(service))
     }

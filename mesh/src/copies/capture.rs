@@ -31,7 +31,7 @@ use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::wire::{Refusal, Reply};
 
-use self::priority::Raised;
+use self::priority::PriorityGuard;
 use super::emptied::StateSize;
 use super::folder::{FolderError, Mark, in_use, links};
 use super::snapshots::{NoSnapshot, is_in_snapshot_folder};
@@ -115,7 +115,7 @@ pub(crate) enum CaptureFailure {
     NotFrozen(#[source] FreezeError),
     /// The service ran while its files were read.
     #[error("{0}")]
-    Moved(String),
+    Changed(String),
     /// The file server of the write log has not answered.
     #[error("its file server cannot be asked: {0}")]
     FileServer(#[source] std::io::Error),
@@ -161,13 +161,13 @@ pub(crate) struct Tracked {
     scanned: Option<Position>,
 }
 
-/// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `unless`:
+/// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `skip_if`:
 /// if the state is still this one, nothing is stored. `last`: the service stays frozen, unless this fails.
 /// Blocks; call it on the store's thread.
 pub(crate) fn capture_as(
     worker: &mut StoreWorker,
     service: &Path,
-    (id, unless): (CheckpointId, Option<CheckpointId>),
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
@@ -175,7 +175,7 @@ pub(crate) fn capture_as(
     // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
     // that it lacks.
     if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
-        return logged::capture(worker, server, (id, unless), last, freezer);
+        return logged::capture(worker, server, (id, skip_if), last, freezer);
     }
     if links::is_served(service) {
         return Err(CaptureFailure::FileServer(std::io::Error::other("it has ended")));
@@ -183,15 +183,15 @@ pub(crate) fn capture_as(
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
     if is_in_snapshot_folder(&root) && worker.snapshots()?.is_some() {
-        return by_snapshot(worker, (id, unless), last, freezer);
+        return by_snapshot(worker, (id, skip_if), last, freezer);
     }
-    by_reading(worker, &root, (id, unless), last, freezer)
+    by_reading(worker, &root, (id, skip_if), last, freezer)
 }
 
 fn by_reading(
     worker: &mut StoreWorker,
     root: &Path,
-    (id, unless): (CheckpointId, Option<CheckpointId>),
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
@@ -205,7 +205,7 @@ fn by_reading(
         }),
     };
     let folder = &mut tracked.folder;
-    let known = tracked.state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
+    let known = tracked.state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
     let may_skip = known.is_some() && !last && !freezer.writes_state();
     if let Some(state) = known.filter(|_| may_skip && folder.is_unchanged()) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
@@ -213,7 +213,7 @@ fn by_reading(
     let mut draft = store.begin(STATES)?;
     let began = Instant::now();
     let ready = scan(folder, &mut draft, freezer, false);
-    let raised = Raised::begin();
+    let raised = PriorityGuard::begin();
     // After this point, every error leaves chunks behind that were never stored.
     let frozen = ready.and_then(|()| freezer.freeze().map_err(CaptureFailure::NotFrozen));
     let frozen = frozen.inspect_err(|_| folder.doubt())?;
@@ -249,6 +249,7 @@ fn by_reading(
             let size = StateSize::of(&state);
             let (read_bytes, stood_us) = (folder.report().read_bytes, paused_for.as_micros());
             let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
+            // `stood_us` is how long the service was paused. Benchmarks read this log field.
             tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
             tracked.state = Some(state);
             if !unchanged {
@@ -276,16 +277,16 @@ fn mark_of(service: &Path, epoch: Epoch) -> Result<Mark, CaptureFailure> {
 
 fn by_snapshot(
     worker: &mut StoreWorker,
-    (id, unless): (CheckpointId, Option<CheckpointId>),
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let began = Instant::now();
     // After a panic, the snapshots are looked for again.
     let Some(mut snapshots) = worker.snapshots.take() else {
-        return Err(CaptureFailure::Moved("its snapshots are gone".to_owned()));
+        return Err(CaptureFailure::Changed("its snapshots are gone".to_owned()));
     };
-    let captured = snapshot::capture(worker.store()?, &mut snapshots, (id, unless), last, freezer);
+    let captured = snapshot::capture(worker.store()?, &mut snapshots, (id, skip_if), last, freezer);
     worker.snapshots = Some(snapshots);
     // The agent may have found the service running.
     worker.has_begun = true;
@@ -318,9 +319,9 @@ fn check_consistent(report: &CaptureReport, stayed_frozen: bool) -> Result<(), C
     match report.unsettled.first() {
         _ if !stayed_frozen => {
             let what = "it was resumed while its files were read".to_owned();
-            Err(CaptureFailure::Moved(what))
+            Err(CaptureFailure::Changed(what))
         }
-        Some(path) => Err(CaptureFailure::Moved(format!("{path} changed while it was read"))),
+        Some(path) => Err(CaptureFailure::Changed(format!("{path} changed while it was read"))),
         None => Ok(()),
     }
 }

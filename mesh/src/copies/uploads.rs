@@ -1,8 +1,8 @@
 //! States that an operator uploads to the mesh. They are kept until the board that needs them has fetched them.
 //!
 //! An upload is a store of its own with one state, in the folder `INSTANCE~NUMBER`. The node does not know the upload.
-//! Its id comes from [`CheckpointId::given`], with a number from the hash of its manifest. So the id in a table row
-//! identifies the content.
+//! Its id comes from [`CheckpointId::given`], with a number from the hash of its manifest. So the id in a placement
+//! table row identifies the content.
 
 use std::fs::{self, DirBuilder};
 use std::io;

@@ -29,7 +29,7 @@ use crate::board::operator::random_nonce;
 const RECORD_FILE: &str = "declared";
 /// The prefix of a record with the settings that this board had when it first hosted the service.
 const FIRST: &str = "first ";
-/// How long a new service may take to appear in the table.
+/// How long a new service may take to appear in the placement table.
 const LISTED_MAX: Duration = Duration::from_secs(5);
 /// After this time without a master, an order is signed again.
 const SIGNED_FOR: Duration = Duration::from_secs(30);

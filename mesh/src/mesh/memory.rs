@@ -15,7 +15,7 @@ use crate::board::home::HomeError;
 /// The maximum number of boards of one mesh in memory.
 const BOARDS_MAX: usize = 64;
 /// How long the boards may take to see each other.
-const MEET_MAX: Duration = Duration::from_secs(60);
+const DISCOVERY_WAIT: Duration = Duration::from_secs(60);
 /// How long a crashed board may take to release its folder.
 const FOLDER_MAX: Duration = Duration::from_secs(10);
 
@@ -205,8 +205,10 @@ impl Meshes {
             }
             Ok(())
         };
-        let seconds = MEET_MAX.as_secs();
-        tokio::time::timeout(MEET_MAX, meet).await.unwrap_or(Err(MeshError::NotMet { seconds }))
+        let seconds = DISCOVERY_WAIT.as_secs();
+        tokio::time::timeout(DISCOVERY_WAIT, meet)
+            .await
+            .unwrap_or(Err(MeshError::NotMet { seconds }))
     }
 
     /// Every board, also crashed ones.

@@ -434,8 +434,8 @@ impl History {
         self.revisions.iter().find(|it| it.is_present)
     }
 
-    /// The number of shards that the last `run` or `scale` has set. The table cannot tell it: a shard that `scale` takes away
-    /// stays as a stopped instance. Also None if a policy may have added shards.
+    /// The number of shards that the last `run` or `scale` has set. The placement table cannot tell it: a shard that
+    /// `scale` takes away stays as a stopped instance. Also None if a policy may have added shards.
     pub(super) fn shards(&self) -> Option<u16> {
         let later = &self.current()?.spec.later;
         (later.placement.is_sharded && later.scaling.is_none()).then(|| later.placement.instances())

@@ -42,7 +42,7 @@ impl Mistake {
         let key = full.strip_prefix(error.message()).unwrap_or_default().trim();
         let names_it = key.strip_prefix("in ").is_some_and(|key| error.message().contains(key));
         let message = if names_it { error.message() } else { full.trim_end() };
-        Self::at(text, at, suggested(plainer(message.replace('\n', " "))))
+        Self::at(text, at, suggested(without_jargon(message.replace('\n', " "))))
     }
 
     /// A mistake at the byte `at` of `text`.
@@ -77,7 +77,7 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Replaces the jargon of the parser and of Rust's types with advice.
-fn plainer(message: String) -> String {
+fn without_jargon(message: String) -> String {
     let message = match message.contains("invalid float") {
         true => "text needs quotes, as in \"text\"".to_owned(),
         false => message,

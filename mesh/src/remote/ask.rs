@@ -26,7 +26,7 @@ const CHALLENGE_WAIT: Duration = Duration::from_secs(30);
 pub enum Asker {
     /// An operator signs it.
     Operator(Box<Operator>),
-    /// The board that has opened the stream asks for data that the table assigns to it.
+    /// The board that has opened the stream asks for data that the placement table assigns to it.
     Member,
 }
 

@@ -1,4 +1,5 @@
-//! Services that run on every board. They have no state, so they need no row in the table, no master and no standby.
+//! Services that run on every board. They have no state, so they need no row in the placement table, no master and no
+//! standby.
 //!
 //! This is the handle; [`reconciler`] starts and stops them. Their instances have ordinals of their own.
 

@@ -138,7 +138,7 @@ impl From<io::Error> for Refusal {
 }
 
 impl Workloads {
-    /// An instance on this board. `spec` is its order in the table.
+    /// An instance on this board. `spec` is its order in the placement table.
     pub(crate) fn site(&self, instance: &Instance, spec: Option<ServiceSpec>) -> Site {
         let launcher = &self.backends.shims.launcher;
         let everywhere =

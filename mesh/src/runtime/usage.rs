@@ -106,7 +106,7 @@ impl Meter {
 
     /// The memory of programs other than this one and its instances, bytes. Blocks.
     pub(crate) fn others(&mut self) -> Option<u64> {
-        others_beside(&self.measure()?)
+        memory_of_others(&self.measure()?)
     }
 
     /// Reports the memory of each instance repeatedly. `with_others`: that of other programs, too.
@@ -138,7 +138,7 @@ impl Meter {
 
     /// If a queue is full, the report is dropped. The next one replaces it.
     fn report(&self, measurement: &Measurement, others: Option<&mpsc::Sender<u64>>) {
-        let _ = others.and_then(|others| others.try_send(others_beside(measurement)?).ok());
+        let _ = others.and_then(|others| others.try_send(memory_of_others(measurement)?).ok());
         for (instance, used) in placed(measurement) {
             let (epoch, bytes) = (used.epoch, used.total.memory_bytes);
             self.workers.report(instance, Report::Memory { epoch, bytes });
@@ -214,13 +214,13 @@ impl Tree {
     }
 }
 
-/// The instances of the table. For placement, a service that runs everywhere is one of the other programs.
+/// The instances of the placement table. For placement, a service that runs everywhere is one of the other programs.
 fn placed(measurement: &Measurement) -> impl Iterator<Item = (&Instance, &InstanceUsage)> {
     measurement.iter().filter(|(instance, _)| Ordinal::of(instance).is_none())
 }
 
 /// The memory of all programs but this one and the instances of the table, bytes.
-pub(crate) fn others_beside(measurement: &Measurement) -> Option<u64> {
+pub(crate) fn memory_of_others(measurement: &Measurement) -> Option<u64> {
     let board = fs::read_to_string("/proc/meminfo").ok()?;
     let used = bytes_in(&board, "MemTotal")?.saturating_sub(bytes_in(&board, "MemAvailable")?);
     // The pages of this program's file count as available.

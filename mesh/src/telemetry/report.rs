@@ -39,8 +39,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Keeps the instances that the rows of the table give to `board`, and those without a row, which run everywhere. So a
-    /// board reports only its own instances.
+    /// Keeps the instances that the rows of the placement table give to `board`, and those without a row, which run
+    /// everywhere. So a board reports only its own instances.
     pub(crate) fn check_instances(&mut self, board: NodeId, rows: &[Row]) {
         self.instances.retain(|name, it| {
             let mut rows = rows.iter().filter(|row| *row.service == *it.service).peekable();

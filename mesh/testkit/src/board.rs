@@ -62,9 +62,9 @@ impl Board {
     }
 
     /// A running board that joined through `founder`.
-    pub fn guest(founder: &Self, name: &str) -> Self {
+    pub fn joined(founder: &Self, name: &str) -> Self {
         let mut board = Self::new(&founder.default_program);
-        board.joins(&founder.ticket());
+        board.join(&founder.ticket());
         board.up(name);
         until("both see both up", || {
             [founder, &board].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))
@@ -90,7 +90,7 @@ impl Board {
     }
 
     /// Runs `join`, which must succeed.
-    pub fn joins(&self, ticket: &str) -> Outcome {
+    pub fn join(&self, ticket: &str) -> Outcome {
         let outcome = finish(self.command(&["join", "-", "-o", "json"]), ticket);
         outcome.json();
         outcome
@@ -100,7 +100,7 @@ impl Board {
     pub fn init_or_join(&self, founder: Option<&Self>) {
         match founder {
             None => drop(self.json(&["init", "home"])),
-            Some(founder) => drop(self.joins(&founder.ticket())),
+            Some(founder) => drop(self.join(&founder.ticket())),
         }
     }
 
@@ -125,7 +125,7 @@ impl Board {
     }
 
     /// Runs a command with JSON output. The command may fail.
-    pub fn ask(&self, args: &[&str]) -> Outcome {
+    pub fn try_json(&self, args: &[&str]) -> Outcome {
         let mut command = self.command(args);
         command.args(["-o", "json"]);
         finish(command, "")
@@ -133,7 +133,7 @@ impl Board {
 
     /// Runs a command that must succeed, and parses its output.
     pub fn json(&self, args: &[&str]) -> Value {
-        self.ask(args).json()
+        self.try_json(args).json()
     }
 
     /// The command to start the daemon, on a port that the system chooses.
@@ -236,7 +236,7 @@ impl Board {
     }
 
     /// The state in which this board sees the board with this id.
-    pub fn sees(&self, id: &Value) -> Option<Value> {
+    pub fn peer_state(&self, id: &Value) -> Option<Value> {
         let status = self.status()?;
         let nodes = status["nodes"].as_array()?;
         nodes.iter().find(|node| node["node"] == *id).map(|node| node["state"].clone())
@@ -253,7 +253,7 @@ impl Board {
     }
 
     /// Waits until the daemon has ended and returns its exit code.
-    pub fn ends(&mut self) -> Option<i32> {
+    pub fn wait_exit(&mut self) -> Option<i32> {
         let mut daemon = Running(self.daemon.take().unwrap());
         let mut exit = None;
         until("the daemon ends", || {

@@ -203,7 +203,7 @@ async fn orders_wait_while_another_board_becomes_master() {
         if now != master {
             break;
         }
-        // Each order changes the table, and the master steps down only while the table does not change.
+        // Each order changes the placement table, and the master steps down only while the table does not change.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }

@@ -1,9 +1,9 @@
 //! A second model: which boards an fsync needs (rule `alone-only-when-unready`).
 //!
-//! This model assumes what the first model proves: one table is committed at a time, and the active has stopped before
-//! a takeover. So the master is a list of rows, and a takeover ends the run. There are one active and two replication
-//! targets. Writes are numbered, and a target has all writes up to some number. A claim (the active's request to change
-//! the row) stays in transit forever. Whatever depends on time in the core may happen at any moment.
+//! This model assumes what the first model proves: one placement table is committed at a time, and the active has
+//! stopped before a takeover. So the master is a list of rows, and a takeover ends the run. There are one active and
+//! two replication targets. Writes are numbered, and a target has all writes up to some number. A claim (the active's
+//! request to change the row) stays in transit forever. Whatever depends on time in the core may happen at any moment.
 //!
 //! Rows older than the row on the active's disk are dropped, so changes of the row and restarts have no limit. One
 //! write is enough, because no rule treats two writes differently.

@@ -54,7 +54,7 @@ pub(crate) enum Action {
     Heartbeat(usize, usize),
     /// The answer to a heartbeat arrives.
     Answer(usize),
-    /// The table of this term becomes durable on this master.
+    /// The placement table of this term becomes durable on this master.
     Copy(usize, usize),
     /// The master learns that a majority has stored its table, and announces the table.
     Commit(usize),

@@ -18,7 +18,7 @@ pub(crate) const EPOCHS_MAX: usize = 4;
 pub(crate) struct State {
     pub(crate) masters: [Master; MASTERS],
     pub(crate) workers: [Worker; WORKERS],
-    /// The newest table that was sent in each term. It may arrive at any later time, or never.
+    /// The newest placement table that was sent in each term. It may arrive at any later time, or never.
     pub(crate) sent: [Option<Table>; TERMS_MAX],
     /// The board that each epoch belongs to, according to the first table that was announced as committed.
     /// Announcements may arrive at any time too.

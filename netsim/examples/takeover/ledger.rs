@@ -1,5 +1,5 @@
-//! Records where the service really ran, which boards were master, and the content of the committed tables, with the
-//! times.
+//! Records where the service really ran, which boards were master, and the content of the committed placement tables,
+//! with the times.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -159,9 +159,9 @@ impl Cell {
             self.link.preset().name,
             self.loss,
             self.runs.len(),
-            seconds(self.took_by(50)),
-            seconds(self.took_by(99)),
-            seconds(self.took_by(100)),
+            seconds(self.time_percentile(50)),
+            seconds(self.time_percentile(99)),
+            seconds(self.time_percentile(100)),
             seconds(pause),
             self.runs.iter().filter(is_late).count(),
             self.runs.iter().map(|run| run.findings.len()).sum::<usize>(),
@@ -169,7 +169,7 @@ impl Cell {
     }
 
     /// The smallest time that `percent` % of the runs do not exceed (nearest rank). `None`: there is none.
-    fn took_by(&self, percent: usize) -> Option<Nanos> {
+    fn time_percentile(&self, percent: usize) -> Option<Nanos> {
         let mut took: Vec<Nanos> = self.runs.iter().map(order).collect();
         took.sort_unstable();
         let rank = (took.len() * percent).div_ceil(100).max(1);

@@ -71,19 +71,19 @@ impl Generated {
 }
 
 /// A mutant and its position in the sample.
-struct Drawn {
+struct SampledMutant {
     nth: usize,
     mutant: Generated,
 }
 
 /// Draws a sample. It is a prefix of every larger sample with the same seed.
-fn draw(list: Vec<Generated>, seed: u64, size: usize) -> Vec<Drawn> {
+fn draw(list: Vec<Generated>, seed: u64, size: usize) -> Vec<SampledMutant> {
     let key = |place| Stream::new(seed, Purpose::Sample, place as u64, 0).bits();
     let mut list: Vec<_> =
         list.into_iter().enumerate().map(|(place, mutant)| (key(place), mutant)).collect();
     list.sort_by_key(|(key, _)| *key);
     let drawn = list.into_iter().take(size).enumerate();
-    drawn.map(|(nth, (_, mutant))| Drawn { nth, mutant }).collect()
+    drawn.map(|(nth, (_, mutant))| SampledMutant { nth, mutant }).collect()
 }
 
 /// Tests a sample, and prints each result. Returns true if enough viable mutants were caught.
@@ -108,7 +108,7 @@ pub fn run(sample: &Sample, only: Option<&str>) -> Result<bool> {
     let mut results = Results::open(sample.results.as_deref(), &digest)?;
     let mut examiner = None;
     let mut lines = Vec::new();
-    for Drawn { nth, mutant } in drawn {
+    for SampledMutant { nth, mutant } in drawn {
         let line = match results.of(&mutant.name) {
             Some(line) => line.clone(),
             None => {
@@ -261,7 +261,7 @@ mod tests {
         (0..length).map(one).collect()
     }
 
-    fn names(drawn: &[Drawn]) -> Vec<&str> {
+    fn names(drawn: &[SampledMutant]) -> Vec<&str> {
         drawn.iter().map(|drawn| drawn.mutant.name.as_str()).collect()
     }
 

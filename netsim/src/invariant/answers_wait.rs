@@ -1,4 +1,4 @@
-//! A voter answers only with what is on its disk: the vote, the term of a heartbeat, the table.
+//! A voter answers only with what is on its disk: the vote, the term of a heartbeat, the placement table.
 //!
 //! There is one exception: a voter refuses a heartbeat of an older term at once, and names a term that may
 //! not be on its disk yet. Such a refusal promises nothing.

@@ -1,4 +1,5 @@
-//! A master says that a table is chosen (committed) only when a majority of the table's voters has it on disk.
+//! A master says that a placement table is chosen (committed) only when a majority of the table's voters has it on
+//! disk.
 //!
 //! While the voters change, this is a majority of the old voters and of the new ones. A table that an
 //! identity once had on disk counts even if the disk was lost since, because the voter's answer may have been

@@ -1,7 +1,7 @@
 //! With the write log, no answered fsync is missing at a later start (rule `alone-only-when-unready`).
 //!
 //! An fsync is checked like a commit, and a stored state counts together with the write log that follows it. There is
-//! one more exception: the active has lost its folder while the row had no ready standby.
+//! one more exception: the active has lost its folder while the row of the placement table had no ready standby.
 
 use std::collections::BTreeSet;
 

@@ -132,7 +132,8 @@ impl Promises {
                     None => made.push(Promised { to: *to, epoch, until }),
                 }
             }
-            // The row of that epoch is removed next, so a later instance with the same name is a new instance.
+            // The placement table row of that epoch is removed next, so a later instance with the same name is a new
+            // instance.
             SimEvent::Sent(Effect::Send { message: Message::Claim(claim), .. }, _)
                 if claim.claim == Claimed::Stopped =>
             {

@@ -1,4 +1,4 @@
-//! Voters change in two steps: a joint table first, then its new side alone (rule `joint-majority`).
+//! Voters change in two steps: a joint placement table first, then its new side alone (rule `joint-majority`).
 //!
 //! One exception: a mesh that is recovered by force begins again with one voter, the board that makes its
 //! first table.

@@ -34,7 +34,7 @@ struct Summary {
     assigned: BTreeMap<Instance, KnownAssignment>,
     recoveries: BTreeMap<Instance, Epoch>,
     pinned: Held,
-    /// The newest table that the board acted on, and the longest lease that it granted.
+    /// The newest placement table that the board acted on, and the longest lease that it granted.
     acted_on: Version,
     grants_ms: u32,
     voters: KnownVoters,

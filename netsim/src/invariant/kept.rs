@@ -1,6 +1,6 @@
 //! What the simulated disks hold for the voters, computed from observations.
 //!
-//! The invariants about votes and tables use this module. It is not an invariant itself. A record counts from
+//! The invariants about votes and placement tables use this module. It is not an invariant itself. A record counts from
 //! the moment when its disk confirms it. After a restart the content of the journal counts.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Every table that was ever written, and the table that it was made from.
+//! Every placement table that was ever written, and the table that it was made from.
 //!
 //! The invariants and the counters of a run use this module. It is not an invariant itself. The first board
 //! that writes a version has made it, from the table that this board wrote or recovered last.

@@ -1,7 +1,7 @@
 //! A master never overbooks a board (rule `capacity-for-takeovers`).
 //!
-//! Each new table is compared with its parent. If the table gives a board a new role, that board must be able to run
-//! its own instances and those that it would take over after any k board failures.
+//! Each new placement table is compared with its parent. If the table gives a board a new role, that board must be able
+//! to run its own instances and those that it would take over after any k board failures.
 //!
 //! | a board may be overbooked by | why |
 //! |---|---|

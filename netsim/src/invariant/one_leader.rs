@@ -29,7 +29,7 @@ pub(super) struct OneLeader {
     claims: BTreeMap<(u32, u64), (BoardIndex, Nanos)>,
     /// For each generation and term whose master has handed its role over: the successor.
     successors: BTreeMap<(u32, u64), NodeId>,
-    /// The present identity of each board, and the last table that it wrote.
+    /// The present identity of each board, and the last placement table that it wrote.
     nodes: BTreeMap<BoardIndex, NodeId>,
     tables: BTreeMap<BoardIndex, Table>,
 }

@@ -1,4 +1,4 @@
-//! The chosen (committed) tables form one linear history.
+//! The chosen (committed) placement tables form one linear history.
 //!
 //! No version ever has two contents, and of any two committed versions the later one descends from the earlier one. The
 //! order in time does not matter: a former master may learn late that an older version of its own was committed. Each

@@ -21,7 +21,7 @@ pub(super) struct ScaledSafely {
     services: BTreeMap<String, Placing>,
     /// The `retire` commands that have succeeded: the shard, its epoch, and the attempt.
     handed_over: BTreeSet<(Instance, Epoch, u64)>,
-    /// Each attempt to retire a shard, with the epochs of all shards in the table that began the attempt.
+    /// Each attempt to retire a shard, with the epochs of all shards in the placement table that began the attempt.
     attempts: BTreeSet<(Instance, u64, Vec<Epoch>)>,
 }
 

@@ -1,5 +1,5 @@
-//! Putting a board to sleep never removes an active, a standby or a voter (rule `sleep-keeps-spares`). Each new table
-//! is compared with its parent.
+//! Putting a board to sleep never removes an active, a standby or a voter (rule `sleep-keeps-spares`). Each new
+//! placement table is compared with its parent.
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::state::power::PowerPhase;

@@ -46,7 +46,7 @@ impl StatesKept {
             // `epochs_rise` checks this case.
             return None;
         }
-        // The epoch that was used last before this one. The table may have changed in between.
+        // The epoch that was used last before this one. The placement table may have changed in between.
         let used = self.used.get(instance).copied();
         let mut between = self
             .assigned

@@ -25,7 +25,7 @@ use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, Seconds};
 use crate::timeline::Words;
 
-/// The maximum number of tables that are remembered until they are committed.
+/// The maximum number of placement tables that are remembered until they are committed.
 const TABLES_MAX: usize = 256;
 /// The most bands, and the most marks. The earliest ones are dropped.
 const KEPT_MAX: usize = 60_000;

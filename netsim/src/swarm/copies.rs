@@ -11,7 +11,7 @@ use crate::store::States;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The longest fault. Most faults end before the standby is replaced, so the same delta is resumed.
-const LASTS_MAX: Nanos = 3 * SECOND;
+const FAULT_DURATION_MAX: Nanos = 3 * SECOND;
 /// About the time from the offer of a state until the first frame is sent, over the internet.
 const FIRST_FRAME: Nanos = 150 * MILLI;
 /// The time to send one byte of a state over the internet.
@@ -43,8 +43,8 @@ pub(super) fn add(plan: &mut Plan, until: Nanos) {
     faults.truncate(FAULTS_MAX.saturating_sub(plan.schedule.len()));
     for (node, fault) in faults {
         let cue = Some(during_a_copy(plan, node, &mut rng));
-        let at = rng.between(START, until - LASTS_MAX);
-        let lasts = Some(rng.between(200 * MILLI, LASTS_MAX));
+        let at = rng.between(START, until - FAULT_DURATION_MAX);
+        let lasts = Some(rng.between(200 * MILLI, FAULT_DURATION_MAX));
         plan.schedule.push(Timed { at, cue, lasts, fault });
     }
 }

@@ -37,7 +37,7 @@ const ACTIONS: [&str; 20] = [
 /// Times from the action to the fault.
 const DELAYS: [Nanos; 7] = [0, MILLI, 5 * MILLI, 20 * MILLI, 100 * MILLI, 500 * MILLI, 2 * SECOND];
 /// The longest fault, so that it can end before the schedule does.
-const LASTS_MAX: Nanos = 20 * SECOND;
+const FAULT_DURATION_MAX: Nanos = 20 * SECOND;
 
 /// The longest fault of a split-brain attempt.
 const SPLIT_MAX: Nanos = 40 * SECOND;
@@ -46,13 +46,13 @@ const SPLIT_MAX: Nanos = 40 * SECOND;
 pub(super) fn add(plan: &mut Plan, until: Nanos, family: Schedule) {
     let mut rng = Stream::new(plan.seed, Purpose::Faults, 3, 0);
     let chaos = family == Schedule::Chaos;
-    if (!chaos && !rng.percent(40)) || until <= START + LASTS_MAX {
+    if (!chaos && !rng.percent(40)) || until <= START + FAULT_DURATION_MAX {
         return;
     }
     let cues = if chaos { 12 } else { 4 };
     for number in 0..rng.between(1, cues) {
         let mut fault_rng = Stream::new(plan.seed, Purpose::Faults, 4, number);
-        for timed in after_a_cue(plan, until - LASTS_MAX, &mut fault_rng) {
+        for timed in after_a_cue(plan, until - FAULT_DURATION_MAX, &mut fault_rng) {
             if plan.schedule.len() < FAULTS_MAX {
                 plan.schedule.push(timed);
             }
@@ -116,7 +116,7 @@ fn after_a_cue(plan: &Plan, until: Nanos, rng: &mut Stream) -> Vec<Timed> {
     let at = rng.between(START, until);
     let cue = cue(&plan.services, board, rng);
     let plus = rng.pick(&DELAYS);
-    let lasts = rng.between(SECOND, LASTS_MAX);
+    let lasts = rng.between(SECOND, FAULT_DURATION_MAX);
     let rest = || (0..plan.boards).filter(move |one| *one != board);
     let fault = match rng.below(6) {
         0..=2 => Fault::PowerCut { node: board },
@@ -133,7 +133,7 @@ fn after_a_cue(plan: &Plan, until: Nanos, rng: &mut Stream) -> Vec<Timed> {
         let pair = if other == board { vec![board] } else { vec![board, other] };
         let others = rest().filter(|one| *one != other).collect();
         let fault = Fault::Partition { groups: vec![pair, others] };
-        faults.push(timed(plus, rng.between(SECOND, 3 * LASTS_MAX), fault));
+        faults.push(timed(plus, rng.between(SECOND, 3 * FAULT_DURATION_MAX), fault));
     }
     if rng.percent(40) {
         let fault = Fault::SlowFsync { node: board };

@@ -11,7 +11,7 @@ use crate::seed::{Purpose, Stream};
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// The longest fault: longer than a takeover with any preset.
-const LASTS_MAX: Nanos = 15 * SECOND;
+const FAULT_DURATION_MAX: Nanos = 15 * SECOND;
 const CUES: [&str; 6] = [
     "writes Vouched",
     "sends Ready",
@@ -46,8 +46,8 @@ pub(super) fn add(plan: &mut Plan, until: Nanos) {
             let fault = faults[rng.below(faults.len() as u64) as usize].clone();
             let cue: Cue = format!("n{node} {}?", rng.pick(&CUES)).parse().expect("known names");
             let cue = Some(Cue { plus: rng.between(0, 200 * MILLI), ..cue });
-            let at = rng.between(START, until - LASTS_MAX);
-            let lasts = Some(rng.between(200 * MILLI, LASTS_MAX));
+            let at = rng.between(START, until - FAULT_DURATION_MAX);
+            let lasts = Some(rng.between(200 * MILLI, FAULT_DURATION_MAX));
             plan.schedule.push(Timed { at, cue, lasts, fault });
         }
     }

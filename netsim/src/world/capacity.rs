@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// The instances of the newest table. Only a running instance is measured.
+    /// The instances of the newest placement table. Only a running instance is measured.
     fn ledger(&self) -> Ledger<'_> {
         let rows = self.newest_table().into_iter().flat_map(|table| &table.rows);
         let demand = |row: &Row| {

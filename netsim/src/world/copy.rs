@@ -81,7 +81,7 @@ impl World {
         let process = state.process;
         if state.host.captures.insert(instance.clone(), capturing).is_some() {
             let text = format!("captures {instance} while another capture of it is running");
-            return self.find("one-capture-at-a-time", Some(board), text);
+            return self.report_violation("one-capture-at-a-time", Some(board), text);
         }
         let takes = state.host.draws.between(MILLI, 15 * MILLI);
         self.later(now + takes, Task::Snapshot(board, process, instance, id));
@@ -516,7 +516,7 @@ impl World {
     ) {
         if matches!(error, TransferError::Store(StoreError::StateConflict { .. })) {
             let text = format!("two states of {instance} have the name {id:?}");
-            self.find("names-of-states-are-unique", Some(board), text);
+            self.report_violation("names-of-states-are-unique", Some(board), text);
         }
         if matches!(error, TransferError::Store(StoreError::DiskFull { .. })) {
             self.wake(board, Wake::Input(Box::new(Input::DiskNearlyFull)));

@@ -106,7 +106,7 @@ impl World {
         self.apply_effects(board, effects);
         if let Some(timeout) = still_due {
             let text = format!("the timer is still due after `handle_timeout`: {}", timeout.reason);
-            self.find("timers-move-on", Some(board), text);
+            self.report_violation("timers-move-on", Some(board), text);
         }
     }
 
@@ -167,7 +167,7 @@ impl World {
         state.load.2 += count as u64;
         let in_this_second = state.load.1 + state.load.2;
         self.see(board, SimEvent::Called { effects: count, in_this_second });
-        self.update_belief(board);
+        self.report_master_lease(board);
         self.arm(board);
     }
 
@@ -184,7 +184,7 @@ impl World {
                 }
                 Err(error) => {
                     let text = format!("{} does not fit a frame: {error}", message.name());
-                    self.find("frames-fit", Some(board), text);
+                    self.report_violation("frames-fit", Some(board), text);
                 }
             }
             return;
@@ -276,7 +276,7 @@ impl World {
                 }
                 if !state.disk.has_failed() {
                     let text = format!("the node halted: {why}");
-                    return self.find("nobody-halts", Some(board), text);
+                    return self.report_violation("nobody-halts", Some(board), text);
                 }
                 // The process ends, and is started again.
                 self.later(self.now, Task::Fail(board, state.process, "its disk failed", SECOND));
@@ -307,7 +307,7 @@ impl World {
                 }
                 self.disk_begun(board, Ok(next));
             }
-            Err(error) => self.find("journal-is-readable", Some(board), error),
+            Err(error) => self.report_violation("journal-is-readable", Some(board), error),
         }
     }
 
@@ -320,7 +320,7 @@ impl World {
                 }
                 self.queue.push(self.now + begun.takes, Due::Disk(board, begun.turn));
             }
-            Err(error) => self.find("journal-frames-fit", Some(board), error),
+            Err(error) => self.report_violation("journal-frames-fit", Some(board), error),
         }
     }
 

@@ -78,7 +78,7 @@ impl World {
             Err(FrameError::Unknown(_)) => {}
             Err(error) if kind.is_some_and(|kind| kind >= LATER_KIND) => {
                 let text = format!("a message of a later version is reported as: {error}");
-                self.find("later-kinds-are-skipped", Some(board), text);
+                self.report_violation("later-kinds-are-skipped", Some(board), text);
             }
             Err(error) => self.deliver(board, Input::Garbled { from, what: error.to_string() }),
         }

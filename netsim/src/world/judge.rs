@@ -38,7 +38,7 @@ impl World {
         let evidence = self.evidence();
         if let Err(text) = expect.judge(&evidence) {
             let entry = scenario::entry_text(by, &expect);
-            self.find("expectation", None, format!("expected {entry}, but {text}"));
+            self.report_violation("expectation", None, format!("expected {entry}, but {text}"));
         }
     }
 
@@ -49,7 +49,7 @@ impl World {
             let Some(cue) = timed.cue.as_ref().filter(|cue| !cue.is_optional) else { continue };
             let text =
                 format!("the fault `{}` has timed out waiting for \"{cue}\"", timed.fault.name());
-            self.find("cue-comes", None, text);
+            self.report_violation("cue-comes", None, text);
         }
     }
 
@@ -73,11 +73,11 @@ impl World {
         if self.lost_quorum_by_leaving() {
             let text =
                 "every voter runs or has left the mesh, but nobody can be elected".to_owned();
-            return self.find("who-is-needed-stays", None, text);
+            return self.report_violation("who-is-needed-stays", None, text);
         }
         if self.majority_cannot_elect() {
             let text = "most voters run, but nobody can be elected".to_owned();
-            return self.find("who-decides-can-elect", None, text);
+            return self.report_violation("who-decides-can-elect", None, text);
         }
         let evidence = self.evidence();
         if self.now - healed >= OPERATOR_CHECK_AFTER && self.settling_since.is_none() {
@@ -111,7 +111,7 @@ impl World {
                 && after >= within
             {
                 let text = format!("{} s after the last fault: {text}", Seconds(within));
-                return self.find(rule, None, text);
+                return self.report_violation(rule, None, text);
             }
         }
         self.queue.push(self.now + CHECK_INTERVAL, Due::Settle);
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Boards with equal views compare them only once a minute with a random member. This does not apply if
-    /// nobody can be elected any more. Then the newest table may be lost with the boards that had it, and
+    /// nobody can be elected any more. Then the newest placement table may be lost with the boards that had it, and
     /// boards that have acted on it accept no older table.
     fn check_comparisons(&mut self) -> Result<(), String> {
         let since = self.now.saturating_sub(COMPARED_WITHIN);
@@ -237,7 +237,11 @@ impl World {
     /// The run ends before the mesh has converged.
     pub(super) fn check_settling(&mut self) {
         if let (Some(_), Some(text)) = (self.plan.settle_within, self.unsettled.take()) {
-            self.find("converges-after-faults", None, format!("at the end of the run: {text}"));
+            self.report_violation(
+                "converges-after-faults",
+                None,
+                format!("at the end of the run: {text}"),
+            );
         }
     }
 

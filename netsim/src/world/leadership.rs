@@ -20,8 +20,8 @@ use crate::queue::BoardIndex;
 /// The number of voters, if enough boards are up.
 const VOTERS: usize = 3;
 
-/// The voters of one table: one set, or the old and the new set during a change. A decision needs a majority of each
-/// set.
+/// The voters of one placement table: one set, or the old and the new set during a change. A decision needs a majority
+/// of each set.
 type Sides = Vec<BTreeSet<NodeId>>;
 
 /// The voters of the newest committed table, and of the tables after it.
@@ -65,7 +65,7 @@ impl VoterSets {
 
 impl World {
     /// Called after every call of a node. Tells the observers if the node's lease as master has changed.
-    pub(super) fn update_belief(&mut self, board: BoardIndex) {
+    pub(super) fn report_master_lease(&mut self, board: BoardIndex) {
         let now = self.now;
         let state = self.board(board);
         let local = state.clock.local(now);

@@ -15,7 +15,7 @@ use crate::queue::BoardIndex;
 use crate::time::{MILLI, Nanos, SECOND};
 
 /// How long a hook takes.
-const HOOK_TAKES: Nanos = 300 * MILLI;
+const HOOK_DURATION: Nanos = 300 * MILLI;
 /// A hook that hangs is killed after this time.
 const HOOK_TIMEOUT: Nanos = 30 * SECOND;
 /// A board that can switch others power-cycles a board that has been down for this time, in seconds.
@@ -78,7 +78,8 @@ impl World {
                 _ => None,
             });
         self.effective.extend(fault.map(|(number, _)| number));
-        let takes = if fault.is_some_and(|(_, hangs)| hangs) { HOOK_TIMEOUT } else { HOOK_TAKES };
+        let takes =
+            if fault.is_some_and(|(_, hangs)| hangs) { HOOK_TIMEOUT } else { HOOK_DURATION };
         let process = self.boards[usize::from(board)].process;
         self.later(
             self.now + takes,
@@ -138,7 +139,7 @@ impl World {
     fn cycle(&mut self, by: BoardIndex, board: BoardIndex) {
         *self.switches.cycles.entry(board).or_default() += 1;
         if self.sleeps(board) && self.boards[usize::from(board)].asleep.is_some() {
-            return self.find(
+            return self.report_violation(
                 "sleepers-are-not-cycled",
                 Some(by),
                 format!("cycles n{board}, which sleeps"),

@@ -45,7 +45,7 @@ impl World {
             };
             self.board(board).is_member = true;
             if let Err(error) = self.board(board).disk.prefill(&durable) {
-                self.find("journal-frames-fit", Some(board), error);
+                self.report_violation("journal-frames-fit", Some(board), error);
             }
         }
     }
@@ -58,9 +58,9 @@ impl World {
         let contacts = [(board::address(FOUNDER, 0), founder.id)];
         let contacts = if index == FOUNDER { &[][..] } else { &contacts[..] };
         let ticket = board::ticket(self.plan.seed, index, (0, wall(0)), false, contacts);
-        let belonging = Enrollment::by_ticket(&ticket, &board.id);
+        let enrollment = Enrollment::by_ticket(&ticket, &board.id);
         let config = board.config(self.plan.timing, self.plan.preset, None);
-        let mut me = OwnIdentity::new(config, belonging, None, Incarnation(0));
+        let mut me = OwnIdentity::new(config, enrollment, None, Incarnation(0));
         me.set_addresses(List::capped([board::address(index, 0)]));
         if index != FOUNDER {
             let admission = Admission {

@@ -50,7 +50,7 @@ impl World {
     /// join again.
     fn journal_is_damaged(&mut self, board: BoardIndex, why: &str) {
         if !self.boards[usize::from(board)].rotten {
-            return self.find("journal-survives", Some(board), why.to_owned());
+            return self.report_violation("journal-survives", Some(board), why.to_owned());
         }
         self.lose_disk(board);
         self.switch_on(board);
@@ -65,11 +65,13 @@ impl World {
         let durable = match state.disk.recover(state.id) {
             Ok((durable, _)) => durable,
             Err(CannotOpen::Fails) => return self.cannot_start_yet(board, process),
-            Err(error) => return self.find("journal-survives", Some(board), error.to_string()),
+            Err(error) => {
+                return self.report_violation("journal-survives", Some(board), error.to_string());
+            }
         };
         if durable.identity != Some(state.id) {
             let text = "the journal does not name its board's key".to_owned();
-            return self.find("journal-survives", Some(board), text);
+            return self.report_violation("journal-survives", Some(board), text);
         }
         let Some(config) = self.config(board, &durable) else {
             // No running board could be named by a ticket, so the operator waits.
@@ -86,7 +88,9 @@ impl World {
         let state = &mut self.boards[usize::from(board)];
         match Node::recover(config, secret, durable, held.clone(), local) {
             Ok(node) => state.node = Some(Box::new(node)),
-            Err(error) => return self.find("nodes-recover", Some(board), error.to_string()),
+            Err(error) => {
+                return self.report_violation("nodes-recover", Some(board), error.to_string());
+            }
         }
         (state.has_left, state.is_forced_out) = (false, false);
         state.led_to = Vec::new();
@@ -94,7 +98,7 @@ impl World {
         state.armed = None;
         if std::mem::take(&mut state.rotten) {
             let text = "it starts with a journal that was damaged".to_owned();
-            return self.find("damage-is-noticed", Some(board), text);
+            return self.report_violation("damage-is-noticed", Some(board), text);
         }
         for fault in self.recovered.clone() {
             self.excuse_false_recovery(fault);

@@ -201,8 +201,8 @@ impl World {
         frames_of(&facts)
     }
 
-    /// A newer table that makes this board the standby of every service: announced without signatures, with the
-    /// signature of this board alone, and as the heartbeat of a new master.
+    /// A newer placement table that makes this board the standby of every service: announced without signatures, with
+    /// the signature of this board alone, and as the heartbeat of a new master.
     fn false_tables(&self, node: BoardIndex) -> Vec<Vec<u8>> {
         let Board { id, keypair, .. } = &self.boards[usize::from(node)];
         let Some(mut table) = self.newest_table().cloned() else { return Vec::new() };

@@ -231,7 +231,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a board has the program that the row names, or could get the service.
+    /// Whether a board has the program that the row of the placement table names, or could get the service.
     fn could_start(&self, evidence: &Evidence, row: &Row) -> bool {
         let named = [Some(row.active), row.standby].into_iter().flatten();
         let mut named = named.filter_map(|node| self.running(&node));

@@ -41,7 +41,7 @@ impl World {
     pub(super) fn start_service(&mut self, board: BoardIndex, instance: Instance, start: Start) {
         if self.board(board).host.shims.contains_key(&instance) {
             let text = format!("starts {instance}, although a shim on this board already runs it");
-            return self.find("starts-what-does-not-run", Some(board), text);
+            return self.report_violation("starts-what-does-not-run", Some(board), text);
         }
         let now = self.now;
         self.serial += 1;
@@ -210,7 +210,7 @@ impl World {
         let has_log = host.shims.get(instance).is_some_and(|shim| shim.fsync.is_some());
         if resumes && commits && host.is_torn(instance, epoch) {
             let text = format!("{instance} continues from files that were not synced");
-            self.find("nothing-torn-is-gone-on-from", Some(board), text);
+            self.report_violation("nothing-torn-is-gone-on-from", Some(board), text);
             return None;
         }
         let (origin, from) = match (begin, folder) {

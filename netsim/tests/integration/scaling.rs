@@ -30,7 +30,7 @@ fn a_constant_load_reverses_scaling_once_at_most_in_ten_minutes() {
 #[test]
 #[ignore = "exhaustive"]
 fn a_shard_retires_whenever_the_master_or_a_board_of_a_shard_dies() {
-    // Without a fault, the retirement begins at about 26 s, and the row is gone at about 36 s.
+    // Without a fault, the retirement begins at about 26 s, and the row of the placement table is gone at about 36 s.
     for (node, second) in (0..3).flat_map(|node| (24..=38).map(move |second| (node, second))) {
         let text = format!(
             r#"nodes = 4

@@ -14,7 +14,7 @@ use crate::base::output::{Done, OrderResult};
 use crate::operations::board_lookup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the table with the order may take to reach this board.
+/// How long the placement table with the order may take to reach this board.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(5);
 /// A board reports that it sleeps before it runs its hook. Most hooks that fail do so within this time.
 const HOOK_WAIT: Duration = Duration::from_secs(3);

@@ -69,7 +69,7 @@ fn starts(boards: &[Board], without: usize) -> BTreeMap<String, (Value, Value)> 
 fn kill(boards: &mut [Board], dead: usize) {
     let before = starts(boards, dead);
     boards[dead].signal(Signal::KILL);
-    boards[dead].ends();
+    boards[dead].wait_exit();
     let (died, observer) = (Instant::now(), &boards[(dead + 1) % boards.len()]);
     let mut delays = BTreeMap::new();
     until("all services run again", || {
@@ -163,7 +163,7 @@ fn thirteen_boards_run_no_more_heavy_instances_than_their_classes_allow() {
 
     let mut count = 4;
     let refusal = loop {
-        let outcome = boards[0].ask(&["scale", "work", &(count + 1).to_string()]);
+        let outcome = boards[0].try_json(&["scale", "work", &(count + 1).to_string()]);
         match outcome.code {
             Some(0) => count += 1,
             _ => break outcome.err,

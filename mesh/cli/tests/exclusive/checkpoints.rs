@@ -77,7 +77,7 @@ fn a_full_disk_fails_the_checkpoint_and_corrupts_no_later_one() {
     let agent = active.daemon.as_ref().unwrap().id();
     let filler = format!("/proc/{agent}/root{}/services/filler", active.home.display());
     home.lan.shell(0, &format!("cat /dev/zero > {filler}; truncate -s -1M {filler}"));
-    home.boards[0].ask(&["checkpoint", "shell"]);
+    home.boards[0].try_json(&["checkpoint", "shell"]);
     home.until_why(0, "No space left");
 
     fs::remove_file(filler).unwrap();

@@ -164,7 +164,7 @@ fn a_service_that_commits_rather_loses_its_memory_than_its_newest_files() {
     home.run_shell(r#"replicate = { every = "1h", commit = "standby" }"#);
     // CRIU refuses a removed file of this size.
     home.eval("exec 5>/big; busybox rm /big; busybox fallocate -l 70000000 /proc/self/fd/5");
-    home.boards[0].ask(&["checkpoint", "shell"]);
+    home.boards[0].try_json(&["checkpoint", "shell"]);
     home.until_why(0, "CRIU says");
     // The shell runs the next line, which shows that the failed checkpoint has unfrozen the container.
     let standby = home.kill_after_bad_checkpoint();

@@ -45,7 +45,7 @@ impl Follow {
         assert_eq!(self.counts().len(), count);
     }
 
-    pub(crate) fn ends(&mut self) {
+    pub(crate) fn wait_exit(&mut self) {
         until("`logs` ends", || self.process.0.try_wait().unwrap().is_some());
         assert!(self.process.0.wait().unwrap().success(), "{}", self.err());
     }

@@ -54,7 +54,7 @@ pub(crate) fn kill_at_each_step(package: Package, wanted: u32) {
             if let Some(step) = step {
                 std::thread::sleep(Duration::from_micros(new * 97 % 800));
                 board.signal(Signal::KILL);
-                board.ends();
+                board.wait_exit();
                 until("the agent has ended with its launcher", || {
                     Home::at(&board.home).lock().is_ok()
                 });

@@ -71,7 +71,7 @@ impl Publisher {
     /// Stops the board, changes its folder, and starts it again.
     pub(crate) fn restart(&mut self, change: impl FnOnce(&Path)) {
         self.board.signal(Signal::TERM);
-        self.board.ends();
+        self.board.wait_exit();
         change(&self.board.home);
         self.board.up("founder");
     }
@@ -79,13 +79,13 @@ impl Publisher {
     /// Starts another board of the mesh, with the label `ring=NAME`.
     pub(crate) fn guest(&self, name: &str) -> Board {
         let mut board = Board::new(HEDGEROW);
-        board.joins(&self.board.ticket());
+        board.join(&self.board.ticket());
         without_upnp(&board);
         let mut command = board.up_command(name);
         command.args(["--label", &format!("ring={name}")]);
         board.up_as(command);
         let id = board.id();
-        until("the founder sees it", || self.board.sees(&id) == Some("up".into()));
+        until("the founder sees it", || self.board.peer_state(&id) == Some("up".into()));
         board
     }
 }

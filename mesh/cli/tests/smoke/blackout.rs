@@ -10,7 +10,7 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 #[test]
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     fs::write(&file, "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n").unwrap();
@@ -19,7 +19,7 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     assert_eq!(guest.status().unwrap()["waits_for"], "");
     for board in [&mut guest, &mut founder] {
         board.signal(Signal::KILL);
-        board.ends();
+        board.wait_exit();
     }
 
     guest.up("guest");
@@ -35,5 +35,5 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
         assert!(message.out.contains("unknown"), "{message:?}");
         assert_fits_screen(&message.out);
     }
-    guest.ask(&["resolve", "a"]).failure(1, "not-serving");
+    guest.try_json(&["resolve", "a"]).failure(1, "not-serving");
 }

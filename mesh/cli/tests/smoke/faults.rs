@@ -12,11 +12,11 @@ fn each_kind_of_damaged_ticket_has_its_own_message() {
     let founder = Board::founder(HEDGEROW);
     let ticket = founder.ticket();
     let guest = Board::new(HEDGEROW);
-    let foreign = guest.ask(&["join", "https://example.org/join"]).failure(5, "not-a-ticket");
+    let foreign = guest.try_json(&["join", "https://example.org/join"]).failure(5, "not-a-ticket");
     assert!(foreign.contains("does not begin with `hedge1`"), "{foreign}");
-    let cut = guest.ask(&["join", &ticket[..ticket.len() - 9]]).failure(5, "ticket-damaged");
+    let cut = guest.try_json(&["join", &ticket[..ticket.len() - 9]]).failure(5, "ticket-damaged");
     assert!(cut.contains("not copied completely"), "{cut}");
-    let newer = guest.ask(&["join", "hedge2abc"]).failure(5, "ticket-newer");
+    let newer = guest.try_json(&["join", "hedge2abc"]).failure(5, "ticket-newer");
     assert!(newer.contains("update this board"), "{newer}");
     let empty = finish(guest.command(&["join", "-", "-o", "json"]), "");
     empty.failure(5, "not-a-ticket");
@@ -25,29 +25,29 @@ fn each_kind_of_damaged_ticket_has_its_own_message() {
     // Line breaks from a mail program do no harm.
     let broken: Vec<&str> =
         ticket.as_bytes().chunks(60).map(|c| str::from_utf8(c).unwrap()).collect();
-    guest.joins(&broken.join("\r\n  "));
+    guest.join(&broken.join("\r\n  "));
     // The explanation that `ticket new` prints around the ticket does no harm either.
-    Board::new(HEDGEROW).joins(&format!("A ticket for the mesh home.\n\nhedgerow join {ticket}\n"));
+    Board::new(HEDGEROW).join(&format!("A ticket for the mesh home.\n\nhedgerow join {ticket}\n"));
 }
 
 #[test]
 fn without_a_daemon_every_command_that_needs_one_says_so() {
     let board = Board::new(HEDGEROW);
     for args in [&["status"][..], &["nodes"], &["why", "x"], &["events"], &["leave"]] {
-        let message = board.ask(args).failure(3, "no-daemon");
+        let message = board.try_json(args).failure(3, "no-daemon");
         assert!(
             message.contains("hedgerow join TICKET"),
             "the message must say what to do: {message}"
         );
     }
-    assert!(board.ask(&["version"]).json()["daemon"].is_null());
-    board.ask(&["ticket", "new"]).failure(7, "no-key");
+    assert!(board.try_json(&["version"]).json()["daemon"].is_null());
+    board.try_json(&["ticket", "new"]).failure(7, "no-key");
     assert!(!board.home.exists(), "a question must not create a folder");
     let text = board.text(&["status"]);
     assert_eq!((text.code, text.out.as_str()), (Some(3), ""));
     assert_fits_screen(&text.err);
     board.json(&["init", "home"]);
-    let message = board.ask(&["status"]).failure(3, "no-daemon");
+    let message = board.try_json(&["status"]).failure(3, "no-daemon");
     assert!(message.contains("start it: `hedgerow") && message.contains(" up"), "{message}");
 }
 
@@ -92,7 +92,7 @@ fn flags_beat_the_environment_which_beats_the_file() {
         hedgerow_testkit::until("it answers", || board.status().is_some());
         assert_eq!(board.status().unwrap()["name"], expected);
         board.signal(rustix::process::Signal::INT);
-        assert_eq!(board.ends(), Some(0));
+        assert_eq!(board.wait_exit(), Some(0));
     }
 }
 
@@ -103,7 +103,7 @@ fn a_port_in_use_and_a_wrong_address_are_reported() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
     let address = format!("/ip4/127.0.0.1/tcp/{port}");
-    let up = |listen: &str| board.ask(&["up", "--no-mdns", "--listen", listen]);
+    let up = |listen: &str| board.try_json(&["up", "--no-mdns", "--listen", listen]);
     let message = up(&address).err;
     assert!(message.contains("the port is in use") && message.contains("--listen"), "{message}");
     assert_eq!(up(&address).code, Some(8));
@@ -123,7 +123,9 @@ fn a_data_folder_that_cannot_be_used_is_reported() {
         assert!(message.contains(file.to_str().unwrap()), "{message}");
     }
     let no_mesh = Board::new(HEDGEROW);
-    no_mesh.ask(&["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"]).failure(1, "no-mesh");
+    no_mesh
+        .try_json(&["up", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0"])
+        .failure(1, "no-mesh");
     // The user may have named the wrong folder.
     let left = fs::read_dir(&no_mesh.home).map_or(0, Iterator::count);
     assert_eq!(left, 0, "a failed start must create no files");
@@ -135,14 +137,14 @@ fn a_folder_is_for_one_daemon_and_one_mesh() {
     let board = Board::founder(HEDGEROW);
     finish(board.up_command("second"), "").failure(7, "locked");
     assert!(board.status().is_some(), "the first one still answers");
-    board.ask(&["init", "other"]).failure(7, "locked");
+    board.try_json(&["init", "other"]).failure(7, "locked");
 
     let other = Board::new(HEDGEROW);
     other.json(&["init", "other"]);
-    let message = other.ask(&["init", "third"]).failure(7, "belongs-already");
+    let message = other.try_json(&["init", "third"]).failure(7, "belongs-already");
     assert!(message.contains("never changes its mesh"), "{message}");
     let foreign = board.ticket();
-    other.ask(&["join", &foreign]).failure(5, "other-mesh");
+    other.try_json(&["join", &foreign]).failure(5, "other-mesh");
 }
 
 #[test]
@@ -175,7 +177,7 @@ fn the_name_of_a_mesh_in_a_ticket_cannot_control_the_terminal() {
         Ticket::issue(&root, request, hedgerow::net::random_seed()).unwrap().to_string()
     };
     let board = Board::new(HEDGEROW);
-    board.joins(&ticket(1, "a\u{1b}]0;b\u{7}\u{9b}2J\u{202e}c"));
+    board.join(&ticket(1, "a\u{1b}]0;b\u{7}\u{9b}2J\u{202e}c"));
     let report = board.text(&["join", &ticket(2, "home")]);
     assert_eq!(report.code, Some(5), "{report:?}");
     assert!(report.err.replace('\n', " ").contains("a]0;b2Jc"), "{report:?}");
@@ -196,7 +198,7 @@ fn a_board_with_an_expired_or_revoked_ticket_learns_who_refused_it_and_what_to_d
     for (ticket, why) in [(expired, "the ticket has expired"), (revoked, "the ticket was revoked")]
     {
         let mut guest = Board::new(HEDGEROW);
-        guest.joins(ticket["ticket"].as_str().unwrap());
+        guest.join(ticket["ticket"].as_str().unwrap());
         let mut command = guest.up_command("guest");
         let null = || std::process::Stdio::null();
         command.stdin(null()).stdout(null()).stderr(null());

@@ -23,7 +23,7 @@ fn a_mesh_of_two_from_init_to_leave() {
     assert!(!founder.home.join("ticket").exists(), "the journal has taken the ticket over");
     assert_eq!(founder.status().unwrap()["view"], "alone");
 
-    let mut guest = Board::guest(&founder, "barn-3");
+    let mut guest = Board::joined(&founder, "barn-3");
     let status = guest.status().unwrap();
     assert_eq!((&status["mesh_name"], &status["view"]), (&"home".into(), &"whole".into()));
     assert_eq!(status["name"], "barn-3");
@@ -43,35 +43,37 @@ fn a_mesh_of_two_from_init_to_leave() {
     let id = guest.id();
     let left = guest.json(&["leave"]);
     assert_eq!((&left["done"], &left["object"]), (&"left".into(), &"barn-3".into()));
-    assert_eq!(guest.ends(), Some(0), "a board that left stops: {}", guest.log());
-    until("the founder knows that the guest left", || founder.sees(&id) == Some("left".into()));
+    assert_eq!(guest.wait_exit(), Some(0), "a board that left stops: {}", guest.log());
+    until("the founder knows that the guest left", || {
+        founder.peer_state(&id) == Some("left".into())
+    });
     let text = founder.text(&["status"]).out;
     assert!(text.contains("1 up, 1 left"), "{text}");
     assert_fits_screen(&text);
-    let error = guest.ask(&["up"]).failure(1, "has-left");
+    let error = guest.try_json(&["up"]).failure(1, "has-left");
     assert!(error.contains("hedgerow join TICKET"), "{error}");
 
     // A refused ticket does not bind the board: it can use the next one.
     let revoked = founder.json(&["ticket", "new"]);
     founder.json(&["ticket", "revoke", revoked["id"].as_str().unwrap()]);
-    guest.joins(revoked["ticket"].as_str().unwrap());
+    guest.join(revoked["ticket"].as_str().unwrap());
     guest.up("barn-3");
     until("the guest is told", || {
         let output = guest.status().unwrap()["view_why"].as_str().unwrap().to_owned();
         output.contains("the ticket was revoked")
     });
     guest.signal(rustix::process::Signal::TERM);
-    guest.ends();
-    guest.joins(&founder.ticket());
+    guest.wait_exit();
+    guest.join(&founder.ticket());
     guest.up("barn-3");
     assert_eq!(guest.id(), id, "the same board");
-    until("the guest is back", || founder.sees(&id) == Some("up".into()));
+    until("the guest is back", || founder.peer_state(&id) == Some("up".into()));
 }
 
 #[test]
 fn old_and_new_events_are_shown_until_the_daemon_stops() {
     let mut board = Board::founder(HEDGEROW);
-    let past = board.ask(&["events"]);
+    let past = board.try_json(&["events"]);
     let first: Value = serde_json::from_str(past.out.lines().next().unwrap()).unwrap();
     assert_eq!((&first["event"], &first["node"]), (&"started".into(), &board.id()));
 
@@ -81,12 +83,12 @@ fn old_and_new_events_are_shown_until_the_daemon_stops() {
     let mut next =
         || lines.next().map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     assert_eq!(next().unwrap()["event"], "started", "old events come first");
-    let guest = Board::guest(&board, "guest");
+    let guest = Board::joined(&board, "guest");
     let up = std::iter::from_fn(&mut next).find(|event| event["event"] == "member-up").unwrap();
     assert_eq!((&up["name"], &up["node"]), (&"guest".into(), &guest.id()));
 
     board.signal(rustix::process::Signal::TERM);
-    assert_eq!(board.ends(), Some(0));
+    assert_eq!(board.wait_exit(), Some(0));
     assert!(std::iter::from_fn(&mut next).count() < 100, "the stream ends with the daemon");
     assert!(follower.wait().unwrap().success());
 }
@@ -100,7 +102,7 @@ fn tickets_are_made_listed_and_revoked() {
     let line = text.out.lines().last().unwrap();
     let guest = Board::new(HEDGEROW);
     // Users paste the whole line.
-    let joined = guest.ask(&["join", line]).json();
+    let joined = guest.try_json(&["join", line]).json();
     assert_eq!(joined["mesh_name"], "home");
     assert_eq!(mode(&guest.home.join("ticket")), 0o600);
 
@@ -121,7 +123,7 @@ fn tickets_are_made_listed_and_revoked() {
     assert_fits_screen(&founder.text(&["ticket", "ls"]).out);
 
     std::fs::remove_file(founder.home.join("tickets.log")).unwrap();
-    founder.ask(&["ticket", "revoke", "zzzz"]).failure(4, "not-found");
+    founder.try_json(&["ticket", "revoke", "zzzz"]).failure(4, "not-found");
     // Without the log, the ticket or its full id is enough.
     founder.json(&["ticket", "revoke", line.strip_prefix("hedgerow join ").unwrap()]);
     founder.json(&["ticket", "revoke", new["id"].as_str().unwrap()]);
@@ -130,15 +132,15 @@ fn tickets_are_made_listed_and_revoked() {
 #[test]
 fn a_revoked_board_is_notified_and_shown_as_revoked() {
     let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     let id = guest.id();
-    founder.ask(&["ticket", "revoke", "--node", "founder"]).failure(1, "revokes-itself");
-    founder.ask(&["ticket", "revoke", "--node", "nobody"]).failure(4, "not-found");
+    founder.try_json(&["ticket", "revoke", "--node", "founder"]).failure(1, "revokes-itself");
+    founder.try_json(&["ticket", "revoke", "--node", "nobody"]).failure(4, "not-found");
     founder.json(&["ticket", "revoke", "--node", "guest"]);
     until("the founder shows it", || {
         founder.text(&["status", "-v"]).out.contains("revoked by the operator")
     });
-    assert_eq!(founder.sees(&id), Some("left".into()));
+    assert_eq!(founder.peer_state(&id), Some("left".into()));
     // Either the revocation has reached the guest, or the founder has refused it.
     until("the guest is told", || {
         let ended = guest.daemon.as_mut().unwrap().try_wait().unwrap();

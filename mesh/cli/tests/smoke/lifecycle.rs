@@ -28,25 +28,31 @@ fn first_mismatch(recording: Recording) -> Option<usize> {
 #[test]
 fn sigterm_ends_it_cleanly_and_the_others_notice() {
     let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     let id = guest.id();
     guest.signal(Signal::TERM);
-    assert_eq!(guest.ends(), Some(0), "{}", guest.log());
+    assert_eq!(guest.wait_exit(), Some(0), "{}", guest.log());
     assert!(!guest.home.join("api.sock").exists(), "the daemon removes its socket");
-    until("the founder has declared the guest down", || founder.sees(&id) == Some("down".into()));
+    until("the founder has declared the guest down", || {
+        founder.peer_state(&id) == Some("down".into())
+    });
     founder.signal(Signal::INT);
-    assert_eq!(founder.ends(), Some(0));
+    assert_eq!(founder.wait_exit(), Some(0));
 }
 
 #[test]
 fn after_kill_9_it_comes_back_as_the_same_board() {
     let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     let before = guest.status().unwrap();
     guest.signal(Signal::KILL);
-    assert_eq!(guest.ends(), None, "killed");
+    assert_eq!(guest.wait_exit(), None, "killed");
     assert!(guest.home.join("api.sock").exists(), "a stale socket is left");
-    assert_eq!(guest.ask(&["status"]).code, Some(3), "the old socket does not count as a daemon");
+    assert_eq!(
+        guest.try_json(&["status"]).code,
+        Some(3),
+        "the old socket does not count as a daemon"
+    );
     guest.up("guest");
     let after = guest.status().unwrap();
     assert_eq!(after["node"], before["node"]);
@@ -75,14 +81,14 @@ fn init_and_join_start_the_board_with_up() {
     board.daemon = Some(spawned);
     until("it runs", || board.status().is_some_and(|status| status["view"] == "alone"));
     board.signal(Signal::TERM);
-    assert_eq!(board.ends(), Some(0));
+    assert_eq!(board.wait_exit(), Some(0));
 }
 
 #[test]
 fn a_recording_can_be_replayed_call_by_call() {
     let founder = Board::founder(HEDGEROW);
     let mut guest = Board::new(HEDGEROW);
-    guest.joins(&founder.ticket());
+    guest.join(&founder.ticket());
     let file = guest.home.join("life.recording");
     let mut up = guest.up_command("guest");
     up.arg("--record").arg(&file);
@@ -91,7 +97,7 @@ fn a_recording_can_be_replayed_call_by_call() {
     // The file has everything that was written so far, even if the process is killed.
     until("enough is recorded", || fs::metadata(&file).is_ok_and(|file| file.len() > 8192));
     guest.signal(Signal::KILL);
-    guest.ends();
+    guest.wait_exit();
 
     let bytes = fs::read(&file).unwrap();
     let recording = Recording::read(&bytes).unwrap();
@@ -115,10 +121,10 @@ fn a_recording_can_be_replayed_call_by_call() {
 #[test]
 fn a_new_ticket_leads_a_member_back_that_has_lost_the_others() {
     let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     for board in [&mut founder, &mut guest] {
         board.signal(Signal::TERM);
-        assert_eq!(board.ends(), Some(0));
+        assert_eq!(board.wait_exit(), Some(0));
     }
     founder.up("founder");
     let text = finish(guest.command(&["join", "-"]), &founder.ticket());

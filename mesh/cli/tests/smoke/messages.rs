@@ -15,7 +15,7 @@ fn why(board: &Board, name: &str, script: &str) -> String {
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
     let file = board.home.join(format!("{name}.toml"));
     fs::write(&file, format!("name = {name:?}\ncommand = [{program:?}]\n")).unwrap();
-    let ran = board.ask(&["run", file.to_str().unwrap()]);
+    let ran = board.try_json(&["run", file.to_str().unwrap()]);
     let mut why = String::new();
     until("there is a reason", || {
         let all = board.ps();
@@ -62,6 +62,6 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
 
     let file = board.home.join("latin.toml");
     fs::write(&file, b"name = \"a\"\nabout = \"K\xfcche\"\ncommand = [\"true\"]\n").unwrap();
-    let message = board.ask(&["run", file.to_str().unwrap()]).failure(6, "encoding");
+    let message = board.try_json(&["run", file.to_str().unwrap()]).failure(6, "encoding");
     assert!(message.contains("latin.toml:2: ") && message.contains("iconv"), "{message}");
 }

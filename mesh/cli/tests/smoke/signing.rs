@@ -29,13 +29,13 @@ impl Workspace {
         finish(command, "")
     }
 
-    fn ask(&self, args: &str) -> Outcome {
+    fn try_json(&self, args: &str) -> Outcome {
         self.text(&format!("{args} -o json"))
     }
 
     /// The roles that wait for signatures after this command.
     fn waiting(&self, args: &str) -> Vec<Value> {
-        self.ask(args).json()["waiting"]
+        self.try_json(args).json()["waiting"]
             .as_array()
             .unwrap()
             .iter()
@@ -62,9 +62,9 @@ impl Workspace {
 #[test]
 fn one_person_is_ready_after_one_command_and_releases_without_the_offline_keys() {
     let workspace = Workspace::new();
-    workspace.ask("sign").failure(4, "no-repository");
+    workspace.try_json("sign").failure(4, "no-repository");
     assert!(workspace.waiting("init").is_empty());
-    workspace.ask("init").failure(1, "repository-exists");
+    workspace.try_json("init").failure(1, "repository-exists");
     for role in ["root", "targets", "snapshot", "timestamp", "all"] {
         assert!(workspace.waiting(&format!("rotate {role}")).is_empty());
     }
@@ -79,17 +79,17 @@ fn one_person_is_ready_after_one_command_and_releases_without_the_offline_keys()
     }
     assert!(workspace.waiting("add app --to app --channel site=barn").is_empty());
     assert_eq!(workspace.waiting("rotate timestamp"), ["root"]);
-    workspace.ask("discard").json();
+    workspace.try_json("discard").json();
     assert!(workspace.waiting("sign --valid 7d").is_empty());
     assert_eq!(workspace.trusted(), (5, 1));
-    workspace.ask("sign --keys nowhere").failure(1, "signing-key");
+    workspace.try_json("sign --keys nowhere").failure(1, "signing-key");
 }
 
 #[test]
 fn two_of_three_root_keys_replace_the_third_and_never_share_a_folder() {
     let workspace = Workspace::new();
     let keys = ["a", "b", "c", "d"]
-        .map(|name| workspace.ask(&format!("keygen {name} --keys {name}")).json());
+        .map(|name| workspace.try_json(&format!("keygen {name} --keys {name}")).json());
     let [a, b, c, d] = keys.each_ref().map(|key| key["public"].as_str().unwrap());
     let init = format!("init --signers root:2/3 --key root:{a} --key root:{b} --key root:{c}");
     assert_eq!(workspace.waiting(&init), ["root"]);
@@ -120,15 +120,15 @@ fn an_encrypted_key_needs_its_passphrase_and_its_successor_is_encrypted_too() {
     workspace.waiting("rotate all --passphrase-file right");
     fs::write(workspace.path("right"), "\u{feff}grüne Hecke\n").unwrap();
     for args in ["add app --to app", "rotate all"] {
-        assert!(workspace.ask(args).failure(1, "signing-key").contains("--passphrase-file"));
+        assert!(workspace.try_json(args).failure(1, "signing-key").contains("--passphrase-file"));
     }
-    let wrong = workspace.ask("add app --to app --passphrase-file app");
+    let wrong = workspace.try_json("add app --to app --passphrase-file app");
     assert!(wrong.failure(1, "signing-key").contains("is wrong"));
     for (text, message) in
         [("\ngrüne Hecke", "first line of bad is empty"), ("grüne Hecke ", "a space")]
     {
         fs::write(workspace.path("bad"), text).unwrap();
-        let wrong = workspace.ask("add app --to app --passphrase-file bad");
+        let wrong = workspace.try_json("add app --to app --passphrase-file bad");
         assert!(wrong.failure(1, "signing-key").contains(message), "{wrong:?}");
     }
     assert!(workspace.waiting("sign").is_empty(), "the timestamp needs only its own key");
@@ -144,14 +144,14 @@ fn a_stranger_who_can_write_to_the_repository_gets_no_signature_unseen() {
     assert_eq!(workspace.waiting("add app --to app"), ["all"]);
     assert!(workspace.text("sign --dry-run").out.contains("all/evil/1"));
     fs::write(workspace.path("updates/drafts/all.json"), "{").unwrap();
-    workspace.ask("sign").failure(1, "bad-draft");
-    workspace.ask("discard").json();
+    workspace.try_json("sign").failure(1, "bad-draft");
+    workspace.try_json("discard").json();
 
     fs::write(workspace.path("updates/metadata/1.all.json"), "{}").unwrap();
-    workspace.ask("sign").failure(1, "bad-repository");
+    workspace.try_json("sign").failure(1, "bad-repository");
     fs::remove_dir_all(workspace.path("updates")).unwrap();
     workspace.waiting("init --keys stranger");
-    workspace.ask("sign").failure(1, "other-repository");
+    workspace.try_json("sign").failure(1, "other-repository");
 }
 
 #[test]
@@ -160,9 +160,9 @@ fn the_next_command_completes_a_change_that_was_written_by_half() {
     workspace.waiting("init");
     let obstacle = workspace.path("updates/metadata/.part");
     fs::create_dir(&obstacle).unwrap();
-    workspace.ask("rotate timestamp").failure(1, "update-file");
+    workspace.try_json("rotate timestamp").failure(1, "update-file");
     fs::remove_dir(obstacle).unwrap();
-    assert_eq!(workspace.ask("keys").json()[0]["version"], json!(2));
+    assert_eq!(workspace.try_json("keys").json()[0]["version"], json!(2));
     assert_eq!(workspace.trusted(), (2, 0));
 }
 
@@ -176,12 +176,12 @@ fn wrong_options_create_no_repository() {
         "--channel ../x",
         "--channel root",
     ] {
-        assert_eq!(workspace.ask(&format!("init {options}")).code, Some(2), "{options}");
+        assert_eq!(workspace.try_json(&format!("init {options}")).code, Some(2), "{options}");
     }
-    workspace.ask("init --key root:app").failure(1, "signing-key");
+    workspace.try_json("init --key root:app").failure(1, "signing-key");
     assert!(workspace.waiting("init").is_empty());
-    workspace.ask("rotate beta").failure(4, "no-role");
-    workspace.ask("rotate root --only x").failure(4, "no-key");
+    workspace.try_json("rotate beta").failure(4, "no-role");
+    workspace.try_json("rotate root --only x").failure(4, "no-key");
 }
 
 #[test]
@@ -192,6 +192,6 @@ fn discard_removes_the_content_of_drafts_only() {
     let published = workspace.files("updates/targets/all/app");
     assert_eq!(workspace.waiting("add app --to app --keys stranger"), ["all"]);
     assert_ne!(workspace.files("updates/targets/all/app"), published);
-    workspace.ask("discard").json();
+    workspace.try_json("discard").json();
     assert_eq!(workspace.files("updates/targets/all/app"), published);
 }

@@ -46,7 +46,7 @@ fn only_services_that_name_a_capacity_follow_it() {
 
     // The restarted agent must find out with which values the services run.
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
     board.up("pi");
     let heavy = "name = 'encoder'\ncommand = ['sleep', '1000']\nheavy = true\n\
                  reserve = { memory = '768 MiB' }";

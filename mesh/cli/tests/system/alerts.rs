@@ -150,7 +150,7 @@ fn set(board: &Board, text: &str) {
 
 fn kill(board: &mut Board) {
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_threshold_on_a_board_without_a_target_is_reported_although_the_receiver_fai
 #[test]
 fn a_test_reaches_each_form_and_names_a_failure() {
     let (receiver, board, dir) = (Receiver::new(), Board::founder(HEDGEROW), temp_dir());
-    board.ask(&["alert", "test"]).failure(4, "no-target");
+    board.try_json(&["alert", "test"]).failure(4, "no-target");
     let (url, got) = (&receiver.url, dir.path().join("got"));
     let script = r#"cat > "$0"; echo "$HEDGEROW_ALERT_TITLE" >> "$0""#;
     set(&board, &format!("[[alert]]\ncommand = {}", json!(["sh", "-c", script, got])));
@@ -256,7 +256,7 @@ fn a_test_reaches_each_form_and_names_a_failure() {
         board.json(&["alert", "add", &format!("{url}/{format}"), "--format", format]);
     }
     assert_eq!(mode(&board.home.join("hedgerow.toml")), 0o600);
-    board.ask(&["alert", "add", "example.org"]).failure(2, "usage");
+    board.try_json(&["alert", "add", "example.org"]).failure(2, "usage");
 
     let tested = board.client().text(&["alert", "test"]);
     assert_fits_screen(&tested.out);
@@ -278,7 +278,7 @@ fn a_test_reaches_each_form_and_names_a_failure() {
     assert!(got.contains(r#""state":"test""#) && got.ends_with("}\nhome: test\n"), "{got}");
 
     receiver.status.store(401, Ordering::SeqCst);
-    let why = board.ask(&["alert", "test", "--all"]).failure(1, "alert-failed");
+    let why = board.try_json(&["alert", "test", "--all"]).failure(1, "alert-failed");
     assert!(
         why.contains("from founder: the webhook has answered 401") && !why.contains(url),
         "{why}"

@@ -139,7 +139,7 @@ impl Fixture {
         let mut boards = [Board::founder(HEDGEROW), Board::new(HEDGEROW), Board::new(HEDGEROW)];
         let ticket = boards[0].ticket();
         for (board, name) in boards[1..].iter_mut().zip(["second", "third"]) {
-            board.joins(&ticket);
+            board.join(&ticket);
             board.up(name);
         }
         until_formed(&boards);

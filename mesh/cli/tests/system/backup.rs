@@ -39,7 +39,7 @@ impl UserFiles {
         command
     }
 
-    fn ask(&self, board: &Board, args: &str) -> Outcome {
+    fn try_json(&self, board: &Board, args: &str) -> Outcome {
         finish_within(self.command(board, &format!("-o json {args}")), "", 4 * TIMEOUT)
     }
 
@@ -52,11 +52,14 @@ impl UserFiles {
         );
         fs::write(self.path(&format!("{name}.toml")), text).unwrap();
         fs::write(self.path(&format!("{name}.txt")), format!("secret-of-{name}")).unwrap();
-        self.ask(board, &format!("run {name}.toml")).json();
+        self.try_json(board, &format!("run {name}.toml")).json();
     }
 
     fn backups(&self, board: &Board, dir: &str) -> Vec<Value> {
-        self.ask(board, &format!("backup list {dir}")).json()["backups"].as_array().unwrap().clone()
+        self.try_json(board, &format!("backup list {dir}")).json()["backups"]
+            .as_array()
+            .unwrap()
+            .clone()
     }
 }
 
@@ -103,31 +106,31 @@ fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
              volumes: [data:/data, ./seed:/seed:ro]\nvolumes:\n  data:\n"
         );
         fs::write(user_files.path(&format!("{name}.yaml")), text).unwrap();
-        user_files.ask(&old[0], &format!("run {name}.yaml --import data=./first")).json();
+        user_files.try_json(&old[0], &format!("run {name}.yaml --import data=./first")).json();
     }
     let processes: Vec<_> = (0..10).map(|number| format!("app-{number}")).collect();
     for name in &processes {
         user_files.run(&old[0], name, if name == "app-0" { "shards = 2" } else { "" });
     }
     user_files.run(&old[0], "app-1", "about = \"the second revision\"");
-    user_files.ask(&old[0], "scale app-0 3").json();
+    user_files.try_json(&old[0], "scale app-0 3").json();
     summary(old);
-    user_files.ask(&old[0], "scale app-0 2").json();
-    user_files.ask(&old[0], "stop app-2").json();
+    user_files.try_json(&old[0], "scale app-0 2").json();
+    user_files.try_json(&old[0], "stop app-2").json();
     processes
 }
 
 /// Restores to plain folders without a mesh. The backup `at` must contain the keys and files. A new backup of the board
 /// `restored` must contain the revision history.
 fn check_plain_files(user_files: &UserFiles, restored: &Board, at: &str, root_key: &[u8]) {
-    let history = user_files.ask(restored, "backup usb app-1").json();
-    user_files.ask(&Board::new(HEDGEROW), "restore --from usb app-1 --to history").json();
+    let history = user_files.try_json(restored, "backup usb app-1").json();
+    user_files.try_json(&Board::new(HEDGEROW), "restore --from usb app-1 --to history").json();
     let revisions = fs::read(user_files.path("history/services/app-1/revisions.json")).unwrap();
     let revisions: Value = serde_json::from_slice(&revisions).unwrap();
     assert!(!revisions["others"].as_array().unwrap().is_empty(), "{history}");
 
     user_files
-        .ask(&Board::new(HEDGEROW), &format!("restore --from usb --at {at} --to plain"))
+        .try_json(&Board::new(HEDGEROW), &format!("restore --from usb --at {at} --to plain"))
         .json();
     assert_eq!(fs::read(user_files.path("plain/keys/root.key")).unwrap(), root_key);
     assert!(
@@ -146,14 +149,14 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     assert_eq!(before.len(), 14);
 
     // `prune` keeps the archive of the read-only volume, and removes the archive of the writable volume.
-    user_files.ask(&old[0], "prune --yes").json();
-    let warnings = user_files.ask(&old[0], "backup usb wiki").json()["warnings"].to_string();
+    user_files.try_json(&old[0], "prune --yes").json();
+    let warnings = user_files.try_json(&old[0], "backup usb wiki").json()["warnings"].to_string();
     assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
-    let made = user_files.ask(&old[0], "backup usb --images --keys").json();
+    let made = user_files.try_json(&old[0], "backup usb --images --keys").json();
     assert_eq!((&made["complete"], &made["warnings"]), (&true.into(), &Value::Array(Vec::new())));
     let root_key = fs::read(old[0].home.join("root.key")).unwrap();
     old.iter().for_each(|board| board.signal(Signal::KILL));
-    old.iter_mut().for_each(|board| _ = board.ends());
+    old.iter_mut().for_each(|board| _ = board.wait_exit());
     drop(old);
     for file in files(user_files.0.path())
         .iter()
@@ -175,8 +178,8 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
     };
     let of_shop = epoch("shop");
     // A new backup of the half-restored mesh does not change from which backup the restore resumes.
-    user_files.ask(&new[0], "backup usb");
-    let restored = user_files.ask(&new[0], "restore --from usb --yes").json();
+    user_files.try_json(&new[0], "backup usb");
+    let restored = user_files.try_json(&new[0], "restore --from usb --yes").json();
     assert_eq!(restored["services"].as_array().unwrap().len(), 12);
     assert_eq!(summary(&new), before);
     assert_eq!(epoch("shop"), of_shop, "what was done is not done again");
@@ -185,7 +188,7 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
             || fs::read_to_string(user_files.path(&format!("{name}.got"))).unwrap_or_default();
         until("the service has its secret", || got() == format!("secret-of-{name}\n"));
     }
-    assert_eq!(user_files.ask(&new[0], "start app-0").json()["done"], "started");
+    assert_eq!(user_files.try_json(&new[0], "start app-0").json()["done"], "started");
     assert_eq!(summary(&new), before, "the shard that `scale` took away stays stopped");
     check_plain_files(&user_files, &new[0], made["backup"].as_str().unwrap(), &root_key);
 }
@@ -195,7 +198,7 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
     let Some(disk) = SmallDisk::tmpfs(60 << 10) else { return };
     let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     let (usb, data) = (disk.mount.join("usb"), board.home.join("services/db/state/data"));
-    let ask = |args: &str| user_files.ask(&board, &args.replace("USB", usb.to_str().unwrap()));
+    let ask = |args: &str| user_files.try_json(&board, &args.replace("USB", usb.to_str().unwrap()));
     user_files.run(&board, "db", "");
     ask("backup USB --existing").failure(4, "no-repository");
     ask("backup USB/not/mounted").failure(4, "no-repository");
@@ -254,15 +257,16 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
         user_files.run(&board, name, "");
         fs::write(data(name), random_bytes(1, mib << 20)).unwrap();
     }
-    let id = user_files.ask(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
+    let id =
+        user_files.try_json(&board, "backup usb").json()["backup"].as_str().unwrap().to_owned();
     ["app", "db"].iter().for_each(|name| fs::write(data(name), "a mistake").unwrap());
     user_files
-        .ask(&board, "restore --from usb --yes --passphrase-file db.txt")
+        .try_json(&board, "restore --from usb --yes --passphrase-file db.txt")
         .failure(1, "wrong-passphrase");
-    user_files.ask(&board, "restore --from usb db").failure(2, "not-confirmed");
+    user_files.try_json(&board, "restore --from usb db").failure(2, "not-confirmed");
     let list = |passphrase: &str| {
         fs::write(user_files.path("other"), passphrase).unwrap();
-        user_files.ask(&board, "backup ls usb --passphrase-file other")
+        user_files.try_json(&board, "backup ls usb --passphrase-file other")
     };
     list("\u{feff}tulip and aster\r\n").json();
     assert!(list("").failure(1, "passphrase").contains("first line of other is empty"));
@@ -278,7 +282,7 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
         for args in
             ["restore --from usb --yes", "restore --from usb --to plain", "backup check usb"]
         {
-            let output = user_files.ask(&board, args).failure(1, "backup-damaged");
+            let output = user_files.try_json(&board, args).failure(1, "backup-damaged");
             assert!(
                 output.contains(name)
                     && output.contains(&format!("{kind}. That affects db in the backup {id}.")),
@@ -299,7 +303,7 @@ fn each_fault_of_a_backup_is_named_and_nothing_is_half_restored() {
 #[test]
 fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_copy() {
     let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     for (name, board) in [("app", "guest"), ("db", "founder")] {
         user_files.run(
             &founder,
@@ -307,11 +311,12 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
             &format!("spare = 0\nplace.constraints = [\"node.hostname == {board}\"]"),
         );
     }
-    let good = user_files.ask(&founder, "backup usb").json()["backup"].clone();
+    let good = user_files.try_json(&founder, "backup usb").json()["backup"].clone();
     guest.signal(Signal::TERM);
-    guest.ends();
+    guest.wait_exit();
     for _ in 0..2 {
-        let output = user_files.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+        let output =
+            user_files.try_json(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
         assert!(output.contains("app: ") && !output.contains("db: "), "{output}");
     }
     let backups = user_files.backups(&founder, "usb");
@@ -320,7 +325,7 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
         (2, &good, &false.into())
     );
     let services =
-        user_files.ask(&founder, "restore --from usb --to plain").json()["services"].clone();
+        user_files.try_json(&founder, "restore --from usb --to plain").json()["services"].clone();
     assert_eq!((&services[0]["backup"], &services[1]["backup"]), (&good, &backups[1]["backup"]));
 }
 
@@ -332,22 +337,23 @@ fn the_order_of_a_revoked_operator_is_restored_only_with_trust() {
     founder.json(&["drain", "other"]);
     user_files.run(&other, "app", "");
     user_files.run(&founder, "db", "");
-    user_files.ask(&founder, "backup before").json();
+    user_files.try_json(&founder, "backup before").json();
     let key = founder.json(&["history", "app"])[0]["operator"].clone();
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
-    let warnings = user_files.ask(&founder, "backup after").json()["warnings"].to_string();
+    let warnings = user_files.try_json(&founder, "backup after").json()["warnings"].to_string();
     assert!(warnings.contains("app will be restored only with --trust"), "{warnings}");
 
     // Only the mesh knows of the revocation in the first case, and only the backup in the second.
     let new = Board::founder(HEDGEROW);
     for (board, dir) in [(&founder, "before"), (&new, "after")] {
-        let output =
-            user_files.ask(board, &format!("restore --from {dir} --yes")).failure(11, "incomplete");
+        let output = user_files
+            .try_json(board, &format!("restore --from {dir} --yes"))
+            .failure(11, "incomplete");
         assert!(output.contains("app: a revoked operator") && !output.contains("db: "), "{output}");
     }
     assert_eq!(founder.json(&["history", "app"]).as_array().unwrap().len(), 1);
     assert_eq!(new.ps().as_array().unwrap().len(), 1);
-    user_files.ask(&new, "restore --from after app --trust").json();
+    user_files.try_json(&new, "restore --from after app --trust").json();
     assert_eq!(new.ps().as_array().unwrap().len(), 2);
 }
 
@@ -356,7 +362,7 @@ fn start_and_rollback_leave_the_shards_stopped_that_scale_took_away() {
     let (user_files, board) = (UserFiles::new(), Board::founder(HEDGEROW));
     user_files.run(&board, "db", "shards = 3");
     for args in ["scale db 2", "stop db", "start db", "stop db", "rollback db 1"] {
-        user_files.ask(&board, args).json();
+        user_files.try_json(&board, args).json();
         let all = board.ps();
         let stopped = all.as_array().unwrap().iter().filter(|it| it["state"] == "stopped");
         assert_eq!(stopped.count(), if args == "stop db" { 3 } else { 1 }, "{args}: {all}");
@@ -373,22 +379,22 @@ fn jobs_that_are_done_or_stopped_come_back_only_by_name() {
             "name = {name:?}\ncommand = [\"sh\", \"-c\", {script:?}]\nschedule = {schedule:?}"
         );
         fs::write(user_files.path("job.toml"), text).unwrap();
-        user_files.ask(&board, "run job.toml").json();
+        user_files.try_json(&board, "run job.toml").json();
     }
-    user_files.ask(&board, "stop paused").json();
-    user_files.ask(&board, "backup usb").json();
+    user_files.try_json(&board, "stop paused").json();
+    user_files.try_json(&board, "backup usb").json();
     let new = Board::founder(HEDGEROW);
-    let services = user_files.ask(&new, "restore --from usb").json()["services"].clone();
+    let services = user_files.try_json(&new, "restore --from usb").json()["services"].clone();
     assert_eq!((&services[0]["service"], &services[1]), (&"yearly".into(), &Value::Null));
     assert_eq!(fs::read(&runs).unwrap().len(), 1);
-    user_files.ask(&new, "restore --from usb once").json();
+    user_files.try_json(&new, "restore --from usb once").json();
     assert_eq!(fs::read(&runs).unwrap().len(), 2);
 }
 
 #[test]
 fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
     let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     let script =
         "[ -e state/data ] || echo good > state/data; grep -q good state/data && exec sleep 1000";
     let run = |script: &str| {
@@ -396,14 +402,14 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
             "name = \"db\"\nstate = \"state\"\nupdate = \"move\"\ncommand = [\"sh\", \"-c\", {script:?}]"
         );
         fs::write(user_files.path("db.toml"), text).unwrap();
-        user_files.ask(&founder, "run db.toml").json();
+        user_files.try_json(&founder, "run db.toml").json();
         until("the standby is ready", || founder.ps()[0]["ready"] == true);
     };
     run(script);
-    let good = user_files.ask(&founder, "backup usb").json()["backup"].clone();
+    let good = user_files.try_json(&founder, "backup usb").json()["backup"].clone();
     run("echo migrated > state/data; exec sleep 1000");
     // The service version in the backup fails on the current data.
-    user_files.ask(&founder, "restore --from usb --yes").json();
+    user_files.try_json(&founder, "restore --from usb --yes").json();
     let is_on_guest = || founder.ps()[0]["active"] == "guest";
     let home = if is_on_guest() { &guest.home } else { &founder.home };
     assert_eq!(fs::read(home.join("services/db/state/data")).unwrap(), b"good\n");
@@ -412,14 +418,15 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
 
     until("the standby is ready", || founder.ps()[0]["ready"] == true);
     if !is_on_guest() {
-        user_files.ask(&founder, "failover db").json();
+        user_files.try_json(&founder, "failover db").json();
         until("it has moved", || is_on_guest() && founder.ps()[0]["ready"] == true);
     }
     // No board takes over a stopped service.
-    user_files.ask(&founder, "stop db").json();
+    user_files.try_json(&founder, "stop db").json();
     guest.signal(Signal::KILL);
-    guest.ends();
-    let output = user_files.ask(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
+    guest.wait_exit();
+    let output =
+        user_files.try_json(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
     assert!(output.contains("the newest writes of db"), "{output}");
     assert_eq!(user_files.backups(&founder, "usb")[0]["backup"], good);
     let message = finish(user_files.command(&founder, "restore --from usb --to plain"), "");

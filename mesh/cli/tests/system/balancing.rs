@@ -161,7 +161,7 @@ fn only_requests_in_flight_on_a_dead_board_fail_and_none_in_a_rolling_update() {
     assert!(lan.plug(VICTIM, false));
     let cut = Instant::now();
     lan.kill_all(VICTIM);
-    boards[VICTIM].ends();
+    boards[VICTIM].wait_exit();
     until("another board has taken over", || count(&boards[0], |it| !on_victim(it)) == 3);
     clients.reach_all_of("one");
 

@@ -82,7 +82,7 @@ fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
         fs::read_to_string(board.home.join(".hedgerow-events")).unwrap().contains("web was ordered")
     });
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
     let parts = bundle(&board, &[]);
     is_clean(&parts);
     assert!(parts["README.txt"].contains("MISSING status.json: no hedgerow runs"), "{parts:?}");

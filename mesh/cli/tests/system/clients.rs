@@ -89,7 +89,7 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
     boards[0].signal(Signal::KILL);
     drop(boards.remove(0));
     let changed = file(&client, &vault("aster"));
-    until("the service is changed", || client.ask(&["run", &changed]).code == Some(0));
+    until("the service is changed", || client.try_json(&["run", &changed]).code == Some(0));
     until("it has the new password", || {
         has_secret(&boards, "ASTER") && !has_secret(&boards, "TULIP")
     });
@@ -110,17 +110,19 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
 
     let key = client.json(&["mesh", "ls"])[0]["operator"].clone();
     client.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
-    until("it is refused", || client.ask(&["ps"]).err.contains("the root key makes a new one"));
+    until("it is refused", || {
+        client.try_json(&["ps"]).err.contains("the root key makes a new one")
+    });
     fs::remove_file(client.home.join("operator.key")).unwrap();
 
     // The client never sends the revocation of a board through that same board.
     let gateway = client.json(&["status"])["node"].as_str().unwrap().to_owned();
     client
-        .ask(&["--via", &gateway, "ticket", "revoke", "--node", &gateway])
+        .try_json(&["--via", &gateway, "ticket", "revoke", "--node", &gateway])
         .failure(3, "no-gateway");
     let name = client.json(&["--via", &gateway, "status"])["name"].as_str().unwrap().to_owned();
     client.json(&["ticket", "revoke", "--node", &name]);
-    client.ask(&["--via", &gateway, "ps"]).failure(4, "not-found");
+    client.try_json(&["--via", &gateway, "ps"]).failure(4, "not-found");
     assert_ne!(client.json(&["status"])["node"], gateway);
 }
 
@@ -128,15 +130,15 @@ fn a_client_with_the_root_key_outlives_the_board_that_ran_init() {
 fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
     let founder = Board::founder(HEDGEROW);
     Board::new(HEDGEROW)
-        .ask(&["join", "--client", &founder.ticket()])
+        .try_json(&["join", "--client", &founder.ticket()])
         .failure(5, "not-an-operator");
     let (client, thief) = (founder.client(), founder.client());
     fs::copy(client.home.join("operator.credential"), thief.home.join("operator.credential"))
         .unwrap();
-    let refused = thief.ask(&["status"]).failure(1, "refused");
+    let refused = thief.try_json(&["status"]).failure(1, "refused");
     assert!(refused.contains("not signed by an operator"), "{refused}");
     fs::remove_file(thief.home.join("operator.key")).unwrap();
-    assert!(thief.ask(&["ps"]).failure(7, "data-folder").contains("join --client"));
+    assert!(thief.try_json(&["ps"]).failure(7, "data-folder").contains("join --client"));
 
     // Only the gateway can end this command, because the command starts no remote task.
     let mut events = Running::start(&client, &["events", "-f", "-o", "json"]);
@@ -145,13 +147,13 @@ fn a_client_can_do_nothing_without_its_key_or_after_its_revocation() {
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
     assert!(events.until_failed().contains("the operator was revoked"));
     for args in [&["status"][..], &["stop", "kv"], &["status", "founder"]] {
-        client.ask(args).failure(1, "refused");
+        client.try_json(args).failure(1, "refused");
     }
 
     // A refused ticket changes nothing. A valid ticket gives the client a new key.
     let (revoked, before) = (founder.operator_ticket(), client.json(&["mesh", "ls"]));
     founder.json(&["ticket", "revoke", &revoked]);
-    client.ask(&["join", "--client", &revoked]).failure(5, "refused");
+    client.try_json(&["join", "--client", &revoked]).failure(5, "refused");
     assert_eq!(client.json(&["mesh", "ls"]), before);
     assert_ne!(client.json(&["join", "--client", &founder.operator_ticket()])["operator"], key);
     assert_eq!(client.text(&["exec", "founder", "echo", "here"]).out, "here\n");

@@ -31,11 +31,11 @@ fn a_board_in_1970_is_let_in_and_comes_back() {
 
     // After a restart its clock shows another time, but it is the same board with a higher incarnation.
     guest.signal(Signal::TERM);
-    assert_eq!(guest.ends(), Some(0));
+    assert_eq!(guest.wait_exit(), Some(0));
     guest.up("guest");
     assert!(!guest.status().unwrap()["warnings"].to_string().contains("clock"));
     let id = guest.id();
-    until("the founder sees it again", || founder.sees(&id) == Some("up".into()));
+    until("the founder sees it again", || founder.peer_state(&id) == Some("up".into()));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_founder_in_1970_makes_no_ticket_that_is_expired_at_birth() {
     // A ticket that never expires needs no clock.
     let ticket = new("never").json();
     let mut guest = Board::new(HEDGEROW);
-    guest.joins(ticket["ticket"].as_str().unwrap());
+    guest.join(ticket["ticket"].as_str().unwrap());
     guest.up("guest");
     until("both see both up", || {
         [&founder, &guest].iter().all(|b| b.status().is_some_and(|status| status["up"] == 2))

@@ -20,7 +20,7 @@ restart = { max = 1, within = "600s" }
 fn run(board: &Board, name: &str, width: u32, keys: &str) -> Outcome {
     let file = board.home.join("service.toml");
     fs::write(&file, format!("name = '{name}'\nenv.WIDTH = '{width}'\n{keys}\n{COUNTS}")).unwrap();
-    board.ask(&["run", file.to_str().unwrap()])
+    board.try_json(&["run", file.to_str().unwrap()])
 }
 
 fn states(board: &Board, service: &str) -> Vec<Value> {
@@ -38,13 +38,13 @@ fn assert_log_ends_with_saved(board: &Board) {
 #[test]
 fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_the_service() {
     let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     run(&founder, "talks", 3_000, "place.constraints = ['node.hostname == guest']").json();
     // The guest has no operator's key.
     let mut all = [&founder, &guest].map(|board| Follow::start(board, &["talks"]));
     all.iter().for_each(|follow| follow.until_runs(1));
     guest.signal(Signal::KILL);
-    guest.ends();
+    guest.wait_exit();
     guest.up("guest");
     until("the log was rotated", || all[0].counts().values().all(|count| *count > 100));
     assert!(guest.home.join("run/talks.0/service.log.1").exists());
@@ -54,11 +54,13 @@ fn a_log_is_followed_through_rotation_a_restart_of_the_agent_and_a_restart_of_th
     let after = founder.json(&["ps"])[0].take();
     assert_eq!((&after["epoch"], &after["failing"]), (&before["epoch"], &false.into()));
     until("its board tells the uptime", || founder.json(&["ps"])[0]["uptime_ms"].is_u64());
-    assert!(guest.ask(&["restart", "talks"]).failure(7, "no-operator").contains("operator.key"));
+    assert!(
+        guest.try_json(&["restart", "talks"]).failure(7, "no-operator").contains("operator.key")
+    );
     founder.json(&["stop", "talks"]);
-    founder.ask(&["restart", "talks"]).failure(1, "stopped");
+    founder.try_json(&["restart", "talks"]).failure(1, "stopped");
     for follow in &mut all {
-        follow.ends();
+        follow.wait_exit();
         assert_eq!((follow.counts().len(), follow.out().matches("saved").count()), (2, 2));
     }
     assert_log_ends_with_saved(&founder);
@@ -79,12 +81,15 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
 
     board.json(&["stop", "web"]);
     run(&board, "other", 1, port).json();
-    board.ask(&["start", "web"]).failure(1, "port-taken");
+    board.try_json(&["start", "web"]).failure(1, "port-taken");
     let third = board.home.join("third.toml");
     fs::write(&third, format!("name = 'third'\ncommand = ['true']\n{port}")).unwrap();
     let tried = board.text(&["run", "--dry-run", third.to_str().unwrap()]);
     assert!(tried.code != Some(0) && tried.err.contains("other publishes port"), "{tried:?}");
-    assert!(board.ask(&["down", "otter", "other"]).code == Some(4), "it goes on after a failure");
+    assert!(
+        board.try_json(&["down", "otter", "other"]).code == Some(4),
+        "it goes on after a failure"
+    );
     board.json(&["start", "web.1"]);
     assert_eq!(states(&board, "web"), ["stopped", "running"]);
     board.json(&["start", "web"]);
@@ -100,7 +105,7 @@ fn a_stopped_service_starts_with_its_count_unless_its_port_is_taken_or_its_opera
     for file in ["operator.key", "operator.credential"] {
         fs::remove_file(board.home.join(file)).unwrap();
     }
-    assert!(board.ask(&["start", "web"]).failure(1, "refused").contains("a revoked operator"));
+    assert!(board.try_json(&["start", "web"]).failure(1, "refused").contains("a revoked operator"));
 }
 
 #[test]
@@ -118,7 +123,7 @@ fn a_service_that_runs_everywhere_is_restarted_on_one_board() {
     assert!(!board.log().contains("service agent: "), "it is no failure: {}", board.log());
     board.json(&["stop", "agent"]);
     until("it is gone", || board.ps()[0].is_null());
-    assert!(board.ask(&["start", "agent"]).failure(1, "failed").contains("rollback"));
+    assert!(board.try_json(&["start", "agent"]).failure(1, "failed").contains("rollback"));
 }
 
 #[test]
@@ -126,17 +131,19 @@ fn a_log_on_a_board_of_release_0_3_is_filtered_and_followed() {
     let Some(program) = released(RELEASE_0_3) else { return };
     let (founder, mut old) = (Board::founder(HEDGEROW), Board::new(HEDGEROW));
     old.program = program;
-    old.joins(&founder.ticket());
+    old.join(&founder.ticket());
     fs::write(old.home.join("hedgerow.toml"), "labels.site = 'barn'").unwrap();
     old.up("old");
     until("it runs", || run(&founder, "talks", 1, "place.labels.site = 'barn'").code == Some(0));
     let mut follow = Follow::start(&founder, &["talks"]);
     follow.until_runs(1);
-    assert!(founder.ask(&["restart", "talks"]).failure(1, "refused").contains("update the board"));
+    assert!(
+        founder.try_json(&["restart", "talks"]).failure(1, "refused").contains("update the board")
+    );
     assert_eq!(states(&founder, "talks"), ["running"]);
     founder.json(&["stop", "talks"]);
-    follow.ends();
+    follow.wait_exit();
     assert!(follow.counts().len() == 1 && follow.out().ends_with("saved\n"));
     assert_log_ends_with_saved(&founder);
-    founder.ask(&["start", "talks"]).failure(1, "update-first");
+    founder.try_json(&["start", "talks"]).failure(1, "update-first");
 }

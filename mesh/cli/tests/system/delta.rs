@@ -78,7 +78,7 @@ fn a_refusal_says_why_and_leaves_nothing_behind() {
 #[test]
 fn status_shows_the_effort_with_the_measured_link_and_processor() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     let file = founder.home.join("noise.toml");
     let script = "head -c 2000000 /dev/urandom >state/data; exec sleep 100";
     fs::write(

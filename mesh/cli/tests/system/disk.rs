@@ -27,7 +27,7 @@ fn a_full_disk_at_the_start_is_reported_and_harmless() {
     let Some(disk) = SmallDisk::tmpfs(KIB) else { return };
     let mut board = disk.board(HEDGEROW);
     disk.fill();
-    assert_full(&board.ask(&["init", "home"]).failure(7, "data-folder"));
+    assert_full(&board.try_json(&["init", "home"]).failure(7, "data-folder"));
     disk.free();
     board.json(&["init", "home"]);
     // The first start must write, too.
@@ -43,8 +43,8 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     let mut founder = disk.board(HEDGEROW);
     founder.json(&["init", "home"]);
     founder.up("founder");
-    let guest = Board::guest(&founder, "guest");
-    let new = || founder.ask(&["ticket", "new"]);
+    let guest = Board::joined(&founder, "guest");
+    let new = || founder.try_json(&["ticket", "new"]);
     let mut tickets: Vec<String> = (0..30).map(|_| id_of(&new().json())).collect();
     let before = founder.status().unwrap();
 
@@ -60,16 +60,16 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     assert_full(&failed.unwrap().failure(7, "data-folder"));
     // The error of a revocation that cannot be stored may vary, but the command must not succeed.
     let done = tickets.iter().take_while(|ticket| {
-        let outcome = founder.ask(&["ticket", "revoke", ticket]);
+        let outcome = founder.try_json(&["ticket", "revoke", ticket]);
         outcome.code == Some(0)
     });
     let done = done.count();
     assert!(done < tickets.len(), "the journal never needed another block");
-    assert_eq!(founder.ends(), Some(9), "the node halts");
+    assert_eq!(founder.wait_exit(), Some(9), "the node halts");
     let log = founder.log();
     assert!(log.contains("nothing that was promised is lost"), "{log}");
     assert_full(log.lines().last().unwrap());
-    until("the guest notices", || guest.sees(&before["node"]) == Some("down".into()));
+    until("the guest notices", || guest.peer_state(&before["node"]) == Some("down".into()));
 
     // The disk is still full, so this start fails when it writes a new journal.
     assert_full(&finish(founder.up_command("founder"), "").failure(7, "journal"));
@@ -101,8 +101,9 @@ fn a_read_only_folder_is_reported_with_what_to_do() {
     disk.read_only(true);
     let message = finish(board.up_command("founder"), "").failure(7, "data-folder");
     assert!(message.contains("writable folder with --home"), "{message}");
-    let message =
-        Board::at(HEDGEROW, board.home.join("below")).ask(&["init", "x"]).failure(7, "data-folder");
+    let message = Board::at(HEDGEROW, board.home.join("below"))
+        .try_json(&["init", "x"])
+        .failure(7, "data-folder");
     assert!(message.contains("writable folder with --home"), "{message}");
     disk.read_only(false);
     board.up("founder");
@@ -127,7 +128,7 @@ fn a_disk_that_is_nearly_full_shows_in_ps_status_and_why() {
 #[test]
 fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"while date >>state/x; do sleep 0.1; done\"]\n\
@@ -154,12 +155,12 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
 #[test]
 fn a_service_whose_disk_is_missing_continues_on_the_standby() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     let text = "name = \"a\"\ncommand = [\"sh\", \"-c\", \"ls state; exec sleep 1000\"]\nstate = \"state\"\n";
     fs::write(&file, text).unwrap();
-    let run = || founder.ask(&["run", file.to_str().unwrap()]);
+    let run = || founder.try_json(&["run", file.to_str().unwrap()]);
     let row = || founder.ps()[0].clone();
     run().json();
     until("it has a copy", || row()["ready"] == true);

@@ -41,7 +41,7 @@ fn log(image: &TempDir) -> fs::File {
 
 fn cut_power(board: &mut Board) {
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
 }
 
 /// The ids and the states of the members with the name `pi`.
@@ -85,7 +85,7 @@ fn it_joins_after_each_reboot_gets_its_service_back_and_leaves_no_dead_member() 
     founder.json(&["init", "home"]);
     founder.up_as(up(&founder, "founder"));
     // With a third board that has a disk, all three would vote.
-    let _second = Board::guest(&founder, "second");
+    let _second = Board::joined(&founder, "second");
     let ticket = founder.json(&["ticket", "new", "--expires", "never"]);
     fs::write(image.path().join("ticket"), ticket["ticket"].as_str().unwrap()).unwrap();
     let mut pi = boot(&image);
@@ -122,7 +122,7 @@ fn assert_copy_refused(board: &Board, disk: &SmallDisk) {
 fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
     let Some(disk) = SmallDisk::tmpfs(4 << 10) else { return };
     let founder = Board::founder(HEDGEROW);
-    let standby = Board::guest(&founder, "standby");
+    let standby = Board::joined(&founder, "standby");
     founder
         .json(&["run", &file(&founder, "name = 'job'\ncommand = ['sleep', '600']\nstate = 's'")]);
     until("it stands by", || founder.ps()[0]["ready"] == true);
@@ -130,7 +130,7 @@ fn a_standby_or_a_voter_does_not_start_from_a_folder_that_a_reboot_sets_back() {
     founder.json(&["rm", "job"]);
 
     let mut voter = Board::new(HEDGEROW);
-    voter.joins(&founder.ticket());
+    voter.join(&founder.ticket());
     voter.up("voter");
     until("three vote", || voters(&voter) == 3);
     assert_copy_refused(&voter, &disk);

@@ -49,7 +49,7 @@ fn a_running_board_is_asked_and_a_full_disk_is_missing() {
     let Some(disk) = SmallDisk::tmpfs(512) else { return };
     let board = disk.board(HEDGEROW);
     disk.fill();
-    let full = board.ask(&["doctor"]);
+    let full = board.try_json(&["doctor"]);
     assert_eq!(
         (full.code, results(&full, "disk")[0].0.as_str()),
         (Some(10), "missing"),

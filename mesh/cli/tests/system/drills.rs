@@ -29,7 +29,7 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
         return skip("only root may hold drills");
     }
     let (founder, outside) = (Board::founder(HEDGEROW), temp_dir());
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let text = PICKY.replace("OUTSIDE", outside.path().to_str().unwrap());
     let ran = founder.json(&["run", &file(&founder, &text)]);

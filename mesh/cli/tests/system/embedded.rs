@@ -48,7 +48,7 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
     assert_eq!(founder.json(&["status"])["up"], 3);
     let clock = || founder.ps()[0].clone();
     until("it is protected", || clock()["state"] == "running" && clock()["ready"] == true);
-    assert!(founder.ask(&["why", "clock"]).prose().contains("running"));
+    assert!(founder.try_json(&["why", "clock"]).prose().contains("running"));
     let endpoint = runtime.block_on(meshes[1].resolve("clock")).unwrap().to_string();
     assert_eq!(founder.json(&["resolve", "clock"])["endpoints"]["http"], endpoint);
 
@@ -60,18 +60,20 @@ fn the_commands_work_beside_a_program_that_embeds_a_board() {
     until("the drained board has no service", || clock()["active"] != *drained);
     let board = meshes[meshes.position(&drained).unwrap()].id();
     runtime.block_on(meshes[0].undrain(board)).unwrap();
-    until("it may decide again", || !founder.ask(&["why", &drained]).prose().contains("drained"));
+    until("it may decide again", || {
+        !founder.try_json(&["why", &drained]).prose().contains("drained")
+    });
 
     // An operator can also make the board leave, and the embedding program is notified.
     let leaves = meshes.position("board-2").unwrap();
     let mut mesh = meshes[leaves].share();
     let left = runtime.spawn(async move { mesh.stopped().await });
-    until("it can leave", || cli_of(&meshes[leaves]).ask(&["leave"]).code == Some(0));
+    until("it can leave", || cli_of(&meshes[leaves]).try_json(&["leave"]).code == Some(0));
     assert!(matches!(runtime.block_on(left).unwrap(), MeshError::Left));
     runtime
         .block_on(async { tokio::time::timeout(TIMEOUT, meshes.shutdown(leaves)).await })
         .unwrap();
-    assert_eq!(cli_of(&meshes[leaves]).ask(&["status"]).code, Some(3));
+    assert_eq!(cli_of(&meshes[leaves]).try_json(&["status"]).code, Some(3));
 }
 
 #[test]

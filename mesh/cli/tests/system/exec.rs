@@ -144,7 +144,7 @@ fn a_program_and_a_copy_are_a_part_of_their_service() {
     let owner = |name| fs::metadata(folder.join(name)).unwrap().uid();
     assert_eq!(["data/first", "data/second"].map(owner), [1, 1]);
     for path in ["founder:data/out/operator.key", "founder:../../operator.key"] {
-        board.ask(&["cp", path, "-"]).failure(4, "not-found");
+        board.try_json(&["cp", path, "-"]).failure(4, "not-found");
     }
 }
 
@@ -175,7 +175,7 @@ fn a_terminal_is_as_before_however_the_command_ends() {
 
     begin();
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
     terminal.wait_for("exit 1\n");
     terminal.assert_restored();
 }

@@ -76,7 +76,7 @@ fn a_wrong_script_runs_nothing(lab: &Lab) {
         ("power pi-0 sleep", 6, "script"),
     ] {
         let script = lab.write("wrong", &format!("scale web 2\nclients a web on pi-1\n{line}\n"));
-        let outcome = lab.0[0].ask(&["experiment", &script, "--to", &lab.path("none")]);
+        let outcome = lab.0[0].try_json(&["experiment", &script, "--to", &lab.path("none")]);
         let message = outcome.failure(exit, code);
         assert!(message.contains("wrong:3: "), "{message}");
     }
@@ -168,7 +168,7 @@ impl Lab {
         until("three boards vote", || lab.0[0].status().unwrap()["master"]["voters_up"] == 3);
 
         let mut sleeper = Board::new(HEDGEROW);
-        sleeper.joins(&lab.0[0].ticket());
+        sleeper.join(&lab.0[0].ticket());
         let settings = "[power]\nsuspend = 'kill -STOP $PPID'\nsleep_after = 'off'";
         fs::write(sleeper.home.join("hedgerow.toml"), settings).unwrap();
         up(&mut sleeper, 3);

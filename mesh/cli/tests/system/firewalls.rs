@@ -74,7 +74,7 @@ fn the_board_forwards_only_for_containers_and_repairs_its_rules() {
     assert!(!routes(&fixture), "after a flush");
 
     fixture.boards[0].signal(Signal::KILL);
-    fixture.boards[0].ends();
+    fixture.boards[0].wait_exit();
     fixture.on(BOARD, "nft flush ruleset");
     assert!(routes(&fixture), "nothing but the rules keeps the networks apart");
     fixture.up(0, BOARD);
@@ -186,7 +186,7 @@ fn containers_of_release_0_3_continue_under_the_rules_of_today() {
     assert!(routes(&fixture));
 
     fixture.boards[0].signal(Signal::KILL);
-    fixture.boards[0].ends();
+    fixture.boards[0].wait_exit();
     fixture.boards[0].program = current;
     fixture.up(0, BOARD);
     until("the old rules are gone", || {

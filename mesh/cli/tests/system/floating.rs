@@ -81,7 +81,8 @@ fn a_service_cannot_have_the_address_of_its_board_or_of_another_service() {
     let file = boards[0].home.join("other.toml");
     let other = "name = \"other\"\ncommand = [\"sleep\", \"9\"]\naddress = \"192.0.2.2\"\n";
     fs::write(&file, other).unwrap();
-    let refused = boards[0].ask(&["run", &file.display().to_string()]).failure(1, "address-taken");
+    let refused =
+        boards[0].try_json(&["run", &file.display().to_string()]).failure(1, "address-taken");
     assert!(refused.contains("`store` has the address 192.0.2.2"), "{refused}");
 }
 

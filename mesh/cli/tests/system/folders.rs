@@ -21,7 +21,7 @@ fn long(dir: &TempDir) -> Board {
 fn run(board: &Board, name: &str) -> Outcome {
     let file = board.home.join("service.toml");
     fs::write(&file, format!("name = \"{name}\"{COMMAND}")).unwrap();
-    board.ask(&["run", file.to_str().unwrap()])
+    board.try_json(&["run", file.to_str().unwrap()])
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_disk_without_sockets_is_refused_before_a_key_is_there() {
     seccompiler::apply_filter(&filter).unwrap();
     let board = Board::new(HEDGEROW);
     for args in [["init", "home"], ["join", &ticket]] {
-        let why = board.ask(&args).failure(7, "data-folder");
+        let why = board.try_json(&args).failure(7, "data-folder");
         assert!(why.contains("without sockets") && why.contains("--home"), "{why}");
         assert_eq!(fs::read_dir(&board.home).unwrap().count(), 1, "only the lock is there");
     }

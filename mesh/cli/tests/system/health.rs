@@ -71,7 +71,7 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
     assert_ne!(endpoint(&founder), Some(first), "another process with another port");
 
     founder.signal(Signal::KILL);
-    founder.ends();
+    founder.wait_exit();
     founder.up("founder");
     until("it is adopted", || endpoint(&founder).is_some());
     fail_check(&founder);
@@ -80,10 +80,10 @@ fn a_service_that_stops_answering_is_started_again_also_after_its_agent() {
 #[test]
 fn a_service_that_never_passes_its_check_is_tried_on_another_board() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     // `run` reports that the service does not work.
-    founder.ask(&["run", &file(&founder, NO_LISTENER)]).failure(1, "not-running");
+    founder.try_json(&["run", &file(&founder, NO_LISTENER)]).failure(1, "not-running");
     let (before, mut after) = (service(&founder), Value::Null);
     until("another board has it", || {
         after = service(&guest);

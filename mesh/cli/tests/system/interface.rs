@@ -25,7 +25,7 @@ fn released_routes_fields_and_exit_codes_remain() {
     let mut output = output::Recorder::new();
     output.command(&founder, "init home");
     start(&mut founder, "a");
-    output.add("join", &guest.joins(&founder.ticket()).json());
+    output.add("join", &guest.join(&founder.ticket()).json());
     start(&mut guest, "b");
     until("both boards are up, and one is the master", || {
         let status = founder.status().unwrap();

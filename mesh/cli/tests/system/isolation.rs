@@ -34,7 +34,7 @@ fn a_service_that_ran_in_isolation_stops_when_its_board_is_connected_again() {
     boards[0].json(&["init", "home"]);
     for (host, name) in ["pi-0", "pi-1", "pi-2"].into_iter().enumerate() {
         if host > 0 {
-            boards[host].joins(&boards[0].ticket());
+            boards[host].join(&boards[0].ticket());
         }
         lan.up(&mut boards[host], host, name, "sd");
     }

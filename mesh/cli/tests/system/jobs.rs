@@ -66,7 +66,7 @@ fn ps_row(board: &Board, name: &str) -> Value {
 
 fn kill(board: &mut Board) {
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
     let (mut board, outside) = (Board::founder(HEDGEROW), Outside(temp_dir()));
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     let path = outside.file(&board, ONCE);
-    let message = board.ask(&["run", &path]).failure(1, "job-failed");
+    let message = board.try_json(&["run", &path]).failure(1, "job-failed");
     assert!(message.contains("exit code 3"), "{message}");
     let it = ps_row(&board, "once");
     assert!(
@@ -153,7 +153,7 @@ fn a_job_that_runs_once_is_repeated_only_until_it_succeeds() {
 
     outside.set("hang", true);
     let slow = ONCE.replace("name = \"once\"", "name = \"slow\"\ntimeout = \"300ms\"");
-    let message = board.ask(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
+    let message = board.try_json(&["run", &outside.file(&board, &slow)]).failure(1, "job-failed");
     assert!(message.contains("timed out"), "{message}");
 }
 

@@ -15,10 +15,10 @@ fn boards_on_one_lan_find_each_other_although_the_ticket_names_an_old_address() 
     let ticket = founder.ticket();
     // The founder gets another port, so the address in the ticket is wrong.
     founder.signal(Signal::TERM);
-    founder.ends();
+    founder.wait_exit();
     lan.up(&mut founder, 0, "founder", "wan");
     let mut guest = Board::new(HEDGEROW);
-    guest.joins(&ticket);
+    guest.join(&ticket);
     lan.up(&mut guest, 1, "guest", "wan");
     until_connected(&founder, &guest);
 }
@@ -42,7 +42,7 @@ fn a_board_with_many_docker_networks_tells_the_address_that_others_can_reach() {
     let first = nodes[0]["addresses"][0].as_str().unwrap();
     assert!(first.starts_with("/ip4/192.0.2.1/"), "{nodes}");
     let mut guest = Board::new(HEDGEROW);
-    guest.joins(&founder.ticket());
+    guest.join(&founder.ticket());
     lan.up_with(&mut guest, 1, "guest", &["--no-mdns"]);
     until_connected(&founder, &guest);
 }
@@ -61,7 +61,7 @@ fn boards_meet_on_a_lan_with_ipv6_only_and_on_one_without_ipv6() {
         let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
         founder.json(&["init", "home"]);
         lan.up_with(&mut founder, host, "founder", &["--no-mdns", "--preset", "wan"]);
-        guest.joins(&founder.ticket());
+        guest.join(&founder.ticket());
         lan.up_with(&mut guest, host + 1, "guest", &["--no-mdns", "--preset", "wan"]);
         until_connected(&founder, &guest);
         for board in [&founder, &guest] {

@@ -34,7 +34,7 @@ fn boards(names: &[&str]) -> Vec<Board> {
     let mut boards = vec![founder];
     for name in names {
         let mut guest = Board::new(HEDGEROW);
-        guest.joins(&boards[0].ticket());
+        guest.join(&boards[0].ticket());
         start(&mut guest, name);
         boards.push(guest);
     }
@@ -91,7 +91,8 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     let made = lines(active).len();
     until("it has counted on", || lines(active).len() > made + 20);
     let counted = lines(active).len();
-    let nowhere = boards[0].ask(&["restore", "counts", "--at", "1.1"]).failure(4, "no-such-state");
+    let nowhere =
+        boards[0].try_json(&["restore", "counts", "--at", "1.1"]).failure(4, "no-such-state");
     assert!(nowhere.contains("has no state 1.1 of `counts`"), "{nowhere}");
     boards[0].json(&["restore", "counts", "--at", &first]);
     let active = wait_until_protected(&boards, before);
@@ -113,14 +114,14 @@ fn an_older_state_is_restored_a_board_is_drained_and_a_lost_majority_is_replaced
     assert!(lines(wait_until_protected(&boards, epoch)).len() > again, "a move loses nothing");
 
     until_formed(&boards);
-    boards[0].ask(&["recover", "--dead", "pi-1"]).failure(2, "not-forced");
-    boards[0].ask(&["recover", "--dead", "pi-1", "--force"]).failure(1, "not-recovered");
+    boards[0].try_json(&["recover", "--dead", "pi-1"]).failure(2, "not-forced");
+    boards[0].try_json(&["recover", "--dead", "pi-1", "--force"]).failure(1, "not-recovered");
     for gone in &mut boards[1..] {
         gone.signal(Signal::KILL);
-        gone.ends();
+        gone.wait_exit();
     }
     let recover = ["recover", "--dead", "pi-1", "--dead", "pi-2", "--force"];
-    until("the lease of the last master is over", || boards[0].ask(&recover).code == Some(0));
+    until("the lease of the last master is over", || boards[0].try_json(&recover).code == Some(0));
     until("it decides alone", || {
         voter_count(&boards[0]) == 1 && boards[0].status().unwrap()["master"]["reigns"] == true
     });
@@ -172,7 +173,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
         .iter()
         .find(|board| roles.iter().all(|state| state["board"] != board.status().unwrap()["name"]));
     if let Some(without) = without.filter(|board| board.home != boards[0].home) {
-        let message = without.ask(&["export", "counts", file]).failure(4, "no-such-state");
+        let message = without.try_json(&["export", "counts", file]).failure(4, "no-such-state");
         assert!(message.contains("run this command on one of them"), "{message}");
     }
 
@@ -180,7 +181,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     let time = jiff::Timestamp::from_second(at).unwrap().to_string();
     let restored = boards[0].json(&["restore", "counts", "--at", &time]);
     assert!(restored["at"].as_i64() <= Some(at), "{restored}");
-    let old = boards[0].ask(&["restore", "counts", "--at", "2000-01-01 00:00"]);
+    let old = boards[0].try_json(&["restore", "counts", "--at", "2000-01-01 00:00"]);
     assert!(old.failure(4, "no-such-state").contains("the oldest one is of"));
     let active = wait_until_protected(&boards, epoch);
     until("it was started again", || lines(active).iter().filter(|line| **line == 1).count() == 2);
@@ -191,7 +192,7 @@ fn a_service_goes_back_to_a_time_and_its_states_get_into_archives() {
     // `export` also works while the board's agent is stopped.
     let at = boards.iter().position(|board| board.home == active.home).unwrap();
     boards[at].signal(Signal::TERM);
-    boards[at].ends();
+    boards[at].wait_exit();
     assert!(exported(&boards[at]) > again);
 }
 

@@ -27,7 +27,7 @@ fn log(board: &Board) -> String {
 #[test]
 fn each_planned_move_lets_the_service_save_first() {
     let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     founder.json(&["run", &file(&founder, &saver(""))]);
     let runs_with = |wanted: &str| {
@@ -52,17 +52,17 @@ fn each_planned_move_lets_the_service_save_first() {
     assert_eq!(first, "guest", "the master's board is the last choice");
 
     guest.signal(Signal::POWER);
-    assert_eq!(guest.ends(), Some(0));
+    assert_eq!(guest.wait_exit(), Some(0));
     until("the founder has all", || log(&founder) == "+s++s+s+s+");
     // Without a standby, the service is stopped gracefully.
     founder.signal(Signal::POWER);
-    assert_eq!((founder.ends(), &*log(&founder)), (Some(0), "+s++s+s+s+s"));
+    assert_eq!((founder.wait_exit(), &*log(&founder)), (Some(0), "+s++s+s+s+s"));
 }
 
 #[test]
 fn what_a_stopped_service_has_saved_outlives_its_board() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = file(&founder, &saver(""));
     assert_eq!(founder.json(&["run", &file])["active"], "guest");
@@ -71,6 +71,6 @@ fn what_a_stopped_service_has_saved_outlives_its_board() {
     until("it has saved", || log(&guest) == "+s");
     guest.json(&["leave"]);
     // The standby takes over a moment later.
-    founder.ask(&["run", &file]);
+    founder.try_json(&["run", &file]);
     until("the founder has all", || log(&founder) == "+s+");
 }

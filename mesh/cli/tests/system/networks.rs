@@ -121,7 +121,7 @@ fn services_in_one_network_reach_each_other_also_after_a_takeover_and_others_do_
 
     // The supervisor and its containers outlive their agent.
     site.boards[0].signal(Signal::KILL);
-    site.boards[0].ends();
+    site.boards[0].wait_exit();
     site.lan.up(&mut site.boards[0], 0, "pi-0", "sd");
     site.poll(PHONE, &proxy("wget -qO- app"), "app");
 

@@ -13,11 +13,11 @@ use crate::harness::program::HEDGEROW;
 
 /// Checks that the mesh accepts orders from this board. The service does not exist, so nothing happens.
 fn assert_authorized(board: &Board) {
-    board.ask(&["stop", "shop"]).failure(4, "not-found");
+    board.try_json(&["stop", "shop"]).failure(4, "not-found");
 }
 
 fn assert_refused(board: &Board) {
-    let message = board.ask(&["stop", "shop"]).failure(1, "refused");
+    let message = board.try_json(&["stop", "shop"]).failure(1, "refused");
     assert!(message.contains("the operator was revoked: remove operator.key"), "{message}");
 }
 
@@ -27,7 +27,7 @@ fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let ticket = founder.json(&["ticket", "new", "--role", "operator"]);
     let mut second = Board::new(HEDGEROW);
-    second.joins(ticket["ticket"].as_str().unwrap());
+    second.join(ticket["ticket"].as_str().unwrap());
     second.up("second");
     until("both are there", || founder.status().unwrap()["up"] == 2);
     assert_authorized(&second);
@@ -36,7 +36,7 @@ fn a_revoked_operator_gives_no_orders_until_it_has_a_new_key() {
     assert_authorized(&founder);
 
     let key = Home::at(&founder.home).key(KeyFile::Operator).unwrap().public().to_string();
-    founder.ask(&["ticket", "revoke", "--operator", &key[..9]]).failure(4, "not-found");
+    founder.try_json(&["ticket", "revoke", "--operator", &key[..9]]).failure(4, "not-found");
     founder.json(&["ticket", "revoke", "--operator", &key]);
     assert_refused(&founder);
     for file in ["operator.key", "operator.credential"] {
@@ -63,7 +63,7 @@ fn any_ticket_of_a_delegate_is_enough_to_revoke_the_delegate() {
     };
     let ticket =
         Ticket::issue_as_delegate(root.public(), &delegate, certificate, request, random_seed());
-    let revoke = |ticket: &str| founder.ask(&["ticket", "revoke", "--delegate", ticket]);
+    let revoke = |ticket: &str| founder.try_json(&["ticket", "revoke", "--delegate", ticket]);
     revoke(&founder.ticket()).failure(4, "not-found");
     assert_eq!(revoke(&ticket.unwrap().to_string()).json()["object"], format!("ticket {id}"));
 }

@@ -58,7 +58,7 @@ fn boards(number: Option<u32>) -> [Board; 2] {
     let (mut founder, mut guest) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     founder.json(&["init", "home"]);
     up(&mut founder, "sensor-1", Some(61_001));
-    guest.joins(&founder.ticket());
+    guest.join(&founder.ticket());
     up(&mut guest, "sensor-2", number);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let boards = [founder, guest];
@@ -130,7 +130,7 @@ fn a_service_and_its_files_belong_to_its_user_on_each_board() {
     owned(&first);
 
     first.0.signal(Signal::KILL);
-    first.0.ends();
+    first.0.wait_exit();
     let successor = format!("sensor-{}", second.1 - 61_000);
     until("the other board has it", || active(&second.0) == *successor);
     let get = format!("GET /k/a {head}\r\n");
@@ -160,7 +160,7 @@ fn a_board_without_the_user_says_so_before_it_is_needed() {
     let file = founder.home.join("service.toml");
     fs::write(&file, "name = \"other\"\nuser = \"nobody-here\"\ncommand = [\"sleep\", \"1000\"]\n")
         .unwrap();
-    let ran = founder.ask(&["run", file.to_str().unwrap()]);
+    let ran = founder.try_json(&["run", file.to_str().unwrap()]);
     assert_eq!(ran.code, Some(1));
     assert!(ran.out.contains("no user `nobody-here`"), "{ran:?}");
 }

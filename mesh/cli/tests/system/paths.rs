@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     fn run(&self) -> Outcome {
-        self.board.ask(&["run", self.board.home.join("nosy.toml").to_str().unwrap()])
+        self.board.try_json(&["run", self.board.home.join("nosy.toml").to_str().unwrap()])
     }
 
     fn stop(&self) {
@@ -156,7 +156,7 @@ fn corrupt_all_paths(engine: &str) {
         // These commands make the board read the folder. The checkpoint fails without the marker file
         // `.hedgerow-epoch`.
         fixture.board.json(&["why", "nosy"]);
-        fixture.board.ask(&["checkpoint", "nosy"]);
+        fixture.board.try_json(&["checkpoint", "nosy"]);
         // The state folder is a mount point while it has the write log.
         if !how.starts_with("ln") && engine == "folder" {
             fixture.corrupt("state", &how);
@@ -168,7 +168,7 @@ fn corrupt_all_paths(engine: &str) {
     // The marker file names the state folder. Make the marker name the outside folder instead.
     let outside = fixture.outside.path().display();
     fixture.shell(&format!("sed -i 's| of state | of {outside} |' .hedgerow-epoch"));
-    fixture.board.ask(&["checkpoint", "nosy"]);
+    fixture.board.try_json(&["checkpoint", "nosy"]);
     fixture.stop();
     fixture.assert_untouched("a false mark");
 }
@@ -187,7 +187,7 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
 
     // The data folder of an earlier release has no `services/.marks`.
     fixture.board.signal(Signal::KILL);
-    fixture.board.ends();
+    fixture.board.wait_exit();
     fs::remove_dir_all(fixture.board.home.join("services/.marks")).unwrap();
     fixture.board.up("founder");
     until("it runs on", || fixture.row()["state"] == "running");
@@ -198,12 +198,12 @@ fn a_link_of_the_operator_is_followed_and_one_of_the_service_is_not() {
     let outside = fixture.outside.path().display().to_string();
     fixture.shell(&format!("mv deep/state deep/own; ln -s {outside} deep/state"));
     fixture.until_link_warning();
-    fixture.board.ask(&["checkpoint", "nosy"]);
+    fixture.board.try_json(&["checkpoint", "nosy"]);
     fixture.stop();
     assert_ne!(fixture.run().code, Some(0));
     fixture.until_link_warning();
     fixture.board.signal(Signal::KILL);
-    fixture.board.ends();
+    fixture.board.wait_exit();
     fixture.board.up("founder");
     until("it is known again", || !fixture.row().is_null());
     fixture.until_link_warning();

@@ -20,7 +20,7 @@ fn add_board(boards: &mut Vec<Board>, settings: &str) {
 
 fn run(board: &Board, name: &str, keys: &str) -> Outcome {
     let text = format!("name = '{name}'\ncommand = ['sleep', '1000']\n{keys}");
-    board.ask(&["run", &file(board, &text)])
+    board.try_json(&["run", &file(board, &text)])
 }
 
 /// One field of each instance.
@@ -79,15 +79,15 @@ fn refusals_change_nothing(founder: &Board) {
     let before = state();
     let full = run(founder, "big", "reserve = { memory = '3 GiB' }").failure(1, "no-room");
     assert!(full.contains("it needs 3072 MiB"), "{full}");
-    let many = founder.ask(&["scale", "web", "64"]).failure(1, "no-room");
+    let many = founder.try_json(&["scale", "web", "64"]).failure(1, "no-room");
     assert!(many.contains("of its 64 instances fit"), "{many}");
     for count in ["0", "65"] {
-        let range = founder.ask(&["scale", "web", count]).failure(2, "usage");
+        let range = founder.try_json(&["scale", "web", count]).failure(2, "usage");
         assert!(range.contains(&format!("1 to 64 instances, not {count}")), "{range}");
     }
     run(founder, "web.1", "state = 'data'").failure(1, "name-taken");
-    founder.ask(&["scale", "nothing", "2"]).failure(4, "not-found");
-    founder.ask(&["failover", "web", "--to", "pi-9"]).failure(4, "not-found");
+    founder.try_json(&["scale", "nothing", "2"]).failure(4, "not-found");
+    founder.try_json(&["failover", "web", "--to", "pi-9"]).failure(4, "not-found");
     assert_eq!(state(), before);
 }
 
@@ -111,7 +111,7 @@ fn rebalances(founder: &Board) {
 fn updates(founder: &Board) {
     let before = founder.ps();
     let bad = format!("name = 'web'\ncommand = ['false']\nreplicas = 2\n{RESERVE}");
-    let halted = founder.ask(&["run", &file(founder, &bad)]).failure(1, "not-running");
+    let halted = founder.try_json(&["run", &file(founder, &bad)]).failure(1, "not-running");
     assert!(
         halted.contains("has halted") && halted.contains("web.1 still runs the old"),
         "{halted}"

@@ -106,10 +106,10 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     until("it sleeps", || pi.events().contains("pi-3 sleeps: it ran no instance for 3 s"));
     assert_eq!(state(pi, "pi-3"), "asleep");
     assert!(pi.text(&["why", "pi-3"]).prose().contains("% CPU"));
-    let refusal = pi.ask(&["power", "pi-1", "sleep"]).failure(1, "still-needed");
+    let refusal = pi.try_json(&["power", "pi-1", "sleep"]).failure(1, "still-needed");
     assert!(refusal.contains("only 2 other boards could vote"), "{refusal}");
-    assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
-    assert!(pi.ask(&["status", "pi-3"]).failure(1, "unreachable").contains("power pi-3 wake"));
+    assert!(pi.try_json(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it sleeps"));
+    assert!(pi.try_json(&["status", "pi-3"]).failure(1, "unreachable").contains("power pi-3 wake"));
     // Wait longer than the failure detection and `cycle_after` together.
     thread::sleep(Duration::from_secs(8));
     let status = pi.status().unwrap();
@@ -213,9 +213,11 @@ fn a_hook_that_hangs_or_fails_is_reported_and_another_board_cycles_a_stopped_one
     let broken = "suspend = 'exit 3'\nsleep_after = 'off'\nwake_on_lan = '02:00:00:00:00:03'";
     let boards = mesh(&lan, &[&cycler, &cycler, "", broken]);
     let pi = &boards[0];
-    assert!(pi.ask(&["power", "pi-2", "sleep"]).failure(1, "still-needed").contains("`suspend`"));
-    assert!(pi.ask(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it is up"));
-    let message = pi.ask(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
+    assert!(
+        pi.try_json(&["power", "pi-2", "sleep"]).failure(1, "still-needed").contains("`suspend`")
+    );
+    assert!(pi.try_json(&["power", "pi-3", "cycle"]).failure(1, "refused").contains("it is up"));
+    let message = pi.try_json(&["power", "pi-3", "sleep"]).failure(1, "not-carried-out");
     assert!(message.contains("the hook `suspend` has ended with exit status: 3"), "{message}");
     until("it is up again", || state(pi, "pi-3") == "up");
 
@@ -242,9 +244,9 @@ fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about
     let file = first.home.join("web.toml");
     fs::write(&file, "name = 'web'\ncommand = ['sleep', '600']").unwrap();
     first.json(&["run", file.to_str().unwrap()]);
-    let second = Board::guest(&first, "second");
+    let second = Board::joined(&first, "second");
     let mut third = Board::new(HEDGEROW);
-    third.joins(&first.ticket());
+    third.join(&first.ticket());
     third.up("third");
     until("the service is protected", || {
         second.status().unwrap()["master"]["voters_up"] == 3 && second.ps()[0]["ready"] == true
@@ -255,7 +257,7 @@ fn a_board_feeds_its_watchdog_and_gives_its_service_away_when_the_power_is_about
     assert!(!home.join("off").exists());
 
     fs::write(home.join("battery"), "").unwrap();
-    assert_eq!(first.ends(), Some(0));
+    assert_eq!(first.wait_exit(), Some(0));
     assert!(home.join("off").exists() && read("dog").ends_with(".V"));
     until("the service has moved", || second.events().contains(r#""event":"moved""#));
     assert!(!second.events().contains("taken-over"));

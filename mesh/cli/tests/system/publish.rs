@@ -38,7 +38,7 @@ fn boards() -> Vec<Board> {
     let mut boards = vec![founder];
     for number in 1..3 {
         let mut guest = Board::new(HEDGEROW);
-        guest.joins(&boards[0].ticket());
+        guest.join(&boards[0].ticket());
         up(&mut guest, number);
         boards.push(guest);
     }
@@ -82,13 +82,14 @@ fn every_board_answers_on_a_published_port_also_while_another_one_takes_over() {
 
     let other = STORE.replace("PROGRAM", "true").replace("\"store\"", "\"other\"");
     fs::write(&file, other).unwrap();
-    let refused = boards[0].ask(&["run", &file.display().to_string()]).failure(1, "port-taken");
+    let refused =
+        boards[0].try_json(&["run", &file.display().to_string()]).failure(1, "port-taken");
     assert!(refused.contains("`store` uses port 28401"), "{refused}");
 
     let active = store(&boards[0])["active"].as_str().unwrap().to_owned();
     let died: usize = active.strip_prefix("pi-").unwrap().parse().unwrap();
     boards[died].signal(Signal::KILL);
-    boards[died].ends();
+    boards[died].wait_exit();
     let others = [(died + 1) % 3, (died + 2) % 3];
     let mut broken = 0;
     until("another board has taken over", || {
@@ -173,7 +174,7 @@ fn a_board_with_two_addresses_answers_a_datagram_from_the_one_it_was_sent_to() {
     // address.
     let second = |address| ["--preset", "sd", "--announce", address];
     lan.up_with(&mut founder, 0, "founder", &second("/ip4/192.0.2.101/tcp/4711"));
-    guest.joins(&founder.ticket());
+    guest.join(&founder.ticket());
     lan.ip(1, "addr add 192.0.2.102/24 dev cable");
     lan.up_with(&mut guest, 1, "guest", &second("/ip4/192.0.2.102/tcp/4711"));
     let file = founder.home.join("echo.toml");

@@ -45,12 +45,12 @@ fn status_and_events_tell_what_is_wrong_also_after_a_kill() {
     founder.json(&["stop", "web"]);
     until("a stopped service is not wrong", || codes(&founder).is_empty());
 
-    let guest = Board::guest(&founder, "guest");
-    until("the guest is up", || founder.sees(&guest.id()) == Some("up".into()));
+    let guest = Board::joined(&founder, "guest");
+    until("the guest is up", || founder.peer_state(&guest.id()) == Some("up".into()));
     let history = founder.home.join(".hedgerow-events");
     until("that is written", || fs::read_to_string(&history).unwrap().contains("guest is up"));
     founder.signal(Signal::KILL);
-    founder.ends();
+    founder.wait_exit();
     founder.up("founder");
     let events = founder.text(&["events"]).prose();
     for message in ["web was ordered", "exit code 3", "web was stopped", "guest is up"] {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::harness::program::{HEDGEROW, hedgerow};
 
 /// A service that lists the data folder, resolves another service, and tries to make its board leave the mesh.
-const CURIOUS: &str = r#"
+const PROBES_ISOLATION: &str = r#"
 name = "curious"
 command = ["/bin/sh", "-c", """
     echo board: $(ls $BOARD)
@@ -48,7 +48,7 @@ fn a_service_can_ask_its_board_but_not_read_its_keys_nor_make_it_leave() {
     run(&founder, OTHER);
     let (home, program) = (founder.home.display(), founder.program.display());
     let env = format!("env = {{ BOARD = \"{home}\", HEDGEROW = \"{program}\" }}");
-    run(&founder, &format!("{CURIOUS}{env}\n"));
+    run(&founder, &format!("{PROBES_ISOLATION}{env}\n"));
     let log = || founder.text(&["logs", "curious"]).out;
     until("it has tried everything", || log().contains("may not make its board leave"));
     assert!(log().contains("a service may not give commands to boards"), "{}", log());

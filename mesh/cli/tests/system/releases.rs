@@ -59,7 +59,7 @@ impl Release {
         for name in names {
             let mut board = Board::at(HEDGEROW, dir.path().join(name));
             if let Some(first) = boards.first() {
-                board.joins(&first.ticket());
+                board.join(&first.ticket());
             }
             let mut up = board.up_command(name);
             up.args(["--preset", "sd"]);
@@ -112,7 +112,7 @@ fn the_mesh_keeps_everything(archive: &str) {
     let founder = &release.boards[0];
     release.wait_for_all_boards();
     assert_eq!(founder.status().unwrap()["mesh_name"], "farm");
-    Board::new(HEDGEROW).joins(&fs::read_to_string(release.dir.path().join("ticket")).unwrap());
+    Board::new(HEDGEROW).join(&fs::read_to_string(release.dir.path().join("ticket")).unwrap());
     let listed = founder.json(&["ticket", "ls"]);
     assert!(listed.as_array().unwrap().iter().all(|it| it["state"] == "valid"), "{listed}");
 

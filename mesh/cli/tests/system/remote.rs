@@ -19,7 +19,7 @@ use crate::harness::program::HEDGEROW;
 
 fn two_boards() -> (Board, Board) {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     (founder, guest)
 }
 
@@ -95,7 +95,7 @@ fn a_program_ends_with_its_command_and_with_its_operator() {
     assert!(
         String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap().contains("revoked")
     );
-    founder.ask(&["status", "guest"]).failure(1, "refused");
+    founder.try_json(&["status", "guest"]).failure(1, "refused");
     assert!(guest.log().contains("refused a remote command from founder"));
 }
 
@@ -104,7 +104,7 @@ fn the_operator_reads_status_and_logs_of_a_board_unless_that_board_forbids_it() 
     let (founder, mut guest) = two_boards();
     let restart = |guest: &mut Board, access: &str| {
         guest.signal(Signal::TERM);
-        guest.ends();
+        guest.wait_exit();
         fs::write(
             guest.home.join("hedgerow.toml"),
             format!("remote = '{access}'\nlabels.site = 'barn'"),
@@ -120,14 +120,14 @@ fn the_operator_reads_status_and_logs_of_a_board_unless_that_board_forbids_it() 
     let file = founder.home.join("talks.toml");
     let service = "name = 'talks'\ncommand = ['sh', '-c', 'echo moo; exec sleep 100']\nplace.labels.site = 'barn'";
     fs::write(&file, service).unwrap();
-    until("it runs", || founder.ask(&["run", file.to_str().unwrap()]).code == Some(0));
+    until("it runs", || founder.try_json(&["run", file.to_str().unwrap()]).code == Some(0));
     until("its output comes", || founder.text(&["logs", "talks"]).out.ends_with("moo\n"));
     assert_eq!(founder.text(&["logs", "talks", "--board", "founder"]).out, "");
-    guest.ask(&["logs", "talks", "--board", "founder"]).failure(4, "elsewhere");
+    guest.try_json(&["logs", "talks", "--board", "founder"]).failure(4, "elsewhere");
 
     restart(&mut guest, "off");
-    founder.ask(&["status", "guest"]).failure(1, "remote-off");
-    assert!(founder.ask(&["logs", "talks"]).failure(4, "elsewhere").contains("guest"));
+    founder.try_json(&["status", "guest"]).failure(1, "remote-off");
+    assert!(founder.try_json(&["logs", "talks"]).failure(4, "elsewhere").contains("guest"));
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside()
     for (name, line) in [("db", "log 0"), ("db.0", "log 0"), ("db.1", "log 1"), ("db.7", "log 0")] {
         until("the instance has its own log", || has_logged(&board, name, line));
     }
-    let _standby = Board::guest(&board, "standby");
+    let _standby = Board::joined(&board, "standby");
     until("the shard is protected", || instance(&board, "db.1")["ready"] == true);
     board.sync_standby("db.1");
     let archive = board.home.join("shard.tar");

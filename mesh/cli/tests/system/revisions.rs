@@ -24,7 +24,7 @@ secrets = {{ WORD = "{password}", FROM_FILE = {{ file = "word.txt" }} }}
 
 pub(crate) fn operator(founder: &Board, name: &str) -> Board {
     let mut board = Board::new(HEDGEROW);
-    board.joins(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
+    board.join(founder.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
     board.up(name);
     board
 }
@@ -78,7 +78,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     until("all three vote", || second.status().unwrap()["master"]["voters_up"] == 3);
     until("it is protected", || service(&founder)["ready"] == true);
     founder.signal(Signal::KILL);
-    founder.ends();
+    founder.wait_exit();
     fs::remove_dir_all(dir.path()).unwrap();
     let alive = [&second, &third];
     until_output(&alive, "moin aster poppy");
@@ -89,8 +89,12 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     let diff = third.text(&["diff", "greeter"]).out;
     assert!(diff.contains(r#"-env = { GREETING = "hello" }"#), "{diff}");
     assert!(diff.contains("+env.WORD = <hidden>"), "{diff}");
-    let all =
-        [shown, diff, third.ask(&["show", "greeter"]).out, third.text(&["history", "greeter"]).out];
+    let all = [
+        shown,
+        diff,
+        third.try_json(&["show", "greeter"]).out,
+        third.text(&["history", "greeter"]).out,
+    ];
     assert!(!["tulip", "aster", "poppy"].iter().any(|it| all.concat().contains(it)), "{all:?}");
     assert!(third.text(&["show", "greeter", "1", "--secrets"]).out.contains("tulip"));
 
@@ -103,7 +107,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
     third.json(&["rollback", "greeter"]);
     until_output(&alive, "hello tulip poppy");
     assert_eq!(history(&second, "greeter"), ["1 run false", "2 run false", "3 rollback to 1 true"]);
-    third.ask(&["rollback", "greeter", "7"]).failure(4, "no-revision");
+    third.try_json(&["rollback", "greeter", "7"]).failure(4, "no-revision");
 
     third.json(&["rm", "greeter", "--force"]);
     until("the secrets go with the service", || revisions_on(&second) + revisions_on(&third) == 0);
@@ -112,7 +116,7 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
 #[test]
 fn a_board_with_the_name_of_the_active_gets_no_revision() {
     let (founder, dir) = (Board::founder(HEDGEROW), temp_dir());
-    let twin = Board::guest(&founder, "founder");
+    let twin = Board::joined(&founder, "founder");
     until("a master is elected", || twin.status().unwrap()["master"].is_object());
     founder.json(&["drain", twin.id().as_str().unwrap()]);
     fs::create_dir_all(dir.path()).unwrap();
@@ -122,7 +126,7 @@ fn a_board_with_the_name_of_the_active_gets_no_revision() {
     fs::write(&file, text).unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
     assert_eq!((revisions_on(&founder), revisions_on(&twin)), (1, 0));
-    assert!(!founder.ask(&["show", "greeter"]).out.contains("aster"));
+    assert!(!founder.try_json(&["show", "greeter"]).out.contains("aster"));
 }
 
 #[test]
@@ -141,8 +145,8 @@ fn a_revision_of_a_revoked_operator_runs_only_if_it_is_named() {
     assert_eq!(revisions_on(&thief), 0, "the table does not name that board");
     let key = founder.json(&["history", "greeter"])[0]["operator"].clone();
     founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
-    founder.ask(&["rollback", "greeter"]).failure(1, "untrusted-revision");
-    thief.ask(&["show", "greeter", "--secrets"]).failure(1, "refused");
+    founder.try_json(&["rollback", "greeter"]).failure(1, "untrusted-revision");
+    thief.try_json(&["show", "greeter", "--secrets"]).failure(1, "refused");
     founder.json(&["rollback", "greeter", "1"]);
     until_output(&[&founder], "boo tulip poppy");
 }
@@ -211,7 +215,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     assert_eq!(command(&home, &folder, &["run"]).json()["spec"], before, "nothing restarts");
 
     let copy = home.dir.path().join("copy");
-    assert!(!home.boards[0].ask(&["show", "shop"]).out.contains("tulip"));
+    assert!(!home.boards[0].try_json(&["show", "shop"]).out.contains("tulip"));
     home.boards[0].json(&["show", "shop", "--to", copy.to_str().unwrap()]);
     assert_eq!(command(&home, &copy.join("shop"), &["diff"]).json()["diff"], "");
     // This secret value also occurs in the compose file.

@@ -49,7 +49,7 @@ fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_prog
     let Some(released) = released(RELEASE_0_1) else { return };
     let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
     let current = std::mem::replace(&mut old.program, released);
-    old.joins(&publisher.board.ticket());
+    old.join(&publisher.board.ticket());
     old.up("old");
     let canary = publisher.guest("canary");
     let sees_all = |board: &Board| board.status().is_some_and(|status| status["up"] == 3);
@@ -60,7 +60,7 @@ fn a_board_of_the_release_before_holds_no_wave_and_catches_up_with_its_next_prog
     until("it is still a member", || sees_all(&old));
 
     old.signal(Signal::TERM);
-    assert_eq!(old.ends(), Some(0));
+    assert_eq!(old.wait_exit(), Some(0));
     old.program = current;
     without_upnp(&old);
     old.up("old");
@@ -78,7 +78,7 @@ fn an_operator_pauses_and_the_signer_resumes() {
         let it = &canary.updates()["releases"][0];
         it["state"] == "paused" && it["boards"][0]["phase"] == "waiting"
     });
-    canary.ask(&["update", "pause", "app"]).failure(7, "no-operator");
+    canary.try_json(&["update", "pause", "app"]).failure(7, "no-operator");
     publisher.update(&["resume", "app"]).json();
     publisher.push_ok();
     assert_eq!(version(&canary), "1");
@@ -107,7 +107,7 @@ fn a_file_brings_a_release_to_a_board_without_a_connection() {
     .unwrap();
     without_upnp(&far);
     far.up("far");
-    let import = |file: &str| far.ask(&["update", "import", file]);
+    let import = |file: &str| far.try_json(&["update", "import", file]);
     import(&old).json();
     until("it is installed", || version(&far) == "first text");
 

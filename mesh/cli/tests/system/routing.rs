@@ -111,7 +111,7 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     up(&mut boards[0], 0);
     for number in 1..3 {
         let ticket = boards[0].operator_ticket();
-        boards[number].joins(&ticket);
+        boards[number].join(&ticket);
         up(&mut boards[number], number);
     }
     until("three boards vote", || {
@@ -132,7 +132,7 @@ fn weights_spread_the_clients_of_all_boards_and_outlive_the_master() {
     let table = boards[2].text(&["route"]).prose();
     assert!(table.contains("web.2") && table.contains("28431/tcp"), "{table}");
 
-    let refused = |args: &[&str], exit, code| boards[0].ask(args).failure(exit, code);
+    let refused = |args: &[&str], exit, code| boards[0].try_json(args).failure(exit, code);
     assert!(refused(&["route", "web", "web.3=1"], 1, "refused").contains("no instance `web.3`"));
     assert!(
         refused(&["route", "web", "web=0", "web.1=0", "web.2=0"], 1, "refused").contains("stop")

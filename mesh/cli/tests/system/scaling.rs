@@ -177,7 +177,7 @@ fn a_full_disk_adds_a_shard_and_its_standby_with_two_one_and_no_free_boards() {
     boards[0].json(&["init", "home"]);
     up(&mut boards[0], 0);
     for number in 1..5 {
-        boards[number].joins(&boards[0].ticket());
+        boards[number].join(&boards[0].ticket());
         up(&mut boards[number], number as u8);
     }
     until("all are up", || {
@@ -229,7 +229,7 @@ fn a_shard_hands_all_keys_over_although_the_master_dies() {
     for key in &keys {
         until("the key is kept", || !ask(0, 28472, key).is_empty());
     }
-    let refused = |args: &[&str], exit, code| boards[0].ask(args).failure(exit, code);
+    let refused = |args: &[&str], exit, code| boards[0].try_json(args).failure(exit, code);
     refused(&["scale", "keys", "--policy", "No Name"], 2, "usage");
     refused(&["scale", "keys.1", "--policy", "reactive"], 1, "refused");
     boards[0].json(&["scale", "keys", "--policy", "reactive"]);

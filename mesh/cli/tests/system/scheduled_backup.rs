@@ -30,7 +30,7 @@ place = { constraints = ["node.hostname == barn"] }
 #[test]
 fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     let (founder, temp) = (Board::founder(HEDGEROW), temp_dir());
-    let barn = Board::guest(&founder, "barn");
+    let barn = Board::joined(&founder, "barn");
     until("a master is elected", || {
         founder.status().is_some_and(|it| it["master"].is_object() && it["up"] == 2)
     });
@@ -44,12 +44,12 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     }
     founder.json(&["run", &path("notes.toml")]);
     let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
-    let message = barn.ask(&["backup", &dir, &passphrase]).failure(7, "no-operator");
+    let message = barn.try_json(&["backup", &dir, &passphrase]).failure(7, "no-operator");
     assert!(
         message.contains("backup --keys") && !temp.path().join("backups").exists(),
         "{message}"
     );
-    let message = barn.ask(&["join", &founder.operator_ticket()]).failure(7, "locked");
+    let message = barn.try_json(&["join", &founder.operator_ticket()]).failure(7, "locked");
     assert!(message.contains("copy operator.key"), "{message}");
     let schedule =
         ["backup", &dir, &passphrase, "--schedule=0 3 * * *", "--board=barn", "--keep-last=2"];
@@ -60,14 +60,14 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     );
     assert!(!founder.text(&["show", "backup"]).out.contains("sesame"));
 
-    founder.ask(&["restore", "--from", &dir, "--at=yesterday"]).failure(2, "usage");
-    let misspelt = founder.ask(&["restore", "--from", &dir, &passphrase, "Notes"]);
+    founder.try_json(&["restore", "--from", &dir, "--at=yesterday"]).failure(2, "usage");
+    let misspelt = founder.try_json(&["restore", "--from", &dir, &passphrase, "Notes"]);
     assert!(misspelt.failure(4, "no-such-backup").contains("only notes"));
     founder.json(&["rm", "notes"]);
     founder.json(&["restore", "--from", &dir, &passphrase]);
     assert!(founder.text(&["show", "notes", "--secrets"]).out.contains("tulip"));
 
-    founder.ask(&["run", &path("impostor.toml")]).failure(1, "job-failed");
+    founder.try_json(&["run", &path("impostor.toml")]).failure(1, "job-failed");
     let message = founder.text(&["logs", "impostor"]).prose();
     assert!(
         message.contains("a service may not give commands") && !message.contains("has 1 service"),
@@ -76,7 +76,7 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
     founder.json(&["rm", "impostor"]);
 
     fs::write(path("passphrase"), "typo").unwrap();
-    founder.ask(&schedule).failure(1, "job-failed");
+    founder.try_json(&schedule).failure(1, "job-failed");
     assert!(
         founder.text(&["show", "backup", "--secrets"]).out.contains("sesame"),
         "it works as before"
@@ -84,14 +84,14 @@ fn a_board_without_a_key_makes_backups_and_notices_a_missing_disk() {
 
     fs::write(path("passphrase"), "open sesame").unwrap();
     fs::rename(&dir, path("unmounted")).unwrap();
-    founder.ask(&schedule).failure(1, "job-failed");
+    founder.try_json(&schedule).failure(1, "job-failed");
     assert!(!temp.path().join("backups").exists());
 }
 
 #[test]
 fn the_job_of_a_dead_board_is_replaced() {
     let (founder, temp) = (Board::founder(HEDGEROW), temp_dir());
-    let mut barn = Board::guest(&founder, "barn");
+    let mut barn = Board::joined(&founder, "barn");
     until("a master is elected", || founder.status().is_some_and(|it| it["master"].is_object()));
     fs::create_dir_all(temp.path()).unwrap();
     let path = |name: &str| temp.path().join(name).to_str().unwrap().to_owned();
@@ -103,15 +103,15 @@ fn the_job_of_a_dead_board_is_replaced() {
     fs::write(path("passphrase"), "open sesame").unwrap();
     let (dir, passphrase) = (path("backups"), format!("--passphrase-file={}", path("passphrase")));
     let schedule = |more: &str| {
-        founder.ask(&["backup", &dir, "notes", &passphrase, "--schedule=0 3 * * *", more])
+        founder.try_json(&["backup", &dir, "notes", &passphrase, "--schedule=0 3 * * *", more])
     };
     schedule("--board=barn").json();
 
     let dead = barn.id();
     barn.signal(Signal::KILL);
-    barn.ends();
-    until("barn is down", || founder.sees(&dead).is_some_and(|it| it == "down"));
-    let message = founder.ask(&["forget", "barn"]).failure(1, "still-needed");
+    barn.wait_exit();
+    until("barn is down", || founder.peer_state(&dead).is_some_and(|it| it == "down"));
+    let message = founder.try_json(&["forget", "barn"]).failure(1, "still-needed");
     assert!(message.contains("--schedule") && message.contains("rm pinned --force"), "{message}");
     assert!(!message.contains("recover backup"), "{message}");
 
@@ -123,7 +123,7 @@ fn the_job_of_a_dead_board_is_replaced() {
     assert_eq!(job["job"]["last"]["outcome"], "succeeded");
 
     founder.json(&["rm", "pinned", "--force"]);
-    let _successor = Board::guest(&founder, "barn");
+    let _successor = Board::joined(&founder, "barn");
     let message = founder.text(&["forget", "barn"]).prose();
     assert!(message.starts_with("The new barn stays. The old barn ("), "{message}");
 }

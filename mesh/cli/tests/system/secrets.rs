@@ -19,7 +19,7 @@ secrets = { PASSWORD = { file = "password.txt" } }
 
 fn joined(founder: &Board, name: &str, role: &str) -> Board {
     let mut board = Board::new(HEDGEROW);
-    board.joins(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
+    board.join(founder.json(&["ticket", "new", "--role", role])["ticket"].as_str().unwrap());
     board.up(name);
     board
 }
@@ -38,7 +38,7 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
     let file = dir.path().join("vault.toml");
     fs::write(&file, VAULT).unwrap();
     let run = ["run", file.to_str().unwrap()];
-    assert!(laptop.ask(&run).err.contains("the secret PASSWORD"));
+    assert!(laptop.try_json(&run).err.contains("the secret PASSWORD"));
     // As an editor on Windows saves it.
     fs::write(dir.path().join("password.txt"), format!("\u{feff}{PASSWORD}\r\n")).unwrap();
     laptop.json(&run);
@@ -47,12 +47,12 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
     assert_eq!(service(&founder)["starts"], 1, "the same file changes nothing");
 
     laptop.json(&["leave"]);
-    laptop.ends();
+    laptop.wait_exit();
     founder.signal(Signal::KILL);
-    founder.ends();
+    founder.wait_exit();
     founder.up("founder");
     let late = joined(&founder, "late", "member");
-    until("it has moved", || founder.ask(&["failover", "vault"]).code == Some(0));
+    until("it has moved", || founder.try_json(&["failover", "vault"]).code == Some(0));
     until("the service has its password there", || has_password(&late));
 
     for board in [&founder, &late] {
@@ -60,7 +60,7 @@ fn a_board_that_joins_later_gets_the_secret_without_the_ordering_board() {
             Command::new("grep").args(["-rlF", PASSWORD]).arg(&board.home).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&found.stdout), "");
         let commands = [&["status"][..], &["why", "vault"], &["events"], &["logs", "vault"]];
-        let shown = commands.map(|args| board.ask(args).out).concat() + &board.log();
+        let shown = commands.map(|args| board.try_json(args).out).concat() + &board.log();
         assert!(!shown.contains(PASSWORD), "{shown}");
     }
 }

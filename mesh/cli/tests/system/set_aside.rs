@@ -73,7 +73,7 @@ impl Site {
     /// Gives an order about the service as soon as its standby is ready for it.
     fn order(&self, args: &[&str]) {
         until(&format!("{args:?} is accepted"), || {
-            let outcome = self.boards[0].ask(args);
+            let outcome = self.boards[0].try_json(args);
             assert!(outcome.code == Some(0) || outcome.err.contains("not-ready"), "{outcome:?}");
             outcome.code == Some(0)
         });
@@ -144,7 +144,7 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
     assert_eq!(set_aside(&board, None), "one\ntwo\nthree\n");
     assert!(board.text(&["status"]).prose().contains("data is set aside"));
 
-    board.ask(&["prune"]).failure(2, "not-confirmed");
+    board.try_json(&["prune"]).failure(2, "not-confirmed");
     assert!(finish(board.command(&["prune"]), "n\n").out.contains("set-aside/notes."));
     board.json(&["prune", "--yes", "--older-than", "1h"]);
     board.json(&["prune", "--yes", "another"]);

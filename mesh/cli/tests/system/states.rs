@@ -61,7 +61,7 @@ async fn download(mut reader: StateReader, ordinal: u16) -> InitialState {
 fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_stop() {
     let (founder, on_guest) =
         (Board::founder(HEDGEROW), ["--constraint", "node.hostname == guest"]);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     run(&founder, NOTES, &on_guest);
     for word in ["first", "second"] {
         fs::write(state(&guest, "notes", "word"), word).unwrap();
@@ -80,13 +80,13 @@ fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_
         .unwrap();
     fs::write(state(&guest, "notes", "word"), "before a reboot").unwrap();
     assert_eq!(exported_word(&founder), "before a reboot");
-    founder.ask(&["restore", "notes", "--at", "0.7"]).failure(4, "no-such-state");
+    founder.try_json(&["restore", "notes", "--at", "0.7"]).failure(4, "no-such-state");
 }
 
 #[test]
 fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies() {
     let founder = Board::founder(HEDGEROW);
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     run(&founder, NOTES, &[]);
     let notes = || founder.ps()[0].clone();
     until("it is protected", || notes()["ready"] == true);
@@ -115,7 +115,7 @@ fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies
 
     let mut cut = runtime.block_on(current(&orders, "notes"));
     guest.signal(Signal::KILL);
-    guest.ends();
+    guest.wait_exit();
     let ids: Vec<ChunkId> = cut.manifest().chunks().map(|(id, _)| id).collect();
     let error = runtime.block_on(cut.read_chunks(&ids, |_, _| Ok(()))).unwrap_err();
     assert!(error.message.contains("from guest"), "{error:?}");

@@ -127,7 +127,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
         table.contains("  shop/app ") && !table.contains("idle") && !table.contains("plain"),
         "{table}"
     );
-    board.ask(&["stats", "--no-stream", "shop/none"]).failure(4, "not-found");
+    board.try_json(&["stats", "--no-stream", "shop/none"]).failure(4, "not-found");
     assert!(has_points(&ask(&board, "/history?service=shop&container=app"), "memory"));
     for name in ["plain", "shop"] {
         board.json(&["rm", name]);
@@ -137,7 +137,7 @@ fn half_a_core_and_200_mib_are_shown_for_a_process_and_for_a_container() {
 #[test]
 fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
     let (founder, dir) = (Board::founder(HEDGEROW), temp_dir());
-    let mut guest = Board::guest(&founder, "guest");
+    let mut guest = Board::joined(&founder, "guest");
     let first = board_in(&ask(&founder, ""), "founder");
     assert!(first["values"]["cpu"].is_number() || first["stale"].is_string(), "{first}");
     let (out, home) = (dir.path().display(), guest.home.display());
@@ -173,7 +173,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
     // The new agent never sees the service run.
     founder.json(&["stop", "web"]);
     guest.signal(Signal::TERM);
-    guest.ends();
+    guest.wait_exit();
     guest.up("guest");
     for seconds in [600, 3600, 604_800] {
         until("the history is there", || {
@@ -188,7 +188,7 @@ fn the_metrics_of_a_board_outlive_its_restart_and_its_death() {
 
     until("its values are fresh", || board_in(&ask(&founder, ""), "guest")["stale"].is_null());
     guest.signal(Signal::KILL);
-    guest.ends();
+    guest.wait_exit();
     until("they are stale", || board_in(&ask(&founder, ""), "guest")["stale"].is_string());
     assert!(board_in(&ask(&founder, ""), "guest")["values"]["memory"].is_number());
     assert_eq!(ask(&founder, "/history?service=web")["silent"][0], "guest");
@@ -202,9 +202,9 @@ fn missing_metrics_of_a_0_3_board_are_explained() {
     let Some(program) = released(RELEASE_0_3) else { return };
     let (founder, mut old) = (Board::founder(HEDGEROW), Board::new(HEDGEROW));
     old.program = program;
-    old.joins(&founder.ticket());
+    old.join(&founder.ticket());
     old.up("old");
-    until("it is up", || founder.sees(&old.id()) == Some("up".into()));
+    until("it is up", || founder.peer_state(&old.id()) == Some("up".into()));
     until("the reason is told", || {
         board_in(&ask(&founder, ""), "old")["stale"].as_str().unwrap().contains("release 0.3.0")
     });

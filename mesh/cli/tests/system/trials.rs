@@ -24,9 +24,10 @@ update = "move"
 #[test]
 fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
     let founder = Board::founder(HEDGEROW);
-    let guest = Board::guest(&founder, "guest");
+    let guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
-    let run = |name, line, keys| founder.ask(&["run", &file(&founder, &version(name, line, keys))]);
+    let run =
+        |name, line, keys| founder.try_json(&["run", &file(&founder, &version(name, line, keys))]);
     let state = || {
         let active = if service(&founder)["active"] == "guest" { &guest } else { &founder };
         active.home.join("services/diary/state")

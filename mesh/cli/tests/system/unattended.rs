@@ -47,18 +47,18 @@ fn a_waiting_agent_starts_the_board_after_init_and_tells_systemd() {
         let message = message();
         message.contains("READY=1") && message.contains("STATUS=there is no board in")
     });
-    let refused = board.ask(&["init", "home", "--name", "x"]).failure(2, "without-up");
+    let refused = board.try_json(&["init", "home", "--name", "x"]).failure(2, "without-up");
     assert!(refused.contains("an agent waits for this board"), "{refused}");
     // `--up` changes nothing here: the waiting agent has started the board when `init` returns, so the next command
     // finds the board.
-    board.ask(&["init", "home", "--up"]).json();
+    board.try_json(&["init", "home", "--up"]).json();
     assert!(board.ticket().starts_with("hedge1"));
     until("it goes on telling how it is", || {
         let message = message();
         message.contains("WATCHDOG=1") && message.contains("barn in the mesh home")
     });
     board.signal(Signal::TERM);
-    assert_eq!(board.ends(), Some(0));
+    assert_eq!(board.wait_exit(), Some(0));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_board_joins_with_a_ticket_file_as_people_save_it() {
     until("both see both up", || [&founder, &guest].iter().all(|b| up(b) == Some(2.into())));
     until("the file is removed", || !file.exists());
 
-    guest.ask(&["leave"]).json();
+    guest.try_json(&["leave"]).json();
     until("it waits again", || logged(&log, "has left its mesh. To come back"));
     fs::write(&file, founder.ticket()).unwrap();
     until("it is back", || up(&guest) == Some(2.into()) && !file.exists());
@@ -92,7 +92,7 @@ fn a_board_that_nobody_lets_in_takes_the_next_ticket() {
     let mut guest = Board::new(HEDGEROW);
     let (file, log) = start_waiting(&mut guest, "guest");
     let revoked = founder.ticket();
-    founder.ask(&["ticket", "revoke", &revoked]).json();
+    founder.try_json(&["ticket", "revoke", &revoked]).json();
     fs::write(&file, revoked).unwrap();
     until("the founder refuses it", || logged(&log, "revoked"));
     assert!(file.exists(), "it is not in the mesh");

@@ -57,7 +57,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     let file = boards[first].home.join("idle.toml");
     fs::write(&file, NEEDS_WIRE_VERSION_2).unwrap();
     let run = ["run", file.to_str().unwrap()];
-    let refused = boards[first].ask(&run).failure(1, "update-first");
+    let refused = boards[first].try_json(&run).failure(1, "update-first");
     assert!(refused.contains("restart `hedgerow up`"), "{refused}");
     restart(&mut boards, first);
     let now = (wait_until_protected(&boards), writers.service_started());
@@ -84,7 +84,7 @@ fn three_boards_of_0_1_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
     writers.until_progress();
 
     let third = 3 - first - second;
-    let refused = boards[first].ask(&run).failure(1, "update-first");
+    let refused = boards[first].try_json(&run).failure(1, "update-first");
     assert!(refused.contains(&format!("update Hedgerow on {} first", name(third))), "{refused}");
     restart(&mut boards, third);
     wait_until_protected(&boards);
@@ -173,7 +173,7 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     old.program = released;
     old.json(&["init", "home"]);
     start(&mut old, 0);
-    new.joins(old.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
+    new.join(old.json(&["ticket", "new", "--role", "operator"])["ticket"].as_str().unwrap());
     start(&mut new, 1);
     until("both are up", || {
         new.status().is_some_and(|it| it["up"] == 2 && !it["master"].is_null())
@@ -185,7 +185,7 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     let keys = "mem_reservation: 32m, stop_grace_period: 1ms, deploy: { replicas: 3, placement: { constraints: [node.hostname == far] } }";
     fs::write(&compose, format!("name: app\nservices: {{ app: {{ image: ./app.tar, {keys} }} }}"))
         .unwrap();
-    let ran = new.ask(&["run", &compose]);
+    let ran = new.try_json(&["run", &compose]);
     assert!(
         ran.json()["state"] == "running" && ran.err.contains("boards of an older release"),
         "{ran:?}"
@@ -194,19 +194,24 @@ fn beside_a_board_of_0_3_old_files_run_as_before_and_placement_must_wait() {
     assert_eq!(new.ps().as_array().unwrap().len(), 1);
 
     let run = |keys: &str| {
-        new.ask(&["run", &file(&new, &format!("name = 'a'\ncommand = ['sleep', '1000']\n{keys}"))])
+        new.try_json(&[
+            "run",
+            &file(&new, &format!("name = 'a'\ncommand = ['sleep', '1000']\n{keys}")),
+        ])
     };
     for keys in ["replicas = 2", "everywhere = true\nplace.constraints = ['node.id != a']"] {
         run(keys).failure(1, "update-first");
     }
     run("replicas = 1").json();
     for args in [&["scale", "a", "2"][..], &["failover", "a", "--to", "pi-0"], &["rebalance"]] {
-        let refused = new.ask(args).failure(1, "update-first");
+        let refused = new.try_json(args).failure(1, "update-first");
         assert!(refused.contains("pi-0"), "{refused}");
     }
     old.program = current_program().into();
     assert!(
-        old.ask(&["scale", "a=2"]).failure(1, "update-first").contains("restart `hedgerow up`")
+        old.try_json(&["scale", "a=2"])
+            .failure(1, "update-first")
+            .contains("restart `hedgerow up`")
     );
     for name in ["a", "app"] {
         new.json(&["rm", name]);
@@ -265,7 +270,7 @@ fn mesh(programs: [&Path; 3], service: &str) -> Vec<Board> {
         match boards.first() {
             None => drop(board.json(&["init", "home"])),
             Some(founder) => {
-                board.joins(&founder.ticket());
+                board.join(&founder.ticket());
                 for file in ["operator.key", "operator.credential"] {
                     fs::copy(founder.home.join(file), board.home.join(file)).unwrap();
                 }
@@ -304,14 +309,14 @@ fn start(board: &mut Board, at: usize) {
 
 fn restart(boards: &mut [Board], at: usize) {
     boards[at].signal(Signal::TERM);
-    assert_eq!(boards[at].ends(), Some(0), "{}", boards[at].log());
+    assert_eq!(boards[at].wait_exit(), Some(0), "{}", boards[at].log());
     start(&mut boards[at], at);
 }
 
 /// Kills the daemon, the shims and their services.
 fn crash(board: &mut Board) {
     board.signal(Signal::KILL);
-    board.ends();
+    board.wait_exit();
     until("the services are gone", || {
         let shims = shims(&board.home);
         for shim in &shims {

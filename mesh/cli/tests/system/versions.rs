@@ -69,7 +69,7 @@ fn a_running_container_is_stopped_only_for_a_version_that_can_start() {
         );
         let file = folder.join("compose.yaml");
         fs::write(&file, text).unwrap();
-        founder.ask(&[&["run", file.to_str().unwrap()], options].concat())
+        founder.try_json(&[&["run", file.to_str().unwrap()], options].concat())
     };
     let log = |board: usize| {
         let file = boards[board].home.join("services/app/volumes/data/log");
@@ -103,7 +103,10 @@ fn a_new_fixed_port_is_refused_only_if_another_program_has_it() {
     let founder = &mesh_of(1)[0];
     let run = |keys: &str| {
         let command = r#"["busybox", "httpd", "-f", "-p", "8080"]"#;
-        founder.ask(&["run", &file(founder, &format!("name = 'web'\ncommand = {command}\n{keys}"))])
+        founder.try_json(&[
+            "run",
+            &file(founder, &format!("name = 'web'\ncommand = {command}\n{keys}")),
+        ])
     };
     run("").json();
     until("it listens", || TcpStream::connect("127.0.0.1:8080").is_ok());

@@ -104,7 +104,7 @@ fn a_token_ends_with_its_streams_and_is_hidden_from_services() {
     let (board, api) = founder("");
     let brief = api.with(&token(&board, &["--valid-for", "1s"]));
     let page = api.with(&token(&board, &["--name", "page"]));
-    board.ask(&["token", "new", "--name", "page"]).failure(1, "name-taken");
+    board.try_json(&["token", "new", "--name", "page"]).failure(1, "name-taken");
     let folder = board.home.join(".hedgerow-api/tokens");
     assert_eq!(mode(&folder), 0o700);
     for path in fs::read_dir(&folder).unwrap().map(|it| it.unwrap().path()) {
@@ -120,7 +120,7 @@ fn a_token_ends_with_its_streams_and_is_hidden_from_services() {
     assert_eq!(page.get("/v1/status").refusal(), "401 bad-token");
     stream.until("error", |it| it["code"] == "bad-token");
     assert_eq!(stream.event(), None);
-    board.ask(&["token", "rm", "page"]).failure(4, "not-found");
+    board.try_json(&["token", "rm", "page"]).failure(4, "not-found");
     until("the token expires", || brief.get("/v1/status").status == 401);
 
     until_master(&board);
@@ -228,7 +228,7 @@ fn beyond_loopback_it_has_a_certificate_that_stays() {
     assert_eq!(mode(&board.home.join(".hedgerow-api/key.pem")), 0o600);
     let restart = |board: &mut Board, address| {
         board.signal(Signal::KILL);
-        board.ends();
+        board.wait_exit();
         up(board, address)
     };
     restart(&mut board, "0.0.0.0:4712");
@@ -310,7 +310,7 @@ fn the_stream_and_the_metrics_show_the_death_of_a_board() {
     boards[1].signal(Signal::KILL);
     stream.until("error", |it| it["code"] == "no-daemon");
     assert_eq!(other.get("/healthz").refusal(), "503 no-answer");
-    boards[1].ends();
+    boards[1].wait_exit();
     boards[1].up("pi-1");
     stream.until("status", |it| it["name"] == "pi-1");
 }

@@ -83,7 +83,7 @@ fn the_api_covers_the_lifecycle_of_a_service() {
     assert_eq!(post("rollback", NONE)["revision"], 1);
 
     let (ticket, mut guest) = (api.ok("POST /v1/tickets", NONE), Board::new(HEDGEROW));
-    guest.joins(ticket["ticket"].as_str().unwrap());
+    guest.join(ticket["ticket"].as_str().unwrap());
     guest.up("guest");
     until("it is protected", || state()["ready"] == true);
     api.ok("POST /v1/revocations", json!({"ticket": ticket["id"]}));
@@ -197,7 +197,7 @@ fn a_board_starts_although_the_api_of_its_settings_cannot() {
         board.up("founder");
         assert!(board.log().contains(text), "{}", board.log());
         board.signal(Signal::TERM);
-        board.ends();
+        board.wait_exit();
     }
 }
 

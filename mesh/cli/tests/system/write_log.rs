@@ -79,7 +79,7 @@ impl Cluster {
     fn cut_power(&mut self, number: usize) {
         let all = self.processes(number);
         self.boards[number].signal(Signal::KILL);
-        self.boards[number].ends();
+        self.boards[number].wait_exit();
         until("no process of the board is left", || !all.iter().any(|id| is_alive(*id)));
     }
 

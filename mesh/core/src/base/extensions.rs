@@ -1,4 +1,4 @@
-//! Tagged extensions: how specifications, orders and tables gain fields from wire version 5 on.
+//! Tagged extensions: how specifications, orders and placement tables gain fields from wire version 5 on.
 //!
 //! A board keeps the bytes of an extension that it does not know, so hashes and signatures stay valid when the board
 //! encodes the value again. An empty list is not written. See docs/design/architecture.md, "Extending a format".

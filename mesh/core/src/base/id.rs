@@ -25,7 +25,7 @@ pub type NodeId = PublicKey;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MeshId(pub [u8; 32]);
 
-/// A cell of a mesh, with its own voters, table and terms. 0 by default.
+/// A cell of a mesh, with its own voters, placement table and terms. 0 by default.
 #[derive(
     Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug,
 )]

@@ -469,7 +469,7 @@ pub enum Event {
         /// Why.
         why: String,
     },
-    /// The table that this master proposed was chosen.
+    /// The placement table that this master proposed was chosen.
     TableChosen {
         /// The term of the master.
         term: u64,

@@ -43,8 +43,8 @@ pub const MAGIC: &[u8; 8] = b"hedgejr1";
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
 /// A journal below this size is not compacted, bytes.
 pub const COMPACT_BYTES_MIN: u64 = 64 * 1024;
-/// The most orders that are kept although no row refers to them yet. A table that refers to them may still be in
-/// transit.
+/// The most orders that are kept although no row refers to them yet. A placement table that refers to them may still be
+/// in transit.
 pub const SPECS_UNNAMED_MAX: usize = ORDERS_OPEN_MAX;
 
 const HEAD_BYTES: usize = 12;

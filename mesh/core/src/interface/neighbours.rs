@@ -7,7 +7,7 @@ use crate::base::id::NodeId;
 use crate::service::networks::Member;
 use crate::service::routing::Weighing;
 
-/// An instance that has networks. All of this comes from signed orders, and from the table.
+/// An instance that has networks. All of this comes from signed orders, and from the placement table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Neighbour {

@@ -99,7 +99,7 @@ pub enum ViewReason {
     },
     /// All other members are down or left.
     AllGone,
-    /// A member announces a table that the voters have not signed.
+    /// A member announces a placement table that the voters have not signed.
     Doubts(String),
 }
 

@@ -11,8 +11,8 @@ use crate::service::scaling::PolicyName;
 use crate::state::scales::Why;
 use crate::trust::record::Name;
 
-/// An update for the autoscaler. The reply `Done` only means that the node has accepted the update. The table shows the
-/// result.
+/// An update for the autoscaler. The reply `Done` only means that the node has accepted the update. The placement table
+/// shows the result.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Provision {
     /// On the master: this policy proposes something.

@@ -19,7 +19,7 @@ use crate::service::order::Update;
 pub use crate::service::routing::Http;
 use crate::trust::record::Class;
 
-/// The epoch in the views of services that run on every board. No row of the table has it.
+/// The epoch in the views of services that run on every board. No row of the placement table has it.
 pub const NO_EPOCH: u64 = 0;
 
 /// One of a fixed list of short texts. It is an alias, because serde would borrow a plain `&str`.

@@ -6,7 +6,7 @@ use crate::state::table::Row;
 use crate::wire::{WIRE_PLACES, WIRE_POWER, WIRE_ROUTES, WIRE_SCALES, WIRE_VERSION_MIN};
 
 impl Node {
-    /// The wire version that a board must speak to read the table and all of its specifications.
+    /// The wire version that a board must speak to read the placement table and all of its specifications.
     pub(super) fn wire_in_use(&self) -> u16 {
         let Some(newest) = self.directory.newest() else { return WIRE_VERSION_MIN };
         let table = &newest.table;

@@ -55,7 +55,7 @@ pub(super) struct Departure {
     is_answered: bool,
 }
 
-/// A row that names this board, and its revision.
+/// A placement table row that names this board, and its revision.
 type Role = (Instance, u64);
 
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use crate::wire::failover::{AskMoves, Moves};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The master is asked again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a master caches its plan for an unchanged table.
+/// How long a master caches its plan for an unchanged placement table.
 const PLAN_CACHE_TIME: Duration = Duration::from_secs(2);
 /// The most requests of operators that can be pending at the same time.
 const OPEN_MAX: usize = 16;

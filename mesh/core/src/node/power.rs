@@ -1,5 +1,5 @@
 //! Power management on this board: the board announces its abilities and when it is idle, and runs the hooks that the
-//! table assigns to it.
+//! placement table assigns to it.
 //!
 //! ```text
 //! the table says `suspending` ─▶ the record says `asleep` ─▶ the hook runs ─▶ the clock jumps ─▶ a new record, new links

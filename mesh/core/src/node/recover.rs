@@ -74,7 +74,7 @@ impl Node {
         let offered = config.ticket.as_ref().map(|ticket| Enrollment::by_ticket(ticket, &id));
         // By giving a member another ticket, an operator declares the boards of that ticket trustworthy. So a board
         // that was away for too long can follow the mesh again (rule `signed-tables`).
-        let ticket = |belonging: &Enrollment| belonging.credential.ticket.digest();
+        let ticket = |enrollment: &Enrollment| enrollment.credential.ticket.digest();
         let (mut voters, mut members) = (durable.voters, Members::default());
         let joined_with = durable.belonging.as_ref().map(ticket);
         if let Some(new) = offered.as_ref().map(ticket).filter(|new| Some(*new) != joined_with) {
@@ -90,16 +90,16 @@ impl Node {
                 && (admission.is_some() || is_founders(known))
                 && admission::came_in_time(&id, &known.credential, admission, &members, u64::MAX)
         });
-        let belonging = belonging_of(durable.belonging, offered, keeps_credential, durable.left)?;
+        let enrollment = enrollment_of(durable.belonging, offered, keeps_credential, durable.left)?;
         let (membership, preset) = (Membership::new(config.membership, now), config.preset);
         let authority = Authority::new(config.preset, durable.voter, durable.table, now);
         let admission = durable.admission.filter(|signed| {
-            signed.peek().is_ok_and(|a| a.ticket == belonging.credential.ticket.digest())
+            signed.peek().is_ok_and(|a| a.ticket == enrollment.credential.ticket.digest())
         });
         let mut node = Self {
             is_revoked: false,
-            was_admitted: is_founders(&belonging) || admission.is_some(),
-            me: OwnIdentity::new(config, belonging, admission, durable.incarnation),
+            was_admitted: is_founders(&enrollment) || admission.is_some(),
+            me: OwnIdentity::new(config, enrollment, admission, durable.incarnation),
             changed_ticket: None,
             started_at: now,
             phase: Phase::Fresh,
@@ -249,7 +249,7 @@ impl Node {
 }
 
 /// The mesh of a board: the one of its journal, or the one of the ticket that it was given.
-fn belonging_of(
+fn enrollment_of(
     known: Option<Enrollment>,
     offered: Option<Enrollment>,
     keeps_credential: bool,
@@ -270,11 +270,11 @@ fn belonging_of(
 }
 
 /// Whether this credential founded the mesh: its ticket names no boards to contact.
-fn is_founders(belonging: &Enrollment) -> bool {
-    belonging.credential.ticket.peek().is_ok_and(|body| body.bootstrap.is_empty())
+fn is_founders(enrollment: &Enrollment) -> bool {
+    enrollment.credential.ticket.peek().is_ok_and(|body| body.bootstrap.is_empty())
 }
 
-/// The oldest table version that this board accepts. The board has already acted on this version.
+/// The oldest placement table version that this board accepts. The board has already acted on this version.
 ///
 /// The last `LastTableActedOn` record may be lost in a power cut. But a sole voter commits a table by storing it, and
 /// announces the table only afterwards. So the stored table of a sole voter counts as well.

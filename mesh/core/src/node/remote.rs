@@ -64,7 +64,8 @@ impl Node {
         (is_allowed || self.is_reader(from, task)).then_some(()).ok_or(RequestError::NotForMembers)
     }
 
-    /// The order that the table names for a service, and the key for its secrets. None: this board lacks the order or its key.
+    /// The order that the placement table names for a service, and the key for its secrets. None: this board lacks the
+    /// order or its key.
     pub fn readable_order(&self, service: &str) -> Option<(&SignedOrder, Option<&SecretsKey>)> {
         let row = self.directory.newest()?.table.rows_of(service).first()?;
         let key = match &self.specs.get(&row.spec)?.later.secrets {

@@ -58,7 +58,7 @@ impl Node {
         self.receivers.poll_at.map(|at| Timeout { at, reason: "retirement" })
     }
 
-    /// Starts or stops the polling after a change of the table.
+    /// Starts or stops the polling after a change of the placement table.
     pub(super) fn follow_retirements(&mut self, now: Time) {
         let mut records = self.directory.newest().into_iter().flat_map(|it| &it.table.scales);
         let next = self.receivers.poll_at.unwrap_or(now + POLL_INTERVAL);

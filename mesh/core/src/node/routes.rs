@@ -77,10 +77,10 @@ impl Node {
             let open = reach.published.iter().filter(|_| offer.bindings.is_empty());
             let open =
                 open.map(|Publish { name, port }| (name, *port, self.open_scope(instance, name)));
-            let bound = offer.bindings.iter().filter_map(|binding| {
+            let bound_ports = offer.bindings.iter().filter_map(|binding| {
                 Some((&binding.name, binding.port, self.scope(instance, binding)?))
             });
-            for (name, port, scope) in open.chain(bound) {
+            for (name, port, scope) in open.chain(bound_ports) {
                 let target = self.running(instance).and_then(|serving| {
                     match serving.endpoints.iter().find(|endpoint| endpoint.name == *name) {
                         Some(endpoint) => self.target(serving, endpoint),

@@ -89,7 +89,7 @@ impl Node {
     }
 }
 
-/// The first ordinal that is missing below the last row.
+/// The first ordinal that is missing below the last row of the placement table.
 fn gap(live: &[&Row]) -> Option<u16> {
     (0..).zip(live).find(|(ordinal, row)| row.ordinal != *ordinal).map(|(ordinal, _)| ordinal)
 }

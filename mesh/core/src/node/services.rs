@@ -26,7 +26,7 @@ const COMMITS_WAIT_SECONDS: u64 = 1;
 const EVICTION_SHOWN: Duration = Duration::from_secs(86_400);
 
 impl Node {
-    /// Every instance in the newest table. Before a master has sent one: what the journal and the store know.
+    /// Every instance in the newest placement table. Before a master has sent one: what the journal and the store know.
     pub(super) fn instances(&self, now: Time) -> Vec<InstanceView<Reason>> {
         let rows = self.rows().into_values().map(|row| self.instance_view(now, row));
         rows.chain(self.remembered_states().map(|known| self.view_of_state(known))).collect()
@@ -350,7 +350,7 @@ impl Node {
             (ServiceState::Running, _) if self.is_isolated(now, here) => ServiceReason::Isolated,
             _ if self.awaits_version(row) => ServiceReason::AwaitsVersion,
             _ if self.is_operator_revoked(row) => ServiceReason::OperatorRevoked,
-            _ => match self.standby_why(row) {
+            _ => match self.standby_reason(row) {
                 Some(why) => why,
                 None if self.evicted_recently(now, row) => ServiceReason::OlderStatesGone,
                 None => return Reason::Nothing,
@@ -393,7 +393,7 @@ impl Node {
     }
 
     /// What is wrong with the protection of an instance that runs.
-    fn standby_why(&self, row: &Row) -> Option<ServiceReason> {
+    fn standby_reason(&self, row: &Row) -> Option<ServiceReason> {
         if self.wants_no_standby(row) {
             return None;
         }
@@ -425,8 +425,8 @@ impl Node {
         if !row.ready {
             return Some(ServiceReason::StandbyFilling);
         }
-        let stretched = self.copies.source(&row.instance())?.stretched()?;
-        Some(stretched.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
+        let interval = self.copies.source(&row.instance())?.stretched()?;
+        Some(interval.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
     }
 
     /// Decrypts the secrets in the specification of a `Start` or `Check`. No effect contains them in plain text. None:
@@ -557,7 +557,7 @@ fn standby_finding(row: &Row, view: &InstanceView<Reason>, is_up: bool) -> Optio
             StandbyFinding::CarriesOn(active())
         }
         (true, None) => StandbyFinding::Holds,
-        (true, Some(fill)) => StandbyFinding::Replaced(fill.clone()),
+        (true, Some(next_standby)) => StandbyFinding::Replaced(next_standby.clone()),
         (false, _) => StandbyFinding::NotFilled,
     };
     Some(Finding::Standby(standby.clone(), finding))
@@ -589,7 +589,7 @@ mod tests {
             connect(&mut node, other, 10);
             receive(&mut node, 11, other.id(), other.hello(false).into());
         }
-        let [active, standby, fill, other] = others.map(|board| board.id());
+        let [active, standby, next_standby, other] = others.map(|board| board.id());
         let hash = node.specs.put(run(1)).unwrap();
         let sends_spec = |node: &mut Node, to: NodeId| {
             let effects = receive(node, 20, to, WantSpec { hash }.into());
@@ -597,12 +597,12 @@ mod tests {
             effects.iter().any(spec)
         };
         assert!(!sends_spec(&mut node, active), "no table names it");
-        let row = Row { spec: hash, fill: Some(fill), ..row("kv", active, Some(standby)) };
+        let row = Row { spec: hash, fill: Some(next_standby), ..row("kv", active, Some(standby)) };
         let voters = List::capped([voter.id()]);
         let mut table = Table { rows: vec![row], voters, ..Table::default() };
         table.version.number = 1;
         assert!(node.directory.put(Announcement { master: voter.id(), table }));
-        for party in [active, standby, fill, voter.id()] {
+        for party in [active, standby, next_standby, voter.id()] {
             assert!(sends_spec(&mut node, party));
         }
         assert!(!sends_spec(&mut node, other));
@@ -616,11 +616,11 @@ mod tests {
         receive(&mut node, 11, standby.id(), standby.hello(false).into());
         let env = List::capped([(Text::capped("PASSWORD"), Text::capped("tulip"))]);
         let secret = ServiceSpec { env, ..spec() }.encrypt(origin.keypair()).unwrap();
-        let mut is_ready = |spec: &ServiceSpec, able| {
+        let mut is_ready = |spec: &ServiceSpec, can_run| {
             let spec = node.specs.put(order(1, Action::Run(spec.clone().into()))).unwrap();
             node.is_ready(&Row {
                 spec,
-                able,
+                able: can_run,
                 ready: true,
                 ..row("kv", origin.id(), Some(standby.id()))
             })

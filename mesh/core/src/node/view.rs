@@ -18,7 +18,8 @@ use crate::wire::gossip::Liveness;
 use crate::wire::hello::Refusal;
 use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
-/// An unverifiable table is reported after this time. Missed updates arrive earlier, if any member still has them.
+/// An unverifiable placement table is reported after this time. Missed updates arrive earlier, if any member still has
+/// them.
 const UNVERIFIED_REPORT_DELAY: Duration = Duration::from_secs(60);
 
 impl Node {
@@ -278,13 +279,13 @@ impl Node {
             seen_ms: watch.and_then(|w| w.heard).map(|at| now.since(at).as_millis() as u64),
             rtt_us: watch.and_then(|w| w.rtt).map(|rtt| rtt.as_micros() as u64),
             addresses: member.record.addresses.iter().map(ToString::to_string).collect(),
-            why: self.board_why(now, node, member).map_or(Reason::Nothing, Reason::from),
+            why: self.board_reason(now, node, member).map_or(Reason::Nothing, Reason::from),
             power: self.power_view(node),
         }
     }
 
     /// Why a member is not up, or does not take part in everything.
-    fn board_why(&self, now: Time, node: &NodeId, member: &Member) -> Option<BoardReason> {
+    fn board_reason(&self, now: Time, node: &NodeId, member: &Member) -> Option<BoardReason> {
         let ago = now.since(member.since).as_secs();
         let table = self.directory.newest().map(|newest| &newest.table);
         if self.sleeps(member)

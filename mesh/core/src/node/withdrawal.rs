@@ -30,7 +30,7 @@ use crate::wire::authority::{Clearance, Withdraw, Withdrawal as Answer};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A board that has just started connects within this time. Until then, the other boards regard it as absent.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
-/// How long a master may take to find another standby, once the row says that one is needed.
+/// How long a master may take to find another standby, once the row of the placement table says that one is needed.
 const FIND_STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -256,7 +256,7 @@ impl Node {
         let is_unrecorded = |row: &Row| row.standby == Some(me) && row.able != Some(false);
         let is_in_progress = |row: &Row| {
             snapshot.master.is_some() && is_unrecorded(row)
-                || row.fill.is_some_and(|fill| fill != me)
+                || row.fill.is_some_and(|next_standby| next_standby != me)
         };
         if rows.iter().any(is_in_progress) {
             withdrawal.replacement_since = Some(now);

@@ -1,4 +1,4 @@
-//! Authority: who is master, and the table that the master owns.
+//! Authority: who is master, and the placement table that the master owns.
 //!
 //! The papers behind this project elect the master with the bully algorithm, which has a winner in every partition.
 //! Here the bully order only says which board asks for votes first. A master needs the votes of a majority of the

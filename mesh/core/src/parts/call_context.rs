@@ -91,7 +91,7 @@ impl CallContext<'_> {
         self.wants_standby(row) && !must_go
     }
 
-    /// Whether the board in this field of a row was removed with `forget`.
+    /// Whether the board in this field of a placement table row was removed with `forget`.
     pub(crate) fn is_forgotten(&self, place: Option<NodeId>) -> bool {
         place.is_some_and(|node| self.members.is_forgotten(&node))
     }
@@ -253,7 +253,7 @@ pub(crate) mod samples {
         }
 
         /// Announces a table with these rows and the version number `number`.
-        pub(crate) fn knows(&mut self, number: u64, rows: Vec<Row>) {
+        pub(crate) fn set_table(&mut self, number: u64, rows: Vec<Row>) {
             let mut table = Table { rows, ..Table::default() };
             table.version.number = number;
             assert!(
@@ -263,7 +263,7 @@ pub(crate) mod samples {
         }
 
         /// Adds this board to the members.
-        pub(crate) fn joins(&mut self) -> NodeId {
+        pub(crate) fn add_self(&mut self) -> NodeId {
             self.member(0, |_| ())
         }
 
@@ -325,7 +325,7 @@ pub(crate) mod samples {
 
     fn board_with(number: u8, ticket: &Ticket, configure: impl FnOnce(&mut Config)) -> OwnIdentity {
         let keypair = Keypair::from_seed(&[10 + number; 32]);
-        let belonging = Enrollment::by_ticket(ticket, &keypair.public());
+        let enrollment = Enrollment::by_ticket(ticket, &keypair.public());
         let mut config = Config {
             keypair,
             name: Text::capped(&format!("n{number}")),
@@ -341,7 +341,7 @@ pub(crate) mod samples {
             preset: Preset::LAN,
         };
         configure(&mut config);
-        OwnIdentity::new(config, belonging, None, Incarnation(0))
+        OwnIdentity::new(config, enrollment, None, Incarnation(0))
     }
 
     pub(crate) fn at(ms: u64) -> Time {

@@ -54,7 +54,8 @@ pub struct Copies {
     evicted_at: BTreeMap<Instance, Time>,
     /// States that this board is fetching.
     fetching: BTreeMap<Instance, Fetching>,
-    /// Offers that may have arrived before their row: the state, the sender, and the time of arrival.
+    /// Offers that may have arrived before their row of the placement table: the state, the sender, and the time of
+    /// arrival.
     early: BTreeMap<Instance, (CheckpointId, NodeId, Time)>,
     notices: Vec<Notice>,
 }

@@ -1,6 +1,6 @@
 //! Failover: which board runs an instance now, and until when.
 //!
-//! The table says which board *should* run an instance. A lease says whether that board *may* run it at this
+//! The placement table says which board *should* run an instance. A lease says whether that board *may* run it at this
 //! moment. Each instance has three voters: its active, its standby and the master. Any two of them decide:
 //!
 //! - The active runs the instance while the standby or the master grants it a lease. Without a master, a majority of the
@@ -317,7 +317,8 @@ impl Failover {
         self.granted.retain(|instance, g| g.promise.binds(now) || exists(instance));
         self.skipped_boards.retain(|instance, _| exists(instance));
         let future_standbys = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
-        self.future_standbys.retain(|instance, fill| future_standbys(instance) == Some(fill.node));
+        self.future_standbys
+            .retain(|instance, next_standby| future_standbys(instance) == Some(next_standby.node));
         self.preparations.retain(|instance, _| exists(instance));
         ctx.holdings.retain(exists);
         let assigned = |hash: &[u8; 32]| self.assignments.values().any(|a| a.row.spec == *hash);

@@ -66,7 +66,7 @@ const RINGS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long this node still observes a member that is no longer its successor on a ring. The same holds for a
 /// member that it observes because that member's observers are suspected.
 const FORMER_WATCH: Duration = Duration::from_secs(10);
-/// The minimum time before the same table is sent to a peer again: the peer's own message may be in flight.
+/// The minimum time before the same placement table is sent to a peer again: the peer's own message may be in flight.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// If one member in this many is suspected by two others, some members have only suspected observers, and
 /// more boards observe them. Below this share, only one in 4,000 of the dead boards has that problem, and a
@@ -358,7 +358,7 @@ impl Membership {
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
         self.judge(ctx);
-        facts::resolve_doubt(ctx);
+        facts::request_voter_proof(ctx);
         if ctx.now >= self.random_compare_at {
             self.compare_at_random(ctx);
         }

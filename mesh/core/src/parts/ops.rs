@@ -28,7 +28,7 @@ pub(crate) enum Purpose {
     Leave(OpId),
     /// The answer to this command.
     Revocation(OpId),
-    /// The use of an order that rows name by its hash.
+    /// The use of an order that rows of the placement table name by its hash.
     Spec(Box<SignedOrder>),
     /// An answer or a count of the authority.
     Authority(DurableVote),

@@ -81,7 +81,7 @@ pub(super) struct Rank {
 }
 
 impl<'a> Placer<'a> {
-    /// The mesh as the newest table has it. None before a master has sent one.
+    /// The mesh as the newest placement table has it. None before a master has sent one.
     pub(crate) fn of(
         members: &'a Members,
         specs: &'a Specs,

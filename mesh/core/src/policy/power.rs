@@ -48,7 +48,7 @@ pub(crate) struct PowerPlanner<'a> {
     table: &'a Table,
     /// Boards that are up, but must not be relied on.
     silent: BTreeSet<NodeId>,
-    /// The boards that were of no use for a row lately.
+    /// The boards that were of no use for a placement table row lately.
     useless: &'a dyn Fn(&Row) -> Vec<NodeId>,
 }
 
@@ -162,11 +162,12 @@ impl<'a> PowerPlanner<'a> {
     /// The boards that could wake this one, the best one first.
     pub(crate) fn wakers(&self, sleeper: &Member) -> Vec<NodeId> {
         let members = self.placer.members;
-        let able =
+        let capable =
             self.awake().filter_map(|it| Some((can_wake(members, it, sleeper)?, it.record.node)));
-        let mut able: Vec<_> = able.filter(|(_, node)| *node != sleeper.record.node).collect();
-        able.sort_by_key(|(method, _)| *method);
-        able.into_iter().map(|(_, node)| node).collect()
+        let mut capable: Vec<_> =
+            capable.filter(|(_, node)| *node != sleeper.record.node).collect();
+        capable.sort_by_key(|(method, _)| *method);
+        capable.into_iter().map(|(_, node)| node).collect()
     }
 
     /// The boards that could power-cycle `board`.
@@ -279,8 +280,13 @@ impl<'a> PowerPlanner<'a> {
         if !is_wanted || !self.placer.members.is_up(&row.active) && !self.is_usable(&row.active) {
             return false;
         }
-        if let Some(fill) = row.fill.filter(|it| self.is_usable(it)) {
-            self.placer.put(Row { standby: Some(fill), fill: None, able: None, ..row.clone() });
+        if let Some(next_standby) = row.fill.filter(|it| self.is_usable(it)) {
+            self.placer.put(Row {
+                standby: Some(next_standby),
+                fill: None,
+                able: None,
+                ..row.clone()
+            });
             return false;
         }
         let standby = row.standby.filter(|it| self.is_usable(it) && row.able != Some(false));

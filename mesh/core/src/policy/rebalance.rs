@@ -123,7 +123,7 @@ fn breaks_rule(placer: &Placer<'_>, row: &Row) -> Option<Why> {
     }
 }
 
-/// The best board for a row, if it is better than the present one.
+/// The best board for a row of the placement table, if it is better than the present one.
 fn better_board(placer: &mut Placer<'_>, row: &Row, excluded: Excluded<'_>) -> Option<Move> {
     let (spec, instance) = (placer.specs.get(&row.spec)?, row.instance());
     let mut without = excluded(row)?;

@@ -37,9 +37,9 @@ pub const PROPOSALS_MAX: usize = 2 * SCALES_MAX;
 /// without the policy's internal state.
 ///
 /// # History
-/// The table holds no history, and voters keep none for each other. Each board keeps seven days of its own metrics. The
-/// master also records the [demand](ServiceLoad::demand_millicores) of each service that scales, since the boards that
-/// served the last peak may be off. A policy that [wants it](Policy::wants_history) finds that demand in
+/// The placement table holds no history, and voters keep none for each other. Each board keeps seven days of its own
+/// metrics. The master also records the [demand](ServiceLoad::demand_millicores) of each service that scales, since the
+/// boards that served the last peak may be off. A policy that [wants it](Policy::wants_history) finds that demand in
 /// [`ServiceLoad::history`], merged from all former masters that are up.
 pub trait Policy: Send {
     /// Called about every [`INTERVAL`]. `now` never goes back, and is no time of day: see [`View::unix`].

@@ -20,7 +20,7 @@ pub enum Fsync {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum FsyncStatus {
-    /// Synced data is on the standby if the row marks the standby as ready.
+    /// Synced data is on the standby if the row of the placement table marks the standby as ready.
     ByTheRow,
     /// The standby may lack synced data, even if the row marks it as ready: the instance is on trial, or the standby
     /// has not caught up yet.

@@ -1,6 +1,6 @@
 //! Orders: changes that an operator wants and has signed.
 //!
-//! The master checks the signature before it changes the table, and the board that runs a service checks it
+//! The master checks the signature before it changes the placement table, and the board that runs a service checks it
 //! again. So an attacker who controls a member cannot start a program on other boards.
 
 use serde::{Deserialize, Serialize};

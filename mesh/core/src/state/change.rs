@@ -1,4 +1,4 @@
-//! A change of the table, which other parts ask the authority for, and its result. Data without behaviour.
+//! A change of the placement table, which other parts ask the authority for, and its result. Data without behaviour.
 
 use super::jobs::JobStep;
 use super::power::PowerRecord;

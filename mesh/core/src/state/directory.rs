@@ -1,4 +1,4 @@
-//! The directory: every board's copy of the table, and where services can be reached. Data without behaviour.
+//! The directory: every board's copy of the placement table, and where services can be reached. Data without behaviour.
 //!
 //! A master announces each committed table. Members forward the table and keep the newest one. This copy may be old. It
 //! says which board to ask, and never which board may run a service.
@@ -99,7 +99,7 @@ impl Statements {
     }
 
     /// Whether this statement says nothing new.
-    fn knows(&self, content: &Serving, row: Option<&Row>) -> bool {
+    fn is_known(&self, content: &Serving, row: Option<&Row>) -> bool {
         let newer = |known: &Statement| known.content.age() >= content.age();
         match is_of_active(content, row) {
             true => self.of_active.as_ref().is_some_and(newer),
@@ -265,7 +265,7 @@ impl Directory {
                     self.reach.insert(instance.clone(), statement.content.later.exposure());
                     self.needs.insert(instance.clone(), statement.content.later.need);
                 }
-                if !statements.knows(&statement.content, row) {
+                if !statements.is_known(&statement.content, row) {
                     statements.put(statement, row);
                 }
             }
@@ -332,7 +332,7 @@ impl Directory {
     /// checked.
     pub fn knows_serving(&self, serving: &Serving) -> bool {
         let known = self.serving.get(&serving.instance);
-        known.is_some_and(|known| known.knows(serving, self.row(&serving.instance)))
+        known.is_some_and(|known| known.is_known(serving, self.row(&serving.instance)))
     }
 
     /// Keeps a verified statement about where an instance can be reached, if it is newer than the known one.

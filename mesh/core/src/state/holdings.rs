@@ -26,7 +26,7 @@ pub struct Holding {
     pinned: BTreeSet<CheckpointId>,
     /// The newest state that each of the other boards has confirmed.
     confirmed: BTreeMap<NodeId, CheckpointId>,
-    /// The generation of the newest table that had a row for this instance, since the last restart.
+    /// The generation of the newest placement table that had a row for this instance, since the last restart.
     seen: Option<Generation>,
     /// Boards that cannot store states, and since when.
     unable: BTreeMap<NodeId, Time>,

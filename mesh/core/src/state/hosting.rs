@@ -11,8 +11,8 @@ use crate::interface::io::FsyncNeed;
 pub struct Hosting {
     /// The epoch under which the instance runs.
     pub epoch: Epoch,
-    /// The base that the row names, if nothing has started under this epoch yet. Other boards may already get
-    /// this state.
+    /// The base that the row of the placement table names, if nothing has started under this epoch yet. Other boards
+    /// may already get this state.
     pub base: Option<CheckpointId>,
     /// The hash of its specification. After a restart the row may be known before any table is.
     pub spec: SpecHash,

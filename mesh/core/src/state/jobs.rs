@@ -1,4 +1,5 @@
-//! The record of a job in the table: which due times are used up, which run is in progress, and how the last one ended.
+//! The record of a job in the placement table: which due times are used up, which run is in progress, and how the last
+//! one ended.
 //!
 //! The record is separate from the row of the job, so that a run changes no revision. So a run does not interrupt a
 //! move or the replacement of a standby.

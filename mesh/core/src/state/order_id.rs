@@ -1,5 +1,5 @@
-//! Replay protection: the table records executed orders until they expire, so that no order is executed twice. Data
-//! without behaviour.
+//! Replay protection: the placement table records executed orders until they expire, so that no order is executed
+//! twice. Data without behaviour.
 
 use super::table::ORDERS_MAX;
 use crate::service::order::{ORDER_SECONDS_MAX, Order};

@@ -1,4 +1,5 @@
-//! The part of the table that says which boards sleep, and which ones are being switched. Data without behaviour.
+//! The part of the placement table that says which boards sleep, and which ones are being switched. Data without
+//! behaviour.
 //!
 //! A record is the decision, the command for the board that executes it, and the explanation for people. So a new
 //! master continues where the last master stopped, and a board runs a hook only for a table that the voters have

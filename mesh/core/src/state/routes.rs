@@ -1,4 +1,4 @@
-//! The weights that operators have set, as a part of the table.
+//! The weights that operators have set, as a part of the placement table.
 //!
 //! The weights are separate from the rows, so that an order changes no revision. Nothing restarts, and no move is
 //! interrupted.

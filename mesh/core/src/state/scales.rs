@@ -1,4 +1,4 @@
-//! The services that scale, as a part of the table.
+//! The services that scale, as a part of the placement table.
 //!
 //! The rows say how many instances a service has. A record holds the rest that must outlive a master, and that boards without
 //! the service's order show: the policy, a shard that hands its data over, and the last decision.

@@ -1,4 +1,4 @@
-//! The orders that rows of the table name by hash. Data without behaviour.
+//! The orders that rows of the placement table name by hash. Data without behaviour.
 //!
 //! A row names its specification by hash, and a board fetches the order from another one. A voter confirms a
 //! table only when it has every order that the table names (rule `orders-with-table`), so a new master can

@@ -1,4 +1,4 @@
-//! The table: which board runs each service, and which boards are voters. Data without behaviour.
+//! The placement table: which board runs each service, and which boards are voters. Data without behaviour.
 //!
 //! The master owns it, the voters keep it durably, and every member has a copy to read. It is always sent and
 //! written as a whole. In its compact form a row names boards by an index into a list, so that a row stays

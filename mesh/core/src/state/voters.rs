@@ -1,9 +1,9 @@
 //! Which boards this node knows as the voters of the mesh, and the signatures that prove them to other boards (rule
 //! `signed-tables`). Data without behaviour.
 //!
-//! A voter signs each table that is durable on its disk. A board trusts a table if a majority of the voters that it
-//! knows has signed the table. This forms a chain of trust: the present voters sign the table that names the next
-//! voters. A board that was away gets the last of these signed changes.
+//! A voter signs each placement table that is durable on its disk. A board trusts a table if a majority of the voters
+//! that it knows has signed the table. This forms a chain of trust: the present voters sign the table that names the
+//! next voters. A board that was away gets the last of these signed changes.
 
 use serde::{Deserialize, Serialize};
 
@@ -349,7 +349,7 @@ mod tests {
     }
 
     /// A board that knows the voters 1, 2 and 3.
-    fn knows() -> KnownVoters {
+    fn known_voters() -> KnownVoters {
         let mut known = KnownVoters::default();
         let (what, by) = signed(5, &[1, 2, 3], &[], &[1, 3]);
         assert!(known.believes(&what, &by) && known.follow(&what, &by, &Voters::default()));
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn only_a_majority_of_the_known_voters_is_believed() {
-        let known = knows();
+        let known = known_voters();
         let believed = |by: &[u8]| {
             let (what, by) = signed(6, &[7, 8, 9], &[], by);
             known.believes(&what, &by)
@@ -376,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_board_follows_when_the_voters_change_and_convinces_one_that_was_away() {
-        let mut known = knows();
+        let mut known = known_voters();
         let mut away = known.clone();
         assert!(receive(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
         assert!(receive(&mut known, signed(8, &[2, 3, 4], &[4, 5, 6], &[2, 3, 4, 5])));
@@ -395,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_new_ticket_lets_a_board_believe_the_next_voters_once() {
-        let mut known = knows();
+        let mut known = known_voters();
         known.reset(Digest16([1; 16]));
         assert!(receive(&mut known, signed(90, &[7, 8, 9], &[], &[7, 8])));
         known.reset(Digest16([1; 16]));
@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn changes_are_kept_up_to_a_limit() {
-        let mut known = knows();
+        let mut known = known_voters();
         for number in 0..CHANGES_MAX as u64 + 5 {
             let (from, to) =
                 if number % 2 == 0 { ([1, 2, 3], [2, 3, 4]) } else { ([2, 3, 4], [1, 2, 3]) };
@@ -423,7 +423,7 @@ mod tests {
             let decoded = signed.order.peek().unwrap();
             (signed, decoded)
         };
-        let mut known = knows();
+        let mut known = known_voters();
         let (first, second) = (recovery(1), recovery(2));
         assert!(known.recover(&first.0, &first.1));
         assert_eq!((&known.newest.voters, known.generation().number()), (&ids(&[7]), 1));
@@ -436,7 +436,7 @@ mod tests {
     fn the_voters_before_a_recovery_count_until_the_next_generation_has_a_table() {
         let alone = Some(board(7, |_| ()).id());
         let order = order(1, Action::RecoverMesh { dead: List::new(), begins: 1, alone });
-        let mut known = knows();
+        let mut known = known_voters();
         assert!(known.recover(&order, &order.order.peek().unwrap()));
         assert!(receive(&mut known, signed(6, &[1, 2, 3], &[2, 3, 4], &[2, 3, 4])));
         let (what, by) = signed(7, &[2, 3, 4], &[], &[3, 4]);
@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     fn a_change_that_was_undone_cannot_be_repeated() {
-        let mut known = knows();
+        let mut known = known_voters();
         let change = signed(6, &[1, 2, 3], &[1, 2, 9], &[1, 2]);
         receive(&mut known, signed(30, &[1, 2, 3], &[], &[1, 2]));
         assert!(!known.learn(&VoterChange { what: change.0, by: change.1 }, &Voters::default()));

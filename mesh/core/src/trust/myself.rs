@@ -42,7 +42,7 @@ impl OwnIdentity {
     /// The identity of a node that may have used incarnations up to `used` before it restarted.
     pub fn new(
         config: Config,
-        belonging: Enrollment,
+        enrollment: Enrollment,
         admission: Option<Signed<Admission>>,
         used: Incarnation,
     ) -> Self {
@@ -59,7 +59,7 @@ impl OwnIdentity {
             extensions: List::new(),
         };
         let signed = seal(&config, &record);
-        Self { config, belonging, admission, record, signed, used, reserved: used }
+        Self { config, belonging: enrollment, admission, record, signed, used, reserved: used }
     }
 
     /// This node's id.

@@ -1,7 +1,7 @@
 //! The node record: a board's description of itself, signed by the board.
 //!
 //! No other board can forge its addresses, labels or class. The record does not say which services the board
-//! runs: the table does. It carries the board's incarnation, and a board refutes a suspicion by signing its
+//! runs: the placement table does. It carries the board's incarnation, and a board refutes a suspicion by signing its
 //! record with a higher one.
 
 use serde::{Deserialize, Serialize};

@@ -189,7 +189,7 @@ pub enum RequestError {
     /// The operator's ticket or delegate has expired.
     #[error("the operator's ticket has expired by the board's clock: join with a new one")]
     Expired,
-    /// A board has asked without an operator's signature, and the table gives it no right to that.
+    /// A board has asked without an operator's signature, and the placement table gives it no right to that.
     #[error("this needs the key of an operator")]
     NotForMembers,
 }

@@ -10,7 +10,7 @@ use crate::state::table::{Generation, Table, Version};
 pub struct PreVote {
     /// The term for which the sender would ask for votes.
     pub term: Term,
-    /// The sender's newest durable table.
+    /// The sender's newest durable placement table.
     pub last: Version,
 }
 

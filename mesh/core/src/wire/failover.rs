@@ -1,4 +1,4 @@
-//! Messages about orders, leases and rows.
+//! Messages about orders, leases and rows of the placement table.
 
 use serde::{Deserialize, Serialize};
 

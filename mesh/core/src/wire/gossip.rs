@@ -164,7 +164,7 @@ pub enum Fact {
     Left(Box<Signed<Leave>>),
     /// A ticket or a board was revoked.
     Revoked(Box<Signed<Revocation>>),
-    /// A table was committed: for a peer of wire version 1.
+    /// A placement table was committed: for a peer of wire version 1.
     Chosen(Box<Announcement>),
     /// An active says where its service can be reached.
     Serving(Box<Signed<Serving>>),

@@ -1,4 +1,4 @@
-//! The message about power. The commands themselves are in the table.
+//! The message about power. The commands themselves are in the placement table.
 
 use serde::{Deserialize, Serialize};
 

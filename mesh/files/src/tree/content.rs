@@ -63,7 +63,7 @@ impl Tree {
                 self.opened.set_size(id, status.size);
                 if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {
                     let _ = set_mode(&fd, status.mode & !bits);
-                    self.log_stamp(id);
+                    self.log_metadata(id);
                 }
             }
             (status, _) => {

@@ -101,7 +101,7 @@ impl Tree {
                 _ => self.journal.abandon(),
             }
         }
-        self.log_stamp(name.parent);
+        self.log_metadata(name.parent);
         self.add_name(id, status.kind(), name, 1);
         Ok((id, status))
     }
@@ -115,7 +115,7 @@ impl Tree {
         {
             self.journal.append(&Change::Remove { path });
         }
-        self.log_stamp(name.parent);
+        self.log_metadata(name.parent);
         self.finish_removal(removal, name);
         Ok(())
     }
@@ -154,9 +154,9 @@ impl Tree {
                 Err(_) => self.journal.abandon(),
             }
         }
-        self.log_stamp(from.parent);
+        self.log_metadata(from.parent);
         if to.parent != from.parent {
-            self.log_stamp(to.parent);
+            self.log_metadata(to.parent);
         }
         self.move_name(id, from, to);
         match other {

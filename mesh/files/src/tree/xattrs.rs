@@ -66,7 +66,7 @@ impl Tree {
             if status.mode & SETGID != 0 && !caller.may_keep_setgid(&status) {
                 let _ = set_mode(&fd, status.mode & !SETGID);
             }
-            self.log_stamp(id);
+            self.log_metadata(id);
         }
         Ok(())
     }

@@ -59,10 +59,11 @@ impl Neighbours {
         &self,
         peer: NodeId,
         instance: &str,
-        visit: &NeighbourCall,
+        neighbour_call: &NeighbourCall,
     ) -> io::Result<Neighbour> {
-        let (from, to) = self.pair(&visit.from_instance, instance)?;
-        let wanted = (&*visit.network, [&*visit.from_member, &*visit.member]);
+        let (from, to) = self.pair(&neighbour_call.from_instance, instance)?;
+        let wanted =
+            (&*neighbour_call.network, [&*neighbour_call.from_member, &*neighbour_call.member]);
         let is_open = to.open_to(peer, &from).any(|open| open == wanted);
         match is_open {
             true => Ok(to),
@@ -97,11 +98,15 @@ fn replace<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
 }
 
 /// The upstream for one connection to an instance, on whichever board the instance runs.
-fn upstream(tunnels: &Arc<Tunnels>, instance: String, visit: Option<NeighbourCall>) -> Upstream {
+fn upstream(
+    tunnels: &Arc<Tunnels>,
+    instance: String,
+    neighbour_call: Option<NeighbourCall>,
+) -> Upstream {
     let to = Destination::Instance(Port { instance, name: String::new() });
     let mut upstream =
         Upstream::new(to, tunnels.neighbours.places.subscribe(), Some(tunnels.clone()));
-    upstream.visit = visit;
+    upstream.visit = neighbour_call;
     upstream
 }
 

@@ -183,7 +183,9 @@ impl Tunnels {
             Call::Port(name, client) => {
                 Request { port_name: Text::capped(&name), client, datagrams, ..Request::default() }
             }
-            Call::Visit(visit) => Request { visit: Some(visit), datagrams, ..Request::default() },
+            Call::Visit(neighbour_call) => {
+                Request { visit: Some(neighbour_call), datagrams, ..Request::default() }
+            }
         };
         let memory = match datagrams {
             true => None,

@@ -197,7 +197,9 @@ impl Upstream {
         };
         let instance = route.port.instance.clone();
         let request = match call {
-            Call::Visit(visit) => tunnels.admit(route.target.node, instance, visit.clone())?,
+            Call::Visit(neighbour_call) => {
+                tunnels.admit(route.target.node, instance, neighbour_call.clone())?
+            }
             Call::Port(_, client) => {
                 let is_local = client.is_none_or(|it| it.from.ip().to_canonical().is_loopback());
                 let loopback = if is_local { Loopback::First } else { Loopback::Last };

@@ -224,7 +224,8 @@ fn is_notable(event: &Event) -> bool {
         | Event::Left
         | Event::Stays
         | Event::Halted { .. } => true,
-        // Each board derives orders, takeovers and moves from the table. These events are only their local steps.
+        // Each board derives orders, takeovers and moves from the placement table. These events are only their local
+        // steps.
         Event::Takes { .. }
         | Event::Appointed { .. }
         | Event::Runs { .. }

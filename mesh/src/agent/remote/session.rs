@@ -73,7 +73,8 @@ async fn execute(
     let task = authorize(client, incoming).await?;
     channel.offer_window(&task);
     let id = data_encoding::HEXLOWER.encode(&incoming.challenge[..4]);
-    // Requests of boards are not logged: they are frequent, and only for data that the table assigns to the board.
+    // Requests of boards are not logged: they are frequent, and only for data that the placement table assigns to the
+    // board.
     let operator =
         if let Principal::Operator(signed) = &incoming.by { Some(signed.operator) } else { None };
     if let Some(operator) = operator {

@@ -12,13 +12,13 @@ use hedgerow_core::trust::ticket::host_in;
 
 use crate::agent::Client;
 use crate::runtime::everywhere::{Everywhere, Ordinal, Resources};
-use crate::runtime::usage::{Gauge, Measurement, others_beside};
+use crate::runtime::usage::{Gauge, Measurement, memory_of_others};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The memory that stays with the system, as in placement.
 const SYSTEM_BYTES: u64 = 256 << 20;
 
-/// The capacity of this board by its record, and the reservations in the table.
+/// The capacity of this board by its record, and the reservations in the placement table.
 struct Reservations {
     address: String,
     free_slots: u64,
@@ -58,7 +58,7 @@ fn others(measurement: &Measurement, everywhere: &Everywhere) -> Option<u64> {
         Ordinal::of(instance).is_some() && everywhere.gets_free_memory(&instance.service)
     });
     Some(
-        others_beside(measurement)?
+        memory_of_others(measurement)?
             .saturating_sub(excluded.map(|(_, it)| it.total.memory_bytes).sum()),
     )
 }

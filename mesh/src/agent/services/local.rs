@@ -1,4 +1,5 @@
-//! The instances on this board as `ps` and `restart` need them, whether the table has placed them or they run everywhere.
+//! The instances on this board as `ps` and `restart` need them, whether the placement table has placed them or they run
+//! everywhere.
 
 use std::collections::BTreeMap;
 use std::io;

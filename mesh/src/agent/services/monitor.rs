@@ -20,7 +20,7 @@ use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
 use crate::updates::Request;
 
-/// The least time between two checks. A takeover changes the table many times in a row.
+/// The least time between two checks. A takeover changes the placement table many times in a row.
 const PAUSE: Duration = Duration::from_millis(250);
 /// The longest time between two checks. Rollouts and services that run everywhere change without a new table.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Keeps the revisions of a service on the boards that the table names for it.
+//! Keeps the revisions of a service on the boards that the placement table names for it.
 //!
 //! The command that gives an order sends its revision to these boards. A board that the table names later fetches the revisions
 //! from the others.

@@ -1,6 +1,6 @@
 //! The driver's side of scaling. As master, it gives telemetry to the policies, and their proposals to the node.
 //!
-//! On all other boards, and in a mesh without the key `scale`, it only waits for a new table.
+//! On all other boards, and in a mesh without the key `scale`, it only waits for a new placement table.
 
 mod metrics;
 mod policies;

@@ -108,7 +108,7 @@ impl Client {
         }
     }
 
-    /// The state that the row of an instance names.
+    /// The state that the placement table row of an instance names.
     pub(in crate::agent) async fn base_of(&self, name: &Name) -> Result<Option<CheckpointId>> {
         let name = name.clone();
         let base = self.query(move |_, node| {

@@ -1,5 +1,5 @@
-//! Sets aside the folders on this board that the table no longer needs. The node cannot do that, because it knows no
-//! folders.
+//! Sets aside the folders on this board that the placement table no longer needs. The node cannot do that, because it
+//! knows no folders.
 
 #![warn(clippy::disallowed_methods)]
 

@@ -24,7 +24,8 @@ use crate::remote::pipe::{NO_STATE, failed};
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::{StateReader, Which, on_thread};
 
-/// The time until the boards are asked again. It doubles after each round: at first, they may not know the row yet.
+/// The time until the boards are asked again. It doubles after each round: at first, they may not know the placement
+/// table row yet.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,7 +14,7 @@ use hedgerow_replication::store::Draft;
 use hedgerow_replication::{CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
 
-use super::priority::Raised;
+use super::priority::PriorityGuard;
 use super::{CaptureFailure, Freezer, Frozen, Tracked, check_consistent, page_bytes, state_bytes};
 use crate::copies::emptied::StateSize;
 use crate::copies::folder::links;
@@ -32,7 +32,7 @@ const SHORT_SCAN: Duration = Duration::from_millis(10);
 pub(super) fn capture(
     worker: &mut StoreWorker,
     server: Control,
-    (id, unless): (CheckpointId, Option<CheckpointId>),
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
@@ -48,7 +48,7 @@ pub(super) fn capture(
             kept.insert(Tracked { folder, state: None, scanned: None })
         }
     };
-    let known = state.as_ref().filter(|state| unless.map(ckpt) == Some(state.ckpt));
+    let known = state.as_ref().filter(|state| skip_if.map(ckpt) == Some(state.ckpt));
     if let Some(state) = known.filter(|state| !last && end == Some(Position::of(state.ckpt))) {
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
@@ -71,8 +71,15 @@ pub(super) fn capture(
     }
     let (sealed, paused_for) = stored.inspect_err(|_| folder.doubt())?;
     let (bytes, size) = (state_bytes(&sealed), StateSize::of(&sealed));
-    let (stood_us, all_us) = (paused_for.as_micros(), began.elapsed().as_micros());
-    tracing::debug!(epoch = id.epoch.0, id.seq, bytes, stood_us, all_us, "captured by the log");
+    let (paused_us, all_us) = (paused_for.as_micros(), began.elapsed().as_micros());
+    tracing::debug!(
+        epoch = id.epoch.0,
+        id.seq,
+        bytes,
+        stood_us = paused_us,
+        all_us,
+        "captured by the log"
+    );
     *state = Some(sealed);
     worker.check_for_loss(id, size);
     // This state includes the whole log that the board received as a standby. After an error, the next capture removes
@@ -122,7 +129,7 @@ impl Scans<'_> {
             let Some(next) = self.server.flush().map_err(failed)?.end else { break };
             end = Some(next);
         }
-        let (_raised, since) = (Raised::begin(), Instant::now());
+        let (_raised, since) = (PriorityGuard::begin(), Instant::now());
         if let Some(freezer) = freezer {
             self.frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
             self.flush_all()?;
@@ -143,7 +150,7 @@ impl Scans<'_> {
                 return Ok(());
             }
         }
-        Err(CaptureFailure::Moved("its files change although it is frozen".to_owned()))
+        Err(CaptureFailure::Changed("its files change although it is frozen".to_owned()))
     }
 
     /// Reads what has changed before `end`. Reads everything if the log does not list the changes.

@@ -20,11 +20,11 @@ const AUTOGROUP: &str = "/proc/self/autogroup";
 static SESSION: Mutex<(usize, Option<i32>)> = Mutex::new((0, None));
 
 /// A higher priority for this thread, and for the threads that it starts, until this is dropped.
-pub(super) struct Raised {
+pub(super) struct PriorityGuard {
     nice: i32,
 }
 
-impl Raised {
+impl PriorityGuard {
     /// `None` without the privilege (root, `CAP_SYS_NICE` or `RLIMIT_NICE`).
     pub(super) fn begin() -> Option<Self> {
         let nice = getpriority_process(Some(gettid())).ok()?;
@@ -36,7 +36,7 @@ impl Raised {
     }
 }
 
-impl Drop for Raised {
+impl Drop for PriorityGuard {
     fn drop(&mut self) {
         // Every thread may lower its own priority.
         let _ = setpriority_process(Some(gettid()), self.nice);

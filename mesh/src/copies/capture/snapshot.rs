@@ -11,24 +11,24 @@ use hedgerow_replication::{CaptureOptions, Layer, SealedManifest, Store};
 use super::super::emptied::StateSize;
 use super::super::snapshots::StateSnapshots;
 use super::super::store_worker::{STATES, ckpt};
-use super::{CaptureFailure, Freezer, Raised, page_bytes, wall_ns};
+use super::{CaptureFailure, Freezer, PriorityGuard, page_bytes, wall_ns};
 
 /// Captures the state as `id`. See [`capture_as`](super::capture_as).
 pub(super) fn capture(
     store: &mut Store,
     snapshots: &mut StateSnapshots,
-    (id, unless): (CheckpointId, Option<CheckpointId>),
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<(Capture, Option<StateSize>), CaptureFailure> {
-    let known = snapshots.newest.clone().filter(|known| unless.map(ckpt) == Some(known.ckpt));
+    let known = snapshots.newest.clone().filter(|known| skip_if.map(ckpt) == Some(known.ckpt));
     let live = snapshots.all.live();
     subvolume::sync(&live)?;
     let changed_in = Some(subvolume::changed_in(&live)?);
     if let Some(known) = known.as_ref().filter(|_| !last && changed_in == snapshots.changed_in) {
         return Ok((capture_of(known, Duration::ZERO, true), None));
     }
-    let raised = Raised::begin();
+    let raised = PriorityGuard::begin();
     let frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
     let since = Instant::now();
     let taken = snapshots.all.take(ckpt(id));
@@ -43,7 +43,7 @@ pub(super) fn capture(
         taken?;
         if !stayed_frozen {
             let what = "it was resumed while its state was copied".to_owned();
-            return Err(CaptureFailure::Moved(what));
+            return Err(CaptureFailure::Changed(what));
         }
         let options = CaptureOptions {
             ckpt: ckpt(id),

@@ -108,7 +108,7 @@ async fn a_service_that_was_not_frozen_all_the_time_is_not_captured() {
         let home = Home::new();
         let service = Service { stayed_frozen: false, ..Service::new(&home) };
         let (result, states) = capture(&home, &service, last).await;
-        assert!(matches!(result, Err(CaptureFailure::Moved(_))), "{result:?}");
+        assert!(matches!(result, Err(CaptureFailure::Changed(_))), "{result:?}");
         assert!(states.is_empty());
         assert!(service.calls().contains(&"thaw"));
     }
@@ -147,9 +147,9 @@ async fn a_state_without_changes_is_not_stored_again() {
     begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "twelve bytes").unwrap();
     let capture = |seq: u64| {
-        let (folder, unless) = (home.service(), Some(id(3, seq - 1)));
+        let (folder, skip_if) = (home.service(), Some(id(3, seq - 1)));
         on(&queue, move |worker| {
-            capture_as(worker, &folder, (id(3, seq), unless), false, &NothingRuns)
+            capture_as(worker, &folder, (id(3, seq), skip_if), false, &NothingRuns)
         })
     };
     assert!(!capture(1).await.unwrap().unchanged);

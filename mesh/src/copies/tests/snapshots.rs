@@ -113,9 +113,9 @@ async fn a_standby_starts_from_its_snapshot_and_copies_by_snapshots_from_then_on
 
     // The same state is not stored again.
     let service = home.service();
-    let unless = Some(id(3, 1));
+    let skip_if = Some(id(3, 1));
     let same = on(&queue, move |worker| {
-        capture_as(worker, &service, (id(4, 1), unless), false, &NothingRuns)
+        capture_as(worker, &service, (id(4, 1), skip_if), false, &NothingRuns)
     });
     assert!(same.await.unwrap().unchanged);
 

@@ -13,7 +13,7 @@ use crate::runtime::worker::Thread;
 /// `run` waits for the result of a start, so this interval is short.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A node that has just started drops a report until it knows the row of the service.
+/// A node that has just started drops a report until it knows the placement table row of the service.
 const REPEAT_AFTER: Duration = Duration::from_secs(5);
 
 /// Reports the current condition. Call it before a start, so that the service is never seen without one.

@@ -91,7 +91,7 @@ impl Rules {
         Some(())
     }
 
-    /// `take_offered`, `on_table_stored`. The table may come late, in any term that the board still follows.
+    /// `take_offered`, `on_table_stored`. The placement table may come late, in any term that the board still follows.
     pub(super) fn copy(&self, next: &mut State, term: usize, voter: usize) -> Option<()> {
         let table = next.sent[term]?;
         // A master has checked its promise before it proposed the table.

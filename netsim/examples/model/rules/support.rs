@@ -1,5 +1,5 @@
 //! Rule `voters-extend-lease`: a majority of the voters extends the lease of the active without a master. Each of these
-//! voters "supports" the active: it promises not to write a table that moves the service for some time.
+//! voters "supports" the active: it promises not to write a placement table that moves the service for some time.
 //!
 //! A table is committed only when a majority has written it. So one of these voters has supported the active, and has
 //! deferred the table until its promise was over.

@@ -87,8 +87,8 @@ impl Rules {
         self.propose(next, master, Table { epoch: table.epoch + 1, ..table })
     }
 
-    /// A crash, and the restart with durable data. The newest row may be forgotten, because no board waits
-    /// until it is durable.
+    /// A crash, and the restart with durable data. The newest row of the placement table may be forgotten, because no
+    /// board waits until it is durable.
     pub(super) fn crash_worker(
         &self,
         next: &mut State,

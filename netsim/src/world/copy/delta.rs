@@ -92,7 +92,7 @@ impl World {
         if failed > FAILED_DELTAS_MAX {
             let text =
                 format!("fails {failed} times in a row to get a state of {instance}: {error}");
-            self.find("copies-recover-from-damage", Some(board), text);
+            self.report_violation("copies-recover-from-damage", Some(board), text);
         }
         let newest = self.board(board).host.store.ids(instance).next_back();
         if let Some(newest) = newest.filter(|_| error.blames_old_state()) {
@@ -140,7 +140,7 @@ impl World {
     fn faulty_delta(&mut self, fetch: Fetch, error: &DeltaError) {
         let text =
             format!("gets a faulty delta of {} from n{}: {error}", fetch.instance, fetch.peer);
-        self.find("deltas-give-their-state", Some(fetch.board), text);
+        self.report_violation("deltas-give-their-state", Some(fetch.board), text);
         self.fetch_refused(fetch, &error.to_string());
     }
 

@@ -69,7 +69,7 @@ impl Service {
         if is_made {
             let (inode, stamp) = (self.meta(path).ino(), self.stamp(path));
             self.writer.append(&Change::Create { path: path.as_bytes(), inode, entry, stamp });
-            self.log_stamp(parent_of(path));
+            self.log_metadata(parent_of(path));
         }
     }
 
@@ -94,7 +94,7 @@ impl Service {
     pub(crate) fn link(&mut self, from: &str, to: &str) {
         if fs::hard_link(self.root.join(from), self.root.join(to)).is_ok() {
             self.writer.append(&Change::Link { from: from.as_bytes(), to: to.as_bytes() });
-            self.log_stamp(parent_of(to));
+            self.log_metadata(parent_of(to));
         }
     }
 
@@ -107,8 +107,8 @@ impl Service {
         {
             let change = Change::Rename { from: from.as_bytes(), to: to.as_bytes(), exchange };
             self.writer.append(&change);
-            self.log_stamp(parent_of(from));
-            self.log_stamp(parent_of(to));
+            self.log_metadata(parent_of(from));
+            self.log_metadata(parent_of(to));
         }
     }
 
@@ -117,13 +117,13 @@ impl Service {
         if !path.is_empty() && fs::remove_file(&target).or_else(|_| fs::remove_dir(&target)).is_ok()
         {
             self.writer.append(&Change::Remove { path: path.as_bytes() });
-            self.log_stamp(parent_of(path));
+            self.log_metadata(parent_of(path));
         }
     }
 
     pub(crate) fn set_mode(&mut self, path: &str, mode: u32) {
         fs::set_permissions(self.root.join(path), Permissions::from_mode(mode)).unwrap();
-        self.log_stamp(path);
+        self.log_metadata(path);
     }
 
     fn change_content(&mut self, path: &str) {
@@ -162,9 +162,9 @@ impl Service {
             2 if meta.is_file() => {
                 let time = UNIX_EPOCH + Duration::from_nanos(self.rng.below(1 << 60));
                 self.open(path).set_modified(time).unwrap();
-                self.log_stamp(path);
+                self.log_metadata(path);
             }
-            1 if lchown(&target, owner, owner).is_ok() => self.log_stamp(path),
+            1 if lchown(&target, owner, owner).is_ok() => self.log_metadata(path),
             _ => {
                 let set = match value {
                     Some(value) => rustix::fs::lsetxattr(&target, name, value, XattrFlags::empty()),
@@ -178,7 +178,7 @@ impl Service {
         }
     }
 
-    fn log_stamp(&mut self, path: &str) {
+    fn log_metadata(&mut self, path: &str) {
         self.writer.append(&Change::Stamp { path: path.as_bytes(), stamp: self.stamp(path) });
     }
 

@@ -58,7 +58,7 @@ pub(super) async fn init(context: &Context, name: &ShortName, addresses: &Addres
     running_board(context).await?;
     let folder = context.meshes.base.join(FOLDER);
     if mesh_in(&Home::at(&folder))?.is_some() {
-        return Err(belongs_already());
+        return Err(already_member());
     }
     let home = prepare(folder, settings)?;
     let mesh = init::create_mesh(&home, name)?;
@@ -246,13 +246,13 @@ fn check_ticket(context: &Context, ticket: &Ticket, as_client: bool) -> Outcome 
     }
     match mesh_in(&home)? {
         Some(known) if known != mesh || Profile::is_in(home.path()) != as_client => {
-            Err(belongs_already())
+            Err(already_member())
         }
         _ => Ok(()),
     }
 }
 
-fn belongs_already() -> Failure {
+fn already_member() -> Failure {
     let message = "this computer is in a federation already, and can be in only one: `hedgerow clusters` shows it";
     Failure::new(Exit::Folder, "belongs-already", message)
 }

@@ -116,7 +116,7 @@ async fn a_client_names_no_path_and_takes_no_board_of_another_mesh() {
     let mut known: Value = serde_json::from_slice(&fs::read(&list).unwrap()).unwrap();
     known["root"] = founder.id();
     fs::write(&list, known.to_string()).unwrap();
-    let refused = client.ask(&["ps"]).failure(3, "no-gateway");
+    let refused = client.try_json(&["ps"]).failure(3, "no-gateway");
     assert!(refused.contains("not a board of this mesh"), "{refused}");
 }
 
@@ -129,6 +129,7 @@ fn an_upload_does_not_fill_the_disk_of_the_gateway() {
     let client = founder.client();
     let image = client.home.with_file_name("image.tar");
     fs::File::create(&image).unwrap().set_len(8 << 20).unwrap();
-    let refused = client.ask(&["run", "--image", image.to_str().unwrap()]).failure(1, "no-room");
+    let refused =
+        client.try_json(&["run", "--image", image.to_str().unwrap()]).failure(1, "no-room");
     assert!(refused.contains("choose another board"), "{refused}");
 }

@@ -12,7 +12,7 @@ fn meshes_have_names_also_beside_a_board() {
     let (here, there) = (Board::founder(HEDGEROW), Board::founder(HEDGEROW));
     let (client, mesh) = (here.client(), |board: &Board| board.status().unwrap()["mesh"].clone());
     for args in [&["up"][..], &["init", "other"], &["leave"]] {
-        client.ask(args).failure(2, "not-for-clients");
+        client.try_json(args).failure(2, "not-for-clients");
     }
     let printed = there.text(&["ticket", "new", "--role", "operator"]).out;
     assert_fits_screen(&printed);
@@ -21,8 +21,8 @@ fn meshes_have_names_also_beside_a_board() {
     let joined = join(&["join", "--client", "-", "--mesh", "farm"]);
     assert!(joined.prose().contains("Its ticket expires on 20"), "{joined:?}");
 
-    client.ask(&["ps"]).failure(2, "several-meshes");
-    client.ask(&["ps", "--mesh", "barn"]).failure(4, "no-such-mesh");
+    client.try_json(&["ps"]).failure(2, "several-meshes");
+    client.try_json(&["ps", "--mesh", "barn"]).failure(4, "no-such-mesh");
     assert_eq!(client.json(&["status", "--mesh", "home"])["mesh"], mesh(&here));
     client.json(&["mesh", "use", "farm"]);
     assert_eq!(client.json(&["status"])["mesh"], mesh(&there));
@@ -34,13 +34,13 @@ fn meshes_have_names_also_beside_a_board() {
 
     fs::copy(there.home.join("root.key"), client.home.join("root.key")).unwrap();
     assert_eq!(client.json(&["mesh", "ls"])[0]["root_key"], "wrong");
-    client.ask(&["doctor"]).failure(10, "unfit");
-    client.ask(&["mesh", "rm", "home"]).failure(2, "not-forced");
+    client.try_json(&["doctor"]).failure(10, "unfit");
+    client.try_json(&["mesh", "rm", "home"]).failure(2, "not-forced");
 
     here.json(&["join", "--client", &there.operator_ticket(), "--mesh", "farm"]);
     assert_eq!(here.json(&["status"])["mesh"], mesh(&here));
     assert_eq!(here.json(&["status", "--mesh", "farm"])["mesh"], mesh(&there));
-    here.ask(&["leave", "--force", "--mesh", "farm"]).failure(2, "not-for-clients");
+    here.try_json(&["leave", "--force", "--mesh", "farm"]).failure(2, "not-for-clients");
 }
 
 #[test]
@@ -50,9 +50,9 @@ fn a_client_skips_a_board_of_0_3() {
     old.program = program;
     old.json(&["init", "home"]);
     old.up("old");
-    let refused = old.client().ask(&["ps"]).failure(3, "no-gateway");
+    let refused = old.client().try_json(&["ps"]).failure(3, "no-gateway");
     assert!(refused.contains("serves no clients"), "{refused}");
-    let _new = Board::guest(&old, "new");
+    let _new = Board::joined(&old, "new");
     let client = old.client();
     assert_eq!(client.json(&["status"])["name"], "new");
     assert_eq!(client.text(&["exec", "old", "echo", "here"]).out, "here\n");

@@ -39,7 +39,7 @@ fn a_user_behind_a_nat_runs_a_compose_file_with_a_folder_and_a_local_image() {
     let (mut hub, mut barn) = (Board::new(HEDGEROW), Board::new(HEDGEROW));
     hub.json(&["init", "home"]);
     up_in(&hosts[0], &mut hub);
-    barn.joins(&hub.ticket());
+    barn.join(&hub.ticket());
     up_in(&hosts[1], &mut barn);
     until("both are up", || hub.status().unwrap()["up"] == 2);
 
@@ -87,9 +87,9 @@ fn a_client_finds_a_board_whose_address_has_changed() {
     lan.go_to(1);
     let client = founder.client();
     founder.signal(Signal::TERM);
-    founder.ends();
+    founder.wait_exit();
     lan.up(&mut founder, 0, "founder", "wan");
-    until("the client finds it", || client.ask(&["ps"]).code == Some(0));
+    until("the client finds it", || client.try_json(&["ps"]).code == Some(0));
     let mut without_mdns = client.command(&["ps", "-o", "json"]);
     without_mdns.env("HEDGEROW_NO_MDNS", "true");
     finish(without_mdns, "").json();

@@ -64,9 +64,9 @@ fn containers_are_shown_and_restarted_and_followed_across_the_death_of_their_boa
             1
         );
     }
-    assert!(here.ask(&["logs", "shop/dv"]).failure(4, "not-found").contains("db, web, noise"));
+    assert!(here.try_json(&["logs", "shop/dv"]).failure(4, "not-found").contains("db, web, noise"));
     until("db is healthy", || container(&shells.boards[2], "db")["healthy"] == true);
-    assert!(here.ask(&["restart", "db"]).failure(4, "not-found").contains("`shop/db`"));
+    assert!(here.try_json(&["restart", "db"]).failure(4, "not-found").contains("`shop/db`"));
     // A `container_name` is a name in every folder.
     assert_eq!(here.text(&["logs", "shop-db"]).err, "ready\n");
     assert_eq!(here.text(&["exec", "shop-db", "sh", "-c", "echo in > /note"]).code, Some(0));

@@ -47,9 +47,11 @@ fn programs_run_in_a_container_and_files_are_copied() {
     assert_eq!(board.text(&["cp", local, "shop/db:/data/later"]).code, Some(0));
     let volume = shells.folder_of("shop").join("volumes/named");
     assert_eq!(fs::read(volume.join("later")).unwrap(), fs::read(local).unwrap());
-    board.ask(&["cp", local, "shop/app:/data"]).failure(1, "read-only");
-    board.ask(&["cp", local, "shop/db:/data/../beside"]).failure(1, "not-running");
-    assert!(board.ask(&["cp", "shop/db:/www", local]).failure(1, "not-running").contains("/data"));
+    board.try_json(&["cp", local, "shop/app:/data"]).failure(1, "read-only");
+    board.try_json(&["cp", local, "shop/db:/data/../beside"]).failure(1, "not-running");
+    assert!(
+        board.try_json(&["cp", "shop/db:/www", local]).failure(1, "not-running").contains("/data")
+    );
     shells.try_run("shop", &containers, &[]).json();
     assert_eq!(shells.inside("db", "ls /data/later"), "/data/later\n");
 }

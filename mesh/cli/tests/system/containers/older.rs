@@ -44,7 +44,7 @@ fn memory_moves_between_the_releases_whichever_has_started_the_container() {
     boards[1].program = old;
     boards[0].json(&["init", "home"]);
     lan.up_through(&mut boards[0], 0, "pi-0", &wrapper, &options);
-    boards[1].joins(&boards[0].ticket());
+    boards[1].join(&boards[0].ticket());
     lan.up_through(&mut boards[1], 1, "pi-1", &wrapper, &options);
 
     // Returns the next word that the container logs on the active board.

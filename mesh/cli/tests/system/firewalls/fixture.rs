@@ -72,7 +72,7 @@ impl Fixture {
     pub(super) fn add(&mut self, board: Board, host: usize, founds: bool) {
         match founds {
             true => board.json(&["init", "home"]),
-            false => board.joins(&self.boards[0].ticket()).json(),
+            false => board.join(&self.boards[0].ticket()).json(),
         };
         self.boards.push(board);
         self.up(self.boards.len() - 1, host);
@@ -165,7 +165,7 @@ impl Fixture {
     pub(super) fn leave(&mut self, board: usize, service: &str) {
         self.boards[board].json(&["rm", service]);
         self.boards[board].json(&["leave", "--force"]);
-        assert_eq!(self.boards[board].ends(), Some(0));
+        assert_eq!(self.boards[board].wait_exit(), Some(0));
     }
 
     pub(super) fn rules(&self) -> String {

@@ -26,7 +26,7 @@ fn the_old_program_comes_back_if_the_new_one_crashes_or_hangs() {
     let agents = children(first);
     assert_eq!(agents.len(), 1, "the first process is the launcher now");
     publisher.board.signal(Signal::TERM);
-    assert_eq!(publisher.board.ends(), Some(0));
+    assert_eq!(publisher.board.wait_exit(), Some(0));
     until("its agent has ended", || !is_alive(agents[0]));
 }
 

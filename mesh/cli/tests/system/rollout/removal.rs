@@ -58,7 +58,7 @@ fn a_removal_succeeds_while_both_boards_of_the_service_are_down() {
     until("it has a standby", || publisher.board.ps()[0]["ready"] == true);
     for board in &mut pair {
         board.signal(Signal::KILL);
-        board.ends();
+        board.wait_exit();
     }
     publisher.update(&["remove", "job"]).json();
     publisher.push_ok();
@@ -72,7 +72,7 @@ fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     let Some(released) = released(RELEASE_0_3) else { return };
     let (publisher, mut old) = (Publisher::new(), Board::new(HEDGEROW));
     let current = std::mem::replace(&mut old.program, released);
-    old.joins(&publisher.board.ticket());
+    old.join(&publisher.board.ticket());
     without_upnp(&old);
     old.up("old");
     publisher.add("1", &[]);
@@ -85,7 +85,7 @@ fn a_board_of_0_3_holds_no_removal_and_catches_up_with_its_next_program() {
     assert!(warnings.contains("old keeps app until"), "{warnings}");
 
     old.signal(Signal::TERM);
-    old.ends();
+    old.wait_exit();
     old.program = current;
     old.up("old");
     until("it has caught up", || fs::read_dir(old.home.join("files")).unwrap().count() == 0);

@@ -33,7 +33,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     let path = publisher.write("job.toml", &file("one", ""));
     let run = ["run", path.to_str().unwrap()];
     for option in [["--drill", "1h"], ["--keep", "disk"], ["--update", "move"]] {
-        let message = publisher.board.ask(&[run, option].concat()).failure(2, "usage");
+        let message = publisher.board.try_json(&[run, option].concat()).failure(2, "usage");
         assert!(message.contains(option[0]), "{message}");
     }
     assert_eq!(publisher.board.json(&run)["active"], "everywhere");
@@ -41,13 +41,13 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     until("a new board runs it", || starts(&late) == "one");
 
     publisher.board.signal(Signal::KILL);
-    publisher.board.ends();
+    publisher.board.wait_exit();
     publisher.board.up("founder");
     until("the new agent has it", || publisher.board.ps()[0]["state"] == "running");
     assert_eq!(starts(&publisher.board), "one");
 
     publisher.write("job.toml", "name = 'job'\ncommand = ['true']");
-    publisher.board.ask(&run).failure(1, "conflict");
+    publisher.board.try_json(&run).failure(1, "conflict");
     publisher.write("job.toml", &file("two", "place = { labels = { ring = 'late' } }"));
     publisher.board.json(&run);
     until("only the board that fits runs it", || {
@@ -63,7 +63,7 @@ fn a_service_runs_on_every_board_that_fits_and_outlives_the_agent() {
     publisher.write("job.toml", &file("no config; exit 3", ""));
     publisher.update(&["add", "job.toml", "--wave", "ring=late", "--soak", "30s"]).json();
     publisher.push_halts("no config");
-    publisher.board.ask(&["resolve", "job"]).failure(4, "everywhere");
+    publisher.board.try_json(&["resolve", "job"]).failure(4, "everywhere");
     stop_all(&publisher, &[&publisher.board, &late]);
 }
 

@@ -113,7 +113,7 @@ impl Operator {
             all.filter(|it| it["reason"] == "volume").map(|it| it["path"].clone()).collect()
         };
         let known = dropped();
-        let outcome = site.boards[0].ask(&args[..4]);
+        let outcome = site.boards[0].try_json(&args[..4]);
         println!("  run with {:?}: {:?}", self.mounts, outcome.code);
         if outcome.code == Some(0) {
             assert!(dropped().iter().all(|it| known.contains(it)), "a volume was dropped");

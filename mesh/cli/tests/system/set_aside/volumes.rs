@@ -29,7 +29,7 @@ services:
 volumes: {{ db: }}"
     );
     fs::write(site.file(), text).unwrap();
-    site.boards[0].ask(&[&["run", &site.file(), "--keep", "disk"], options].concat())
+    site.boards[0].try_json(&[&["run", &site.file(), "--keep", "disk"], options].concat())
 }
 
 #[test]

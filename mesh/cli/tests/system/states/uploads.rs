@@ -66,7 +66,7 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
 
     // The founder gets the uploads, and the guest the shards.
     let founder = Board::founder(HEDGEROW);
-    let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
+    let (guest, orders) = (Board::joined(&founder, "guest"), orders(&founder));
     let mut broken = states.clone();
     broken[1].chunks = Arc::new(MemChunks::default());
     let error = runtime.block_on(orders.restore_revision(&revision, &with(&broken))).unwrap_err();
@@ -98,7 +98,7 @@ fn shards_begin_in_a_new_mesh_with_their_states_and_a_second_restore_sets_their_
 #[test]
 fn a_service_waits_for_a_missing_upload_and_used_uploads_are_removed() {
     let (runtime, mut founder) = (Runtime::new().unwrap(), Board::founder(HEDGEROW));
-    let (guest, orders) = (Board::guest(&founder, "guest"), orders(&founder));
+    let (guest, orders) = (Board::joined(&founder, "guest"), orders(&founder));
     run(&founder, NOTES, &ON_GUEST);
     fs::write(state(&guest, "notes", "word"), "saved").unwrap();
     let revision = runtime.block_on(orders.present_revision("notes")).unwrap();
@@ -133,7 +133,7 @@ fn a_service_waits_for_a_missing_upload_and_used_uploads_are_removed() {
     let day = Duration::from_secs(86_400);
     File::open(&unused).unwrap().set_modified(SystemTime::now() - day).unwrap();
     founder.signal(Signal::KILL);
-    founder.ends();
+    founder.wait_exit();
     founder.up("founder");
     until("the old upload is removed", || uploads(&founder) == 0);
 }

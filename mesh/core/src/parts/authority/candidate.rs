@@ -105,8 +105,8 @@ impl Authority {
         }
         self.role = Role::Leader(Box::new(Leadership::new(me, ctx.now, self.preset.lease)));
         self.master = Some(me);
-        // The table that this node has inherited must be committed again in the new term before the node decides
-        // anything.
+        // The placement table that this node has inherited must be committed again in the new term before the node
+        // decides anything.
         self.table.version.term = self.term;
         self.table.version.number += 1;
         self.persist_table(ctx);

@@ -1,5 +1,5 @@
-//! Changes of the table. Other parts request them, and this part gets them chosen: committed by a majority of the
-//! voters.
+//! Changes of the placement table. Other parts request them, and this part gets them chosen: committed by a majority of
+//! the voters.
 //!
 //! All changes that wait go into the next version of the table (rule `batched-changes`). A change names the
 //! revision of the row that it was made for. If the row has changed since, the change is refused, never

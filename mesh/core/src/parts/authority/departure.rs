@@ -2,8 +2,8 @@
 //!
 //! Two of three voters are a quorum. If two voters left at the same moment, each because it still sees the other in the
 //! member list, the third would never have a majority again. So a board asks the master first. The master lists the
-//! board as leaving in a committed table before it agrees. Then no later decision, and no later master, relies on that
-//! board.
+//! board as leaving in a committed placement table before it agrees. Then no later decision, and no later master,
+//! relies on that board.
 
 use super::{Authority, Role};
 use crate::base::id::NodeId;

@@ -46,8 +46,8 @@ impl Authority {
         let Role::Leader(leadership) = &mut self.role else { return };
         let learners = fresh.iter().filter(|node| **node != me).copied().collect();
         leadership.set_learners(learners, ctx.now, self.preset.voter_grace);
-        // New voters must have the table and answer now, or the change would stop the mesh. This node may be a new
-        // voter itself: it may have been elected under a joint table (old and new voters) that ended its vote.
+        // New voters must have the placement table and answer now, or the change would stop the mesh. This node may be
+        // a new voter itself: it may have been elected under a joint table (old and new voters) that ended its vote.
         let ready = |node: &NodeId| {
             if *node == me {
                 return self.durable >= self.table.version;

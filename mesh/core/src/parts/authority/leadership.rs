@@ -1,4 +1,5 @@
-//! The work of a master: it sends heartbeats, renews its lease, and gets tables chosen (committed by a majority).
+//! The work of a master: it sends heartbeats, renews its lease, and gets placement tables chosen (committed by a
+//! majority).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -343,9 +344,9 @@ mod tests {
     /// The master was elected by a joint table that ended its own vote. It replaces a voter that is gone.
     #[test]
     fn a_master_without_a_vote_can_get_one() {
-        let mut around = TestBoard::new();
-        let me = around.joins();
-        let (one, two) = (around.peer(1), around.peer(2));
+        let mut test_board = TestBoard::new();
+        let me = test_board.add_self();
+        let (one, two) = (test_board.peer(1), test_board.peer(2));
         let gone = crate::base::id::PublicKey([9; 32]);
         let mut table = Table { voters: List::capped([one, two, gone]), ..Table::default() };
         table.version.number = 5;
@@ -361,7 +362,7 @@ mod tests {
         };
         leadership.peers = BTreeMap::from([(one, answers), (two, answers)]);
         authority.role = Role::Leader(Box::new(leadership));
-        authority.govern(&mut around.ctx(100));
+        authority.govern(&mut test_board.ctx(100));
         let incoming = authority.table.incoming.as_ref().expect("a change of voters");
         assert!([one, two, me].iter().all(|node| incoming.contains(node)), "{incoming:?}");
     }
@@ -369,9 +370,9 @@ mod tests {
     /// The answer that committed the previous version came so late that the master had no lease at that moment.
     #[test]
     fn a_waiting_change_is_proposed_as_soon_as_the_master_has_a_lease_again() {
-        let mut around = TestBoard::new();
-        let me = around.joins();
-        let (one, two) = (around.peer(1), around.peer(2));
+        let mut test_board = TestBoard::new();
+        let me = test_board.add_self();
+        let (one, two) = (test_board.peer(1), test_board.peer(2));
         let mut table = Table { voters: List::capped([me, one, two]), ..Table::default() };
         table.version.number = 5;
         let version = table.version;
@@ -393,10 +394,10 @@ mod tests {
         authority.waiting.push(crate::state::change::Change { id: 1, what, order: None });
         acked(&mut authority, 0);
         let late = lease + 1;
-        authority.propose_waiting(&mut around.ctx(late));
+        authority.propose_waiting(&mut test_board.ctx(late));
         assert_eq!(authority.table.version, version, "a master without a lease changes nothing");
         acked(&mut authority, late + 10);
-        authority.lead(&mut around.ctx(late + 20));
+        authority.lead(&mut test_board.ctx(late + 20));
         assert!(authority.table.is_drained(&two));
     }
 }

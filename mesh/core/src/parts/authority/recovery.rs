@@ -1,8 +1,8 @@
 //! Forced recovery: an operator says that a majority of the voters is gone permanently (rule `forced-recovery`).
 //!
-//! The board on which the operator gives the order makes a table of the next *generation*, with itself as the only
-//! voter. Every version of that table is above every version of older generations, so returning boards accept the table
-//! as soon as they receive it. Until then a service may run twice, if boards that were declared dead still run in
+//! The board on which the operator gives the order makes a placement table of the next *generation*, with itself as the
+//! only voter. Every version of that table is above every version of older generations, so returning boards accept the
+//! table as soon as they receive it. Until then a service may run twice, if boards that were declared dead still run in
 //! another partition. The operator accepts this risk.
 //!
 //! The board decides nothing at first. It asks all boards that are up for their newest table, because the

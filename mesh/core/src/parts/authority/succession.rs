@@ -28,7 +28,7 @@ use crate::wire::authority::{Clearance, Handover};
 /// The state of a leadership transfer, as the former master or as the successor.
 #[derive(Default, Debug)]
 pub(super) struct Succession {
-    /// The term for which this board has voted for a successor, and its last table as master.
+    /// The term for which this board has voted for a successor, and its last placement table as master.
     handed_over: Option<(Term, Version)>,
     /// The term for which this board is the successor.
     successor_in: Option<Term>,

@@ -1,9 +1,9 @@
 //! Support: while no master answers, a majority of the voters extends the leases of services (rule
 //! `voters-extend-lease`).
 //!
-//! Only a table can take a service from its active, and only a majority of the voters can commit a table. So a voter
-//! can make a promise that needs no master: "I write no table that takes this instance from you". Any majority that
-//! commits such a table includes a voter of the majority that has promised.
+//! Only a placement table can take a service from its active, and only a majority of the voters can commit a table. So
+//! a voter can make a promise that needs no master: "I write no table that takes this instance from you". Any majority
+//! that commits such a table includes a voter of the majority that has promised.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

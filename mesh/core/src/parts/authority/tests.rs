@@ -16,7 +16,7 @@ use crate::wire::authority::{App, AppOk, PreVote, PreVoteOk, Signs, Vote, VoteOk
 
 /// All times here count from this one, in milliseconds. An answer with `sent` 0 does not count for a lease.
 const START: u64 = 1_000;
-/// The term in which the first table of the fixture was committed.
+/// The term in which the first placement table of the fixture was committed.
 const BEFORE: Term = Term(4);
 
 fn at(ms: u64) -> Time {
@@ -24,7 +24,7 @@ fn at(ms: u64) -> Time {
 }
 
 struct Fixture {
-    around: TestBoard,
+    test_board: TestBoard,
     authority: Authority,
     me: NodeId,
     /// The other two voters.
@@ -35,14 +35,14 @@ struct Fixture {
 impl Fixture {
     /// One of three voters, linked to the other two. It remembers their table, and that it promised a lease.
     fn remembering(lease_ms: u32, rows: Vec<Row>) -> Self {
-        let mut around = TestBoard::new();
-        let (me, one, two) = (around.joins(), around.peer(1), around.peer(2));
+        let mut test_board = TestBoard::new();
+        let (me, one, two) = (test_board.add_self(), test_board.peer(1), test_board.peer(2));
         let version = Version { term: BEFORE, number: 7, ..Version::default() };
         let voters = List::capped([me, one, two]);
         let table = Table { version, voters, rows, ..Table::default() };
         let stored = VoterState { term: BEFORE, vote: None, lease_ms };
         let authority = Authority::new(Preset::LAN, stored, Some(table), at(0));
-        Self { around, authority, me, one, two }
+        Self { test_board, authority, me, one, two }
     }
 
     fn new() -> Self {
@@ -71,10 +71,10 @@ impl Fixture {
         ms: u64,
         call: impl FnOnce(&mut Authority, &mut CallContext<'_>),
     ) -> Vec<Effect> {
-        call(&mut self.authority, &mut self.around.ctx(START + ms));
+        call(&mut self.authority, &mut self.test_board.ctx(START + ms));
         let mut seen = Vec::new();
         loop {
-            let effects = self.around.effects();
+            let effects = self.test_board.effects();
             if effects.is_empty() {
                 return seen;
             }
@@ -91,7 +91,7 @@ impl Fixture {
                     Record::Voters(_) => continue,
                     other => panic!("{other:?} is not written here"),
                 };
-                self.authority.on_stored(&mut self.around.ctx(START + ms), stored);
+                self.authority.on_stored(&mut self.test_board.ctx(START + ms), stored);
             }
         }
     }
@@ -118,7 +118,7 @@ impl Fixture {
             let (term, durable) = (self.authority.term, self.authority.table.version);
             let number = if *node == self.one { 1 } else { 2 };
             let confirmation =
-                Confirmation::of(&self.authority.table, self.me, &self.around.members);
+                Confirmation::of(&self.authority.table, self.me, &self.test_board.members);
             let signature = confirmation.sign(samples::board(number, |_| ()).keypair());
             let signs = Signs { version: durable, signature };
             seen.extend(self.act(ms, |a, ctx| a.on_signs(ctx, *node, &signs)));
@@ -179,9 +179,9 @@ fn a_candidate_with_a_slow_disk_waits_until_votes_can_be_durable() {
 fn a_slow_disk_is_noticed_at_once_and_forgotten_slowly() {
     let mut bench = Fixture::new();
     let stored = |bench: &mut Fixture, from, to| {
-        bench.authority.persist_term(&mut bench.around.ctx(START + from), 0);
+        bench.authority.persist_term(&mut bench.test_board.ctx(START + from), 0);
         let stored = DurableVote::Term(bench.authority.stored);
-        bench.authority.on_stored(&mut bench.around.ctx(START + to), stored);
+        bench.authority.on_stored(&mut bench.test_board.ctx(START + to), stored);
         bench.authority.slow_disk.as_millis()
     };
     assert_eq!(stored(&mut bench, 0, 800), 800);
@@ -192,24 +192,24 @@ fn a_slow_disk_is_noticed_at_once_and_forgotten_slowly() {
 #[test]
 fn two_overlapping_writes_are_measured_from_the_first_one() {
     let mut bench = Fixture::new();
-    bench.authority.persist_table(&mut bench.around.ctx(START));
-    bench.authority.persist_term(&mut bench.around.ctx(START + 300), 0);
+    bench.authority.persist_table(&mut bench.test_board.ctx(START));
+    bench.authority.persist_term(&mut bench.test_board.ctx(START + 300), 0);
     let stored = DurableVote::Table(bench.authority.table.version);
-    bench.authority.on_stored(&mut bench.around.ctx(START + 500), stored);
+    bench.authority.on_stored(&mut bench.test_board.ctx(START + 500), stored);
     assert_eq!(bench.authority.slow_disk.as_millis(), 500);
 }
 
 #[test]
 fn a_founder_is_the_only_voter_and_founds_only_once() {
-    let mut around = TestBoard::new();
-    let me = around.joins();
+    let mut test_board = TestBoard::new();
+    let me = test_board.add_self();
     let mut authority = Authority::new(Preset::LAN, VoterState::default(), None, at(0));
-    authority.found(&mut around.ctx(START));
+    authority.found(&mut test_board.ctx(START));
     assert_eq!(authority.table.voters, Voters::capped([me]));
     assert_eq!(authority.table.version.number, 1);
-    assert_eq!(around.effects().len(), 1, "the table is written to the journal");
-    authority.found(&mut around.ctx(START + 1));
-    assert_eq!(around.effects(), []);
+    assert_eq!(test_board.effects().len(), 1, "the table is written to the journal");
+    authority.found(&mut test_board.ctx(START + 1));
+    assert_eq!(test_board.effects(), []);
 }
 
 #[test]
@@ -229,16 +229,16 @@ fn a_former_master_is_bound_by_its_leases_and_waits_before_it_asks_for_votes() {
 
 #[test]
 fn a_board_without_a_vote_checks_only_now_and_then() {
-    let mut around = TestBoard::new();
-    let (me, one) = (around.joins(), around.peer(1));
+    let mut test_board = TestBoard::new();
+    let (me, one) = (test_board.add_self(), test_board.peer(1));
     let table = Table { voters: List::capped([one]), ..Table::default() };
     let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
-    authority.handle_timeout(&mut around.ctx(START));
-    assert_eq!(around.sent(), []);
+    authority.handle_timeout(&mut test_board.ctx(START));
+    assert_eq!(test_board.sent(), []);
     assert_eq!(authority.next_attempt, at(10_000));
     authority.table.incoming = Some(List::capped([me]));
-    authority.handle_timeout(&mut around.ctx(START + 10_000));
-    assert_eq!(around.sent().len(), 1, "the board is a voter now");
+    authority.handle_timeout(&mut test_board.ctx(START + 10_000));
+    assert_eq!(test_board.sent().len(), 1, "the board is a voter now");
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl Authority {
         let generation = self.table.version.generation;
         if !self.table.voters.is_empty() && app.generation != generation {
             // A master of an earlier generation learns by gossip that its mesh was recovered by force. A
-            // master of a later one counts here as soon as its table has come.
+            // master of a later one counts here as soon as its placement table has come.
             return match app.table {
                 Some(table) if app.generation > generation => {
                     match ctx.directory.voters().are_those_of(&table) {

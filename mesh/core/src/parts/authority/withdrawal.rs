@@ -3,7 +3,7 @@
 //!
 //! A voter that has just restarted confirms no lease yet. If the next voter stopped during that silence, the
 //! master would lose its majority. So a board asks before it stops. The answer is advice: unlike a departure,
-//! it changes no table, and the board stops in any case after some time.
+//! it changes no placement table, and the board stops in any case after some time.
 
 use core::time::Duration;
 

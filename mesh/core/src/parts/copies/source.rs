@@ -383,7 +383,7 @@ impl Copies {
         self.proceed(ctx, &instance);
     }
 
-    /// Until the service starts in this epoch, the base that the row names is the newest state.
+    /// Until the service starts in this epoch, the base that the row of the placement table names is the newest state.
     fn use_base_as_newest(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
         let Some(source) = self.sources.get_mut(instance) else { return };
         let base = source.hosting.base;

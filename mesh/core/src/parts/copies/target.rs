@@ -33,7 +33,8 @@ impl Copies {
         let Offer { instance, id } = offer;
         self.early.retain(|of, (.., at)| *of != instance && ctx.now < *at + OFFER_RETRY);
         if !is_wanted(ctx, &instance, id, from) {
-            // The row may still be in transit. Commits would wait until the active repeats the offer.
+            // The row of the placement table may still be in transit. Commits would wait until the active repeats the
+            // offer.
             if self.early.len() < super::FETCHES_MAX {
                 self.early.insert(instance, (id, from, ctx.now));
             }

@@ -363,7 +363,7 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
     let spec = board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
     let row = Row { spec, ready: true, ..row("kv", active, Some(board.me.id())) };
     let id = |seq| CheckpointId { epoch: row.epoch, seq };
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut copies = Copies::default();
     for seq in 1..=40 {
         let ms = seq * 600_000;
@@ -375,10 +375,10 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
     // The hours end with the states 23, 29 and 35. The last two states always stay.
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
     assert_eq!(copies.evicted_at(&kv()), None);
-    // The order with a changed specification comes later than the row that names it.
-    board.knows(2, vec![Row { spec: [7; 32], ..row.clone() }]);
+    // The order with a changed specification comes later than the placement table row that names it.
+    board.set_table(2, vec![Row { spec: [7; 32], ..row.clone() }]);
     copies.on_table(&mut board.ctx(24_000_000));
-    board.knows(3, vec![row.clone()]);
+    board.set_table(3, vec![row.clone()]);
     assert_eq!(held(&board), [23, 29, 35, 39, 40]);
     copies.evict_history(&mut board.ctx(24_000_000));
     assert_eq!(held(&board), [35, 39, 40]);

@@ -13,7 +13,7 @@
 //! - `trial`: tries a new specification after a move, and rolls it back if it fails.
 //! - `restart`: restarts an instance at an operator's request.
 //! - `fsyncs`: which boards the fsyncs of a service with the write log need.
-//! - `jobs`: a job claims each due time in the table before it runs.
+//! - `jobs`: a job claims each due time in the placement table before it runs.
 //! - `peak`: the measured memory of an instance.
 
 pub(super) mod assignment;

@@ -1,4 +1,4 @@
-//! Claims: what an active or a standby tells the master about its row.
+//! Claims: what an active or a standby tells the master about its row of the placement table.
 //!
 //! A claim is a fact that stays true until the row changes. So the board repeats it until the row has
 //! changed. `claim_decisions` is the master's side.
@@ -169,17 +169,19 @@ impl Failover {
             let id = ctx.holdings.confirmed(&instance, node);
             id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
         };
-        if let Some(fill) = row.fill {
+        if let Some(next_standby) = row.fill {
             // If the standby is usable again, its replacement is aborted. The future standby may never catch up, if
             // states are captured faster than it fetches them.
             let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
             let back = back && !row.ready && row.able != Some(false);
             let back = back && assignment.could_join(ctx.now, &self.preset);
-            let silent = !ctx.members.is_up(&fill) && silent(assignment.learnt);
-            let is_draining_or_leaving =
-                ctx.directory.newest().is_some_and(|n| n.table.is_draining_or_leaving(&fill));
-            let gone = silent || left(&fill) || is_draining_or_leaving;
-            return (gone || back || unable(&fill)).then_some(Claimed::AbortFill);
+            let silent = !ctx.members.is_up(&next_standby) && silent(assignment.learnt);
+            let is_draining_or_leaving = ctx
+                .directory
+                .newest()
+                .is_some_and(|n| n.table.is_draining_or_leaving(&next_standby));
+            let gone = silent || left(&next_standby) || is_draining_or_leaving;
+            return (gone || back || unable(&next_standby)).then_some(Claimed::AbortFill);
         }
         let standby = standby?;
         if !row.ready && holds(&standby) && assignment.has_all_fsyncs(ctx, standby) {
@@ -220,7 +222,7 @@ impl Failover {
         let is_of_this_epoch = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
         let filled = row
             .fill
-            .and_then(|fill| ctx.holdings.confirmed(instance, &fill))
+            .and_then(|next_standby| ctx.holdings.confirmed(instance, &next_standby))
             .filter(is_of_this_epoch);
         let filled =
             filled.filter(|_| row.fill.is_some_and(|it| assignment.has_all_fsyncs(ctx, it)));

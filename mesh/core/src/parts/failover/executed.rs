@@ -1,7 +1,7 @@
 //! The orders that this board carried out for the master, so that no member can repeat one (rule
 //! `passed-once`).
 //!
-//! A restart may forget this list. The table itself names each order that ended an epoch, and a repeated
+//! A restart may forget this list. The placement table itself names each order that ended an epoch, and a repeated
 //! `checkpoint` costs one capture.
 
 use std::collections::VecDeque;

@@ -42,8 +42,8 @@ impl Failover {
         report_progress(ctx, Requester::Board(from, pass.seq), progress);
     }
 
-    /// Carries out an order on this board. If that is not possible yet, nothing happens: the row stays
-    /// unchanged, and the master sends the order again.
+    /// Carries out an order on this board. If that is not possible yet, nothing happens: the row of the placement table
+    /// stays unchanged, and the master sends the order again.
     pub(super) fn execute(
         &mut self,
         ctx: &mut CallContext<'_>,

@@ -1,5 +1,5 @@
-//! The keys for [secrets](crate::trust::secrets) go to the boards that the table names for a service, and to no others (rule
-//! `orders-for-their-boards`).
+//! The keys for [secrets](crate::trust::secrets) go to the boards that the placement table names for a service, and to
+//! no others (rule `orders-for-their-boards`).
 //!
 //! A board asks the other boards of its row, the actives of other instances, and the origin: the board on which the
 //! order was given. So the origin may be off once one board of the service has the key, and a board that joins later
@@ -193,14 +193,14 @@ mod tests {
         let env = List::capped([(Text::capped("PASSWORD"), Text::capped("tulip"))]);
         let spec = ServiceSpec { env, ..spec() }.encrypt(origin.keypair()).unwrap();
         let id = spec.later.secrets.as_ref().unwrap().id;
-        let hash = bench.around.specs.put(order(1, Action::Run(spec.clone().into()))).unwrap();
+        let hash = bench.test_board.specs.put(order(1, Action::Run(spec.clone().into()))).unwrap();
         let row = Row { spec: hash, ..row("kv", active, Some(me)) };
         let want = WantKey { instance: row.instance(), origin: active, id };
         let key = |of| Key {
             instance: row.instance(),
             key: SecretsKey::derive(origin.keypair(), of, id),
         };
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         assert!(bench.sent(0, Failover::handle_timeout).contains(&(active, want.clone().into())));
 
         assert_eq!(bench.act(1, |f, ctx, _| f.on_key(ctx, key("other"))), []);
@@ -211,10 +211,10 @@ mod tests {
             bench.sent(2, |f, ctx, _| f.on_want_key(ctx, other, want.clone()))
         };
         assert_eq!(asks(&mut bench), []);
-        bench.follows(2, vec![Row { fill: Some(other), ..row.clone() }]);
+        bench.learn_table(2, vec![Row { fill: Some(other), ..row.clone() }]);
         assert_eq!(asks(&mut bench), [(other, Message::Key(key("kv")))]);
 
-        bench.follows(3, Vec::new());
+        bench.learn_table(3, Vec::new());
         assert_eq!(bench.failover.decrypt(&row.instance(), &spec), None, "it was removed");
     }
 }

@@ -1,4 +1,4 @@
-//! The master: turns claims, orders and the proposals of policies into changes of the table.
+//! The master: turns claims, orders and the proposals of policies into changes of the placement table.
 //!
 //! - `claim_decisions`, `standby_choice`: takeovers, and the choice of a standby.
 //! - [`orders`]: takes an operator's signed order to the master, and the answer back.

@@ -35,7 +35,7 @@ const KEPT_FOR: Duration = Duration::from_secs(60);
 /// The longest reason for a refusal, bytes. The whole sentence must fit into an answer.
 const WHY_BYTES_MAX: usize = 320;
 
-/// A new version that no row names yet.
+/// A new version that no row of the placement table names yet.
 #[derive(Debug)]
 pub(super) struct Preparation {
     order: SpecHash,

@@ -1,7 +1,7 @@
 //! The instances that an operator recovers from this board.
 //!
-//! The row after `recover --from` looks like the row after `restore`, but only a recovery replays the write log that
-//! follows the state. So the board must remember the order (rule `recovery-is-remembered`).
+//! The placement table row after `recover --from` looks like the row after `restore`, but only a recovery replays the
+//! write log that follows the state. So the board must remember the order (rule `recovery-is-remembered`).
 
 use std::collections::BTreeMap;
 

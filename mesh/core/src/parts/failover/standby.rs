@@ -1,8 +1,8 @@
 //! The standby: measures how long the active has been silent, and takes over.
 //!
 //! Silence only *starts* a takeover. The standby asks the master when it has received no heartbeat for the lease time
-//! plus the grace time, and its own promise is over. The master agrees when its promise is over too. Only the row that
-//! the master then commits allows the start (rule `votes-decide`).
+//! plus the grace time, and its own promise is over. The master agrees when its promise is over too. Only the placement
+//! table row that the master then commits allows the start (rule `votes-decide`).
 
 pub(super) mod ability;
 

@@ -1,4 +1,4 @@
-//! Failover on one board alone: what it does about tables, reports and messages.
+//! Failover on one board alone: what it does about placement tables, reports and messages.
 
 pub(super) mod active;
 mod fsyncs;
@@ -25,7 +25,7 @@ use crate::wire::Message;
 use crate::wire::failover::{Claim, Claimed, Grant, Renew};
 
 pub(super) struct Fixture {
-    pub(super) around: TestBoard,
+    pub(super) test_board: TestBoard,
     pub(super) failover: Failover,
     pub(super) me: NodeId,
     pub(super) one: NodeId,
@@ -42,10 +42,18 @@ impl Fixture {
 
     /// Like `new`, after a restart. A lease of that length may still bind the board.
     pub(super) fn after(grants_ms: u32) -> Self {
-        let mut around = TestBoard::new();
-        let (me, one, two) = (around.joins(), around.peer(1), around.peer(2));
+        let mut test_board = TestBoard::new();
+        let (me, one, two) = (test_board.add_self(), test_board.peer(1), test_board.peer(2));
         let failover = Failover::new(Preset::LAN, grants_ms, at(0));
-        Self { around, failover, me, one, two, snapshot: AuthoritySnapshot::default(), version: 0 }
+        Self {
+            test_board,
+            failover,
+            me,
+            one,
+            two,
+            snapshot: AuthoritySnapshot::default(),
+            version: 0,
+        }
     }
 
     /// This board is master until then.
@@ -58,11 +66,11 @@ impl Fixture {
     pub(super) fn runs(&mut self, stateful: bool) -> [u8; 32] {
         let state = stateful.then(|| Text::capped("data"));
         let spec = ServiceSpec { state, ..spec() };
-        self.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap()
+        self.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap()
     }
 
     /// This board learns of a newer table with these rows, and what it writes about it is durable.
-    pub(super) fn follows(&mut self, ms: u64, rows: Vec<Row>) -> Vec<Effect> {
+    pub(super) fn learn_table(&mut self, ms: u64, rows: Vec<Row>) -> Vec<Effect> {
         let mine: Vec<Row> = rows.iter().filter(|row| row.active == self.me).cloned().collect();
         let mut effects = self.learns(ms, rows);
         for row in mine {
@@ -75,7 +83,7 @@ impl Fixture {
     /// This board learns of a newer table with these rows.
     pub(super) fn learns(&mut self, ms: u64, rows: Vec<Row>) -> Vec<Effect> {
         self.version += 1;
-        self.around.knows(self.version, rows);
+        self.test_board.set_table(self.version, rows);
         self.act(ms, |f, ctx, _| f.on_table(ctx))
     }
 
@@ -84,8 +92,8 @@ impl Fixture {
         ms: u64,
         call: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
     ) -> Vec<Effect> {
-        call(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
-        self.around.effects()
+        call(&mut self.failover, &mut self.test_board.ctx(ms), &self.snapshot);
+        self.test_board.effects()
     }
 
     pub(super) fn sent(
@@ -93,8 +101,8 @@ impl Fixture {
         ms: u64,
         call: impl FnOnce(&mut Failover, &mut CallContext<'_>, &AuthoritySnapshot),
     ) -> Vec<(NodeId, Message)> {
-        call(&mut self.failover, &mut self.around.ctx(ms), &self.snapshot);
-        self.around.sent()
+        call(&mut self.failover, &mut self.test_board.ctx(ms), &self.snapshot);
+        self.test_board.sent()
     }
 
     pub(super) fn grant(&mut self, ms: u64, from: NodeId, row: &Row) -> Vec<Effect> {
@@ -189,11 +197,11 @@ fn claims_go_to_the_present_master_first_and_then_to_all_possible_masters() {
 fn the_boards_of_a_row_and_some_others_are_asked_for_its_order() {
     let mut bench = Fixture::new();
     for number in 3..10 {
-        bench.around.peer(number);
+        bench.test_board.peer(number);
     }
     let row = row("kv", bench.me, Some(bench.two));
-    want_spec(&mut bench.around.ctx(0), &row);
-    let asked: Vec<NodeId> = bench.around.sent().into_iter().map(|(to, _)| to).collect();
+    want_spec(&mut bench.test_board.ctx(0), &row);
+    let asked: Vec<NodeId> = bench.test_board.sent().into_iter().map(|(to, _)| to).collect();
     assert_eq!(asked.len(), SPEC_ASKED_MAX);
     assert!(asked[0] == bench.two && !asked.contains(&bench.me));
 }
@@ -203,19 +211,19 @@ fn an_instance_without_a_row_is_forgotten_once_no_promise_binds() {
     let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     let row = Row { fill: Some(two), ..row("kv", one, Some(two)) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     bench.failover.has_promised(&kv(), one, at(1_000));
     bench.failover.skipped_boards.entry(kv()).or_default();
-    let fill = |node| FutureStandby { node, optional: true, able: None };
-    bench.failover.future_standbys.insert(kv(), fill(two));
-    bench.follows(10, vec![row.clone()]);
+    let next_standby = |node| FutureStandby { node, optional: true, able: None };
+    bench.failover.future_standbys.insert(kv(), next_standby(two));
+    bench.learn_table(10, vec![row.clone()]);
     assert_eq!((bench.failover.future_standbys.len(), bench.failover.skipped_boards.len()), (1, 1));
-    bench.follows(20, vec![Row { fill: None, ..row }]);
+    bench.learn_table(20, vec![Row { fill: None, ..row }]);
     assert_eq!((bench.failover.future_standbys.len(), bench.failover.skipped_boards.len()), (0, 1));
-    bench.follows(999, vec![]);
+    bench.learn_table(999, vec![]);
     assert_eq!((bench.failover.granted.len(), bench.failover.skipped_boards.len()), (1, 0));
     assert_eq!(bench.failover.promise(&kv()), Some((one, at(1_000))));
-    bench.follows(1_000, vec![]);
+    bench.learn_table(1_000, vec![]);
     assert_eq!(bench.failover.promise(&kv()), None);
 }
 
@@ -224,7 +232,7 @@ fn a_table_that_this_board_acted_on_is_remembered_after_a_restart() {
     let acted = |row: &dyn Fn(&Fixture) -> Row| {
         let mut bench = Fixture::new();
         let row = row(&bench);
-        let effects = bench.follows(0, vec![row]);
+        let effects = bench.learn_table(0, vec![row]);
         let is_recorded =
             |e: &Effect| matches!(e, Effect::Persist { record: Record::LastTableActedOn(_), .. });
         effects.iter().any(is_recorded)
@@ -243,7 +251,7 @@ fn the_next_timeout_is_the_earliest_thing_due() {
     bench.act(0, Failover::handle_timeout);
     assert_eq!(due(&bench), None, "nothing to do");
     let row = row("kv", bench.one, Some(bench.me));
-    bench.follows(100, vec![row]);
+    bench.learn_table(100, vec![row]);
     bench.act(100, Failover::handle_timeout);
     assert_eq!(
         due(&bench),

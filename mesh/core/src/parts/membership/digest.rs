@@ -117,7 +117,7 @@ impl Membership {
         }
     }
 
-    /// Sends what is compared as a whole: revocations, the table, and where services can be reached.
+    /// Sends what is compared as a whole: revocations, the placement table, and where services can be reached.
     fn send_rest(&mut self, ctx: &CallContext<'_>, to: NodeId) {
         for (_, signed) in ctx.members.revocations() {
             self.outbox.push(to, Fact::Revoked(Box::new(signed.clone())), ctx.now);

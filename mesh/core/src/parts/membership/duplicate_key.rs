@@ -19,15 +19,15 @@ use crate::base::machine::Time;
 use crate::base::signed::Signed;
 use crate::trust::record::NodeRecord;
 
-/// If a peer's probe numbers fall this often within [`FALLS_WITHIN`], two boards send them.
-const FALLS: u32 = 5;
+/// If a peer's probe numbers fall this often within [`DECREASES_WITHIN`], two boards send them.
+const DECREASES: u32 = 5;
 /// The time in which the falls are counted. Messages that a full queue loses cause fewer falls.
-const FALLS_WITHIN: Duration = Duration::from_secs(30);
+const DECREASES_WITHIN: Duration = Duration::from_secs(30);
 /// The first numbers of a peer that begins again do not count as a fall, since the very first probe may be
 /// lost with its old connection. A board that crashes repeatedly has one probe a second, so it falls to
-/// `n` about once in `n` seconds. With numbers above this one, it hardly reaches [`FALLS`] within
-/// [`FALLS_WITHIN`]. Limit: a copy that crashes as often is noticed only when it stays up.
-const RESTART_SEQ_MAX: u64 = FALLS_WITHIN.as_secs() / FALLS as u64;
+/// `n` about once in `n` seconds. With numbers above this one, it hardly reaches [`DECREASES`] within
+/// [`DECREASES_WITHIN`]. Limit: a copy that crashes as often is noticed only when it stays up.
+const RESTART_SEQ_MAX: u64 = DECREASES_WITHIN.as_secs() / DECREASES as u64;
 /// Both boards are refused until only one of them has connected for this long.
 pub(super) const REFUSED_FOR: Duration = Duration::from_secs(40);
 /// The most refused identities. If there are more, the refusal that would end first is dropped.
@@ -80,11 +80,11 @@ impl DuplicateKeys {
         if !falls {
             return false;
         }
-        if now.since(history.since) > FALLS_WITHIN {
+        if now.since(history.since) > DECREASES_WITHIN {
             (history.falls, history.since) = (0, now);
         }
         history.falls += 1;
-        history.falls >= FALLS
+        history.falls >= DECREASES
     }
 
     /// Refuses `peer` from now on, because two boards use its key.

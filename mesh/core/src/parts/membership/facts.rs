@@ -1,4 +1,4 @@
-//! Gossip: updates (`Fact`) about members and the table, which every board forwards once.
+//! Gossip: updates (`Fact`) about members and the placement table, which every board forwards once.
 //!
 //! A new fact goes over every link except the link that it came from. The module `digest` repairs lost updates.
 
@@ -81,7 +81,7 @@ impl Membership {
             return self.announce(ctx, signed_table, Some(from));
         }
         ctx.directory.doubt(table, from, ctx.now);
-        resolve_doubt(ctx);
+        request_voter_proof(ctx);
     }
 
     /// A table was committed. Keeps the table if it is newer, and announces it to all members.
@@ -441,7 +441,7 @@ fn concerned(ctx: &CallContext<'_>, table: &Table) -> BTreeSet<NodeId> {
 }
 
 /// This board may have missed a change of the voters. Asks the voters of the unverified table to prove that change.
-pub(super) fn resolve_doubt(ctx: &mut CallContext<'_>) {
+pub(super) fn request_voter_proof(ctx: &mut CallContext<'_>) {
     let voters = ctx.directory.to_ask(ctx.now);
     for node in voters.iter().filter(|node| ctx.members.is_welcome(node)) {
         ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);

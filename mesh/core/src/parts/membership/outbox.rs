@@ -15,9 +15,9 @@ pub const QUEUE_MAX: usize = 2048;
 const URGENT_PAUSE: Duration = Duration::from_millis(10);
 /// The most large facts in one message. A `Joined` takes up to 12 KiB, and the message must fit a frame.
 const LARGE_MAX: usize = 8;
-/// A table with more rows than this is large. Only the newest large table is sent over a link, and only after a pause
-/// of [`PAUSE_PER_ROW`] for each further row. Otherwise a burst of changes would send each board the whole table
-/// hundreds of times.
+/// A placement table with more rows than this is large. Only the newest large table is sent over a link, and only after
+/// a pause of [`PAUSE_PER_ROW`] for each further row. Otherwise a burst of changes would send each board the whole
+/// table hundreds of times.
 const SMALL_ROWS_MAX: usize = 64;
 const PAUSE_PER_ROW: Duration = Duration::from_millis(1);
 
@@ -215,9 +215,9 @@ mod tests {
 
     #[test]
     fn a_message_holds_eight_large_facts_or_one_table() {
-        let mut around = crate::parts::call_context::samples::TestBoard::new();
-        let node = around.peer(1);
-        let joined = around.members.get(&node).expect("a member").joined();
+        let mut test_board = crate::parts::call_context::samples::TestBoard::new();
+        let node = test_board.peer(1);
+        let joined = test_board.members.get(&node).expect("a member").joined();
         let joined = || Fact::Joined(Box::new(joined.clone()));
         let table_fact = || {
             let table = Default::default();

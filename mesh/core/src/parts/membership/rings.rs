@@ -215,16 +215,16 @@ mod tests {
 
     #[test]
     fn up_to_nine_members_observe_all_others_and_more_observe_four_each() {
-        let mut around = TestBoard::new();
-        let mut nodes: Vec<NodeId> = (1..=9).map(|number| around.peer(number)).collect();
-        let rings = Rings::of(&around.members);
+        let mut test_board = TestBoard::new();
+        let mut nodes: Vec<NodeId> = (1..=9).map(|number| test_board.peer(number)).collect();
+        let rings = Rings::of(&test_board.members);
         for node in &nodes {
             assert_eq!(rings.watched_by(node).len(), 8);
             assert!(!rings.watched_by(node).contains(node));
             assert_eq!(rings.observers_of(node).len(), 8);
         }
-        nodes.extend((10..=40).map(|number| around.peer(number)));
-        let rings = Rings::of(&around.members);
+        nodes.extend((10..=40).map(|number| test_board.peer(number)));
+        let rings = Rings::of(&test_board.members);
         let mut observed = 0;
         for node in &nodes {
             let watched: BTreeSet<&NodeId> = rings.watched_by(node).iter().collect();
@@ -237,22 +237,22 @@ mod tests {
             rings.route(nodes[0], nodes[39], &nodes[20], 40).is_some(),
             "all members are connected"
         );
-        around.members.set_standing(&nodes[3], Liveness::Down, Default::default());
-        assert!(Rings::of(&around.members).watched_by(&nodes[3]).is_empty());
+        test_board.members.set_standing(&nodes[3], Liveness::Down, Default::default());
+        assert!(Rings::of(&test_board.members).watched_by(&nodes[3]).is_empty());
     }
 
     #[test]
     fn a_board_observes_past_suspected_members_up_to_the_next_unsuspected_one() {
-        let mut around = TestBoard::new();
-        let nodes: Vec<NodeId> = (1..=30).map(|number| around.peer(number)).collect();
+        let mut test_board = TestBoard::new();
+        let nodes: Vec<NodeId> = (1..=30).map(|number| test_board.peer(number)).collect();
         let circles: Vec<Vec<NodeId>> =
-            (0..RINGS).map(|ring| order(ring, &nodes, &around.members)).collect();
+            (0..RINGS).map(|ring| order(ring, &nodes, &test_board.members)).collect();
         let after = |ring: usize, steps: usize| {
             let at = circles[ring].iter().position(|node| *node == nodes[0]).expect("it is there");
             circles[ring][(at + steps) % nodes.len()]
         };
         let covered = |suspected: &[NodeId]| {
-            covered_by(&nodes[0], &around.members, &suspected.iter().copied().collect())
+            covered_by(&nodes[0], &test_board.members, &suspected.iter().copied().collect())
         };
         assert_eq!(covered(&[]), (0..RINGS).map(|ring| after(ring, 1)).collect());
         let run: Vec<NodeId> = (1..=5).map(|steps| after(0, steps)).collect();
@@ -266,9 +266,9 @@ mod tests {
 
     #[test]
     fn every_ring_is_one_circle_with_its_own_order() {
-        let mut around = TestBoard::new();
-        let nodes: Vec<NodeId> = (1..=30).map(|number| around.peer(number)).collect();
-        let rings = Rings::of(&around.members);
+        let mut test_board = TestBoard::new();
+        let nodes: Vec<NodeId> = (1..=30).map(|number| test_board.peer(number)).collect();
+        let rings = Rings::of(&test_board.members);
         let circle = |ring: usize| {
             let mut order = vec![nodes[0]];
             while order.len() < nodes.len() {
@@ -284,17 +284,17 @@ mod tests {
 
     #[test]
     fn boards_of_one_site_are_neighbours_on_the_first_ring() {
-        let mut around = TestBoard::new();
+        let mut test_board = TestBoard::new();
         let mut site_of = BTreeMap::new();
         for number in 1..=30 {
             let site = ["north", "south", "west"][usize::from(number) % 3];
-            let node = around.member(number, |config| {
+            let node = test_board.member(number, |config| {
                 let label = |key, value| (Text::capped(key), Text::capped(value));
                 config.labels = List::capped([label("rack", "1"), label("site", site)]);
             });
             site_of.insert(node, site);
         }
-        let rings = Rings::of(&around.members);
+        let rings = Rings::of(&test_board.members);
         let far = |node: &&NodeId| site_of[*node] != site_of[&rings.watched_by(node)[0]];
         assert_eq!(site_of.keys().filter(far).count(), 3, "one way leads out of each site");
     }

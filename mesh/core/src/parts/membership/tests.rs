@@ -16,7 +16,7 @@ use crate::wire::gossip::{Entries, Facts};
 const FIRST: Incarnation = Incarnation(1);
 
 struct Fixture {
-    around: TestBoard,
+    test_board: TestBoard,
     membership: Membership,
     me: NodeId,
     /// The other boards, by their numbers from 1.
@@ -27,13 +27,13 @@ impl Fixture {
     /// A board that observes `peers` other boards and has a link to each. The first probes are sent, and the outbox is
     /// empty.
     fn new(peers: u8) -> Self {
-        let mut around = TestBoard::new();
+        let mut test_board = TestBoard::new();
         let mut membership = Membership::new(MembershipTiming::default(), at(0));
-        membership.announce_self(&mut around.ctx(0));
-        let me = around.ctx(0).me.id();
-        let peers = (1..=peers).map(|number| around.peer(number)).collect();
+        membership.announce_self(&mut test_board.ctx(0));
+        let me = test_board.ctx(0).me.id();
+        let peers = (1..=peers).map(|number| test_board.peer(number)).collect();
         membership.rings_stale = true;
-        let mut bench = Self { around, membership, me, peers };
+        let mut bench = Self { test_board, membership, me, peers };
         bench.act(0, Membership::handle_timeout);
         bench.act(1_000, Membership::handle_timeout);
         bench
@@ -44,8 +44,8 @@ impl Fixture {
         ms: u64,
         call: impl FnOnce(&mut Membership, &mut CallContext<'_>),
     ) -> Vec<Effect> {
-        call(&mut self.membership, &mut self.around.ctx(ms));
-        self.around.effects()
+        call(&mut self.membership, &mut self.test_board.ctx(ms));
+        self.test_board.effects()
     }
 
     /// The messages that a call sends, and their receivers.
@@ -54,8 +54,8 @@ impl Fixture {
         ms: u64,
         call: impl FnOnce(&mut Membership, &mut CallContext<'_>),
     ) -> Vec<(NodeId, Message)> {
-        call(&mut self.membership, &mut self.around.ctx(ms));
-        self.around.sent()
+        call(&mut self.membership, &mut self.test_board.ctx(ms));
+        self.test_board.sent()
     }
 
     /// Flushes the outbox. Returns each fact with its receiver.
@@ -71,12 +71,12 @@ impl Fixture {
 
     /// The observed board answers the probe of that number.
     fn ack(&mut self, ms: u64, from: NodeId, seq: u64) {
-        let view = self.around.ctx(ms).view_hash();
+        let view = self.test_board.ctx(ms).view_hash();
         self.act(ms, |m, ctx| m.on_probe_ack(ctx, from, ProbeAck { seq, view }));
     }
 
     fn standing(&self, node: NodeId) -> Liveness {
-        self.around.members.get(&node).expect("a member").standing
+        self.test_board.members.get(&node).expect("a member").standing
     }
 
     fn seq(&self, node: NodeId) -> u64 {
@@ -87,7 +87,7 @@ impl Fixture {
 }
 
 /// That board with a higher incarnation: after a restart or a refutation.
-fn later(number: u8, incarnation: u64) -> OwnIdentity {
+fn with_incarnation(number: u8, incarnation: u64) -> OwnIdentity {
     let mut board = board(number, |_| ());
     board.on_reserved(Incarnation(1_000));
     board.rise_above(Incarnation(incarnation - 1)).expect("it is reserved");
@@ -110,7 +110,7 @@ fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
         let (record, joined) = (identity.record().clone(), identity.joined());
         bench.act(2_000, |m, ctx| m.on_admitted(ctx, peer, record, joined))
     };
-    bench.around.members.set_standing(&peer, Liveness::Down, at(1_500));
+    bench.test_board.members.set_standing(&peer, Liveness::Down, at(1_500));
     admitted(&mut bench, board(1, |_| ()));
     assert_eq!(bench.standing(peer), Liveness::Down, "only the board itself can refute that");
     let reported = bench.flush_outbox();
@@ -118,7 +118,7 @@ fn a_board_that_is_down_and_comes_back_with_the_same_incarnation_is_notified() {
         reported.contains(&(peer, Fact::Down { subject: peer, incarnation: FIRST })),
         "{reported:?}"
     );
-    let effects = admitted(&mut bench, later(1, 2));
+    let effects = admitted(&mut bench, with_incarnation(1, 2));
     assert_eq!(bench.standing(peer), Liveness::Up);
     let up = |e: &Effect| matches!(e, Effect::Event(Event::MemberUp { incarnation: 2, .. }));
     assert!(effects.iter().any(up));
@@ -130,7 +130,7 @@ fn one_side_of_a_new_link_compares_and_both_if_one_is_a_new_member() {
     let compares = |bench: &mut Fixture, number: u8| {
         let other = board(number, |_| ());
         let (record, joined, node) = (other.record().clone(), other.joined(), other.id());
-        bench.around.links(node);
+        bench.test_board.links(node);
         let sent = bench.sent(2_000, |m, ctx| m.on_admitted(ctx, node, record, joined));
         (node, sent.iter().any(|(to, m)| *to == node && matches!(m, Message::Summary(_))))
     };

@@ -11,38 +11,38 @@ use crate::trust::record::{Board, Fidelity};
 
 #[test]
 fn a_board_that_is_built_without_services_gets_none() {
-    let mut around = TestBoard::new();
-    let active = around.member(1, |_| ());
-    around.member(2, |config| {
+    let mut test_board = TestBoard::new();
+    let active = test_board.member(1, |_| ());
+    test_board.member(2, |config| {
         let runtime = (Text::capped(Board::NO_RUNTIME), Fidelity::DiskOnly);
         config.board.runtimes = List::capped([runtime]);
     });
-    let (me, row) = (around.me.id(), row("a", active, None));
-    let (members, table) = (&around.members, Table::default());
+    let (me, row) = (test_board.me.id(), row("a", active, None));
+    let (members, table) = (&test_board.members, Table::default());
     let standby = choose_standby(&row, &spec(), members, &table, &me, &[me].into());
     assert!(standby.unwrap_err().reasons.contains("1 built without services"));
 }
 
 #[test]
 fn a_board_that_takes_no_log_stands_by_only_if_no_fsync_waits_for_it() {
-    let mut around = TestBoard::new();
-    let active = around.member(1, |_| ());
-    let older = around.member(2, |config| config.board.wire.1 = WIRE_LOG - 1);
-    let (me, row) = (around.me.id(), row("a", active, None));
+    let mut test_board = TestBoard::new();
+    let active = test_board.member(1, |_| ());
+    let older = test_board.member(2, |config| config.board.wire.1 = WIRE_LOG - 1);
+    let (me, row) = (test_board.me.id(), row("a", active, None));
     for (fsync, standby) in [(Fsync::Standby, None), (Fsync::Local, Some(older))] {
         let mut spec = spec();
         spec.later.log = Some(fsync);
         let chosen =
-            choose_standby(&row, &spec, &around.members, &Table::default(), &me, &[me].into());
+            choose_standby(&row, &spec, &test_board.members, &Table::default(), &me, &[me].into());
         assert_eq!(chosen.ok(), standby);
     }
 }
 
 #[test]
 fn memory_goes_only_to_boards_that_can_restore_it() {
-    let mut around = TestBoard::new();
+    let mut test_board = TestBoard::new();
     let mut board = |number, arch: &str, page_bytes, keeps| {
-        around.member(number, |config| {
+        test_board.member(number, |config| {
             (config.board.arch, config.board.page_bytes) = (Text::capped(arch), page_bytes);
             config.board.runtimes = List::capped([(Text::capped("oci"), keeps)]);
         })
@@ -55,7 +55,7 @@ fn memory_goes_only_to_boards_that_can_restore_it() {
     let containers = Containers { containers, memory: true, ..Containers::default() };
     let mut spec = spec();
     spec.later.containers = Text::capped(&containers.to_json().unwrap());
-    let (members, table, master) = (&around.members, Table::default(), around.me.id());
+    let (members, table, master) = (&test_board.members, Table::default(), test_board.me.id());
     let none = BTreeSet::new();
 
     for name in ["a", "b", "c", "d", "e", "f"] {
@@ -71,26 +71,26 @@ fn memory_goes_only_to_boards_that_can_restore_it() {
 
 /// Boards with 256 MiB for the system and 1,024 MiB for services, and the services that are placed on them.
 struct Site {
-    around: TestBoard,
+    test_board: TestBoard,
     boards: Vec<NodeId>,
     rows: Vec<Row>,
 }
 
 impl Site {
     fn new(classes: &[Class]) -> Self {
-        let mut around = TestBoard::new();
+        let mut test_board = TestBoard::new();
         let board = |(number, class): (u8, &Class)| {
-            around.member(number, |config| {
+            test_board.member(number, |config| {
                 (config.board.class, config.board.memory_bytes) = (*class, 1280 << 20)
             })
         };
         let boards = (1..).zip(classes).map(board).collect();
-        around.knows(1, Vec::new());
-        Self { around, boards, rows: Vec::new() }
+        test_board.set_table(1, Vec::new());
+        Self { test_board, boards, rows: Vec::new() }
     }
 
     fn placer(&self) -> Placer<'_> {
-        let TestBoard { members, specs, directory, .. } = &self.around;
+        let TestBoard { members, specs, directory, .. } = &self.test_board;
         let mut placer = Placer::of(members, specs, directory).unwrap();
         self.rows.iter().for_each(|row| placer.put(row.clone()));
         placer
@@ -107,7 +107,7 @@ impl Site {
         configure(&mut spec.later.placement);
         let signed = order(self.rows.len() as u64, Action::Run(Box::new(spec.clone())));
         let mut row = Row {
-            spec: self.around.specs.put(signed).unwrap(),
+            spec: self.test_board.specs.put(signed).unwrap(),
             ..row(&spec.name, self.boards[0], None)
         };
         let (mut placer, without) = (self.placer(), without.iter().copied().collect());

@@ -145,14 +145,15 @@ async fn forward_calls(
 ) -> io::Result<()> {
     let mut calls = JoinSet::new();
     let error = loop {
-        let (Outgoing { instance, visit, datagrams }, socket) =
+        let (Outgoing { instance, visit: neighbour_call, datagrams }, socket) =
             match supervisor_socket.receive().await {
                 Ok(received) => received,
                 Err(error) => break error,
             };
         while calls.try_join_next().is_some() {}
         let Some(socket) = socket else { continue };
-        let (upstream, tunnels) = (upstream(tunnels, instance, Some(visit)), tunnels.clone());
+        let (upstream, tunnels) =
+            (upstream(tunnels, instance, Some(neighbour_call)), tunnels.clone());
         calls.spawn(async move {
             if let Some(first) = datagrams {
                 udp::forward(UdpSocket::from_std(socket.into())?, &first, upstream).await?;

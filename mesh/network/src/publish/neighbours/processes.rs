@@ -21,8 +21,8 @@ pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String, (name, port):
         if current != found {
             frontends.clear();
             found = current;
-            if let Some((service, visit)) = found.clone() {
-                let mut upstream = upstream(&tunnels, String::new(), Some(visit));
+            if let Some((service, neighbour_call)) = found.clone() {
+                let mut upstream = upstream(&tunnels, String::new(), Some(neighbour_call));
                 upstream.to = Destination::Neighbour(service);
                 let open = |protocol| {
                     let socket = (address.port(), (*address.ip()).into(), protocol);
@@ -63,7 +63,7 @@ fn find(
     (name, port): (&str, u16),
 ) -> Option<(String, NeighbourCall)> {
     let own = all.iter().find(|it| it.instance == instance)?.members.first()?;
-    let visit = |member: &Member| {
+    let neighbour_call = |member: &Member| {
         let network = own.shared(member).find(|network| member.is_called(network, name))?;
         Some(NeighbourCall {
             from_instance: instance.to_owned(),
@@ -73,7 +73,7 @@ fn find(
             port,
         })
     };
-    let found = all.iter().filter_map(|it| Some((it, it.members.iter().find_map(visit)?)));
-    let (other, visit) = found.min_by_key(|(it, _)| it.is_stopped)?;
-    Some((other.service.clone(), visit))
+    let found = all.iter().filter_map(|it| Some((it, it.members.iter().find_map(neighbour_call)?)));
+    let (other, neighbour_call) = found.min_by_key(|(it, _)| it.is_stopped)?;
+    Some((other.service.clone(), neighbour_call))
 }

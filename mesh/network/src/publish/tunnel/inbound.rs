@@ -43,7 +43,7 @@ impl Tunnels {
         }
         let protocol = if request.datagrams { Protocol::Udp } else { Protocol::Tcp };
         let local_call = match request.visit {
-            Some(visit) => self.admit(peer, instance, visit)?,
+            Some(neighbour_call) => self.admit(peer, instance, neighbour_call)?,
             None => {
                 let port = Port { instance, name: request.port_name.to_string() };
                 self.resolve_port(peer, port, protocol, request.client)?
@@ -98,17 +98,28 @@ impl Tunnels {
         &self,
         peer: NodeId,
         instance: String,
-        visit: NeighbourCall,
+        neighbour_call: NeighbourCall,
     ) -> io::Result<LocalCall> {
-        let destination = self.neighbours.admit(peer, &instance, &visit)?;
+        let destination = self.neighbours.admit(peer, &instance, &neighbour_call)?;
         let target = match destination.process_ports {
             None => destination.target,
-            Some(ports) => ports.into_iter().find(|it| it.0 == visit.port).and_then(|(_, name)| {
-                local_target(&self.endpoints, &Port { instance: instance.clone(), name }, |_| true)
-            }),
+            Some(ports) => {
+                ports.into_iter().find(|it| it.0 == neighbour_call.port).and_then(|(_, name)| {
+                    local_target(
+                        &self.endpoints,
+                        &Port { instance: instance.clone(), name },
+                        |_| true,
+                    )
+                })
+            }
         };
         let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;
-        Ok(LocalCall { instance, target, call: Call::Visit(visit), loopback: Loopback::Last })
+        Ok(LocalCall {
+            instance,
+            target,
+            call: Call::Visit(neighbour_call),
+            loopback: Loopback::Last,
+        })
     }
 
     /// The descriptions of those containers of an instance on this board that share a network with `requester`.

@@ -29,7 +29,7 @@ pub(super) struct Changes {
     orders: BTreeMap<String, bool>,
 }
 
-/// The table, with the names of boards.
+/// The placement table, with the names of boards.
 #[derive(Default, Debug)]
 pub(super) struct Placed {
     /// Whether this board is the master that announced the table.

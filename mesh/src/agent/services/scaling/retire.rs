@@ -17,7 +17,7 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::runtime::inside::{HelperMessage, Refusal, Site};
 
-/// Until all boards have the table, they may send the shard new clients.
+/// Until all boards have the placement table, they may send the shard new clients.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 /// The command may have been a client of its own shard. Its connections take a moment to close.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);

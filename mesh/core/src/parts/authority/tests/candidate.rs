@@ -49,7 +49,7 @@ fn refusals_and_answers_of_another_term_elect_nobody() {
         bench.act(3, |a, ctx| a.on_vote_ok(ctx, two, VoteOk { term, granted }));
         assert!(matches!(bench.authority.role, Role::Candidate(_)));
     }
-    let stranger = bench.around.peer(9);
+    let stranger = bench.test_board.peer(9);
     bench.act(4, |a, ctx| a.on_vote_ok(ctx, stranger, VoteOk { term: NEXT, granted: true }));
     assert!(matches!(bench.authority.role, Role::Candidate(_)), "a stranger has no vote");
     bench.act(5, |a, ctx| a.on_vote_ok(ctx, two, VoteOk { term: NEXT, granted: true }));
@@ -61,8 +61,8 @@ fn a_board_that_hears_of_a_later_term_follows_in_it() {
     let mut bench = Fixture::new();
     let one = bench.one;
     bench.act(0, Authority::handle_timeout);
-    let later = PreVoteOk { term: Term(9), granted: false };
-    bench.act(1, |a, ctx| a.on_pre_vote_ok(ctx, one, later));
+    let newer = PreVoteOk { term: Term(9), granted: false };
+    bench.act(1, |a, ctx| a.on_pre_vote_ok(ctx, one, newer));
     assert_eq!(bench.authority.term, Term(9), "it must not ask for the same term for ever");
     assert!(matches!(bench.authority.role, Role::Follower));
     bench.act(1, |a, ctx| a.on_pre_vote_ok(ctx, one, PreVoteOk { term: Term(12), granted: false }));
@@ -90,12 +90,12 @@ fn a_candidate_whose_promise_binds_is_not_elected() {
 #[test]
 fn a_board_without_a_durable_disk_asks_for_no_votes() {
     let requests_sent = |durable| {
-        let mut around = TestBoard::of(|config| config.board.durable = durable);
-        let (me, one) = (around.joins(), around.peer(1));
+        let mut test_board = TestBoard::of(|config| config.board.durable = durable);
+        let (me, one) = (test_board.add_self(), test_board.peer(1));
         let table = Table { voters: List::capped([me, one]), ..Table::default() };
         let mut authority = Authority::new(Preset::LAN, VoterState::default(), Some(table), at(0));
-        authority.handle_timeout(&mut around.ctx(START));
-        around.sent().len()
+        authority.handle_timeout(&mut test_board.ctx(START));
+        test_board.sent().len()
     };
     assert_eq!((requests_sent(true), requests_sent(false)), (1, 0));
 }
@@ -103,22 +103,22 @@ fn a_board_without_a_durable_disk_asks_for_no_votes() {
 #[test]
 fn voters_stay_linked() {
     let mut bench = Fixture::new();
-    bench.authority.keep_links(&mut bench.around.ctx(START + 1_000));
+    bench.authority.keep_links(&mut bench.test_board.ctx(START + 1_000));
     let wanted = |bench: &Fixture| {
-        [bench.one, bench.two].map(|node| bench.around.links.requested_until(&node))
+        [bench.one, bench.two].map(|node| bench.test_board.links.requested_until(&node))
     };
     assert_eq!(wanted(&bench), [at(31_000); 2]);
     bench.authority.table.voters = List::capped([bench.one, bench.two]);
-    bench.authority.keep_links(&mut bench.around.ctx(START + 2_000));
+    bench.authority.keep_links(&mut bench.test_board.ctx(START + 2_000));
     assert_eq!(wanted(&bench), [at(31_000); 2], "it is no longer a voter");
-    assert_eq!(bench.around.links.requested_until(&bench.me), Time::default());
+    assert_eq!(bench.test_board.links.requested_until(&bench.me), Time::default());
 }
 
 #[test]
 fn a_drained_board_lets_the_others_try_first() {
     let mut bench = Fixture::new();
     bench.authority.table.drained = vec![bench.me];
-    bench.authority.schedule(&mut bench.around.ctx(START), at(0));
+    bench.authority.schedule(&mut bench.test_board.ctx(START), at(0));
     // The board is the last of three, and also waits for one retry of the other boards.
     let next_attempt = bench.authority.next_attempt;
     assert!(next_attempt >= at(2_000) && next_attempt < at(2_100), "{next_attempt:?}");

@@ -28,14 +28,14 @@ fn a_master_sends_heartbeats_and_its_lease_counts_from_the_answered_one() {
     let committed = bench.authority.table.version;
     let beat = App { committed, ..heartbeat(TERM, 250) };
     assert_eq!(apps(&effects), [&beat, &beat]);
-    assert_eq!(bench.around.links.requested_until(&bench.one), at(30_250));
+    assert_eq!(bench.test_board.links.requested_until(&bench.one), at(30_250));
     bench.answered_by(250, &[bench.two]);
     let leads_until =
         |bench: &Fixture, ms| bench.authority.leadership(at(ms)).map(|(_, until)| until);
     assert_eq!(leads_until(&bench, 1_749), Some(at(1_750)), "one other voter is enough");
     assert_eq!(leads_until(&bench, 1_750), None);
-    assert!(bench.authority.is_bound(&bench.around.ctx(START + 1_749)));
-    assert!(!bench.authority.is_bound(&bench.around.ctx(START + 1_750)));
+    assert!(bench.authority.is_bound(&bench.test_board.ctx(START + 1_749)));
+    assert!(!bench.authority.is_bound(&bench.test_board.ctx(START + 1_750)));
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_table_is_chosen_and_announced_when_a_majority_has_it() {
 #[test]
 fn answers_to_heartbeats_that_were_never_sent_are_reported() {
     let mut bench = Fixture::elected(0);
-    let (one, stranger) = (bench.one, bench.around.peer(9));
+    let (one, stranger) = (bench.one, bench.test_board.peer(9));
     let durable = bench.authority.table.version;
     let ok = |term, sent_ms| AppOk { term: Term(term), sent: at(sent_ms).0, durable };
     let mut receive = |from, ok| bench.act(500, |a, ctx| a.on_app_ok(ctx, from, ok));
@@ -122,7 +122,7 @@ fn answers_to_heartbeats_that_were_never_sent_are_reported() {
 #[test]
 fn while_the_voters_change_a_lease_needs_both_sides() {
     let mut bench = Fixture::elected(0);
-    let new = bench.around.peer(3);
+    let new = bench.test_board.peer(3);
     bench.authority.table.incoming = Some(List::capped([bench.one, bench.two, new]));
     assert_eq!(bench.authority.leadership(at(1)).map(|(_, until)| until), Some(at(1_500)));
     bench.authority.table.incoming = Some(List::capped([bench.me, bench.one, new]));
@@ -145,7 +145,7 @@ fn row_of(revision: u64) -> Row {
     Row { revision, ..row("kv", node, None) }
 }
 
-/// The verdict on a change, and the number of rows after it.
+/// The verdict on a change, and the number of placement table rows after it.
 fn decided(bench: &mut Fixture, ms: u64, change: Change) -> (Verdict, usize) {
     bench.act(ms, |a, ctx| a.submit(ctx, change));
     bench.answered_by(ms, &[bench.one]);
@@ -287,7 +287,7 @@ fn depart(bench: &mut Fixture, ms: u64, node: NodeId, intent: Intent) -> Option<
 #[test]
 fn a_board_leaves_when_that_is_part_of_a_chosen_table() {
     let mut bench = Fixture::elected(0);
-    let host = bench.around.peer(3);
+    let host = bench.test_board.peer(3);
     let (one, two) = (bench.one, bench.two);
     assert_eq!(
         depart(&mut bench, 499, host, Intent::Asks),
@@ -324,7 +324,8 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
         Some(Clearance::Go),
         "two of three are left"
     );
-    let own = bench.authority.judge_departure(&mut bench.around.ctx(START + 500), me, Intent::Asks);
+    let own =
+        bench.authority.judge_departure(&mut bench.test_board.ctx(START + 500), me, Intent::Asks);
     assert_eq!(own, Some(Clearance::Go));
     bench.beats(750, 1_250, &[one]);
     assert_eq!(
@@ -332,8 +333,8 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
         Some(Clearance::Needed),
         "the third voter is silent"
     );
-    bench.around.members.set_standing(&two, Liveness::Left, at(1_250));
-    bench.around.peer(3);
+    bench.test_board.members.set_standing(&two, Liveness::Left, at(1_250));
+    bench.test_board.peer(3);
     assert_eq!(
         depart(&mut bench, 1_251, one, Intent::Asks),
         Some(Clearance::Wait),
@@ -341,7 +342,7 @@ fn a_voter_that_is_needed_stays_until_another_board_takes_its_place() {
     );
     assert_eq!(
         Fixture::new().authority.judge_departure(
-            &mut bench.around.ctx(START + 1),
+            &mut bench.test_board.ctx(START + 1),
             one,
             Intent::Asks
         ),
@@ -361,7 +362,7 @@ fn a_master_that_leaves_steps_down_first() {
     );
     bench.answered_by(502, &[one, two]);
     let verdict =
-        bench.authority.judge_departure(&mut bench.around.ctx(START + 503), me, Intent::Leaves);
+        bench.authority.judge_departure(&mut bench.test_board.ctx(START + 503), me, Intent::Leaves);
     assert_eq!(verdict, Some(Clearance::Wait));
     bench.act(750, Authority::handle_timeout);
     assert!(!bench.is_leader(), "another board can be master");
@@ -394,8 +395,8 @@ fn a_drained_master_waits_for_its_services_to_move_but_not_for_ever() {
 fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
     let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
-    let new = bench.around.peer(3);
-    bench.around.members.set_standing(&two, Liveness::Down, at(1_000));
+    let new = bench.test_board.peer(3);
+    bench.test_board.members.set_standing(&two, Liveness::Down, at(1_000));
     bench.beats(250, 9_750, &[one]);
     assert!(bench.authority.table.incoming.is_none());
     bench.beats(10_000, 10_000, &[one]);
@@ -416,9 +417,9 @@ fn a_silent_voter_is_replaced_when_the_new_one_has_the_table() {
 fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
     let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
-    let new = [bench.around.peer(3), bench.around.peer(4)];
+    let new = [bench.test_board.peer(3), bench.test_board.peer(4)];
     let learns = |bench: &Fixture| new.map(|node| bench.authority.is_learner(&node));
-    bench.around.members.set_standing(&two, Liveness::Down, at(1_000));
+    bench.test_board.members.set_standing(&two, Liveness::Down, at(1_000));
     bench.beats(250, 10_000, &[one]);
     let first = learns(&bench);
     assert!(first[0] != first[1], "{first:?}");
@@ -435,7 +436,7 @@ fn a_board_that_does_not_get_ready_to_vote_is_replaced_by_another() {
 fn the_table_forgets_boards_that_left_or_died_while_leaving() {
     let mut bench = Fixture::elected(0);
     let (one, two) = (bench.one, bench.two);
-    let [left, dead, drained_dead] = [3, 4, 5].map(|number| bench.around.peer(number));
+    let [left, dead, drained_dead] = [3, 4, 5].map(|number| bench.test_board.peer(number));
     let mut listed = vec![left, dead];
     listed.sort_unstable();
     bench.authority.table.leaving = listed;
@@ -444,9 +445,9 @@ fn the_table_forgets_boards_that_left_or_died_while_leaving() {
     bench.authority.table.drained = listed;
     bench.beats(250, 1_000, &[one, two]);
     assert_eq!(bench.authority.table.leaving.len(), 2);
-    bench.around.members.set_standing(&left, Liveness::Left, at(1_000));
+    bench.test_board.members.set_standing(&left, Liveness::Left, at(1_000));
     for node in [dead, drained_dead] {
-        bench.around.members.set_standing(&node, Liveness::Down, at(1_000));
+        bench.test_board.members.set_standing(&node, Liveness::Down, at(1_000));
     }
     bench.beats(1_250, 10_750, &[one, two]);
     assert_eq!(bench.authority.table.leaving, [dead]);
@@ -468,14 +469,14 @@ fn the_next_timeout_is_a_heartbeat_or_an_election() {
 #[test]
 fn a_mesh_has_one_voter_until_three_durable_boards_are_there_to_stay() {
     let voter_count = |others: &[bool], drained: Option<usize>| {
-        let mut around = TestBoard::new();
-        let me = around.joins();
+        let mut test_board = TestBoard::new();
+        let me = test_board.add_self();
         let durable = |config: &mut crate::interface::config::Config, durable| {
             config.board.durable = durable;
         };
         let peers = others.iter().zip(1..).map(|(is_durable, number)| {
-            let peer = around.member(number, |config| durable(config, *is_durable));
-            around.links(peer);
+            let peer = test_board.member(number, |config| durable(config, *is_durable));
+            test_board.links(peer);
             peer
         });
         let peers: Vec<NodeId> = peers.collect();
@@ -483,7 +484,7 @@ fn a_mesh_has_one_voter_until_three_durable_boards_are_there_to_stay() {
         let table = Table { voters: List::capped([me]), drained, ..Table::default() };
         let stored = VoterState::default();
         let authority = Authority::new(Preset::LAN, stored, Some(table), at(0));
-        let mut bench = Fixture { around, authority, me, one: me, two: me };
+        let mut bench = Fixture { test_board, authority, me, one: me, two: me };
         bench.act(0, Authority::handle_timeout);
         bench.beats(250, 2_000, &peers);
         bench.authority.table.voters.len()

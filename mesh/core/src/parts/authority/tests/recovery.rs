@@ -20,7 +20,7 @@ fn next(dead: &[NodeId]) -> Generation {
 fn recover(bench: &mut Fixture, ms: u64, dead: &[NodeId]) -> Result<(), NotRecovered> {
     let signed = recovery_order(dead);
     let decoded = signed.order.peek().unwrap();
-    bench.authority.recover_by_force(&mut bench.around.ctx(START + ms), &signed, &decoded)
+    bench.authority.recover_by_force(&mut bench.test_board.ctx(START + ms), &signed, &decoded)
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_forced_recovery_is_refused_if_it_is_not_needed() {
     knows_none.authority.table = Table::default();
     assert_eq!(asks(&mut knows_none, 0, &[]), Err(NotRecovered::NoTable));
     let mut volatile = Fixture::new();
-    volatile.around = TestBoard::of(|config| config.board.durable = false);
+    volatile.test_board = TestBoard::of(|config| config.board.durable = false);
     assert_eq!(asks(&mut volatile, 0, &[one, two]), Err(NotRecovered::Volatile));
 }
 
@@ -66,7 +66,10 @@ fn leases_of_a_lost_master_run_out_before_the_recovered_mesh_decides() {
 fn announced(bench: &mut Fixture, version: Version, drained: Vec<NodeId>) -> Vec<Effect> {
     let voters = List::capped([bench.one]);
     let table = Table { version, voters, drained, ..Table::default() };
-    assert!(bench.around.directory.put(Announcement { master: bench.one, table }), "it is newer");
+    assert!(
+        bench.test_board.directory.put(Announcement { master: bench.one, table }),
+        "it is newer"
+    );
     bench.act(10, Authority::on_announced)
 }
 
@@ -93,16 +96,16 @@ fn until_it_decides_a_recovered_mesh_takes_the_newest_table_that_a_board_knows()
 #[test]
 fn a_later_generation_ends_a_leadership_and_two_recoveries_are_reported() {
     let mut bench = Fixture::elected(0);
-    let later = Version { generation: next(&[]), ..Version::default() };
-    let effects = announced(&mut bench, later, vec![]);
+    let newer = Version { generation: next(&[]), ..Version::default() };
+    let effects = announced(&mut bench, newer, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::SteppedDown { .. })]), "{effects:?}");
-    assert_eq!((bench.authority.table.version, bench.authority.master().0), (later, None));
+    assert_eq!((bench.authority.table.version, bench.authority.master().0), (newer, None));
     let other = Version { generation: Generation(next(&[]).0 + 1), ..Version::default() };
     let effects = announced(&mut bench, other, vec![]);
     assert!(matches!(&effects[..], [Effect::Event(Event::RecoveredTwice { generation: 1 })]));
     let mut stranger = Fixture::new();
     stranger.authority.table = Table::default();
-    announced(&mut stranger, later, vec![]);
+    announced(&mut stranger, newer, vec![]);
     assert_eq!(
         stranger.authority.table,
         Table::default(),
@@ -123,9 +126,9 @@ fn a_heartbeat_of_another_generation_counts_only_with_a_later_table() {
         assert_eq!(sent, [], "a master of another generation gets no answer");
         bench.authority.table.version.number == 1
     };
-    let [earlier, later] = [4 << 16, 6 << 16].map(Generation);
+    let [earlier, newer] = [4 << 16, 6 << 16].map(Generation);
     assert_eq!(
-        [is_adopted(earlier, true), is_adopted(later, false), is_adopted(later, true)],
+        [is_adopted(earlier, true), is_adopted(newer, false), is_adopted(newer, true)],
         [false, false, true]
     );
 }

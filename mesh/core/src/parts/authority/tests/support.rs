@@ -9,16 +9,19 @@ use crate::wire::failover::WantSupport;
 /// A voter that has restarted at 0, and whose silence ends at 1,531 ms. `two` is the active of `kv` under epoch 3.
 fn voter() -> (Fixture, Row) {
     let mut bench = Fixture::remembering(1_500, Vec::new());
-    let spec = bench.around.specs.put(run(1)).unwrap();
+    let spec = bench.test_board.specs.put(run(1)).unwrap();
     let kv = Row { spec, ..row("kv", bench.two, Some(bench.one)) };
     bench.authority.table.rows = vec![kv.clone()];
     (bench, kv)
 }
 
-/// The length of the promise that the active of this row gets.
+/// The length of the promise that the active of this placement table row gets.
 fn supported(bench: &mut Fixture, ms: u64, row: &Row) -> Option<u32> {
     let want = WantSupport { instance: row.instance(), epoch: row.epoch, sent: 1, lease_ms: 5_000 };
-    bench.authority.support(&bench.around.ctx(START + ms), row.active, want).map(|it| it.lease_ms)
+    bench
+        .authority
+        .support(&bench.test_board.ctx(START + ms), row.active, want)
+        .map(|it| it.lease_ms)
 }
 
 /// Whether the voter writes a table of the master `one` with this change.
@@ -84,7 +87,7 @@ fn a_new_active_gets_support_only_when_the_disk_knows_it() {
     let next = taken_over(&kv);
     bench.authority.table.rows[0] = next.clone();
     bench.authority.table.version.number += 1;
-    bench.authority.persist_table(&mut bench.around.ctx(START + 2_000));
+    bench.authority.persist_table(&mut bench.test_board.ctx(START + 2_000));
     assert_eq!(supported(&mut bench, 2_000, &next), None);
     bench.act(2_010, |_, _| ());
     assert_eq!(supported(&mut bench, 2_010, &next), Some(1_500));

@@ -103,8 +103,8 @@ fn a_term_that_is_too_far_ahead_is_reported() {
 fn a_vote_that_is_durable_too_late_is_not_sent() {
     let mut bench = Fixture::new();
     let (one, last) = (bench.one, bench.authority.table.version);
-    bench.authority.on_vote(&mut bench.around.ctx(START), one, Vote { term: Term(NEXT), last });
-    let record = bench.around.effects();
+    bench.authority.on_vote(&mut bench.test_board.ctx(START), one, Vote { term: Term(NEXT), last });
+    let record = bench.test_board.effects();
     assert_eq!(record.len(), 1, "no vote leaves before it is durable: {record:?}");
     let stored = DurableVote::Term(VoterState { term: Term(NEXT), vote: Some(one), lease_ms: 0 });
     bench.authority.promise.hold_until(at(50));
@@ -118,8 +118,8 @@ fn a_vote_that_is_durable_too_late_is_not_sent() {
 fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
     let mut bench = Fixture::new();
     let (one, durable) = (bench.one, bench.authority.durable);
-    bench.authority.on_app(&mut bench.around.ctx(START + 100), one, heartbeat(NEXT, 90));
-    let written = bench.around.effects();
+    bench.authority.on_app(&mut bench.test_board.ctx(START + 100), one, heartbeat(NEXT, 90));
+    let written = bench.test_board.effects();
     let keeps = |e: &Effect| {
         matches!(
             e,
@@ -136,7 +136,7 @@ fn a_heartbeat_is_answered_when_its_term_is_durable_and_binds_for_the_lease() {
         |sent_ms| [Message::AppOk(AppOk { term: Term(NEXT), sent: at(sent_ms).0, durable })];
     assert_eq!(bench.sent(110, |a, ctx| a.on_stored(ctx, stored)), answer(90));
     assert_eq!(bench.sent(350, |a, ctx| a.on_app(ctx, one, heartbeat(NEXT, 340))), answer(340));
-    assert_eq!(bench.around.links.requested_until(&bench.two), at(30_350));
+    assert_eq!(bench.test_board.links.requested_until(&bench.two), at(30_350));
 }
 
 #[test]
@@ -145,14 +145,14 @@ fn a_longer_lease_than_any_before_is_durable_before_it_is_promised() {
     let one = bench.one;
     let mut app = heartbeat(BEFORE.0, 90);
     app.lease_ms = 1_501;
-    bench.authority.on_app(&mut bench.around.ctx(START + 100), one, app.clone());
-    assert_eq!(bench.around.sent(), [], "the answer waits for the disk");
+    bench.authority.on_app(&mut bench.test_board.ctx(START + 100), one, app.clone());
+    assert_eq!(bench.test_board.sent(), [], "the answer waits for the disk");
     app.lease_ms = 3_000;
-    bench.authority.on_app(&mut bench.around.ctx(START + 101), one, app);
-    assert_eq!(bench.around.effects(), [], "one write at a time");
+    bench.authority.on_app(&mut bench.test_board.ctx(START + 101), one, app);
+    assert_eq!(bench.test_board.effects(), [], "one write at a time");
     let stored = |lease_ms| DurableVote::Term(VoterState { term: BEFORE, vote: None, lease_ms });
-    bench.authority.on_stored(&mut bench.around.ctx(START + 102), stored(1_501));
-    let again = bench.around.effects();
+    bench.authority.on_stored(&mut bench.test_board.ctx(START + 102), stored(1_501));
+    let again = bench.test_board.effects();
     assert!(matches!(
         &again[..],
         [Effect::Persist { record: Record::Term { lease_ms: 3_000, .. }, .. }]
@@ -187,7 +187,7 @@ fn a_master_of_an_earlier_term_hears_of_the_present_one() {
 #[test]
 fn heartbeats_that_contradict_the_protocol_are_reported() {
     let too_long = u32::try_from(LEASE_MAX.as_millis()).unwrap();
-    let later = Version { term: Term(NEXT + 1), ..Version::default() };
+    let newer = Version { term: Term(NEXT + 1), ..Version::default() };
     let with = |lease_ms, table: Option<Version>| App {
         lease_ms,
         table: table.map(|version| Box::new(Table { version, ..Table::default() })),
@@ -198,7 +198,7 @@ fn heartbeats_that_contradict_the_protocol_are_reported() {
         (with(too_long, None), false),
         (with(too_long + 1, None), true),
         (with(1_500, Some(of_now)), false),
-        (with(1_500, Some(later)), true),
+        (with(1_500, Some(newer)), true),
     ] {
         let mut bench = Fixture::new();
         let one = bench.one;
@@ -220,7 +220,7 @@ fn a_candidate_that_hears_a_master_follows_it() {
     assert!(matches!(bench.authority.role, Role::Follower));
 }
 
-/// A table of the next term that names an order.
+/// A placement table of the next term that names an order.
 fn naming(bench: &Fixture, spec: [u8; 32], named: [NodeId; 2]) -> Box<Table> {
     let mut table = bench.authority.table.clone();
     (table.version.term, table.version.number) = (Term(NEXT), 8);
@@ -232,7 +232,7 @@ fn naming(bench: &Fixture, spec: [u8; 32], named: [NodeId; 2]) -> Box<Table> {
 fn a_table_is_confirmed_only_when_all_its_orders_are_here() {
     let mut bench = Fixture::new();
     let (one, before) = (bench.one, bench.authority.durable);
-    let others = [8, 9].map(|number| bench.around.add_member(number));
+    let others = [8, 9].map(|number| bench.test_board.add_member(number));
     let signed = run(1);
     let table = naming(&bench, signed.hash(), others);
     let version = table.version;
@@ -242,11 +242,11 @@ fn a_table_is_confirmed_only_when_all_its_orders_are_here() {
     let wants = |e: &&Effect| matches!(e, Effect::Send { message: Message::WantSpec(_), .. });
     assert!(effects.iter().filter(wants).count() >= 2, "the voters are asked: {effects:?}");
     assert_eq!(
-        others.map(|node| bench.around.links.requested_until(&node)),
+        others.map(|node| bench.test_board.links.requested_until(&node)),
         [at(30_100); 2],
         "and the boards that the row names"
     );
-    bench.around.specs.put(signed).unwrap();
+    bench.test_board.specs.put(signed).unwrap();
     let sent = bench.sent(200, |a, ctx| a.take_offered(ctx));
     assert_eq!(bench.authority.durable, version);
     assert_eq!(sent, [Message::AppOk(AppOk { term: Term(NEXT), sent: 0, durable: version })]);
@@ -282,7 +282,7 @@ fn a_table_of_another_term_or_an_older_one_is_not_taken() {
     let app = App { table: Some(table), ..heartbeat(NEXT, 0) };
     bench.act(1, |a, ctx| a.on_app(ctx, one, app));
     bench.act(2, |a, ctx| a.on_app(ctx, two, heartbeat(NEXT + 1, 0)));
-    bench.around.specs.put(signed).unwrap();
+    bench.test_board.specs.put(signed).unwrap();
     bench.act(3, |a, ctx| a.take_offered(ctx));
     assert_eq!(bench.authority.table.version.number, 7, "the term of its master is over");
 }
@@ -304,9 +304,9 @@ fn a_table_whose_orders_are_missing_confirms_nothing() {
 fn a_version_counts_as_chosen_only_if_its_table_is_here() {
     let mut bench = Fixture::new();
     let (one, here) = (bench.one, bench.authority.table.version);
-    let later = Version { number: 8, ..here };
+    let newer = Version { number: 8, ..here };
     for (committed, known) in
-        [(later, Version::default()), (here, here), (Version::default(), here)]
+        [(newer, Version::default()), (here, here), (Version::default(), here)]
     {
         bench.act(0, |a, ctx| a.on_app(ctx, one, App { committed, ..heartbeat(NEXT, 0) }));
         assert_eq!(bench.authority.committed, known);

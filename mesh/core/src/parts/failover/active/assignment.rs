@@ -41,7 +41,7 @@ const SHED_AFTER: Duration = Duration::from_secs(30);
 /// An instance that this board is to run.
 #[derive(Debug)]
 pub struct Assignment {
-    /// The row that names this board as active.
+    /// The placement table row that names this board as active.
     pub row: Row,
     /// What the instance is doing.
     pub run: Run,

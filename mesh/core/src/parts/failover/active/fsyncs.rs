@@ -1,8 +1,8 @@
 //! The active of a service with the write log: which boards an fsync needs, and when another board may become ready.
 //!
 //! Every board that could take over must have each acknowledged fsync (rule `alone-only-when-unready`). So fsyncs wait
-//! for a board from before the claim that makes the board ready, until the row says that the board is not ready. A
-//! board *joins* when fsyncs begin to wait for it. It is *close* when its lag is small.
+//! for a board from before the claim that makes the board ready, until the row of the placement table says that the
+//! board is not ready. A board *joins* when fsyncs begin to wait for it. It is *close* when its lag is small.
 //!
 //! ```text
 //! alone ─▶ X is close ─▶ X is needed ─▶ X holds a later state ─▶ journal ─▶ Ready, Filled ─▶ ready
@@ -190,9 +190,9 @@ impl Assignment {
         let switches = self.is_switching() || self.is_recording_switch(row.revision);
         let joins = |node: &NodeId| log.joining.is_some_and(|it| it.node == *node);
         let standby = row.standby.filter(|node| self.standby_may_take() || joins(node));
-        let fill = row.fill.filter(|node| switches || joins(node));
-        if standby.or(fill).is_some() {
-            return FsyncNeed::Boards(List::capped(standby.into_iter().chain(fill)));
+        let next_standby = row.fill.filter(|node| switches || joins(node));
+        if standby.or(next_standby).is_some() {
+            return FsyncNeed::Boards(List::capped(standby.into_iter().chain(next_standby)));
         }
         if fsync == Fsync::Standby {
             return FsyncNeed::Nobody;

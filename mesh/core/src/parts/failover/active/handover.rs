@@ -66,8 +66,8 @@ impl Handover {
         self.stage == Stage::Stopping
     }
 
-    /// Whether the handover can continue when the row `before` becomes `after`. A frozen service just continues, but one that
-    /// was stopped would be stopped a second time.
+    /// Whether the handover can continue when the placement table row `before` becomes `after`. A frozen service just
+    /// continues, but one that was stopped would be stopped a second time.
     pub(super) fn outlasts(&self, before: &Row, after: &Row) -> bool {
         let terms = |row: &Row| (row.epoch, row.spec, row.standby, row.ready, row.able);
         self.pace == Pace::Graceful && terms(before) == terms(after) && !after.retiring

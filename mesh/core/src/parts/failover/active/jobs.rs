@@ -42,7 +42,7 @@ const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 /// What an active knows about its job.
 #[derive(Debug, Default)]
 pub(in crate::parts::failover) struct JobState {
-    /// The record in the newest table.
+    /// The record in the newest placement table.
     record: Option<JobRecord>,
     /// The identity under which this agent claims runs. Set at the first claim.
     runner: Option<Runner>,

@@ -1,4 +1,4 @@
-//! A restart that an operator asks of the active. The row stays as it is, so it needs no master.
+//! A restart that an operator asks of the active. The row of the placement table stays as it is, so it needs no master.
 
 use super::Run;
 use crate::interface::reason::CommandError;
@@ -54,7 +54,7 @@ mod tests {
         let mut board = TestBoard::new();
         let (standby, spec) = (board.peer(1), board.specs.put(run(1)).unwrap());
         let row = Row { spec, retiring, ..row("kv", board.ctx(0).me.id(), Some(standby)) };
-        board.knows(1, vec![row.clone()]);
+        board.set_table(1, vec![row.clone()]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
         let it = failover.assignments.get_mut(&row.instance()).unwrap();

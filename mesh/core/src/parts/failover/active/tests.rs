@@ -16,12 +16,12 @@ fn a_service_that_ran_in_isolation_beside_a_newer_epoch_is_reported_and_its_stat
         let spec = ServiceSpec { on_isolation, state: Some(Text::capped("data")), ..spec() };
         let spec = board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
         let row = Row { spec, ..row("kv", board.ctx(0).me.id(), Some(other)) };
-        board.knows(1, vec![row.clone()]);
+        board.set_table(1, vec![row.clone()]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
         failover.assignments.get_mut(&row.instance()).unwrap().run = Run::Running;
         let taken = Row { epoch: Epoch(4), previous: Epoch(3), active: other, ..row };
-        board.knows(2, vec![taken]);
+        board.set_table(2, vec![taken]);
         board.effects();
         failover.on_table(&mut board.ctx(9_000));
         let aside = |e: &&Effect| matches!(e, Effect::KeepAside { epoch: Epoch(3), .. });
@@ -42,7 +42,7 @@ fn a_first_start_gets_an_empty_folder_and_an_instance_that_was_moved_unused_its_
         let row = row("kv", board.ctx(0).me.id(), Some(standby));
         let row = Row { previous, base, spec, released, ..row };
         let (instance, epoch) = (row.instance(), row.epoch);
-        board.knows(1, vec![row]);
+        board.set_table(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
         failover.on_promise_durable(
@@ -70,7 +70,7 @@ fn a_released_epoch_ends_only_the_promise_to_the_board_that_released_it() {
         let spec = board.specs.put(order(1, Action::Run(Box::new(spec())))).unwrap();
         let row = Row { spec, released: true, ..row("kv", board.ctx(0).me.id(), Some(giver)) };
         let (instance, epoch) = (row.instance(), row.epoch);
-        board.knows(1, vec![row]);
+        board.set_table(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
         failover.on_promise_durable(
@@ -109,7 +109,7 @@ fn an_instance_that_waits_for_its_specification_starts_when_that_arrives() {
     let hash = signed.hash();
     let row = Row { spec: hash, ..row("kv", board.ctx(0).me.id(), Some(standby)) };
     let (instance, epoch) = (row.instance(), row.epoch);
-    board.knows(1, vec![row]);
+    board.set_table(1, vec![row]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
     failover

@@ -47,7 +47,8 @@ impl Trial {
         failed.map_or(Self::None, |trial| Self::Failed { trial, exit, is_durable: true })
     }
 
-    /// The trial under a row with another epoch. `standby_spec` is the order for which this board was the standby.
+    /// The trial under a placement table row with another epoch. `standby_spec` is the order for which this board was
+    /// the standby.
     pub(in crate::parts::failover) fn next(
         self,
         row: &Row,

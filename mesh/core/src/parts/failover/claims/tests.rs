@@ -17,7 +17,7 @@ use crate::state::table::samples::row;
 use crate::wire::failover::Grant;
 use crate::wire::gossip::Liveness;
 
-/// How the master changes the row for this claim of its active, if it does.
+/// How the master changes the placement table row for this claim of its active, if it does.
 fn judged(board: &mut TestBoard, row: &Row, claim: Claimed) -> Option<Row> {
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     let snapshot =
@@ -38,7 +38,7 @@ fn judged(board: &mut TestBoard, row: &Row, claim: Claimed) -> Option<Row> {
 fn an_active_begins_only_with_a_newer_state_of_the_previous_epoch() {
     let mut board = TestBoard::new();
     let row = row("kv", board.peer(1), Some(board.peer(2)));
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut begins = |epoch, seq| {
         let base = CheckpointId { epoch: Epoch(epoch), seq };
         judged(&mut board, &row, Claimed::Begins(base)).map(|row| (row.base, row.ready))
@@ -56,7 +56,7 @@ fn a_standby_without_the_last_state_is_not_ready_for_the_next_epoch() {
     let mut board = TestBoard::new();
     let [active, standby, former] = [1, 2, 3].map(|number| board.peer(number));
     let row = row("kv", active, Some(standby));
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut released = |to, last| {
         let next = judged(&mut board, &row, Claimed::Release { to, last }).unwrap();
         (next.active, next.ready)
@@ -75,7 +75,7 @@ fn a_standby_without_the_last_state_is_not_ready_for_the_next_epoch() {
 fn a_master_removes_a_service_without_a_standby_once_its_active_is_not_bound() {
     let mut board = TestBoard::new();
     let row = Row { retiring: true, removing: true, ..row("kv", board.peer(1), None) };
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut snapshot =
         AuthoritySnapshot { reign: Some((Term(1), at(60_000))), ..AuthoritySnapshot::default() };
     let mut removes = |snapshot: &AuthoritySnapshot| {
@@ -94,16 +94,16 @@ fn a_master_removes_a_service_without_a_standby_once_its_active_is_not_bound() {
 fn a_standby_is_not_dropped_while_the_masters_grant_runs_out() {
     let switches = |ms| {
         let mut board = TestBoard::new();
-        let [standby, fill, master] = [1, 2, 3].map(|number| board.peer(number));
+        let [standby, next_standby, master] = [1, 2, 3].map(|number| board.peer(number));
         let row = Row {
-            fill: Some(fill),
+            fill: Some(next_standby),
             ready: false,
             previous: Epoch::default(),
             base: CheckpointId::default(),
             ..row("kv", board.ctx(0).me.id(), Some(standby))
         };
         let (instance, epoch) = (row.instance(), row.epoch);
-        board.knows(1, vec![row]);
+        board.set_table(1, vec![row]);
         let mut failover = Failover::new(Preset::LAN, 0, at(0));
         failover.on_table(&mut board.ctx(0));
         let snapshot = AuthoritySnapshot { master: Some(master), ..AuthoritySnapshot::default() };
@@ -132,7 +132,7 @@ fn a_silent_board_is_skipped_unless_it_was_down_and_is_back() {
     let peer = board.peer(1);
     let spec = board.specs.put(run(1)).unwrap();
     let row = Row { spec, ..row("kv", board.ctx(0).me.id(), None) };
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover
         .skipped_boards
@@ -158,7 +158,7 @@ fn a_standby_that_is_able_now_is_not_skipped_any_more() {
     let mut board = TestBoard::new();
     let [standby, unable, silent] = [1, 2, 3].map(|number| board.peer(number));
     let row = row("kv", board.ctx(0).me.id(), Some(standby));
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let able = |failover: &mut Failover, board: &mut TestBoard| {
         let ctx = board.ctx(2_000);
         failover.judge_ability(&ctx, &AuthoritySnapshot::default(), &row, (standby, true));
@@ -195,7 +195,7 @@ fn a_silent_standby_is_replaced_sooner_if_it_was_declared_down() {
     let mut board = TestBoard::new();
     let standby = board.peer(1);
     let row = row("kv", board.ctx(0).me.id(), Some(standby));
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     let mut failover = Failover::new(Preset::LAN, 0, at(0));
     failover.on_table(&mut board.ctx(0));
     let claims = |board: &mut TestBoard, ms| {

@@ -1,4 +1,4 @@
-//! The master's decisions about the rows of the table: on the claims of actives and standbys, and on rows
+//! The master's decisions about the rows of the placement table: on the claims of actives and standbys, and on rows
 //! that lack a standby or could have a better one.
 //!
 //! The master compares a claim with the row that is committed *now*. It answers a claim about an older revision with
@@ -72,9 +72,9 @@ impl Failover {
             Claimed::Restore(base) => {
                 Some(Row { previous: Epoch(0), base, ready: false, lost: false, ..next })
             }
-            Claimed::NeedStandby if row.fill.is_none() => {
-                self.choose(ctx, snapshot, &row).map(|fill| Row { fill: Some(fill), ..row.clone() })
-            }
+            Claimed::NeedStandby if row.fill.is_none() => self
+                .choose(ctx, snapshot, &row)
+                .map(|next_standby| Row { fill: Some(next_standby), ..row.clone() }),
             Claimed::AbortFill => {
                 self.skip_if_unusable(ctx, &row, row.fill);
                 Some(Row { fill: None, ..row.clone() })
@@ -160,7 +160,7 @@ impl Failover {
         // Only the new active can make that board the standby. If the master did so here, the board could take over
         // from an active that never learnt of its epoch.
         let able = row.able != Some(false) || row.lost;
-        let fill = match able {
+        let next_standby = match able {
             true => self.choose(ctx, snapshot, &next),
             // A standby that cannot start the service takes over only to pass it on. Without a third board,
             // it is better to wait for the former active.
@@ -169,14 +169,15 @@ impl Failover {
                 Some(self.choose_untried(ctx, snapshot, &unable, |_| true)?)
             }
         };
-        Some(Row { fill, ..next })
+        Some(Row { fill: next_standby, ..next })
     }
 
     /// The future standby has its first copy, and becomes the standby.
     fn decide_switch(&mut self, ctx: &CallContext<'_>, row: &Row) -> Row {
-        let fill = self.future_standbys.get(&row.instance()).filter(|f| row.fill == Some(f.node));
-        let able = fill.and_then(|fill| fill.able);
-        if !fill.is_some_and(|fill| fill.optional) {
+        let next_standby =
+            self.future_standbys.get(&row.instance()).filter(|f| row.fill == Some(f.node));
+        let able = next_standby.and_then(|next_standby| next_standby.able);
+        if !next_standby.is_some_and(|next_standby| next_standby.optional) {
             self.skip_if_unusable(ctx, row, row.standby);
         }
         // An instance that never ran has no state that the new standby could hold.
@@ -305,14 +306,16 @@ impl Failover {
         } else if skip.is_none_or(|skip| skip.until <= ctx.now || skip.why == SkipReason::Silent) {
             self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
         }
-        let fill =
-            self.future_standbys.get(&row.instance()).filter(|fill| row.fill == Some(fill.node));
-        let optional = fill.is_some_and(|fill| fill.optional);
+        let next_standby = self
+            .future_standbys
+            .get(&row.instance())
+            .filter(|next_standby| row.fill == Some(next_standby.node));
+        let optional = next_standby.is_some_and(|next_standby| next_standby.optional);
         if row.standby == Some(from) {
             // The standby is able now: the board that was to replace it is not needed.
             let drops = optional && able && row.able == Some(false);
-            let fill = row.fill.filter(|_| !drops);
-            return Some(Row { able: Some(able), fill, ..row.clone() });
+            let next_standby = row.fill.filter(|_| !drops);
+            return Some(Row { able: Some(able), fill: next_standby, ..row.clone() });
         }
         self.future_standbys
             .insert(row.instance(), FutureStandby { node: from, optional, able: Some(able) });

@@ -1,4 +1,4 @@
-//! Whether `forget` may remove a dead board from the mesh, and which rows must drop that board
+//! Whether `forget` may remove a dead board from the mesh, and which placement table rows must drop that board
 //! (docs/design/membership.md#forgotten-boards).
 
 use crate::base::id::{Incarnation, NodeId};
@@ -52,8 +52,9 @@ impl Failover {
     /// As active: finds the rows that name a forgotten board.
     pub(crate) fn record_forgotten(&mut self, ctx: &CallContext<'_>) {
         for assignment in self.assignments.values_mut() {
-            let Row { standby, fill, .. } = assignment.row;
-            assignment.names_forgotten = ctx.is_forgotten(standby) || ctx.is_forgotten(fill);
+            let Row { standby, fill: next_standby, .. } = assignment.row;
+            assignment.names_forgotten =
+                ctx.is_forgotten(standby) || ctx.is_forgotten(next_standby);
             if assignment.names_forgotten {
                 assignment.claim_at = ctx.now;
             }

@@ -1,5 +1,5 @@
-//! How an order changes the newest committed table, and which board executes the order. `run_decisions` has the orders
-//! that place instances.
+//! How an order changes the newest committed placement table, and which board executes the order. `run_decisions` has
+//! the orders that place instances.
 
 use super::orders::{Done, Forwarded};
 use crate::base::id::NodeId;

@@ -1,4 +1,4 @@
-//! The path from an operator's signed order to a changed row.
+//! The path from an operator's signed order to a changed row of the placement table.
 //!
 //! Any board accepts an order and passes it to the master. The master checks the order, stores it durably,
 //! and asks the authority for the change.

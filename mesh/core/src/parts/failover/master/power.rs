@@ -5,8 +5,8 @@
 //!   ▲─────────┴────────────┘                     └─▶ lost                        └─▶ lost
 //! ```
 //!
-//! Each step is a change of the table. Only the timers are not durable: a new master restarts each wait. None of this
-//! affects a lease.
+//! Each step is a change of the placement table. Only the timers are not durable: a new master restarts each wait. None
+//! of this affects a lease.
 
 mod orders;
 mod policies;

@@ -1,5 +1,5 @@
 //! The provisioner (autoscaler): as master, checks what a policy proposes, and turns the proposal into a change of the
-//! table.
+//! placement table.
 //!
 //! It trusts no policy (rule `proposals-are-checked`). It keeps nothing that a new master would need: the rows are the count, and the
 //! [record](ScaleRecord) has the rest.

@@ -54,8 +54,9 @@ struct Repair {
 }
 
 impl Failover {
-    /// As master: takes the next step that makes `to` the standby of a row. Returns whether the active can hand over to it.
-    /// `was_named` remembers whether the row has named that board. If the row drops that board, the board was unusable.
+    /// As master: takes the next step that makes `to` the standby of a row of the placement table. Returns whether the
+    /// active can hand over to it. `was_named` remembers whether the row has named that board. If the row drops that
+    /// board, the board was unusable.
     pub(super) fn make_standby(
         &mut self,
         ctx: &CallContext<'_>,

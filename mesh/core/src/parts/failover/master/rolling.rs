@@ -1,7 +1,8 @@
 //! A new version reaches the instances of a service one by one (rule `roll-one-by-one`).
 //!
-//! The order changes the first row. The master gives that version to each next row when all instances that have it serve. So the
-//! table alone says how far the update is: a new master continues, and a version that fails goes no further.
+//! The order changes the first row of the placement table. The master gives that version to each next row when all
+//! instances that have it serve. So the table alone says how far the update is: a new master continues, and a version
+//! that fails goes no further.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! How an order to run, to start or to scale a service changes its rows. Each replica or shard is an ordinary row.
+//! How an order to run, to start or to scale a service changes its rows of the placement table. Each replica or shard
+//! is an ordinary row.
 
 use core::fmt::Display;
 use core::net::IpAddr;

@@ -97,43 +97,43 @@ mod tests {
 
     #[test]
     fn a_board_without_a_link_is_tried_and_skipped_if_it_cannot_be_reached() {
-        let mut around = TestBoard::new();
-        let remembered: Vec<NodeId> = (1..=9).map(|number| around.add_member(number)).collect();
-        let here = around.peer(20);
+        let mut test_board = TestBoard::new();
+        let remembered: Vec<NodeId> = (1..=9).map(|number| test_board.add_member(number)).collect();
+        let here = test_board.peer(20);
         let boards: Vec<NodeId> = remembered.iter().copied().chain([here]).collect();
         let mut search = Search::default();
-        let mut poll = |around: &mut TestBoard, ms| {
-            search.poll(&mut around.ctx(ms), first_of(&boards)).expect("one is there")
+        let mut poll = |test_board: &mut TestBoard, ms| {
+            search.poll(&mut test_board.ctx(ms), first_of(&boards)).expect("one is there")
         };
-        assert_eq!(poll(&mut around, 0), None);
-        let tried = |around: &TestBoard| {
-            remembered.iter().filter(|node| around.links.get(node).is_some()).count()
+        assert_eq!(poll(&mut test_board, 0), None);
+        let tried = |test_board: &TestBoard| {
+            remembered.iter().filter(|node| test_board.links.get(node).is_some()).count()
         };
-        assert_eq!(tried(&around), AT_ONCE);
-        assert_eq!(poll(&mut around, 1999), None);
-        assert_eq!(poll(&mut around, 2000), None, "the next four");
-        assert_eq!(tried(&around), 2 * AT_ONCE);
-        assert_eq!(poll(&mut around, 4000), Some(here), "of the ninth it is not known either");
+        assert_eq!(tried(&test_board), AT_ONCE);
+        assert_eq!(poll(&mut test_board, 1999), None);
+        assert_eq!(poll(&mut test_board, 2000), None, "the next four");
+        assert_eq!(tried(&test_board), 2 * AT_ONCE);
+        assert_eq!(poll(&mut test_board, 4000), Some(here), "of the ninth it is not known either");
     }
 
     #[test]
     fn the_best_board_is_taken_as_soon_as_there_is_a_link_to_it() {
-        let mut around = TestBoard::new();
-        let best = around.add_member(1);
-        let here = around.peer(20);
+        let mut test_board = TestBoard::new();
+        let best = test_board.add_member(1);
+        let here = test_board.peer(20);
         let mut search = Search::default();
         let boards = [best, here];
-        assert_eq!(search.poll(&mut around.ctx(0), first_of(&boards)), Ok(None));
-        around.peer(1);
-        assert_eq!(search.poll(&mut around.ctx(100), first_of(&boards)), Ok(Some(best)));
+        assert_eq!(search.poll(&mut test_board.ctx(0), first_of(&boards)), Ok(None));
+        test_board.peer(1);
+        assert_eq!(search.poll(&mut test_board.ctx(100), first_of(&boards)), Ok(Some(best)));
     }
 
     #[test]
     fn where_no_board_is_there_it_says_so() {
-        let mut around = TestBoard::new();
-        let boards = [around.add_member(1)];
+        let mut test_board = TestBoard::new();
+        let boards = [test_board.add_member(1)];
         let mut search = Search::default();
-        assert_eq!(search.poll(&mut around.ctx(0), first_of(&boards)), Ok(None));
-        assert!(search.poll(&mut around.ctx(2000), first_of(&boards)).is_err());
+        assert_eq!(search.poll(&mut test_board.ctx(0), first_of(&boards)), Ok(None));
+        assert!(search.poll(&mut test_board.ctx(2000), first_of(&boards)).is_err());
     }
 }

@@ -28,7 +28,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(30);
 pub(super) const SKIPPED_MAX: usize = 32;
 
 impl Failover {
-    /// The rows that this master has decided on, and that are not committed yet. They take capacity, too.
+    /// The placement table rows that this master has decided on, and that are not committed yet. They take capacity,
+    /// too.
     pub(in crate::parts::failover) fn pending(&self, snapshot: &AuthoritySnapshot) -> Vec<Row> {
         let unsent = self.notices.iter().flat_map(|notice| match notice {
             Notice::Change(change) => change.what.rows(),

@@ -23,8 +23,9 @@ pub(in crate::parts::failover) const CONFIRMED_FOR: Duration = Duration::from_se
 /// The active asks the master again after this time.
 pub(in crate::parts::failover) const CONFIRM_INTERVAL: Duration = Duration::from_secs(3);
 
-/// As master: since when each row has followed this rule under its present epoch and this leadership. Every grant of an
-/// earlier master is older, and so is every grant between two boards of which one did not know the rule.
+/// As master: since when each row of the placement table has followed this rule under its present epoch and this
+/// leadership. Every grant of an earlier master is older, and so is every grant between two boards of which one did not
+/// know the rule.
 #[derive(Debug, Default)]
 pub(in crate::parts::failover) struct Watched(BTreeMap<Instance, ((Term, Epoch), Time)>);
 

@@ -21,7 +21,7 @@ use crate::wire::failover::Claimed;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two checks while there is no result yet.
 const CHECK_RETRY: Duration = Duration::from_secs(1);
-/// The interval between reports to the master, until the row shows the result.
+/// The interval between reports to the master, until the row of the placement table shows the result.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether this board could start an instance.

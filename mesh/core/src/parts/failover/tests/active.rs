@@ -18,7 +18,7 @@ pub(in crate::parts::failover) fn begins(bench: &mut Fixture, ms: u64, row: &Row
     })
 }
 
-/// This board is to run `kv` under its third epoch. The table is known since 0 ms.
+/// This board is to run `kv` under its third epoch. The placement table is known since 0 ms.
 pub(in crate::parts::failover) fn assigned(
     stateful: bool,
     change: impl FnOnce(&mut Row),
@@ -28,7 +28,7 @@ pub(in crate::parts::failover) fn assigned(
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, able: Some(true), ..row("kv", bench.me, Some(bench.one)) };
     change(&mut row);
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     bench.failover.take_notices();
     (bench, row)
 }
@@ -39,7 +39,7 @@ pub(in crate::parts::failover) fn running(
     change: impl FnOnce(&mut Row),
 ) -> (Fixture, Row) {
     let (mut bench, row) = assigned(stateful, change);
-    bench.around.holdings.put(&kv(), state(2, 40));
+    bench.test_board.holdings.put(&kv(), state(2, 40));
     assert!(begins(&mut bench, 100, &row).is_some());
     bench.report(200, started());
     bench.failover.take_notices();
@@ -58,7 +58,8 @@ pub(in crate::parts::failover) fn fails() -> Report {
 fn an_instance_starts_from_the_newest_state_of_its_lineage_and_never_from_less() {
     let starts = |change: fn(&mut Row), own: &[(u64, u64)]| {
         let (mut bench, row) = assigned(true, change);
-        own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
+        own.iter()
+            .for_each(|(epoch, seq)| bench.test_board.holdings.put(&kv(), state(*epoch, *seq)));
         let begin = begins(&mut bench, 100, &row);
         (begin, assignment(&mut bench).lost)
     };
@@ -82,12 +83,12 @@ fn an_instance_that_began_in_this_epoch_continues_with_its_folder_unless_the_sto
         let mut bench = Fixture::new();
         let replicate = Replicate { every_ms: 1_000, commit, commit_timeout_ms: 0 };
         let spec = ServiceSpec { state: Some(Text::capped("data")), replicate, ..spec() };
-        let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+        let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
         let row = Row { spec, ready, ..row("kv", bench.me, Some(bench.one)) };
         if own {
-            bench.around.holdings.put(&kv(), state(3, 5));
+            bench.test_board.holdings.put(&kv(), state(3, 5));
         }
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         assignment(&mut bench).data.began = Some(Epoch(3));
         let begin = begins(&mut bench, 100, &row);
         (begin, assignment(&mut bench).lost)
@@ -121,7 +122,7 @@ fn a_restarted_board_starts_a_new_epoch_only_after_its_forgotten_promises_unless
         let mut bench = Fixture::after(1_500);
         let spec = bench.runs(false);
         let row = Row { spec, released, ..row("kv", bench.me, Some(bench.one)) };
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         begins(&mut bench, ms, &row).is_some()
     };
     let free = promised(Duration::from_millis(1_500)).as_millis() as u64 + 1;
@@ -135,9 +136,9 @@ fn a_restarted_board_starts_a_new_epoch_only_after_its_forgotten_promises_unless
 fn an_order_for_another_service_is_not_run() {
     let mut bench = Fixture::new();
     let other = ServiceSpec { name: Text::capped("db"), ..spec() };
-    let spec = bench.around.specs.put(order(1, Action::Run(Box::new(other)))).unwrap();
+    let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(other)))).unwrap();
     let row = Row { spec, ..row("kv", bench.me, Some(bench.one)) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(begins(&mut bench, 100, &row), None);
 }
 
@@ -188,9 +189,9 @@ fn a_corrected_service_file_takes_effect_at_once() {
     bench.report(1_000, fails());
     assert!(matches!(assignment(&mut bench).run, Run::Waiting(_)));
     let corrected = ServiceSpec { command: List::capped([Text::capped("./kv2")]), ..spec() };
-    row.spec = bench.around.specs.put(order(2, Action::Run(Box::new(corrected)))).unwrap();
+    row.spec = bench.test_board.specs.put(order(2, Action::Run(Box::new(corrected)))).unwrap();
     row.revision += 1;
-    let mut effects = bench.follows(1_010, vec![row.clone()]);
+    let mut effects = bench.learn_table(1_010, vec![row.clone()]);
     effects.extend(bench.grant(1_020, one, &row));
     assert_eq!(super::starts(&effects), 1);
 }
@@ -256,7 +257,7 @@ fn a_report_of_a_start_counts_only_during_a_start_and_is_announced() {
 #[test]
 fn a_service_whose_state_is_lost_during_its_start_cannot_continue_here() {
     let (mut bench, row) = assigned(true, |_| ());
-    bench.around.holdings.put(&kv(), state(2, 40));
+    bench.test_board.holdings.put(&kv(), state(2, 40));
     begins(&mut bench, 100, &row);
     bench.report(150, Report::Lost { epoch: Epoch(3) });
     let two = bench.two;
@@ -275,7 +276,7 @@ fn a_missing_disk_is_waited_for_before_the_standby_carries_on() {
     // disk.
     for ready in [true, false] {
         let (mut bench, row) = assigned(true, |row| row.ready = ready);
-        bench.around.holdings.put(&kv(), state(2, 40));
+        bench.test_board.holdings.put(&kv(), state(2, 40));
         assert!(begins(&mut bench, 100, &row).is_some());
         bench.report(150, missing());
         let waits = assignment(&mut bench);
@@ -309,7 +310,7 @@ fn a_new_epoch_kills_the_service_a_new_order_stops_it_and_a_new_standby_leaves_i
         let (mut bench, row) = running(false, |_| ());
         let mut next = Row { revision: 10, ..row };
         change(&mut next, bench.two);
-        stops(&bench.follows(300, vec![next]))
+        stops(&bench.learn_table(300, vec![next]))
     };
     assert!(stopped(|row, two| row.standby = Some(two)).is_empty());
     assert_eq!(stopped(|row, _| row.spec = [8; 32]), [false]);
@@ -317,9 +318,9 @@ fn a_new_epoch_kills_the_service_a_new_order_stops_it_and_a_new_standby_leaves_i
     assert_eq!(stopped(|row, _| row.epoch = Epoch(4)), [true]);
     assert_eq!(stopped(|row, two| (row.active, row.epoch) = (two, Epoch(4))), [true]);
     let (mut bench, _) = running(false, |_| ());
-    assert_eq!(stops(&bench.follows(300, vec![])), [false], "it was removed");
+    assert_eq!(stops(&bench.learn_table(300, vec![])), [false], "it was removed");
     let (mut bench, row) = running(false, |_| ());
-    assert_eq!(bench.follows(300, vec![row]), [], "the same row again");
+    assert_eq!(bench.learn_table(300, vec![row]), [], "the same row again");
     assert_eq!(assignment(&mut bench).learnt, at(0));
 }
 
@@ -327,11 +328,11 @@ fn a_new_epoch_kills_the_service_a_new_order_stops_it_and_a_new_standby_leaves_i
 fn a_service_that_is_made_again_starts_after_its_former_shim_has_ended() {
     let again = |ended_at| {
         let (mut bench, row) = running(false, |_| ());
-        bench.follows(300, vec![]);
+        bench.learn_table(300, vec![]);
         if ended_at < 400 {
             bench.report(ended_at, ended(Exit::Stopped));
         }
-        let effects = bench.follows(400, vec![row.clone()]);
+        let effects = bench.learn_table(400, vec![row.clone()]);
         assert!(stops(&effects).is_empty(), "it may end in peace");
         let starts = begins(&mut bench, 500, &row).is_some();
         (starts, super::starts(&bench.report(ended_at.max(600), ended(Exit::Stopped))))
@@ -349,20 +350,20 @@ fn a_new_epoch_is_reported_and_failures_under_another_order_are_forgotten() {
         let protected = |e: &Effect| matches!(e, Effect::Event(Event::Protected { .. }));
         [effects.iter().any(appointed), effects.iter().any(protected)]
     };
-    assert_eq!(names(&bench.follows(0, vec![row.clone()])), [true, true]);
+    assert_eq!(names(&bench.learn_table(0, vec![row.clone()])), [true, true]);
     let mut next = |revision, change: fn(&mut Row)| {
         let mut next = Row { revision, ..row.clone() };
         change(&mut next);
-        names(&bench.follows(revision, vec![next]))
+        names(&bench.learn_table(revision, vec![next]))
     };
     assert_eq!(next(10, |_| ()), [false, false]);
     assert_eq!(next(11, |row| row.ready = false), [false, true]);
     assert_eq!(next(12, |row| (row.ready, row.epoch) = (false, Epoch(4))), [true, true]);
     let (mut bench, row) = running(false, |_| ());
     bench.report(300, fails());
-    bench.follows(400, vec![Row { revision: 10, ready: false, ..row.clone() }]);
+    bench.learn_table(400, vec![Row { revision: 10, ready: false, ..row.clone() }]);
     assert!(assignment(&mut bench).last_exit.is_some());
-    bench.follows(500, vec![Row { revision: 11, spec: [8; 32], ..row }]);
+    bench.learn_table(500, vec![Row { revision: 11, spec: [8; 32], ..row }]);
     assert!(assignment(&mut bench).last_exit.is_none());
 }
 
@@ -370,11 +371,11 @@ fn a_new_epoch_is_reported_and_failures_under_another_order_are_forgotten() {
 fn a_drained_board_hands_its_services_over_unless_no_other_board_could_start_them() {
     let hands_over = |change: fn(&mut Row), drained: fn(&Fixture) -> Vec<NodeId>, ms| {
         let (mut bench, _) = running(false, change);
-        let mut announced = bench.around.directory.newest().unwrap().clone();
+        let mut announced = bench.test_board.directory.newest().unwrap().clone();
         announced.table.version.number = 9;
         announced.table.drained = drained(&bench);
         announced.table.drained.sort_unstable();
-        assert!(bench.around.directory.put(announced));
+        assert!(bench.test_board.directory.put(announced));
         let one = bench.one;
         let row = assignment(&mut bench).row.clone();
         bench.grant(ms - 1, one, &row);
@@ -410,13 +411,13 @@ fn the_row_decides_which_boards_get_copies_and_which_must_confirm_them() {
         let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>();
         (names(&hosting.targets), names(&hosting.required), hosting.base)
     };
-    let fill = |bench: &mut Fixture| {
+    let next_standby = |bench: &mut Fixture| {
         let two = bench.two;
         assignment(bench).row.fill = Some(two);
     };
     assert_eq!(reported(|_| ()), (vec![1], vec![1], None));
     assert_eq!(reported(|bench| assignment(bench).row.ready = false), (vec![1], vec![], None));
-    assert_eq!(reported(fill), (vec![1, 2], vec![1], None));
+    assert_eq!(reported(next_standby), (vec![1, 2], vec![1], None));
     let switching = |bench: &mut Fixture| {
         let two = bench.two;
         (assignment(bench).row.fill, assignment(bench).switching) = (Some(two), Some(9));
@@ -457,7 +458,7 @@ fn endpoints_use_the_first_address_of_this_board() {
     let reported = |address: Option<&str>| {
         let (mut bench, row) = assigned(false, |_| ());
         let addresses = address.map(Text::capped);
-        bench.around.me.set_addresses(crate::base::bounded::List::capped(addresses));
+        bench.test_board.me.set_addresses(crate::base::bounded::List::capped(addresses));
         begins(&mut bench, 100, &row);
         let ports = crate::base::bounded::List::capped([(Text::capped("http"), 8080)]);
         bench.failover.take_notices();
@@ -480,7 +481,7 @@ fn a_service_that_keeps_failing_has_only_its_base_state_unless_a_newer_one_was_c
     let only_base_state_left = |captured: bool, tries: u64| {
         let (mut bench, _) = running(true, |row| row.able = None);
         if captured {
-            bench.around.holdings.put(&kv(), state(3, 1));
+            bench.test_board.holdings.put(&kv(), state(3, 1));
         }
         for ms in 0..tries {
             bench.report(1_000 + ms, fails());

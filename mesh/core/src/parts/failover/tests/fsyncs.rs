@@ -14,12 +14,12 @@ fn starting(fsync: Fsync) -> (Fixture, Row) {
     let mut bench = Fixture::new();
     let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
     spec.later.log = Some(fsync);
-    let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+    let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
     let (previous, base) = (Epoch(2), state(2, 40));
     let row = Row { spec, previous, base, ready: false, ..row("kv", bench.me, Some(bench.one)) };
     bench.snapshot.master = Some(bench.two);
-    bench.around.holdings.put(&kv(), base);
-    bench.follows(0, vec![row.clone()]);
+    bench.test_board.holdings.put(&kv(), base);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(starts(&bench.grant(0, bench.one, &row)), 1);
     (bench, row)
 }
@@ -29,8 +29,8 @@ fn running(fsync: Fsync) -> (Fixture, Row) {
     let (mut bench, row) = starting(fsync);
     bench.report(10, started());
     make_durable(&mut bench, 20, DurablePromise::Began(kv(), row.epoch));
-    bench.around.holdings.put(&kv(), state(3, 1));
-    bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
+    bench.test_board.holdings.put(&kv(), state(3, 1));
+    bench.test_board.holdings.confirm(&kv(), bench.one, state(3, 1));
     (bench, row)
 }
 
@@ -40,7 +40,7 @@ fn joined(bench: &mut Fixture, ms: u64) -> Vec<Effect> {
     report_log(bench, ms, 0, &[(bench.one, 0)]);
     let catch_up = hosted(bench).catch_up.unwrap();
     bench.failover.on_catch_up(&kv(), (Epoch(3), catch_up), state(3, 2));
-    bench.around.holdings.confirm(&kv(), bench.one, state(3, 2));
+    bench.test_board.holdings.confirm(&kv(), bench.one, state(3, 2));
     report_log(bench, ms, 0, &[(bench.one, 0)])
 }
 
@@ -64,7 +64,7 @@ fn hosted(bench: &Fixture) -> HostedLog {
 }
 
 fn replays(bench: &Fixture) -> bool {
-    bench.failover.assignments[&kv()].replays_log(&bench.around.holdings)
+    bench.failover.assignments[&kv()].replays_log(&bench.test_board.holdings)
 }
 
 fn boards<const N: usize>(nodes: [NodeId; N]) -> FsyncNeed {
@@ -120,7 +120,7 @@ fn a_restarted_active_needs_the_standby_until_its_claim_can_no_longer_be_chosen(
     assert_eq!(hosted(&bench).need, boards([bench.one]));
     report_log(&mut bench, 3_800, 3_600, &[]);
     assert!(claims(&mut bench, 3_800, Claimed::Unready));
-    bench.follows(3_900, vec![Row { revision: row.revision + 1, ..row }]);
+    bench.learn_table(3_900, vec![Row { revision: row.revision + 1, ..row }]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Nobody);
 }
 
@@ -144,7 +144,7 @@ fn only_a_service_that_may_continue_alone_gives_a_ready_standby_up() {
     for (fsync, gives_up) in [(Fsync::Standby, true), (Fsync::Strict, false), (Fsync::Local, false)]
     {
         let (mut bench, row) = running(fsync);
-        bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
+        bench.learn_table(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
         report_log(&mut bench, 100, 0, &[]);
         report_log(&mut bench, 3_700, 3_599, &[]);
         assert!(!claims(&mut bench, 3_700, Claimed::Unready));
@@ -158,7 +158,7 @@ fn only_a_service_that_may_continue_alone_gives_a_ready_standby_up() {
 fn a_strict_service_needs_any_board_that_follows_while_none_is_ready() {
     let (mut bench, row) = running(Fsync::Strict);
     let two = bench.two;
-    bench.follows(100, vec![Row { fill: Some(two), revision: row.revision + 1, ..row }]);
+    bench.learn_table(100, vec![Row { fill: Some(two), revision: row.revision + 1, ..row }]);
     assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
     report_log(&mut bench, 200, 100, &[(two, 5_000)]);
     assert_eq!(hosted(&bench).need, boards([two]));
@@ -169,7 +169,7 @@ fn the_master_raises_the_revision_for_unready_also_if_the_row_is_not_ready() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
     let row = Row { ready: false, ..row("kv", bench.one, Some(bench.two)) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(bench.judged(10, &row, bench.two, Claimed::Unready), None, "it is not the active");
     assert_eq!(bench.judged(10, &row, bench.one, Claimed::Unready), Some(Some(row)));
 }
@@ -179,7 +179,7 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
     let (mut bench, row) = starting(Fsync::Standby);
     let failed = || ended(Exit::Failed { why: "no program".to_owned() });
     bench.report(10, failed());
-    bench.around.holdings.confirm(&kv(), bench.one, row.base);
+    bench.test_board.holdings.confirm(&kv(), bench.one, row.base);
     bench.claims(20);
     assert_eq!(hosted(&bench).need, FsyncNeed::Wait);
     assert!(bench.failover.assignments[&kv()].log.vouched.is_none());
@@ -230,11 +230,11 @@ fn the_log_is_replayed_after_a_recovery_from_this_board_whenever_its_agent_resta
     }
     restart(&mut bench, 30, &journal);
     let recovered = Row { epoch: Epoch(4), previous: Epoch(0), ..row };
-    write(&mut journal, bench.follows(40, vec![recovered.clone()]));
+    write(&mut journal, bench.learn_table(40, vec![recovered.clone()]));
     assert!(replays(&bench));
     restart(&mut bench, 50, &journal);
     assert!(replays(&bench));
-    write(&mut journal, bench.follows(60, vec![Row { epoch: Epoch(5), ..recovered }]));
+    write(&mut journal, bench.learn_table(60, vec![Row { epoch: Epoch(5), ..recovered }]));
     assert!(!replays(&bench), "that is a restore");
     assert!(journal.recoveries.is_empty());
 }
@@ -248,7 +248,7 @@ fn a_restore_ends_a_recovery_that_was_not_carried_out() {
     write(&mut journal, execute(&mut bench, 10, &recover));
     write(&mut journal, execute(&mut bench, 20, &restore));
     restart(&mut bench, 30, &journal);
-    bench.follows(40, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
+    bench.learn_table(40, vec![Row { epoch: Epoch(4), previous: Epoch(0), ..row }]);
     assert!(!replays(&bench));
 }
 
@@ -267,10 +267,10 @@ fn a_board_that_cannot_start_after_its_takeover_gives_no_board_the_state_without
 fn a_takeover_from_a_restored_state_replays_no_log() {
     let (mut bench, row) = starting(Fsync::Standby);
     // Epoch 4 was to start from the same base, on another board.
-    bench.follows(10, vec![Row { epoch: Epoch(5), previous: Epoch(4), ..row }]);
+    bench.learn_table(10, vec![Row { epoch: Epoch(5), previous: Epoch(4), ..row }]);
     assert!(!replays(&bench));
     assert!(!bench.failover.assignments[&kv()].base_lacks_tail(), "it may be passed on");
-    bench.around.holdings.put(&kv(), state(4, 1));
+    bench.test_board.holdings.put(&kv(), state(4, 1));
     assert!(replays(&bench), "the service did run under epoch 4");
 }
 
@@ -289,8 +289,8 @@ fn without_a_file_server_the_first_state_makes_the_standby_ready() {
     assert_eq!(vouched, Some(row.revision), "the journal works while the state is copied");
     make_durable(&mut bench, 40, DurablePromise::Vouched(kv(), row.revision));
     assert!(!claims(&mut bench, 40, Claimed::Ready));
-    bench.around.holdings.put(&kv(), state(3, 1));
-    bench.around.holdings.confirm(&kv(), bench.one, state(3, 1));
+    bench.test_board.holdings.put(&kv(), state(3, 1));
+    bench.test_board.holdings.confirm(&kv(), bench.one, state(3, 1));
     bench.act(50, |f, ctx, _| f.on_progress(ctx, &kv()));
     assert!(claims(&mut bench, 50, Claimed::Ready));
     let log = hosted(&bench);
@@ -305,7 +305,7 @@ fn status(bench: &Fixture) -> FsyncStatus {
 fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it() {
     let (mut bench, row) = running(Fsync::Standby);
     let one = bench.one;
-    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row.clone() }]);
+    bench.learn_table(100, vec![Row { ready: true, revision: row.revision + 1, ..row.clone() }]);
     report_log(&mut bench, 100, 0, &[(one, 0)]);
     assert_eq!(status(&bench), FsyncStatus::ByTheRow);
     bench.failover.assignments.get_mut(&kv()).unwrap().trial = Trial::Open(row.spec);
@@ -325,7 +325,7 @@ fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it
 fn a_service_that_has_moved_is_protected_only_when_the_standby_follows_its_log() {
     let (mut bench, row) = starting(Fsync::Standby);
     let moved = Row { epoch: Epoch(4), previous: Epoch(3), ready: true, released: true, ..row };
-    bench.follows(10, vec![moved.clone()]);
+    bench.learn_table(10, vec![moved.clone()]);
     bench.report(20, ended(Exit::Stopped));
     assert_eq!(starts(&bench.grant(30, bench.one, &moved)), 1);
     assert_eq!(status(&bench), FsyncStatus::Alone, "it may have no file server");
@@ -337,11 +337,11 @@ fn a_service_that_has_moved_is_protected_only_when_the_standby_follows_its_log()
 #[test]
 fn an_older_master_is_asked_for_another_standby_instead_of_unready() {
     let (mut bench, row) = running(Fsync::Standby);
-    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
-    bench.follows(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
+    let older = bench.test_board.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.learn_table(100, vec![Row { ready: true, revision: row.revision + 1, ..row }]);
     report_log(&mut bench, 100, 0, &[]);
     report_log(&mut bench, 3_800, 3_700, &[]);
-    bench.around.links(older);
+    bench.test_board.links(older);
     bench.snapshot.master = Some(older);
     assert_eq!(bench.claims(3_800), [(older, Claimed::NeedStandby)]);
 }
@@ -349,7 +349,7 @@ fn an_older_master_is_asked_for_another_standby_instead_of_unready() {
 #[test]
 fn a_standby_that_takes_no_log_is_replaced() {
     let (mut bench, row) = running(Fsync::Standby);
-    let older = bench.around.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
-    bench.follows(100, vec![Row { standby: Some(older), revision: row.revision + 1, ..row }]);
+    let older = bench.test_board.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
+    bench.learn_table(100, vec![Row { standby: Some(older), revision: row.revision + 1, ..row }]);
     assert!(claims(&mut bench, 100, Claimed::NeedStandby));
 }

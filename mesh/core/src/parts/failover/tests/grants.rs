@@ -27,7 +27,7 @@ fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
     let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
     let row = row("kv", one, Some(bench.me));
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(granted(&mut bench, 100, two, renew(3, 90, 0)), None);
     assert_eq!(granted(&mut bench, 100, one, renew(2, 90, 0)), None);
     assert_eq!(granted(&mut bench, 100, one, renew(3, 90, 0)), Some((1_500, false)));
@@ -40,9 +40,9 @@ fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
         "the grantor's own preset is the limit"
     );
     // A service that was asked to end may take its time.
-    bench.follows(120, vec![Row { revision: 20, retiring: true, ..row.clone() }]);
+    bench.learn_table(120, vec![Row { revision: 20, retiring: true, ..row.clone() }]);
     assert_eq!(granted(&mut bench, 130, one, renew(3, 120, 100)), Some((1_500, false)));
-    bench.follows(140, vec![Row { revision: 30, lost: true, ..row }]);
+    bench.learn_table(140, vec![Row { revision: 30, lost: true, ..row }]);
     assert_eq!(granted(&mut bench, 150, one, renew(3, 140, 120)), None);
     assert!(bench.failover.take_notices().iter().all(|n| !matches!(n, Notice::Tell(_))));
 }
@@ -51,7 +51,7 @@ fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
 fn a_master_grants_no_longer_than_its_own_lease_and_tells_a_replaced_active() {
     let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
-    bench.follows(0, vec![row("kv", one, Some(two))]);
+    bench.learn_table(0, vec![row("kv", one, Some(two))]);
     assert_eq!(
         granted(&mut bench, 90, one, renew(3, 90, 0)),
         None,
@@ -73,7 +73,7 @@ fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
         let mut bench = Fixture::new();
         let standby = if standby_is_me { bench.me } else { bench.two };
         let one = bench.one;
-        bench.follows(0, vec![row("kv", one, Some(standby))]);
+        bench.learn_table(0, vec![row("kv", one, Some(standby))]);
         bench.leads(60_000);
         bench.snapshot.changing.insert(kv(), moves);
         granted(&mut bench, 100, one, renew(3, 90, 0))
@@ -91,11 +91,11 @@ fn a_master_grants_nothing_while_the_epoch_changes_unless_it_is_the_standby() {
 /// grant only until its leadership ends.
 #[test]
 fn a_master_that_is_the_standby_grants_as_standby_unless_it_is_being_replaced() {
-    let grants = |fill| {
+    let grants = |next_standby| {
         let mut bench = Fixture::new();
         let (me, one) = (bench.me, bench.one);
-        let fill = if fill { Some(bench.two) } else { None };
-        bench.follows(0, vec![Row { fill, ..row("kv", one, Some(me)) }]);
+        let next_standby = if next_standby { Some(bench.two) } else { None };
+        bench.learn_table(0, vec![Row { fill: next_standby, ..row("kv", one, Some(me)) }]);
         bench.leads(1_100);
         granted(&mut bench, 100, one, renew(3, 90, 0))
     };
@@ -134,7 +134,7 @@ fn an_active_asks_at_once_when_the_link_to_its_standby_is_back() {
 fn an_active_that_does_not_hear_the_grants_gets_no_more_after_one_lease() {
     let mut bench = Fixture::new();
     let one = bench.one;
-    bench.follows(0, vec![row("kv", one, Some(bench.me))]);
+    bench.learn_table(0, vec![row("kv", one, Some(bench.me))]);
     let mut asks = |ms, acked| granted(&mut bench, ms, one, renew(3, ms, acked)).is_some();
     assert!(asks(100, 0) && asks(1_600, 0));
     assert!(!asks(1_601, 0), "the active sends but does not hear");
@@ -150,12 +150,12 @@ fn a_promise_to_one_board_forbids_grants_to_others_until_it_ends() {
     let mut bench = Fixture::new();
     let (one, two, me) = (bench.one, bench.two, bench.me);
     bench.failover.has_promised(&kv(), two, at(1_000));
-    bench.follows(0, vec![row("kv", one, Some(me))]);
+    bench.learn_table(0, vec![row("kv", one, Some(me))]);
     assert_eq!(granted(&mut bench, 999, one, renew(3, 990, 0)), None);
     assert!(granted(&mut bench, 1_000, one, renew(3, 1_000, 0)).is_some());
-    assert_eq!(bench.failover.promised_to(&bench.around.ctx(1_001), &kv()), Some(one));
+    assert_eq!(bench.failover.promised_to(&bench.test_board.ctx(1_001), &kv()), Some(one));
     bench.failover.has_promised(&kv(), me, at(9_000));
-    assert_eq!(bench.failover.promised_to(&bench.around.ctx(1_001), &kv()), None);
+    assert_eq!(bench.failover.promised_to(&bench.test_board.ctx(1_001), &kv()), None);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn after_an_epoch_was_given_up_a_promise_to_an_earlier_active_still_binds() {
         let mut bench = Fixture::new();
         let (me, one, two) = (bench.me, bench.one, bench.two);
         bench.leads(60_000);
-        bench.follows(0, vec![Row { released: true, ..row("kv", one, Some(two)) }]);
+        bench.learn_table(0, vec![Row { released: true, ..row("kv", one, Some(two)) }]);
         let to = if to_former_active { two } else { me };
         bench.failover.has_promised(&kv(), to, at(5_000));
         [100, 5_100].map(|ms| granted(&mut bench, ms, one, renew(3, ms, 0)).is_some())
@@ -181,7 +181,7 @@ fn after_an_epoch_was_given_up_a_promise_to_an_earlier_active_still_binds() {
 fn a_restarted_standby_grants_nothing_until_its_forgotten_promise_is_over_or_proven() {
     let mut bench = Fixture::after(1_500);
     let one = bench.one;
-    bench.follows(0, vec![row("kv", one, Some(bench.me))]);
+    bench.learn_table(0, vec![row("kv", one, Some(bench.me))]);
     let asks = |bench: &mut Fixture, ms, left_ms| {
         granted(bench, ms, one, Renew { left_ms, ..renew(3, ms, 0) }).is_some()
     };
@@ -197,10 +197,10 @@ fn a_restarted_standby_grants_nothing_until_its_forgotten_promise_is_over_or_pro
     assert!(asks(&mut bench, 100, 103), "the forgotten promise to this active still binds");
     let free = promised(Duration::from_millis(1_500)).as_millis() as u64;
     let mut bench = Fixture::after(1_500);
-    bench.follows(0, vec![row("kv", one, Some(bench.me))]);
+    bench.learn_table(0, vec![row("kv", one, Some(bench.me))]);
     assert!(!asks(&mut bench, free - 1, 9_000) && asks(&mut bench, free + 1, 0));
     let mut master = Fixture::after(1_500);
-    master.follows(0, vec![row("kv", one, Some(master.two))]);
+    master.learn_table(0, vec![row("kv", one, Some(master.two))]);
     master.leads(60_000);
     assert!(asks(&mut master, 100, 0), "nothing that a former master granted outlives its reign");
 }
@@ -214,16 +214,16 @@ fn asked(bench: &mut Fixture, ms: u64) -> Vec<NodeId> {
 #[test]
 fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
     let mut bench = Fixture::new();
-    let (one, two, master) = (bench.one, bench.two, bench.around.peer(3));
+    let (one, two, master) = (bench.one, bench.two, bench.test_board.peer(3));
     bench.snapshot.master = Some(master);
     bench.snapshot.electorate = vec![master, two];
     let row = row("kv", bench.me, Some(one));
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(asked(&mut bench, 0), [one, master, two], "there is no lease yet");
     assert_eq!(asked(&mut bench, 249), []);
     bench.grant(250, one, &row);
     assert_eq!(asked(&mut bench, 750), [one], "the pair needs no master");
-    assert_eq!(bench.around.links.requested_until(&one), at(30_750));
+    assert_eq!(bench.test_board.links.requested_until(&one), at(30_750));
     assert_eq!(asked(&mut bench, 1_001), [one, master, two], "silent for two heartbeats");
     let (instance, epoch) = (kv(), Epoch(3));
     let grant = Grant {
@@ -238,7 +238,7 @@ fn an_active_asks_its_standby_and_the_possible_masters_if_that_is_silent() {
     assert_eq!(asked(&mut bench, 1_751), [one, master], "the known master grants");
     assert_eq!(asked(&mut bench, 2_002), [one, master, two]);
     bench.grant(2_010, one, &row);
-    bench.follows(2_020, vec![Row { fill: Some(two), revision: 10, ..row }]);
+    bench.learn_table(2_020, vec![Row { fill: Some(two), revision: 10, ..row }]);
     assert_eq!(asked(&mut bench, 2_020), [one, master, two], "the standby is about to be replaced");
 }
 
@@ -247,7 +247,7 @@ fn a_request_names_the_newest_grant_received_and_how_long_it_lasts() {
     let mut bench = Fixture::new();
     let one = bench.one;
     let row = row("kv", bench.me, Some(one));
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     bench.grant(100, one, &row);
     let sent = bench.sent(350, |f, ctx, snapshot| f.renew(ctx, snapshot, &kv()));
     let renew = Renew { left_ms: 1_250, ..renew(3, 350, 100) };
@@ -258,10 +258,10 @@ fn a_request_names_the_newest_grant_received_and_how_long_it_lasts() {
 fn only_grants_of_the_standby_or_of_a_master_for_the_present_epoch_count() {
     let until = |from: u8, epoch, as_master| {
         let mut bench = Fixture::new();
-        let (master, other) = (bench.two, bench.around.peer(3));
+        let (master, other) = (bench.two, bench.test_board.peer(3));
         bench.snapshot.master = Some(master);
         let row = row("kv", bench.me, Some(bench.one));
-        bench.follows(0, vec![row]);
+        bench.learn_table(0, vec![row]);
         let from = [bench.one, master, other][usize::from(from)];
         let (instance, epoch) = (kv(), Epoch(epoch));
         let grant =
@@ -281,7 +281,7 @@ fn a_grant_extends_a_running_service_unless_it_is_old_or_too_short() {
     let mut bench = Fixture::new();
     let (one, spec) = (bench.one, bench.runs(false));
     let row = Row { spec, ..row("kv", bench.me, Some(one)) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     assert_eq!(starts(&bench.grant(100, one, &row)), 1);
     let extends = |effects: Vec<Effect>| match &effects[..] {
         [Effect::Extend { epoch: Epoch(3), until, .. }] => Some(*until),

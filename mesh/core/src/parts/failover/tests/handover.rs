@@ -11,8 +11,8 @@ fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, able: Some(true), ..row("kv", bench.me, Some(bench.one)) };
     change(&mut row);
-    bench.around.holdings.put(&kv(), state(2, 40));
-    bench.follows(0, vec![row.clone()]);
+    bench.test_board.holdings.put(&kv(), state(2, 40));
+    bench.learn_table(0, vec![row.clone()]);
     let one = bench.one;
     bench.grant(100, one, &row);
     bench.report(200, started());
@@ -21,7 +21,7 @@ fn running(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
 }
 
 fn begins(bench: &mut Fixture, ms: u64) -> Result<(), &'static str> {
-    bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Fast)
+    bench.failover.begin_handover(&mut bench.test_board.ctx(ms), &kv(), Pace::Fast)
 }
 
 fn closes(bench: &mut Fixture) -> Vec<bool> {
@@ -76,15 +76,15 @@ fn a_handover_captures_copies_kills_and_only_then_tells_the_master() {
     let (one, two) = (bench.one, bench.two);
     begins(&mut bench, 300).unwrap();
     assert_eq!(closes(&mut bench), [true]);
-    assert_eq!(bench.around.effects(), []);
+    assert_eq!(bench.test_board.effects(), []);
     assert_eq!(bench.act(310, |f, ctx, _| f.on_final(ctx, &kv(), Some(state(3, 8)))), []);
-    bench.around.holdings.confirm(&kv(), one, state(3, 7));
+    bench.test_board.holdings.confirm(&kv(), one, state(3, 7));
     assert_eq!(
         bench.act(320, |f, ctx, _| f.on_progress(ctx, &kv())),
         [],
         "the standby confirmed an older state"
     );
-    bench.around.holdings.confirm(&kv(), one, state(3, 8));
+    bench.test_board.holdings.confirm(&kv(), one, state(3, 8));
     let effects = bench.act(330, |f, ctx, _| f.on_progress(ctx, &kv()));
     assert_eq!((stops(&effects), released(&effects)), (1, None));
     let claims = bench.claims(331);
@@ -111,7 +111,7 @@ fn a_handover_names_the_newest_state_that_the_successor_holds() {
     begins(&mut bench, 300).unwrap();
     closes(&mut bench);
     bench.act(310, |f, ctx, _| f.on_final(ctx, &kv(), Some(state(3, 8))));
-    bench.around.holdings.confirm(&kv(), one, state(3, 9));
+    bench.test_board.holdings.confirm(&kv(), one, state(3, 9));
     bench.act(330, |f, ctx, _| f.on_progress(ctx, &kv()));
     let effects = bench.report(340, ended(Exit::Stopped));
     assert_eq!(released(&effects), Some(state(3, 9)), "this board may have deleted the older one");
@@ -121,7 +121,7 @@ fn a_handover_names_the_newest_state_that_the_successor_holds() {
 fn a_service_without_a_state_is_killed_at_once() {
     let mut bench = running(false, |_| ());
     begins(&mut bench, 300).unwrap();
-    assert_eq!(stops(&bench.around.effects()), 1);
+    assert_eq!(stops(&bench.test_board.effects()), 1);
     assert!(closes(&mut bench).is_empty());
     let effects = bench.report(310, ended(Exit::Stopped));
     assert_eq!(released(&effects), Some(CheckpointId::default()));
@@ -151,10 +151,10 @@ fn a_handover_that_takes_too_long_is_cancelled_and_not_repeated_for_a_while() {
 fn a_handover_that_has_killed_the_service_is_not_cancelled() {
     let mut bench = running(false, |_| ());
     begins(&mut bench, 300).unwrap();
-    bench.around.effects();
+    bench.test_board.effects();
     assert_eq!(bench.act(9_000, |f, ctx, _| f.hand_over(ctx, &kv())), []);
     let row = bench.failover.assignments[&kv()].row.clone();
-    bench.follows(9_100, vec![Row { revision: 10, ..row }]);
+    bench.learn_table(9_100, vec![Row { revision: 10, ..row }]);
     assert!(bench.failover.assignments[&kv()].handover.is_some());
     let sent = bench.sent(9_200, |f, ctx, snapshot| f.renew(ctx, snapshot, &kv()));
     assert_eq!(sent, [], "a service that is given up needs no lease");
@@ -166,7 +166,7 @@ fn a_newer_row_cancels_a_handover_that_has_only_begun() {
     begins(&mut bench, 300).unwrap();
     closes(&mut bench);
     let row = bench.failover.assignments[&kv()].row.clone();
-    let effects = bench.follows(310, vec![Row { revision: 10, ready: false, ..row }]);
+    let effects = bench.learn_table(310, vec![Row { revision: 10, ready: false, ..row }]);
     assert!(effects.iter().any(|e| matches!(e, Effect::Thaw { .. })));
     assert_eq!(closes(&mut bench), [false]);
     assert!(bench.failover.assignments[&kv()].handover.is_none());
@@ -178,13 +178,13 @@ fn a_service_that_never_began_here_is_handed_over_with_the_state_that_it_would_b
     let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
     (assignment.data.began, assignment.run) = (None, Run::Idle);
     let one = bench.one;
-    bench.around.holdings.confirm(&kv(), one, state(2, 40));
+    bench.test_board.holdings.confirm(&kv(), one, state(2, 40));
     begins(&mut bench, 300).unwrap();
-    assert_eq!(released(&bench.around.effects()), Some(state(2, 40)));
+    assert_eq!(released(&bench.test_board.effects()), Some(state(2, 40)));
     let mut bench = running(true, |_| ());
     let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
     (assignment.data.began, assignment.run) = (None, Run::Idle);
-    bench.around.holdings.keep(&kv(), &[]);
+    bench.test_board.holdings.keep(&kv(), &[]);
     assert_eq!(begins(&mut bench, 300), Err("the state that it would begin with is not here"));
 }
 
@@ -193,10 +193,10 @@ fn a_board_bound_by_a_promise_does_not_hand_an_unused_epoch_over() {
     let mut bench = running(false, |_| ());
     let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
     (assignment.data.began, assignment.run) = (None, Run::Idle);
-    let former = bench.around.peer(7);
+    let former = bench.test_board.peer(7);
     bench.failover.has_promised(&kv(), former, at(2_000));
     begins(&mut bench, 300).unwrap();
-    assert_eq!(released(&bench.around.effects()), None);
+    assert_eq!(released(&bench.test_board.effects()), None);
     let hands =
         |bench: &mut Fixture, ms| released(&bench.act(ms, |f, ctx, _| f.hand_over(ctx, &kv())));
     assert_eq!(hands(&mut bench, 1_999), None);
@@ -215,9 +215,9 @@ fn a_board_that_shuts_down_hands_everything_over_and_one_that_leaves_checks_at_o
     let mut bench = running(false, |_| ());
     let assignment = bench.failover.assignments.get_mut(&kv()).unwrap();
     assignment.claim_at = at(9_000);
-    bench.failover.expedite_moves(&bench.around.ctx(300));
+    bench.failover.expedite_moves(&bench.test_board.ctx(300));
     assert_eq!(bench.failover.assignments[&kv()].claim_at, at(300));
-    bench.failover.expedite_moves(&bench.around.ctx(400));
+    bench.failover.expedite_moves(&bench.test_board.ctx(400));
     assert_eq!(bench.failover.assignments[&kv()].claim_at, at(300));
     assert_eq!(bench.act(500, |f, ctx, _| f.resign_all(ctx)), [stop_signal()]);
     let mut bench = running(false, |_| ());
@@ -253,7 +253,7 @@ fn stop_signal() -> Effect {
 }
 
 fn begins_gracefully(bench: &mut Fixture, ms: u64) -> Result<(), &'static str> {
-    bench.failover.begin_handover(&mut bench.around.ctx(ms), &kv(), Pace::Graceful)
+    bench.failover.begin_handover(&mut bench.test_board.ctx(ms), &kv(), Pace::Graceful)
 }
 
 #[test]
@@ -261,16 +261,16 @@ fn a_graceful_handover_copies_what_the_service_saves_when_it_ends() {
     let mut bench = running(true, |_| ());
     let (one, row) = (bench.one, bench.failover.assignments[&kv()].row.clone());
     begins_gracefully(&mut bench, 300).unwrap();
-    assert_eq!((bench.around.effects(), closes(&mut bench)), (vec![stop_signal()], vec![]));
+    assert_eq!((bench.test_board.effects(), closes(&mut bench)), (vec![stop_signal()], vec![]));
     let saving = bench.grant(8_000, one, &row);
     assert!(matches!(saving[..], [Effect::Extend { .. }]), "it keeps its lease: {saving:?}");
-    bench.follows(8_010, vec![Row { revision: 10, fill: Some(bench.two), ..row.clone() }]);
+    bench.learn_table(8_010, vec![Row { revision: 10, fill: Some(bench.two), ..row.clone() }]);
 
     assert_eq!(starts(&bench.report(8_100, ended(Exit::Stopped))), 0);
     assert_eq!(closes(&mut bench), [true]);
     bench.grant(60_000, one, &row);
     bench.act(60_010, |f, ctx, _| f.on_final(ctx, &kv(), Some(state(3, 8))));
-    bench.around.holdings.confirm(&kv(), one, state(3, 8));
+    bench.test_board.holdings.confirm(&kv(), one, state(3, 8));
     let effects = bench.act(60_020, |f, ctx, _| f.on_progress(ctx, &kv()));
     assert_eq!((stops(&effects), released(&effects)), (0, Some(state(3, 8))));
 }
@@ -293,11 +293,11 @@ fn a_service_is_not_stopped_for_a_silent_standby_and_starts_again_if_that_one_fa
 fn the_standby_gets_what_a_stopped_service_has_saved() {
     let mut bench = running(true, |_| ());
     let row = bench.failover.assignments[&kv()].row.clone();
-    bench.follows(300, vec![Row { revision: 10, retiring: true, ..row.clone() }]);
+    bench.learn_table(300, vec![Row { revision: 10, retiring: true, ..row.clone() }]);
     assert_eq!(closes(&mut bench), [false; 0]);
     bench.report(400, ended(Exit::Stopped));
     assert_eq!(closes(&mut bench), [true]);
-    bench.follows(500, vec![Row { revision: 11, ..row }]);
+    bench.learn_table(500, vec![Row { revision: 11, ..row }]);
     assert_eq!(closes(&mut bench), [false], "copies go on after the next start");
 }
 

@@ -80,7 +80,7 @@ impl Fixture {
         };
         let key = crate::base::id::Keypair::from_seed(&[9; 32]);
         let signed = Signed::seal(&serving, &key).unwrap();
-        assert!(self.around.directory.put_serving(serving, signed));
+        assert!(self.test_board.directory.put_serving(serving, signed));
     }
 }
 
@@ -113,14 +113,14 @@ fn orders_about_an_unknown_or_stopped_service_are_refused() {
             Action::Recover { service, from },
         ]
     };
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     for action in actions()
         .into_iter()
         .chain([Action::Stop(name()), Action::Remove { service: name(), force: false }])
     {
         assert_eq!(bench.submit_order(action).as_deref(), Some("not-found"));
     }
-    bench.follows(0, vec![Row { retiring: true, ..row("kv", one, Some(two)) }]);
+    bench.learn_table(0, vec![Row { retiring: true, ..row("kv", one, Some(two)) }]);
     for action in actions() {
         assert_eq!(bench.submit_order(action).as_deref(), Some("stopped"));
     }
@@ -133,7 +133,7 @@ fn a_service_moves_only_to_a_standby_that_is_ready_and_able() {
         bench.leads(60_000);
         let mut row = row("kv", bench.one, Some(bench.two));
         change(&mut row);
-        bench.follows(0, vec![row]);
+        bench.learn_table(0, vec![row]);
         bench.submit_order(moves())
     };
     assert_eq!(code_for(|row| row.standby = None).as_deref(), Some("not-ready"));
@@ -150,12 +150,12 @@ fn a_running_service_is_not_recovered_and_a_stopped_one_has_no_checkpoint() {
         let mut bench = Fixture::new();
         bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         if serves {
             bench.serves(&row);
         }
         if !up {
-            bench.around.members.set_standing(&bench.one, Liveness::Down, at(1));
+            bench.test_board.members.set_standing(&bench.one, Liveness::Down, at(1));
         }
         let two = bench.two;
         bench.submit_order(action(two))
@@ -176,7 +176,7 @@ fn a_report_about_an_older_epoch_does_not_count_as_running() {
         let mut bench = Fixture::new();
         bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         bench.report_serving(&Row { epoch: Epoch(epoch), ..row }, runs);
         bench.submit_order(Action::Checkpoint(name()))
     };
@@ -191,7 +191,7 @@ fn the_master_passes_an_order_on_to_the_board_that_can_carry_it_out() {
         let mut bench = Fixture::new();
         bench.leads(60_000);
         let (one, two) = (bench.one, bench.two);
-        bench.follows(0, vec![row("kv", one, Some(two))]);
+        bench.learn_table(0, vec![row("kv", one, Some(two))]);
         let signed = order(7, action(two));
         let sent =
             bench.sent(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed.clone()));
@@ -199,7 +199,7 @@ fn the_master_passes_an_order_on_to_the_board_that_can_carry_it_out() {
             panic!("{sent:?}")
         };
         assert_eq!((order, *epoch), (&signed, Epoch(3)));
-        assert_eq!(bench.around.links.requested_until(to), at(8_100));
+        assert_eq!(bench.test_board.links.requested_until(to), at(8_100));
         if *to == one { "active" } else { "standby" }
     };
     assert_eq!(passed(|_| moves()), "active");
@@ -212,7 +212,7 @@ fn an_order_that_was_passed_on_is_repeated_until_it_times_out() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
     let row = row("kv", bench.one, Some(bench.two));
-    bench.follows(0, vec![row]);
+    bench.learn_table(0, vec![row]);
     bench.orders(100, moves());
     let passes = |bench: &mut Fixture, ms| {
         let sent = bench.sent(ms, |f, ctx, snapshot| f.send_to_master(ctx, snapshot));
@@ -231,13 +231,13 @@ fn an_order_that_was_passed_on_is_repeated_until_it_times_out() {
 fn a_new_service_starts_on_a_board_with_capacity_and_gets_a_standby() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     let signed = order(7, run_order(|_| ()));
     let hash = signed.hash();
     let effects = bench.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed.clone()));
     let keeps = |e: &Effect| matches!(e, Effect::Persist { record: Record::Spec(_), .. });
     assert!(effects.iter().any(keeps) && bench.change().is_none(), "the order is stored first");
-    bench.around.specs.put(signed).unwrap();
+    bench.test_board.specs.put(signed).unwrap();
     bench.act(110, |f, ctx, snapshot| f.on_spec_durable(ctx, snapshot, &hash));
     let change = bench.change().expect("a change");
     assert_eq!(change.order, Some((7, BUILD_UNIX + 60)));
@@ -256,15 +256,15 @@ fn a_new_service_starts_on_a_board_with_capacity_and_gets_a_standby() {
 fn a_service_that_no_board_has_capacity_for_is_refused() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     let nowhere = |spec: &mut ServiceSpec| {
         spec.labels =
             crate::base::bounded::List::capped([(Text::capped("gpu"), Text::capped("yes"))]);
     };
     let signed = order(7, run_order(nowhere));
-    let hash = bench.around.specs.put(signed).unwrap();
+    let hash = bench.test_board.specs.put(signed).unwrap();
     assert_eq!(bench.submit_order(run_order(nowhere)).as_deref(), Some("no-room"));
-    assert!(bench.around.specs.get(&hash).is_some());
+    assert!(bench.test_board.specs.get(&hash).is_some());
 }
 
 #[test]
@@ -272,17 +272,17 @@ fn an_order_that_an_older_board_cannot_read_is_refused_until_that_board_is_updat
     let about = || run_order(|spec| spec.later.about = Text::capped("the till"));
     let mut bench = Fixture::new();
     bench.leads(60_000);
-    bench.follows(0, vec![]);
-    bench.around.specs.put(order(7, about())).unwrap();
-    let old = bench.around.member(9, |config| config.board.wire = (1, 1));
+    bench.learn_table(0, vec![]);
+    bench.test_board.specs.put(order(7, about())).unwrap();
+    let old = bench.test_board.member(9, |config| config.board.wire = (1, 1));
     assert_eq!(bench.submit_order(about()).as_deref(), Some("update-first"));
-    bench.around.members.set_standing(&old, Liveness::Down, at(1));
+    bench.test_board.members.set_standing(&old, Liveness::Down, at(1));
     assert_eq!(
         bench.submit_order(about()).as_deref(),
         Some("update-first"),
         "the board comes back with its old version"
     );
-    bench.around.members.set_standing(&old, Liveness::Left, at(2));
+    bench.test_board.members.set_standing(&old, Liveness::Left, at(2));
     assert_eq!(bench.submit_order(about()), None, "the master decides");
 }
 
@@ -294,8 +294,8 @@ fn an_existing_service_can_change_but_not_gain_or_lose_its_state() {
         let spec = bench.runs(false);
         let mut row = Row { spec, able: Some(true), ..row("kv", bench.one, Some(bench.two)) };
         of(&mut row);
-        bench.follows(0, vec![row]);
-        bench.around.specs.put(order(7, run_order(change))).unwrap();
+        bench.learn_table(0, vec![row]);
+        bench.test_board.specs.put(order(7, run_order(change))).unwrap();
         let code = bench.submit_order(run_order(change));
         (code, bench.changed_row().map(|row| (row.spec == spec, row.able, row.retiring)))
     };
@@ -322,7 +322,7 @@ fn a_service_is_stopped_or_removed_as_ordered() {
         let mut bench = Fixture::new();
         bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
-        bench.follows(0, vec![row]);
+        bench.learn_table(0, vec![row]);
         assert_eq!(bench.submit_order(action), None, "the authority decides first");
         let ChangeOf::Row { made_for: Some(9), row, .. } = bench.change().unwrap().what else {
             panic!()
@@ -340,17 +340,17 @@ fn only_known_boards_are_drained_and_only_up_to_a_limit() {
     bench.leads(60_000);
     let (one, stranger) = (bench.one, PublicKey([99; 32]));
     let drain = |node, drained| Action::Drain { node, drained };
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     assert_eq!(bench.submit_order(drain(stranger, true)).as_deref(), Some("not-found"));
     for drained in [true, false] {
         assert_eq!(bench.submit_order(drain(one, drained)), None);
         assert_eq!(bench.change().unwrap().what, ChangeOf::Drain { node: one, drained });
     }
-    let mut announced = bench.around.directory.newest().unwrap().clone();
+    let mut announced = bench.test_board.directory.newest().unwrap().clone();
     announced.table.version.number += 1;
     announced.table.leaving = vec![one];
     announced.table.drained = (1..=DRAINED_MAX as u8).map(|n| PublicKey([n; 32])).collect();
-    assert!(bench.around.directory.put(announced));
+    assert!(bench.test_board.directory.put(announced));
     assert_eq!(bench.submit_order(drain(one, false)).as_deref(), Some("leaving"));
     assert_eq!(bench.submit_order(drain(one, true)).as_deref(), Some("too-many"));
     let two = bench.two;
@@ -363,7 +363,7 @@ fn the_verdict_is_the_answer_and_a_conflict_is_tried_again_for_a_while() {
         let mut bench = Fixture::new();
         bench.leads(60_000);
         let row = row("kv", bench.one, Some(bench.two));
-        bench.follows(0, vec![row]);
+        bench.learn_table(0, vec![row]);
         bench.submit_order(Action::Stop(name()));
         let id = bench.change().unwrap().id;
         let reply_code =
@@ -433,7 +433,7 @@ fn the_answer_to_another_board_has_its_number() {
     };
     assert_eq!(answer(&mut bench), (false, "not-master".to_owned()));
     bench.leads(60_000);
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     assert_eq!(answer(&mut bench), (false, "not-found".to_owned()));
 }
 
@@ -445,13 +445,13 @@ fn an_order_waits_for_a_master_or_is_decided_here_if_this_board_becomes_master()
     bench.snapshot.master = Some(one);
     let sent = bench.sent(100, |f, ctx, snapshot| f.send_to_master(ctx, snapshot));
     assert!(matches!(&sent[..], [(to, Message::Submit(_))] if *to == one));
-    assert_eq!(bench.around.links.requested_until(&one), at(8_000));
+    assert_eq!(bench.test_board.links.requested_until(&one), at(8_000));
     assert_eq!(bench.sent(300, |f, ctx, snapshot| f.send_to_master(ctx, snapshot)), [], "once");
     let expires = Fixture::reply_code(&bench.act(8_000, |f, ctx, _| f.order_queue.expire(ctx)));
     assert_eq!(expires.as_deref(), Some("unknown"), "the other master decides");
     let mut bench = Fixture::new();
     bench.orders(0, moves());
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     bench.leads(60_000);
     let effects = bench.act(100, |f, ctx, snapshot| f.send_to_master(ctx, snapshot));
     assert_eq!(Fixture::reply_code(&effects).as_deref(), Some("not-found"));
@@ -486,7 +486,7 @@ fn an_order_that_was_carried_out_is_stored_in_the_table_and_not_repeated() {
     bench.leads(60_000);
     let (one, two) = (bench.one, bench.two);
     let row = Row { ready: true, able: Some(true), ..row("kv", one, Some(two)) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     bench.orders(100, moves());
     let claim = |claim| Claim { instance: kv(), epoch: row.epoch, revision: row.revision, claim };
     let mut recorded = |from, claimed| {
@@ -506,12 +506,15 @@ fn an_order_that_was_carried_out_is_stored_in_the_table_and_not_repeated() {
             bench.sent(ms, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, order(7, moves())));
         sent.len()
     };
-    bench.follows(300, vec![Row { epoch: Epoch(4), released: true, active: two, ..row.clone() }]);
+    bench.learn_table(
+        300,
+        vec![Row { epoch: Epoch(4), released: true, active: two, ..row.clone() }],
+    );
     assert_eq!(passes(&mut bench, 300), 1, "the table does not have the order yet");
-    let mut announced = bench.around.directory.newest().unwrap().clone();
+    let mut announced = bench.test_board.directory.newest().unwrap().clone();
     announced.table.version.number += 1;
     announced.table.orders = vec![recorded];
-    assert!(bench.around.directory.put(announced));
+    assert!(bench.test_board.directory.put(announced));
     assert_eq!(bench.submit_order(moves()).as_deref(), Some(""), "the table has the order");
     assert_eq!(passes(&mut bench, 400), 0);
 }
@@ -522,7 +525,7 @@ fn an_order_that_a_board_repeats_is_open_once() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
     let (one, two) = (bench.one, bench.two);
-    bench.follows(0, vec![row("kv", one, Some(two))]);
+    bench.learn_table(0, vec![row("kv", one, Some(two))]);
     let mut asks = |ms, from, seq| {
         let submit = Submit { seq, order: order(7, moves()) };
         bench.act(ms, |f, ctx, snapshot| f.on_submit(ctx, snapshot, from, submit));

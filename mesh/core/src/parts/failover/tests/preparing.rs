@@ -1,4 +1,4 @@
-//! A new version: the row changes only when the board of the service is ready for it.
+//! A new version: the row of the placement table changes only when the board of the service is ready for it.
 
 use super::*;
 use crate::base::id::OpId;
@@ -10,11 +10,11 @@ fn with_new_version() -> (Fixture, SignedOrder) {
     let mut bench = Fixture::new();
     bench.leads(1_000_000);
     let old = bench.runs(true);
-    bench.follows(0, vec![Row { spec: old, ..row("kv", bench.me, Some(bench.one)) }]);
-    let mut new = bench.around.specs.get(&old).unwrap().clone();
+    bench.learn_table(0, vec![Row { spec: old, ..row("kv", bench.me, Some(bench.one)) }]);
+    let mut new = bench.test_board.specs.get(&old).unwrap().clone();
     new.command = List::capped([Text::capped("newer")]);
     let signed = order(2, Action::Run(Box::new(new)));
-    bench.around.specs.put(signed.clone()).unwrap();
+    bench.test_board.specs.put(signed.clone()).unwrap();
     let effects =
         bench.act(10, |f, ctx, snapshot| f.on_order(ctx, snapshot, OpId(1), signed.clone()));
     assert!(matches!(effects[..], [Effect::Check { .. }]), "{effects:?}");

@@ -9,7 +9,7 @@ fn watch(stateful: bool, change: impl FnOnce(&mut Row)) -> Fixture {
     bench.snapshot.master = Some(bench.two);
     let mut row = Row { spec, ..row("kv", bench.one, Some(bench.me)) };
     change(&mut row);
-    bench.follows(0, vec![row]);
+    bench.learn_table(0, vec![row]);
     bench
 }
 
@@ -29,7 +29,7 @@ fn a_standby_takes_over_after_silence_for_lease_and_grace_and_reports_it_once() 
     let none = CheckpointId::default();
     assert_eq!(try_takeover(&mut bench, 1_799), None);
     assert_eq!(
-        bench.around.links.requested_until(&bench.two),
+        bench.test_board.links.requested_until(&bench.two),
         at(31_799),
         "the link to the master is kept"
     );
@@ -100,7 +100,8 @@ fn an_active_counts_as_heard_for_two_heartbeats_after_its_last_request() {
 fn a_standby_takes_over_with_its_newest_state_of_the_lineage_and_only_if_the_row_is_ready() {
     let from = |change: fn(&mut Row), own: &[(u64, u64)]| {
         let mut bench = watch(true, change);
-        own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
+        own.iter()
+            .for_each(|(epoch, seq)| bench.test_board.holdings.put(&kv(), state(*epoch, *seq)));
         try_takeover(&mut bench, 1_800)
     };
     assert_eq!(from(|_| (), &[(2, 40), (3, 1), (3, 2)]), Some(state(3, 2)));
@@ -114,7 +115,7 @@ fn a_standby_takes_over_with_its_newest_state_of_the_lineage_and_only_if_the_row
 fn a_standby_without_the_program_waits_for_the_active_unless_that_lost_its_state() {
     let takes_at = |change: fn(&mut Row)| {
         let mut bench = watch(false, change);
-        let spec = bench.around.directory.newest().unwrap().table.rows[0].spec;
+        let spec = bench.test_board.directory.newest().unwrap().table.rows[0].spec;
         let unable = Report::Checked { order: spec, result: Err("no such file".to_owned()) };
         bench.report(10, unable);
         [1_800, 31_799, 32_100].map(|ms| try_takeover(&mut bench, ms).is_some())
@@ -127,14 +128,14 @@ fn a_standby_without_the_program_waits_for_the_active_unless_that_lost_its_state
 fn a_changed_row_is_looked_at_at_once_and_a_new_epoch_restarts_the_count_of_silence() {
     let mut bench = watch(false, |row| row.ready = false);
     assert_eq!(try_takeover(&mut bench, 1_800), None);
-    let row = bench.around.directory.newest().unwrap().table.rows[0].clone();
+    let row = bench.test_board.directory.newest().unwrap().table.rows[0].clone();
     let ready = Row { ready: true, revision: 10, ..row.clone() };
-    bench.follows(1_900, vec![ready.clone()]);
+    bench.learn_table(1_900, vec![ready.clone()]);
     assert!(try_takeover(&mut bench, 1_900).is_some());
-    bench.follows(2_000, vec![Row { epoch: Epoch(4), ..ready.clone() }]);
+    bench.learn_table(2_000, vec![Row { epoch: Epoch(4), ..ready.clone() }]);
     assert_eq!(try_takeover(&mut bench, 3_799), None);
     assert!(try_takeover(&mut bench, 3_800).is_some());
-    bench.follows(3_900, vec![Row { epoch: Epoch(5), standby: Some(bench.two), ..ready }]);
+    bench.learn_table(3_900, vec![Row { epoch: Epoch(5), standby: Some(bench.two), ..ready }]);
     assert!(bench.failover.standby_watches.is_empty(), "this board is not the standby any more");
 }
 
@@ -144,7 +145,7 @@ fn a_standby_asks_for_the_order_behind_a_new_row_only_if_it_lacks_it() {
         let mut bench = Fixture::new();
         let spec = if known { bench.runs(false) } else { [5; 32] };
         let row = Row { spec, ..row("kv", bench.one, Some(bench.me)) };
-        let effects = bench.follows(0, vec![row]);
+        let effects = bench.learn_table(0, vec![row]);
         let asked = effects.iter().filter_map(|effect| match effect {
             Effect::Send { to, message: Message::WantSpec(_) } => Some(*to),
             _ => None,
@@ -158,14 +159,14 @@ fn a_standby_asks_for_the_order_behind_a_new_row_only_if_it_lacks_it() {
 fn the_order_behind_a_row_is_always_asked_of_the_voters() {
     let asked = |is_voter: bool| {
         let mut bench = Fixture::new();
-        let last = (3..12).map(|number| bench.around.peer(number)).max().unwrap();
+        let last = (3..12).map(|number| bench.test_board.peer(number)).max().unwrap();
         let row = row("kv", bench.one, Some(bench.me));
-        bench.follows(0, vec![row.clone()]);
-        let mut announced = bench.around.directory.newest().unwrap().clone();
+        bench.learn_table(0, vec![row.clone()]);
+        let mut announced = bench.test_board.directory.newest().unwrap().clone();
         announced.table.version.number += 1;
         announced.table.voters = List::capped(is_voter.then_some(last));
-        assert!(bench.around.directory.put(announced));
-        bench.around.effects();
+        assert!(bench.test_board.directory.put(announced));
+        bench.test_board.effects();
         let sent = bench.sent(0, |_, ctx, _| want_spec(ctx, &row));
         let asked: BTreeSet<NodeId> = sent.iter().map(|(to, _)| *to).collect();
         (sent.len(), asked.len(), asked.contains(&last))
@@ -194,7 +195,7 @@ fn checks(effects: &[Effect]) -> usize {
 #[test]
 fn ability_is_checked_often_until_there_is_an_answer_and_then_now_and_then() {
     let mut bench = watch(false, |_| ());
-    let spec = bench.around.directory.newest().unwrap().table.rows[0].spec;
+    let spec = bench.test_board.directory.newest().unwrap().table.rows[0].spec;
     let polls = |bench: &mut Fixture, ms| checks(&bench.act(ms, Failover::handle_timeout));
     assert_eq!([polls(&mut bench, 0), polls(&mut bench, 999), polls(&mut bench, 1_000)], [1, 0, 1]);
     bench.report(1_500, Report::Checked { order: [8; 32], result: Ok(()) });
@@ -211,7 +212,7 @@ fn ability_is_checked_often_until_there_is_an_answer_and_then_now_and_then() {
 #[test]
 fn ability_is_claimed_until_the_row_says_it() {
     let mut bench = watch(false, |_| ());
-    let row = bench.around.directory.newest().unwrap().table.rows[0].clone();
+    let row = bench.test_board.directory.newest().unwrap().table.rows[0].clone();
     let unable = || Report::Checked { order: row.spec, result: Err("no such file".to_owned()) };
     let effects = bench.report(10, unable());
     assert!(matches!(&effects[..], [Effect::Event(Event::Unable { .. })]));
@@ -222,9 +223,9 @@ fn ability_is_claimed_until_the_row_says_it() {
         bench.claims(ms).iter().filter(|(_, c)| *c == Claimed::Able(false)).count()
     };
     assert_eq!([claims(&mut bench, 1_010), claims(&mut bench, 1_011)], [0, 1]);
-    bench.follows(1_100, vec![Row { able: Some(false), revision: 10, ..row.clone() }]);
+    bench.learn_table(1_100, vec![Row { able: Some(false), revision: 10, ..row.clone() }]);
     assert_eq!([claims(&mut bench, 1_100), claims(&mut bench, 2_200)], [0, 0]);
-    bench.follows(2_300, vec![Row { able: Some(true), revision: 11, ..row.clone() }]);
+    bench.learn_table(2_300, vec![Row { able: Some(true), revision: 11, ..row.clone() }]);
     assert_eq!(claims(&mut bench, 2_300), 1, "the row is wrong now");
     bench.report(2_400, Report::Checked { order: row.spec, result: Ok(()) });
     assert_eq!(bench.failover.unable(&kv()), None);
@@ -233,7 +234,7 @@ fn ability_is_claimed_until_the_row_says_it() {
 #[test]
 fn a_check_that_ends_late_does_not_make_a_stopping_board_able() {
     let mut bench = watch(false, |_| ());
-    let order = bench.around.directory.newest().unwrap().table.rows[0].spec;
+    let order = bench.test_board.directory.newest().unwrap().table.rows[0].spec;
     assert_eq!(checks(&bench.act(0, Failover::handle_timeout)), 1);
     bench.act(5, |failover, ctx, _| failover.resign_as_standby(ctx, &kv()));
     bench.report(10, Report::Checked { order, result: Ok(()) });
@@ -247,7 +248,7 @@ fn a_future_standby_checks_its_ability_and_an_uninvolved_board_does_not() {
         let spec = bench.runs(true);
         let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
         change(&mut row, bench.me);
-        bench.follows(0, vec![row]);
+        bench.learn_table(0, vec![row]);
         checks(&bench.act(0, Failover::handle_timeout))
     };
     assert_eq!(polls(|row, me| row.fill = Some(me)), 1);
@@ -259,10 +260,10 @@ fn a_future_standby_checks_its_ability_and_an_uninvolved_board_does_not() {
 #[test]
 fn a_new_order_is_checked_again() {
     let mut bench = watch(false, |_| ());
-    let row = bench.around.directory.newest().unwrap().table.rows[0].clone();
+    let row = bench.test_board.directory.newest().unwrap().table.rows[0].clone();
     bench.report(10, Report::Checked { order: row.spec, result: Err("gone".to_owned()) });
-    bench.follows(20, vec![Row { revision: 10, ..row.clone() }]);
+    bench.learn_table(20, vec![Row { revision: 10, ..row.clone() }]);
     assert!(bench.failover.unable(&kv()).is_some());
-    bench.follows(30, vec![Row { revision: 11, spec: [5; 32], ..row }]);
+    bench.learn_table(30, vec![Row { revision: 11, spec: [5; 32], ..row }]);
     assert_eq!(bench.failover.unable(&kv()), None);
 }

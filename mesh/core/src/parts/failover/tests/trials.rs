@@ -5,18 +5,18 @@ use crate::interface::journal::{Durable, KnownAssignment};
 use crate::service::spec::Commit;
 use crate::state::specs::SpecHash;
 
-/// This board was the standby for the returned order, and has started the order of the row.
+/// This board was the standby for the returned order, and has started the order of the row of the placement table.
 fn on_trial() -> (Fixture, Row, SpecHash) {
     let mut bench = Fixture::new();
     let (me, one, old) = (bench.me, bench.one, bench.runs(true));
-    let mut new = bench.around.specs.get(&old).unwrap().clone();
+    let mut new = bench.test_board.specs.get(&old).unwrap().clone();
     (new.later.update_by_move, new.replicate.commit) = (true, Commit::Standby);
-    let new = bench.around.specs.put(order(2, Action::Run(Box::new(new)))).unwrap();
+    let new = bench.test_board.specs.put(order(2, Action::Run(Box::new(new)))).unwrap();
     bench.snapshot.master = Some(bench.two);
-    bench.around.holdings.put(&kv(), state(2, 40));
-    bench.follows(0, vec![Row { spec: old, epoch: Epoch(2), ..row("kv", one, Some(me)) }]);
+    bench.test_board.holdings.put(&kv(), state(2, 40));
+    bench.learn_table(0, vec![Row { spec: old, epoch: Epoch(2), ..row("kv", one, Some(me)) }]);
     let row = Row { spec: new, released: true, ..row("kv", me, Some(one)) };
-    bench.follows(10, vec![row.clone()]);
+    bench.learn_table(10, vec![row.clone()]);
     assert_eq!(starts(&bench.grant(100, one, &row)), 1);
     bench.report(110, Report::Prepares { epoch: row.epoch });
     (bench, row, old)
@@ -80,10 +80,10 @@ fn a_version_that_has_served_or_committed_stays() {
 #[test]
 fn another_order_begins_without_the_writes_of_the_trial() {
     let (mut bench, row, old) = on_trial();
-    let again = Action::Run(Box::new(bench.around.specs.get(&old).unwrap().clone()));
-    let spec = bench.around.specs.put(order(3, again)).unwrap();
+    let again = Action::Run(Box::new(bench.test_board.specs.get(&old).unwrap().clone()));
+    let spec = bench.test_board.specs.put(order(3, again)).unwrap();
     let row = Row { spec, revision: row.revision + 1, ..row };
-    bench.follows(150, vec![row.clone()]);
+    bench.learn_table(150, vec![row.clone()]);
     assert_eq!(starts(&bench.report(200, ended(Exit::Stopped))), 0);
     sync(&mut bench, 220);
     assert_eq!(reverts(&mut bench, 220), Some(spec));

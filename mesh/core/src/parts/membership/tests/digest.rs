@@ -24,7 +24,7 @@ fn boards_that_differ_for_ever_compare_ever_more_rarely_until_one_of_them_learns
 fn views_that_differ_for_two_seconds_are_compared_again_and_again() {
     let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
-    let same = bench.around.ctx(0).view_hash();
+    let same = bench.test_board.ctx(0).view_hash();
     let mut reported = |ms, view| summaries(&bench.sent(ms, |m, ctx| m.on_view(ctx, peer, view)));
     assert_eq!([reported(2_000, 1), reported(3_999, 2), reported(4_000, 3)], [0, 0, 1]);
     assert_eq!([reported(4_001, 4), reported(6_000, 4)], [0, 1]);
@@ -63,7 +63,7 @@ fn a_summary_is_answered_with_the_lines_of_the_buckets_that_differ() {
         (*to, entries.buckets, entries.rest, entries.reply),
         (peer, 1 << bucket, false, false)
     );
-    let lines: Vec<Entry> = bench.around.members.entries(1 << bucket).collect();
+    let lines: Vec<Entry> = bench.test_board.members.entries(1 << bucket).collect();
     assert_eq!(entries.entries.to_vec(), lines);
     let mut short = same.clone();
     short.buckets = List::capped(same.buckets.iter().take(BUCKETS - 1).copied());
@@ -75,7 +75,7 @@ fn a_board_with_another_table_or_other_revocations_gets_all_of_them() {
     for what in [0, 1] {
         let mut bench = Fixture::new(2);
         let peer = bench.peers[0];
-        bench.around.knows(1, vec![]);
+        bench.test_board.set_table(1, vec![]);
         let mut theirs = summary(&mut bench);
         *if what == 0 { &mut theirs.directory } else { &mut theirs.revocations } ^= 1;
         let sent = bench.sent(2_000, |m, ctx| m.on_summary(ctx, peer, &theirs));
@@ -99,7 +99,7 @@ fn lines(entries: &[Entry]) -> Entries {
 fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
     let mut bench = Fixture::new(4);
     let peer = bench.peers[0];
-    let all: Vec<Entry> = bench.around.members.entries(u64::MAX).collect();
+    let all: Vec<Entry> = bench.test_board.members.entries(u64::MAX).collect();
     let compare = |bench: &mut Fixture, theirs: &Entries| {
         let sent = bench.sent(2_000, |m, ctx| m.on_entries(ctx, peer, theirs));
         (bench.flush_outbox(), sent)
@@ -127,7 +127,7 @@ fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
         let reply = Entries { reply: true, ..theirs };
         assert_eq!(compare(&mut bench, &reply), (vec![], vec![]), "a reply is not answered");
     }
-    bench.around.members.set_standing(&subject, Liveness::Down, at(2_000));
+    bench.test_board.members.set_standing(&subject, Liveness::Down, at(2_000));
     let down = Fact::Down { subject, incarnation: FIRST };
     assert_eq!(
         compare(&mut bench, &lines(&all)),
@@ -148,8 +148,8 @@ fn a_board_that_knows_less_is_notified_and_one_that_knows_more_is_asked() {
 fn entries_outside_of_their_buckets_are_reported_and_the_rest_is_sent_on_demand() {
     let mut bench = Fixture::new(2);
     let peer = bench.peers[0];
-    bench.around.knows(1, vec![]);
-    let all: Vec<Entry> = bench.around.members.entries(u64::MAX).collect();
+    bench.test_board.set_table(1, vec![]);
+    let all: Vec<Entry> = bench.test_board.members.entries(u64::MAX).collect();
     let outside = Entries { buckets: !(1 << bucket_of(&peer)), ..lines(&all) };
     assert_eq!(
         misbehaved(&bench.act(2_000, |m, ctx| m.on_entries(ctx, peer, &outside))),
@@ -179,7 +179,7 @@ fn the_facts_about_a_member_include_its_state() {
     let mut bench = Fixture::new(2);
     let [one, two] = bench.peers[..] else { panic!() };
     let about = |bench: &mut Fixture, has_record| {
-        bench.membership.facts_about(&bench.around.ctx(2_000), &one, has_record)
+        bench.membership.facts_about(&bench.test_board.ctx(2_000), &one, has_record)
     };
     assert!(matches!(&about(&mut bench, false)[..], [Fact::Joined(_)]));
     assert_eq!(about(&mut bench, true), []);
@@ -191,11 +191,14 @@ fn the_facts_about_a_member_include_its_state() {
 fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
     let mut bench = Fixture::new(2);
     let [up, dead] = bench.peers[..] else { panic!() };
-    bench.around.members.set_standing(&dead, Liveness::Down, at(1_000));
-    bench.around.links.on_disconnected(&dead, "gone".to_owned(), at(1_000));
+    bench.test_board.members.set_standing(&dead, Liveness::Down, at(1_000));
+    bench.test_board.links.on_disconnected(&dead, "gone".to_owned(), at(1_000));
     let sent = bench.sent(15_000, Membership::handle_timeout);
     assert_eq!(summaries(&sent), 1);
-    assert_eq!([up, dead].map(|node| bench.around.links.requested_until(&node)), [at(30_000); 2]);
+    assert_eq!(
+        [up, dead].map(|node| bench.test_board.links.requested_until(&node)),
+        [at(30_000); 2]
+    );
     let next = bench.membership.random_compare_at;
     assert!(next > at(67_000) && next <= at(75_000), "{next:?}");
 }
@@ -203,9 +206,9 @@ fn now_and_then_a_board_compares_with_one_member_and_dials_a_dead_one() {
 #[test]
 fn to_compare_with_all_a_board_wants_links_to_all_that_are_up() {
     let mut bench = Fixture::new(2);
-    let (me, far) = (bench.me, bench.around.add_member(9));
+    let (me, far) = (bench.me, bench.test_board.add_member(9));
     let sent = bench.sent(2_000, |m, ctx| m.compare_with_all(ctx));
     assert_eq!(summaries(&sent), 2);
-    assert_eq!(bench.around.links.requested_until(&far), at(17_000));
-    assert_eq!(bench.around.links.requested_until(&me), at(0));
+    assert_eq!(bench.test_board.links.requested_until(&far), at(17_000));
+    assert_eq!(bench.test_board.links.requested_until(&me), at(0));
 }

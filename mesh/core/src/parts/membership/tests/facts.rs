@@ -46,8 +46,9 @@ fn a_new_member_is_added_remembered_and_passed_on_once() {
 fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
     let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
-    let alive =
-        |number, incarnation| Fact::Alive(Box::new(later(number, incarnation).signed().clone()));
+    let alive = |number, incarnation| {
+        Fact::Alive(Box::new(with_incarnation(number, incarnation).signed().clone()))
+    };
     bench.facts(1_900, two, Fact::Alert { subject: one, incarnation: FIRST, by: two });
     bench.flush_outbox();
     let effects = bench.facts(2_000, two, alive(1, 3));
@@ -56,20 +57,21 @@ fn a_record_with_a_higher_incarnation_replaces_the_known_one() {
         [Effect::Event(Event::Refuted { node: one })],
         "the member was up all the time"
     );
-    assert_eq!(bench.around.members.get(&one).unwrap().incarnation(), Incarnation(3));
+    assert_eq!(bench.test_board.members.get(&one).unwrap().incarnation(), Incarnation(3));
     assert_eq!(bench.flush_outbox().len(), 2);
     assert_eq!(bench.membership.take_notices(), [], "its addresses have not changed");
     for incarnation in [2, 3] {
         bench.facts(2_001, two, alive(1, incarnation));
-        assert_eq!(bench.around.members.get(&one).unwrap().incarnation(), Incarnation(3));
+        assert_eq!(bench.test_board.members.get(&one).unwrap().incarnation(), Incarnation(3));
     }
     bench.facts(2_002, two, alive(9, 2));
     assert!(
-        bench.around.members.get(&board(9, |_| ()).id()).is_none(),
+        bench.test_board.members.get(&board(9, |_| ()).id()).is_none(),
         "new members come as `Joined`"
     );
     let forged =
-        Signed::seal(&later(1, 9).record().clone(), &Keypair::from_seed(&[77; 32])).unwrap();
+        Signed::seal(&with_incarnation(1, 9).record().clone(), &Keypair::from_seed(&[77; 32]))
+            .unwrap();
     let effects = bench.facts(2_003, two, Fact::Alive(Box::new(forged)));
     assert_eq!(misbehaved(&effects), Some(two));
     assert_eq!(bench.flush_outbox(), []);
@@ -80,7 +82,7 @@ fn a_member_that_leaves_can_come_back() {
     let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     let left = |of: &OwnIdentity| Fact::Left(Box::new(of.leave()));
-    bench.facts(2_000, two, left(&later(1, 2)));
+    bench.facts(2_000, two, left(&with_incarnation(1, 2)));
     assert_eq!(bench.standing(one), Liveness::Up, "this is another incarnation");
     let forged = Leave { node: one, incarnation: FIRST };
     let forged = Signed::seal(&forged, &Keypair::from_seed(&[77; 32])).unwrap();
@@ -93,7 +95,7 @@ fn a_member_that_leaves_can_come_back() {
     assert_eq!(bench.facts(2_002, two, leave), [], "this is known already");
     bench.facts(2_003, two, Fact::Down { subject: one, incarnation: FIRST });
     assert_eq!(bench.standing(one), Liveness::Left, "a member that left is not declared down");
-    bench.facts(2_004, two, Fact::Alive(Box::new(later(1, 2).signed().clone())));
+    bench.facts(2_004, two, Fact::Alive(Box::new(with_incarnation(1, 2).signed().clone())));
     assert_eq!(bench.standing(one), Liveness::Up);
 }
 
@@ -111,8 +113,8 @@ fn a_board_that_leaves_tells_all_linked_boards_at_once() {
 #[test]
 fn a_board_of_wire_version_1_gets_gossip_in_the_form_that_it_reads() {
     let mut bench = Fixture::new(1);
-    let old = bench.around.member(9, |config| config.board.wire = (1, 1));
-    bench.around.links(old);
+    let old = bench.test_board.member(9, |config| config.board.wire = (1, 1));
+    bench.test_board.links(old);
     let sent = bench.sent(2_000, |m, ctx| m.leave(ctx));
     let forms = sent.iter().map(|(to, message)| (*to == old, message.name()));
     assert_eq!(forms.collect::<BTreeMap<_, _>>(), [(false, "News"), (true, "Facts")].into());
@@ -122,7 +124,7 @@ fn a_board_of_wire_version_1_gets_gossip_in_the_form_that_it_reads() {
 fn a_revoked_board_is_out_and_stays_out() {
     let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
-    let mesh = bench.around.ctx(0).me.belonging.mesh;
+    let mesh = bench.test_board.ctx(0).me.belonging.mesh;
     let revocation = Revocation { mesh, target: Revoked::Node(one), at: 0 };
     let by = |seed| Signed::seal(&revocation, &Keypair::from_seed(&[seed; 32])).unwrap();
     let effects = bench.facts(2_000, two, Fact::Revoked(Box::new(by(9))));
@@ -135,21 +137,25 @@ fn a_revoked_board_is_out_and_stays_out() {
     bench.facts(2_002, two, Fact::Revoked(Box::new(by(root))));
     assert_eq!((bench.membership.take_notices(), bench.flush_outbox()), (vec![], vec![]));
     // The revoked board still runs, and `two` has not received the revocation.
-    bench.facts(2_002, two, Fact::Alive(Box::new(later(1, 5).signed().clone())));
+    bench.facts(2_002, two, Fact::Alive(Box::new(with_incarnation(1, 5).signed().clone())));
     assert_eq!(bench.standing(one), Liveness::Left);
     bench.facts(2_002, two, Fact::Alert { subject: two, incarnation: FIRST, by: one });
     assert!(bench.membership.suspicions.get(&two).is_none(), "its alerts do not count");
     assert_eq!(bench.flush_outbox(), vec![]);
-    bench.around.members.remove(&one);
-    bench.facts(2_003, two, Fact::Joined(Box::new(later(1, 5).joined())));
-    assert!(bench.around.members.get(&one).is_none());
+    bench.test_board.members.remove(&one);
+    bench.facts(2_003, two, Fact::Joined(Box::new(with_incarnation(1, 5).joined())));
+    assert!(bench.test_board.members.get(&one).is_none());
     let joined = board(1, |_| ()).joined();
     bench.act(2_004, |m, ctx| m.recall(ctx, joined));
-    assert!(bench.around.members.get(&one).is_none(), "the journal does not bring it back either");
+    assert!(
+        bench.test_board.members.get(&one).is_none(),
+        "the journal does not bring it back either"
+    );
     bench.membership.rings_stale = false;
     bench.act(2_005, |m, ctx| m.recall(ctx, board(8, |_| ()).joined()));
     assert!(
-        bench.around.members.get(&board(8, |_| ()).id()).is_some() && bench.membership.rings_stale
+        bench.test_board.members.get(&board(8, |_| ()).id()).is_some()
+            && bench.membership.rings_stale
     );
 }
 
@@ -160,7 +166,7 @@ const REVOKED: u64 = 1_800_000_000;
 /// A board with three members, ten days after the revocation.
 fn after_the_revocation() -> Fixture {
     let mut bench = Fixture::new(3);
-    bench.around.time.read_clock(REVOKED + 10 * DAY, at(0));
+    bench.test_board.time.read_clock(REVOKED + 10 * DAY, at(0));
     bench
 }
 
@@ -185,7 +191,7 @@ fn a_board_that_joined_after_the_revocation_cannot_admit_others() {
         for fact in updates {
             bench.facts(2_000, two, fact);
         }
-        let came_in = |board: &OwnIdentity| bench.around.members.get(&board.id()).is_some();
+        let came_in = |board: &OwnIdentity| bench.test_board.members.get(&board.id()).is_some();
         assert!(![&latecomer, &second[0], &second[1]].into_iter().any(came_in), "{revoked_first}");
     }
 }
@@ -199,13 +205,13 @@ fn revoking_a_ticket_drops_no_board_because_of_a_wrong_clock_and_no_voter() {
     let two = bench.peers[1];
     let mut table = Table { voters: List::capped([voter.id()]), ..Table::default() };
     table.version.number = 1;
-    assert!(bench.around.directory.put(Announcement { master: two, table }));
+    assert!(bench.test_board.directory.put(Announcement { master: two, table }));
     for board in [&wrong_zone, &years_ahead, &voter] {
         bench.facts(2_000, two, Fact::Joined(Box::new(board.joined())));
     }
     bench.facts(2_001, two, revocation(&voter, REVOKED));
     for board in [&wrong_zone, &years_ahead, &voter] {
-        assert!(bench.around.members.get(&board.id()).is_some(), "{}", board.record().name);
+        assert!(bench.test_board.members.get(&board.id()).is_some(), "{}", board.record().name);
     }
 }
 
@@ -233,9 +239,9 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
         for fact in updates {
             assert_eq!(misbehaved(&bench.facts(2_000, two, fact)), None);
         }
-        let known = [&early, &late].map(|it| bench.around.members.get(&it.id()).is_some());
+        let known = [&early, &late].map(|it| bench.test_board.members.get(&it.id()).is_some());
         assert_eq!(known, [true, false], "order {nth}");
-        views.push(bench.around.members.view_hash());
+        views.push(bench.test_board.members.view_hash());
         let sent_away =
             |notice: &Notice| matches!(notice, Notice::CameTooLate(node, _) if *node == late.id());
         assert_eq!(bench.membership.take_notices().iter().any(sent_away), nth != 1);
@@ -253,19 +259,22 @@ fn a_board_that_came_in_with_a_revoked_ticket_is_no_member_in_whatever_order_the
 fn boards_that_came_before_and_after_a_revocation_agree() {
     let (mut before, mut after) = (Fixture::new(3), Fixture::new(3));
     let [one, two, _] = before.peers[..] else { panic!() };
-    after.around.members.remove(&one);
-    assert_ne!(before.around.members.view_hash(), after.around.members.view_hash());
-    let mesh = before.around.ctx(0).me.belonging.mesh;
+    after.test_board.members.remove(&one);
+    assert_ne!(before.test_board.members.view_hash(), after.test_board.members.view_hash());
+    let mesh = before.test_board.ctx(0).me.belonging.mesh;
     for (bench, at) in [(&mut before, 5), (&mut after, 6)] {
         // The operator revoked the board twice, and each board receives a different revocation first.
         let revocation = Revocation { mesh, target: Revoked::Node(one), at };
         let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
         bench.facts(2_000, two, Fact::Revoked(Box::new(signed)));
-        assert!(bench.around.members.has_left(&one));
-        assert!(bench.around.members.entries(u64::MAX).all(|entry| entry.node != one));
+        assert!(bench.test_board.members.has_left(&one));
+        assert!(bench.test_board.members.entries(u64::MAX).all(|entry| entry.node != one));
     }
-    assert!(before.around.members.get(&one).is_some() && after.around.members.get(&one).is_none());
-    assert_eq!(before.around.members.view_hash(), after.around.members.view_hash());
+    assert!(
+        before.test_board.members.get(&one).is_some()
+            && after.test_board.members.get(&one).is_none()
+    );
+    assert_eq!(before.test_board.members.view_hash(), after.test_board.members.view_hash());
     // No board asks for the record of a revoked one.
     let entry = Entry { node: one, incarnation: Incarnation(9), standing: Liveness::Up };
     let entries = List::capped([entry]);
@@ -300,8 +309,8 @@ fn a_newer_table_is_passed_on_and_a_new_master_is_reported_once() {
 fn a_master_tells_the_boards_of_a_new_row_directly() {
     let mut bench = Fixture::new(3);
     let me = bench.me;
-    let [far, unlinked, other] = [30, 31, 32].map(|number| bench.around.peer(number));
-    bench.around.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_000));
+    let [far, unlinked, other] = [30, 31, 32].map(|number| bench.test_board.peer(number));
+    bench.test_board.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_000));
     let before = row("db", other, None);
     let first = chosen(me, 1, 1, vec![before.clone()]);
     bench.act(2_000, |m, ctx| m.announce(ctx, first.into(), None));
@@ -312,13 +321,13 @@ fn a_master_tells_the_boards_of_a_new_row_directly() {
     let reported = to(&bench.flush_outbox());
     assert!(reported.contains(&far) && !reported.contains(&other), "{reported:?}");
     assert_eq!(
-        [far, unlinked, other].map(|n| bench.around.links.requested_until(&n)),
+        [far, unlinked, other].map(|n| bench.test_board.links.requested_until(&n)),
         [at(8_000), at(8_000), at(0)]
     );
     let mut bench = Fixture::new(3);
     let sender = bench.peers[0];
-    let far = bench.around.peer(30);
-    bench.around.knows(1, vec![]);
+    let far = bench.test_board.peer(30);
+    bench.test_board.set_table(1, vec![]);
     bench.act(3_000, |m, ctx| m.announce(ctx, chosen(sender, 1, 2, rows).into(), Some(sender)));
     assert!(!to(&bench.flush_outbox()).contains(&far), "only the master tells them directly");
 }
@@ -329,11 +338,11 @@ fn a_board_with_an_older_table_gets_the_newest_one_now_and_then() {
     let peer = bench.peers[0];
     let reported = |bench: &mut Fixture, ms| bench.sent(ms, |m, ctx| m.send_table(ctx, peer)).len();
     assert_eq!(reported(&mut bench, 2_000), 0, "there is no table");
-    bench.around.knows(1, vec![]);
+    bench.test_board.set_table(1, vec![]);
     assert_eq!(reported(&mut bench, 2_000), 1);
     assert_eq!(reported(&mut bench, 2_999), 0);
     assert_eq!(reported(&mut bench, 3_000), 1);
-    bench.around.knows(2, vec![]);
+    bench.test_board.set_table(2, vec![]);
     assert_eq!(reported(&mut bench, 3_001), 1, "a newer table is sent at once");
     bench.act(3_002, |m, ctx| m.on_link_lost(ctx, peer));
     assert_eq!(reported(&mut bench, 3_003), 1, "a new link starts anew");
@@ -360,19 +369,19 @@ fn only_its_own_board_can_say_where_a_service_runs() {
             Signed::seal(&serving(node, stamp), &Keypair::from_seed(&[by; 32])).unwrap(),
         ))
     };
-    let knows = |bench: &Fixture| {
-        bench.around.directory.serving(&serving(one, 0).instance).map(|s| s.stamp)
+    let known = |bench: &Fixture| {
+        bench.test_board.directory.serving(&serving(one, 0).instance).map(|s| s.stamp)
     };
-    bench.around.knows(1, vec![Row { epoch: Epoch(3), ..row("kv", one, None) }]);
+    bench.test_board.set_table(1, vec![Row { epoch: Epoch(3), ..row("kv", one, None) }]);
     // The seed of a board's key is 10 plus its number.
     assert_eq!(misbehaved(&bench.facts(2_000, two, sealed(one, 1, 12))), Some(two));
     let stranger = board(9, |_| ()).id();
     bench.facts(2_000, two, sealed(stranger, 1, 19));
-    assert_eq!((knows(&bench), bench.flush_outbox()), (None, vec![]));
+    assert_eq!((known(&bench), bench.flush_outbox()), (None, vec![]));
     bench.facts(2_000, two, sealed(one, 2, 11));
-    assert_eq!((knows(&bench), bench.flush_outbox().len()), (Some(2), 2));
+    assert_eq!((known(&bench), bench.flush_outbox().len()), (Some(2), 2));
     bench.facts(2_000, two, sealed(one, 1, 11));
-    assert_eq!((knows(&bench), bench.flush_outbox().len()), (Some(2), 0), "the statement is older");
+    assert_eq!((known(&bench), bench.flush_outbox().len()), (Some(2), 0), "the statement is older");
 }
 
 #[test]
@@ -393,7 +402,7 @@ fn an_alert_against_the_present_incarnation_counts_and_is_passed_on_once() {
     let reported = to(&bench.flush_outbox());
     assert!(reported.contains(&two) && !reported.contains(&three), "{reported:?}");
     assert_eq!(bench.facts(2_000, three, alert(FIRST, two)), []);
-    bench.around.members.set_standing(&one, Liveness::Down, at(2_001));
+    bench.test_board.members.set_standing(&one, Liveness::Down, at(2_001));
     assert_eq!(bench.facts(2_001, two, alert(FIRST, three)), []);
 }
 

@@ -16,7 +16,7 @@ fn after_the_order() -> (Fixture, NodeId, NodeId) {
     let mut bench = Fixture::new(3);
     let [one, two, _] = bench.peers[..] else { panic!() };
     bench.facts(2_000, two, forget(one, FIRST));
-    assert!(bench.around.members.is_forgotten(&one));
+    assert!(bench.test_board.members.is_forgotten(&one));
     (bench, one, two)
 }
 
@@ -28,7 +28,7 @@ fn only_an_operator_forgets_a_board_and_only_its_present_incarnation() {
     let by_member = Fact::Forgotten(Box::new(order_of(&ticket(Role::Member), 0, 1, action)));
     for fact in [by_member, forget(one, Incarnation(2)), forget(bench.me, FIRST)] {
         bench.facts(2_000, two, fact);
-        assert_eq!((bench.around.members.up().count(), bench.flush_outbox()), (4, vec![]));
+        assert_eq!((bench.test_board.members.up().count(), bench.flush_outbox()), (4, vec![]));
     }
 }
 
@@ -39,10 +39,10 @@ fn a_forgotten_board_counts_as_left_and_old_gossip_does_not_bring_it_back() {
     bench.facts(2_001, two, forget(one, FIRST));
     bench.facts(2_002, two, Fact::Joined(Box::new(board(1, |_| ()).joined())));
     assert_eq!(bench.flush_outbox(), []);
-    let members = &bench.around.members;
+    let members = &bench.test_board.members;
     assert!(members.has_left(&one) && members.listed().all(|(node, _)| *node != one));
     assert_eq!(members.below(u16::MAX).count(), 3, "no order waits for its update");
-    let reported = bench.membership.facts_about(&bench.around.ctx(2_003), &one, true);
+    let reported = bench.membership.facts_about(&bench.test_board.ctx(2_003), &one, true);
     assert_eq!(reported, [Fact::Down { subject: one, incarnation: FIRST }, forget(one, FIRST)]);
 }
 
@@ -63,20 +63,20 @@ fn the_journal_keeps_the_order_until_the_board_returns() {
         compacted.forgotten.contains_key(&one)
     };
     assert!(is_kept(&mut bench));
-    bench.facts(2_001, two, Fact::Alive(Box::new(later(1, 2).signed().clone())));
+    bench.facts(2_001, two, Fact::Alive(Box::new(with_incarnation(1, 2).signed().clone())));
     bench.facts(2_002, two, forget(one, FIRST));
     assert_eq!(bench.standing(one), Liveness::Up);
-    assert!(!bench.around.members.is_forgotten(&one) && !is_kept(&mut bench));
+    assert!(!bench.test_board.members.is_forgotten(&one) && !is_kept(&mut bench));
 }
 
 #[test]
 fn the_order_ends_with_its_operator() {
     let (mut bench, one, two) = after_the_order();
     let target = Revoked::Node(Keypair::from_seed(&[2; 32]).public());
-    let revocation = Revocation { mesh: bench.around.me.belonging.mesh, target, at: 0 };
+    let revocation = Revocation { mesh: bench.test_board.me.belonging.mesh, target, at: 0 };
     let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
     bench.facts(2_001, two, Fact::Revoked(Box::new(signed)));
     bench.facts(2_002, two, forget(one, FIRST));
     assert_eq!(bench.standing(one), Liveness::Down);
-    assert!(!bench.around.members.is_forgotten(&one));
+    assert!(!bench.test_board.members.is_forgotten(&one));
 }

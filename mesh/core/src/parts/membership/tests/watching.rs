@@ -6,7 +6,7 @@ use super::*;
 fn a_probe_is_answered_with_its_number() {
     let mut bench = Fixture::new(1);
     let peer = bench.peers[0];
-    let view = bench.around.ctx(0).view_hash();
+    let view = bench.test_board.ctx(0).view_hash();
     let sent = bench.sent(2_000, |m, ctx| m.on_probe(ctx, peer, Probe { seq: 77, view }));
     assert_eq!(sent, [(peer, Message::ProbeAck(ProbeAck { seq: 77, view }))]);
 }
@@ -25,7 +25,7 @@ fn a_lost_link_to_a_living_member_makes_this_board_ask_the_others() {
         assert_eq!((ask.subject, ask.at, &ask.route[..]), (lost, 1, &[bench.me, to][..]));
     }
     let mut bench = Fixture::new(3);
-    bench.around.members.set_standing(&lost, Liveness::Down, at(1_500));
+    bench.test_board.members.set_standing(&lost, Liveness::Down, at(1_500));
     assert_eq!(
         bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost)),
         [],
@@ -83,7 +83,7 @@ fn an_observer_confirms_a_member_at_once_after_a_recent_ack_or_probes_first() {
     let sent = bench.sent(1_151, |m, ctx| m.on_ask(ctx, one, question.clone()));
     let [(to, Message::Probe(probe))] = sent[..] else { panic!("{sent:?}") };
     assert_eq!(to, three);
-    let view = bench.around.ctx(0).view_hash();
+    let view = bench.test_board.ctx(0).view_hash();
     let ack = ProbeAck { seq: probe.seq, view };
     let sent = bench.sent(1_300, |m, ctx| m.on_probe_ack(ctx, three, ack));
     assert_eq!(sent, [answer(149)]);
@@ -124,7 +124,7 @@ fn a_question_that_comes_after_a_probe_has_left_waits_for_the_next_one() {
     let me = bench.me;
     // The probe of 1 s is in transit.
     bench.act(1_100, |m, ctx| m.on_ask(ctx, one, ask(&[one, me], 1, three)));
-    let view = bench.around.ctx(0).view_hash();
+    let view = bench.test_board.ctx(0).view_hash();
     let acked = |bench: &mut Fixture, ms, seq| {
         let sent = bench.sent(ms, |m, ctx| m.on_probe_ack(ctx, three, ProbeAck { seq, view }));
         sent.into_iter().any(|(to, it)| to == one && matches!(it, Message::Answer(_)))
@@ -271,13 +271,17 @@ fn if_many_are_suspected_a_board_observes_the_members_behind_them() {
     );
     suspect_by(&mut bench, 1_200, two[1], &by[1..]);
     let suspected = bench.membership.suspicions.subjects().collect();
-    let covered = rings::covered_by(&bench.me, &bench.around.members, &suspected);
+    let covered = rings::covered_by(&bench.me, &bench.test_board.members, &suspected);
     assert!(covered.len() > rings::RINGS);
     for node in &covered {
         let watch = &bench.membership.watches[node];
         let until = if watched.contains(node) { Time::NEVER } else { at(11_300) };
         assert_eq!(watch.until, until);
-        assert_eq!(bench.around.links.requested_until(node), at(11_300), "a link to it is wanted");
+        assert_eq!(
+            bench.test_board.links.requested_until(node),
+            at(11_300),
+            "a link to it is wanted"
+        );
     }
     // The board reacts to more suspicions a second later.
     let more = bench
@@ -379,7 +383,7 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
     let mut bench = Fixture::new(4);
     let peers = bench.peers.clone();
     let lose = |bench: &mut Fixture, node: NodeId| {
-        bench.around.links.on_disconnected(&node, "gone".to_owned(), at(1_000));
+        bench.test_board.links.on_disconnected(&node, "gone".to_owned(), at(1_000));
         bench.act(1_000, |m, ctx| m.on_link_lost(ctx, node));
         bench.act(1_000, Membership::handle_timeout)
     };
@@ -392,13 +396,13 @@ fn an_isolated_board_says_so_and_declares_nobody_down_for_a_while() {
         matches!(e, Effect::Event(Event::Isolated { silent: 3, of: 4, isolated: true }))
     };
     assert!(bench.membership.is_isolated() && effects.iter().any(isolated));
-    assert!(bench.membership.withholds_verdicts(&bench.around.ctx(30_999)));
+    assert!(bench.membership.withholds_verdicts(&bench.test_board.ctx(30_999)));
     assert!(
-        !bench.membership.withholds_verdicts(&bench.around.ctx(31_000)),
+        !bench.membership.withholds_verdicts(&bench.test_board.ctx(31_000)),
         "it still hears one board"
     );
-    bench.around.links.on_disconnected(&peers[3], "gone".to_owned(), at(1_000));
-    assert!(bench.membership.withholds_verdicts(&bench.around.ctx(31_000)), "it hears nobody");
+    bench.test_board.links.on_disconnected(&peers[3], "gone".to_owned(), at(1_000));
+    assert!(bench.membership.withholds_verdicts(&bench.test_board.ctx(31_000)), "it hears nobody");
     let seq = bench.seq(peers[0]);
     bench.ack(1_200, peers[0], seq);
     let effects = bench.act(1_200, Membership::handle_timeout);
@@ -451,7 +455,7 @@ fn a_former_successor_is_observed_for_ten_more_seconds() {
     let mut bench = Fixture::new(rings::FULL_MESH_MAX as u8 - 1);
     // With more members, everyone observes four.
     for number in 20..30 {
-        bench.around.add_member(number);
+        bench.test_board.add_member(number);
     }
     bench.membership.rings_stale = true;
     bench.act(2_000, Membership::handle_timeout);
@@ -471,7 +475,7 @@ fn a_former_successor_is_observed_for_ten_more_seconds() {
     bench.act(12_000, Membership::handle_timeout);
     assert_eq!(until(&bench, &former), None);
     let dead = watched[0];
-    bench.around.members.set_standing(&dead, Liveness::Down, at(13_000));
+    bench.test_board.members.set_standing(&dead, Liveness::Down, at(13_000));
     bench.membership.rings_stale = true;
     bench.act(13_000, Membership::handle_timeout);
     assert_eq!(until(&bench, &dead), None);
@@ -482,7 +486,7 @@ fn the_rings_of_a_large_mesh_follow_the_list_at_most_once_a_second() {
     let mut bench = Fixture::new(rings::FULL_MESH_MAX as u8);
     let known = bench.membership.watches.len();
     for number in 20..40 {
-        bench.around.peer(number);
+        bench.test_board.peer(number);
     }
     bench.membership.rings_stale = true;
     bench.membership.rings_at = at(2_000);
@@ -497,7 +501,7 @@ fn the_rings_of_a_large_mesh_follow_the_list_at_most_once_a_second() {
 fn a_small_mesh_has_each_new_member_in_its_rings_at_once() {
     let mut bench = Fixture::new(1);
     for ms in [2_000, 2_001] {
-        let new = bench.around.peer((ms % 100) as u8 + 2);
+        let new = bench.test_board.peer((ms % 100) as u8 + 2);
         bench.membership.rings_stale = true;
         bench.act(ms, Membership::handle_timeout);
         assert!(bench.membership.watch(&new).is_some());
@@ -508,7 +512,7 @@ fn a_small_mesh_has_each_new_member_in_its_rings_at_once() {
 fn an_observer_without_a_link_is_asked_over_others() {
     let mut bench = Fixture::new(3);
     let [lost, unlinked, via] = bench.peers[..] else { panic!() };
-    bench.around.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_500));
+    bench.test_board.links.on_disconnected(&unlinked, "gone".to_owned(), at(1_500));
     let asks = bench.sent(2_000, |m, ctx| m.on_link_lost(ctx, lost));
     let routes: Vec<Vec<NodeId>> = asks
         .iter()
@@ -568,7 +572,7 @@ fn a_peer_whose_key_two_boards_use_is_reported_and_gets_no_answer() {
     let (record, joined) = (board(1, |_| ()).record().clone(), board(1, |_| ()).joined());
     bench.act(1_000, |m, ctx| m.on_admitted(ctx, peer, record.clone(), joined.clone()));
     bench.membership.take_notices();
-    let view = bench.around.ctx(0).view_hash();
+    let view = bench.test_board.ctx(0).view_hash();
     let mut answered = 0;
     for nr in 1..=5_u64 {
         for seq in [900 + nr, 100 + nr] {

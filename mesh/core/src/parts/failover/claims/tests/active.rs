@@ -1,4 +1,4 @@
-//! What an active claims about its row, and when it replaces its standby.
+//! What an active claims about its row of the placement table, and when it replaces its standby.
 
 use super::*;
 use crate::parts::failover::tests::active::{assigned, assignment, begins, fails, running};
@@ -6,13 +6,13 @@ use crate::parts::failover::tests::{Fixture, kv, state};
 
 fn holds(bench: &mut Fixture, epoch: u64, seq: u64) {
     let two = bench.two;
-    bench.around.holdings.confirm(&kv(), two, state(epoch, seq));
+    bench.test_board.holdings.confirm(&kv(), two, state(epoch, seq));
 }
 
 /// What this board claims about its row at that time.
 fn claims(bench: &mut Fixture, ms: u64) -> Option<Claimed> {
     let assignment = &bench.failover.assignments[&kv()];
-    bench.failover.claim_of(&bench.around.ctx(ms), None, assignment)
+    bench.failover.claim_of(&bench.test_board.ctx(ms), None, assignment)
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn a_standby_that_holds_a_state_of_this_epoch_is_ready() {
         let (mut bench, _) = running(true, |row| row.ready = false);
         assignment(&mut bench).data.began = began;
         let one = bench.one;
-        bench.around.holdings.confirm(&kv(), one, state(confirmed.0, confirmed.1));
+        bench.test_board.holdings.confirm(&kv(), one, state(confirmed.0, confirmed.1));
         claims(&mut bench, 300) == Some(Claimed::Ready)
     };
     let used = Some(Epoch(3));
@@ -40,7 +40,7 @@ fn an_unready_standby_is_replaced_sooner_and_one_that_stores_nothing_after_ten_s
     // The last grant of the standby came at 100 ms.
     assert_eq!(claims(&mut bench, 1_100), None);
     assert_eq!(claims(&mut bench, 1_101), Some(Claimed::NeedStandby));
-    bench.around.holdings.record_unable(&kv(), one, at(5_000));
+    bench.test_board.holdings.record_unable(&kv(), one, at(5_000));
     let unable = |bench: &mut Fixture, ms| {
         bench.grant(ms, one, &row);
         claims(bench, ms)
@@ -54,12 +54,12 @@ fn a_standby_that_left_or_is_drained_is_replaced_at_once() {
     let (mut bench, _) = running(true, |_| ());
     let one = bench.one;
     assert_eq!(claims(&mut bench, 300), None);
-    bench.around.members.set_standing(&one, Liveness::Left, at(250));
+    bench.test_board.members.set_standing(&one, Liveness::Left, at(250));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::NeedStandby));
-    bench.around.members.set_standing(&one, Liveness::Up, at(250));
-    let mut announced = bench.around.directory.newest().unwrap().clone();
+    bench.test_board.members.set_standing(&one, Liveness::Up, at(250));
+    let mut announced = bench.test_board.directory.newest().unwrap().clone();
     (announced.table.version.number, announced.table.drained) = (9, vec![one]);
-    assert!(bench.around.directory.put(announced));
+    assert!(bench.test_board.directory.put(announced));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::NeedStandby));
     assignment(&mut bench).data.began = None;
     assert_eq!(claims(&mut bench, 300), None, "perhaps no other board could start it");
@@ -71,13 +71,13 @@ fn the_first_copy_to_a_board_that_is_gone_is_aborted() {
     let two = bench.two;
     assignment(&mut bench).row.fill = Some(two);
     assert_eq!(claims(&mut bench, 9_000), None);
-    bench.around.members.set_standing(&two, Liveness::Down, at(250));
+    bench.test_board.members.set_standing(&two, Liveness::Down, at(250));
     assert_eq!(claims(&mut bench, 3_600), None);
     assert_eq!(claims(&mut bench, 3_601), Some(Claimed::AbortFill));
-    bench.around.members.set_standing(&two, Liveness::Left, at(250));
+    bench.test_board.members.set_standing(&two, Liveness::Left, at(250));
     assert_eq!(claims(&mut bench, 300), Some(Claimed::AbortFill));
-    bench.around.members.set_standing(&two, Liveness::Up, at(250));
-    bench.around.holdings.record_unable(&kv(), two, at(0));
+    bench.test_board.members.set_standing(&two, Liveness::Up, at(250));
+    bench.test_board.holdings.record_unable(&kv(), two, at(0));
     assert_eq!(claims(&mut bench, 10_000), None);
     assert_eq!(claims(&mut bench, 10_001), Some(Claimed::AbortFill));
 }
@@ -91,7 +91,7 @@ fn a_replacement_is_aborted_if_the_standby_is_usable_again() {
             bench.grant(8_900, one, &row);
         }
         if held {
-            bench.around.holdings.confirm(&kv(), one, state(3, 4));
+            bench.test_board.holdings.confirm(&kv(), one, state(3, 4));
         }
         let row = &mut assignment(&mut bench).row;
         (row.fill, row.ready, row.able) = (Some(two), false, None);
@@ -147,7 +147,7 @@ fn an_order_to_restore_a_state_is_claimed_until_its_time_is_over() {
 fn a_removed_service_counts_as_stopped_only_when_no_forgotten_shim_can_run_it() {
     let stopped = |removing, run, ms| {
         let (mut bench, row) = running(true, |_| ());
-        bench.follows(300, vec![Row { revision: 10, retiring: true, removing, ..row }]);
+        bench.learn_table(300, vec![Row { revision: 10, retiring: true, removing, ..row }]);
         (assignment(&mut bench).run, assignment(&mut bench).switch.former_until) = (run, at(1_000));
         claims(&mut bench, ms) == Some(Claimed::Stopped)
     };
@@ -160,7 +160,7 @@ fn a_removed_service_counts_as_stopped_only_when_no_forgotten_shim_can_run_it() 
 fn a_service_that_cannot_begin_names_a_newer_state_than_the_row() {
     let claim_with = |own: (u64, u64), failed: bool| {
         let (mut bench, row) = assigned(true, |_| ());
-        bench.around.holdings.put(&kv(), state(own.0, own.1));
+        bench.test_board.holdings.put(&kv(), state(own.0, own.1));
         begins(&mut bench, 100, &row);
         if failed {
             bench.report(200, fails());
@@ -175,7 +175,7 @@ fn a_service_that_cannot_begin_names_a_newer_state_than_the_row() {
 #[test]
 fn a_third_board_is_asked_for_if_both_boards_failed() {
     let (mut bench, row) = assigned(true, |row| row.released = true);
-    bench.around.holdings.put(&kv(), state(2, 40));
+    bench.test_board.holdings.put(&kv(), state(2, 40));
     begins(&mut bench, 100, &row);
     let one = bench.one;
     for ms in [200, 300, 400] {
@@ -193,7 +193,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
     let switches = |change: fn(&mut Fixture)| {
         let (mut bench, _) = running(true, |_| ());
         let two = bench.two;
-        let master = bench.around.peer(5);
+        let master = bench.test_board.peer(5);
         bench.snapshot.master = Some(master);
         assignment(&mut bench).row.fill = Some(two);
         let (instance, epoch) = (kv(), Epoch(3));
@@ -207,7 +207,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
         };
         bench.act(260, |f, ctx, snapshot| f.on_grant(ctx, snapshot, master, &grant));
         let one = bench.one;
-        bench.around.holdings.confirm(&kv(), one, state(3, 5));
+        bench.test_board.holdings.confirm(&kv(), one, state(3, 5));
         change(&mut bench);
         let effects = bench.act(300, |f, ctx, snapshot| f.switch_if_copied(ctx, snapshot, &kv()));
         let writes = |e: &Effect| {
@@ -235,7 +235,7 @@ fn a_switch_is_recorded_once_the_new_board_holds_as_much_and_the_master_grants()
         !switches(|bench| {
             holds(bench, 3, 5);
             assignment(bench).data.newest_at_restart = Some(state(3, 6));
-            bench.around.holdings.forget_confirmed(&kv());
+            bench.test_board.holdings.forget_confirmed(&kv());
             holds(bench, 3, 5);
         }),
         "the former standby had confirmed at most this before the restart"

@@ -1,11 +1,11 @@
-//! How an active drops a board from its row after an operator has run `forget` for that board.
+//! How an active drops a board from its placement table row after an operator has run `forget` for that board.
 
 use super::*;
 use crate::parts::failover::tests::active::{assigned, assignment, running};
 use crate::parts::failover::tests::{Fixture, kv};
 
 fn forget(bench: &mut Fixture, node: NodeId) {
-    bench.around.members.forget(node, run(1), at(250));
+    bench.test_board.members.forget(node, run(1), at(250));
     bench.act(250, |f, ctx, _| f.record_forgotten(ctx));
 }
 
@@ -48,8 +48,8 @@ fn a_stopped_service_lets_a_forgotten_board_go() {
     assert_eq!(bench.claims(510), [(master, Claimed::Filled)]);
 
     let (mut bench, _) = assigned(true, |row| row.retiring = true);
-    let fill = bench.around.peer(3);
-    assignment(&mut bench).row.fill = Some(fill);
-    forget(&mut bench, fill);
+    let next_standby = bench.test_board.peer(3);
+    assignment(&mut bench).row.fill = Some(next_standby);
+    forget(&mut bench, next_standby);
     assert_eq!(bench.claims(300), [(master, Claimed::AbortFill)]);
 }

@@ -16,12 +16,12 @@ struct MasterFixture {
 
 fn master(stateful: bool, change: impl FnOnce(&mut Row, &Fixture)) -> MasterFixture {
     let mut bench = Fixture::new();
-    let free = bench.around.peer(3);
+    let free = bench.test_board.peer(3);
     let spec = bench.runs(stateful);
     bench.leads(600_000);
     let mut row = Row { spec, ..row("kv", bench.one, Some(bench.two)) };
     change(&mut row, &bench);
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     MasterFixture { bench, row, free }
 }
 
@@ -171,20 +171,20 @@ fn a_board_whose_first_copy_was_aborted_is_skipped_unless_it_died_or_is_drained(
         let mut m = master(true, |_, _| ());
         let (one, free) = (m.bench.one, m.free);
         m.row = Row { fill: Some(free), revision: 10, ..m.row };
-        m.bench.follows(1, vec![m.row.clone()]);
+        m.bench.learn_table(1, vec![m.row.clone()]);
         change(&mut m);
         assert_eq!(m.judged(10, one, Claimed::AbortFill).map(|row| row.fill), Some(None));
         m.backoff(free)
     };
     let dead = |m: &mut MasterFixture| {
-        m.bench.around.members.set_standing(&m.free, Liveness::Down, at(5));
+        m.bench.test_board.members.set_standing(&m.free, Liveness::Down, at(5));
     };
     assert_eq!(backoff_after(|_| ()), Some((SKIPPED_FOR, SkipReason::Silent)));
     assert_eq!(backoff_after(dead), None);
     let drained = |m: &mut MasterFixture| {
-        let mut announced = m.bench.around.directory.newest().unwrap().clone();
+        let mut announced = m.bench.test_board.directory.newest().unwrap().clone();
         (announced.table.version.number, announced.table.drained) = (9, vec![m.free]);
-        assert!(m.bench.around.directory.put(announced));
+        assert!(m.bench.test_board.directory.put(announced));
     };
     assert_eq!(backoff_after(drained), None);
 }
@@ -196,7 +196,7 @@ fn the_synced_board_becomes_the_standby() {
         let (one, two, free) = (m.bench.one, m.bench.two, m.free);
         m.row = Row { fill: Some(free), revision: 10, ..m.row };
         change(&mut m.row);
-        m.bench.follows(1, vec![m.row.clone()]);
+        m.bench.learn_table(1, vec![m.row.clone()]);
         if let Some(optional) = optional {
             m.bench
                 .failover
@@ -350,7 +350,7 @@ fn the_first_copy_to_a_board_without_the_program_is_aborted_if_there_is_another_
 
 #[test]
 fn a_standby_that_is_able_again_is_not_replaced() {
-    let fill = |optional, before| {
+    let next_standby = |optional, before| {
         let mut m = master(true, |row, bench| (row.fill, row.able) = (Some(bench.me), before));
         m.bench
             .failover
@@ -359,12 +359,12 @@ fn a_standby_that_is_able_again_is_not_replaced() {
         let two = m.bench.two;
         m.judged(10, two, Claimed::Able(true)).map(|row| row.fill.is_some())
     };
-    assert_eq!(fill(true, Some(false)), Some(false));
-    assert_eq!(fill(false, Some(false)), Some(true), "the present standby was of no use");
-    assert_eq!(fill(true, None), Some(true));
+    assert_eq!(next_standby(true, Some(false)), Some(false));
+    assert_eq!(next_standby(false, Some(false)), Some(true), "the present standby was of no use");
+    assert_eq!(next_standby(true, None), Some(true));
 }
 
-/// The changes that the master requests when it scans for rows without a standby.
+/// The changes that the master requests when it scans for placement table rows without a standby.
 fn polls(bench: &mut Fixture, ms: u64) -> Vec<Option<Row>> {
     bench.failover.take_notices();
     bench.act(ms, |f, ctx, snapshot| f.appoint(ctx, snapshot));
@@ -402,8 +402,12 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
     let better = |ms, change: fn(&mut Row, &Fixture)| {
         let mut m = master(true, change);
         let changes = polls(&mut m.bench, ms);
-        let optional =
-            m.bench.failover.future_standbys.get(&kv()).is_some_and(|fill| fill.optional);
+        let optional = m
+            .bench
+            .failover
+            .future_standbys
+            .get(&kv())
+            .is_some_and(|next_standby| next_standby.optional);
         assert_eq!(optional, !changes.is_empty());
         changes.len()
     };
@@ -438,7 +442,7 @@ fn the_memory_of_skipped_boards_is_limited_and_old_entries_are_evicted() {
     let board = |n: u8| PublicKey([n; 32]);
     let skip = |m: &mut MasterFixture, ms, n| {
         let backoff = (Duration::from_secs(10), SkipReason::Silent);
-        m.bench.failover.skip_board(&m.bench.around.ctx(ms), &m.row, board(n), backoff);
+        m.bench.failover.skip_board(&m.bench.test_board.ctx(ms), &m.row, board(n), backoff);
         m.bench.failover.skipped_boards[&kv()].len()
     };
     for n in 0..32 {
@@ -449,7 +453,7 @@ fn the_memory_of_skipped_boards_is_limited_and_old_entries_are_evicted() {
     assert_eq!(skip(&mut m, 10_000, 77), 32);
     assert!(m.backoff(board(77)).is_some() && m.backoff(board(0)).is_none());
     m.bench.failover.skip_board(
-        &m.bench.around.ctx(10_001),
+        &m.bench.test_board.ctx(10_001),
         &m.row,
         board(77),
         (Duration::from_secs(1), SkipReason::Failed),
@@ -471,9 +475,14 @@ fn if_all_boards_were_tried_one_of_them_is_still_better_than_none() {
     let mut m = master(true, |_, _| ());
     for n in 100..132 {
         let backoff = (Duration::from_secs(10), SkipReason::Unable);
-        m.bench.failover.skip_board(&m.bench.around.ctx(0), &m.row, PublicKey([n; 32]), backoff);
+        m.bench.failover.skip_board(
+            &m.bench.test_board.ctx(0),
+            &m.row,
+            PublicKey([n; 32]),
+            backoff,
+        );
     }
-    let ctx = m.bench.around.ctx(10);
+    let ctx = m.bench.test_board.ctx(10);
     let untried = m.bench.failover.choose_untried(&ctx, &m.bench.snapshot, &m.row, |_| true);
     assert_eq!(untried, None);
     assert_eq!(m.bench.failover.choose(&ctx, &m.bench.snapshot, &m.row), Some(m.free));

@@ -63,8 +63,8 @@ pub(super) enum Stage {
     Storing(Box<Order>, SpecHash),
     /// The authority decides.
     Deciding(Box<Order>, SpecHash),
-    /// The order is decided again soon, because the row has changed or a board for the start was not found
-    /// yet.
+    /// The order is decided again soon, because the row of the placement table has changed or a board for the start was
+    /// not found yet.
     DecideAgain(Box<Order>, SpecHash),
     /// Another board executes the order.
     WithBoard(InFlight),

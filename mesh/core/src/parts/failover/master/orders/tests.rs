@@ -91,11 +91,11 @@ fn a_forwarded_order_is_done_once_the_epoch_has_changed() {
     let (by, to) = (board.peer(1), board.peer(2));
     forward_a_move(&mut board, &mut failover, by);
     let row = row("kv", by, Some(to));
-    board.knows(1, vec![row.clone()]);
+    board.set_table(1, vec![row.clone()]);
     failover.order_queue_follows_table(&mut board.ctx(10));
     assert_eq!(board.effects(), [], "a newer table says nothing about it");
     let moved = Row { epoch: Epoch(4), previous: Epoch(3), released: true, active: to, ..row };
-    board.knows(2, vec![moved]);
+    board.set_table(2, vec![moved]);
     failover.order_queue_follows_table(&mut board.ctx(20));
     assert_eq!(board.effects(), [Effect::Reply { op: OP, reply: Reply::Done }]);
 }
@@ -106,7 +106,7 @@ fn an_order_that_loses_a_race_is_a_conflict() {
     let (by, to) = (board.peer(1), board.peer(2));
     forward_a_move(&mut board, &mut failover, by);
     let taken_over = Row { epoch: Epoch(4), previous: Epoch(3), ..row("kv", to, Some(by)) };
-    board.knows(1, vec![taken_over]);
+    board.set_table(1, vec![taken_over]);
     failover.order_queue_follows_table(&mut board.ctx(10));
     assert_eq!(seen(&mut board), (vec!["conflict".to_owned()], vec![]));
 }

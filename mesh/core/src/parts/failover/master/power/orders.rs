@@ -82,7 +82,7 @@ impl Failover {
 }
 
 impl Round<'_> {
-    /// An empty change. The table only records the order.
+    /// An empty change. The placement table only records the order.
     fn nothing() -> ChangeOf {
         ChangeOf::Rows(Vec::new())
     }

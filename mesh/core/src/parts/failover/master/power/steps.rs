@@ -22,7 +22,7 @@ const FAULT_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 const WAKE_RETRY: Duration = Duration::from_secs(40);
 /// The time between two power cycles. A power cycle during a boot would restart that boot.
 const CYCLE_RETRY: Duration = Duration::from_secs(300);
-/// How long the table keeps the reason why a board is awake.
+/// How long the placement table keeps the reason why a board is awake.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
 impl Round<'_> {

@@ -1,4 +1,4 @@
-//! The steps that change a count. They make the same rows as `hedgerow scale`.
+//! The steps that change a count. They make the same placement table rows as `hedgerow scale`.
 
 use core::time::Duration;
 use std::collections::BTreeSet;

@@ -4,7 +4,8 @@
 //! the table names the shard ─▶ its active runs the command ─▶ the other shards confirm their copies ─▶ the row goes
 //! ```
 //!
-//! The first step is in the table and the results are in the reports of the actives. So a new master continues at any point.
+//! The first step is in the placement table and the results are in the reports of the actives. So a new master
+//! continues at any point.
 
 use core::time::Duration;
 

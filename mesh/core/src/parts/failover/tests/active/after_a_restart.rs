@@ -12,10 +12,10 @@ fn a_service_that_its_shim_still_runs_continues_if_epoch_and_order_are_the_same(
         let effects = match before_the_row {
             true => {
                 assert_eq!(bench.report(0, found), []);
-                bench.follows(10, vec![row])
+                bench.learn_table(10, vec![row])
             }
             false => {
-                bench.follows(0, vec![row]);
+                bench.learn_table(0, vec![row]);
                 bench.report(10, found)
             }
         };
@@ -41,7 +41,7 @@ fn a_service_that_ended_before_its_row_was_known_is_started_again_in_that_epoch(
     bench
         .report(0, Report::Found(Found { epoch: Epoch(3), spec: None, ports: Default::default() }));
     assert_eq!(bench.report(5, ended(Exit::Fenced)), []);
-    bench.follows(10, vec![row.clone()]);
+    bench.learn_table(10, vec![row.clone()]);
     assert_eq!(assignment(&mut bench).run, Run::Idle);
     let effects = bench.grant(20, bench.one, &row);
     let begins = |e: &Effect| match e {
@@ -54,7 +54,7 @@ fn a_service_that_ended_before_its_row_was_known_is_started_again_in_that_epoch(
 impl Fixture {
     fn spec_digest(&mut self) -> crate::base::id::Digest16 {
         let hash = self.runs(false);
-        self.around.specs.get(&hash).unwrap().digest()
+        self.test_board.specs.get(&hash).unwrap().digest()
     }
 }
 
@@ -63,7 +63,8 @@ fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
     let recalled = |began, own: &[(u64, u64)], released| {
         let mut bench = Fixture::after(1_500);
         let row = row("kv", bench.me, Some(bench.one));
-        own.iter().for_each(|(epoch, seq)| bench.around.holdings.put(&kv(), state(*epoch, *seq)));
+        own.iter()
+            .for_each(|(epoch, seq)| bench.test_board.holdings.put(&kv(), state(*epoch, *seq)));
         let known =
             KnownAssignment { began, released, switching: Some(9), ..KnownAssignment::new(row) };
         bench.act(0, |f, ctx, _| f.recall(ctx, known));
@@ -88,9 +89,9 @@ fn a_row_that_is_older_than_the_remembered_one_changes_nothing() {
     let known = KnownAssignment::new(mine);
     bench.act(0, |f, ctx, _| f.recall(ctx, known));
     let older = row("kv", bench.one, None);
-    assert_eq!(bench.follows(10, vec![older.clone()]), []);
+    assert_eq!(bench.learn_table(10, vec![older.clone()]), []);
     assert!(bench.failover.assignments.contains_key(&kv()));
-    let effects = bench.follows(20, vec![Row { epoch: Epoch(5), ..older }]);
+    let effects = bench.learn_table(20, vec![Row { epoch: Epoch(5), ..older }]);
     assert_eq!(stops(&effects), [true]);
     assert!(bench.failover.assignments.is_empty());
 }

@@ -18,7 +18,7 @@ fn hosting(bench: &mut Fixture) -> Hosting {
 #[test]
 fn nothing_starts_under_an_epoch_before_the_epoch_is_durable_here() {
     let mut bench = Fixture::new();
-    let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec())))).unwrap();
+    let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec())))).unwrap();
     let row = Row { spec, ..row("kv", bench.me, Some(bench.one)) };
     let starts = |effects: &[Effect]| effects.iter().any(|e| matches!(e, Effect::Start { .. }));
     assert!(!starts(&bench.learns(0, vec![row.clone()])));
@@ -41,7 +41,7 @@ fn nothing_starts_under_an_epoch_before_the_epoch_is_durable_here() {
 #[test]
 fn nothing_is_captured_before_it_is_durable_that_the_instance_began() {
     let (mut bench, row) = assigned(true, |_| ());
-    bench.around.holdings.put(&kv(), state(2, 40));
+    bench.test_board.holdings.put(&kv(), state(2, 40));
     begins(&mut bench, 100, &row);
     bench.report(200, started());
     let reported = hosting(&mut bench);
@@ -57,10 +57,10 @@ fn a_board_that_lost_its_store_does_not_continue_if_commits_may_have_been_acknow
         let mut bench = Fixture::new();
         let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
         spec.replicate.commit = Commit::Standby;
-        let spec = bench.around.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
-        let fill = Some(bench.two);
-        let row = Row { spec, ready, fill, ..row("kv", bench.me, Some(bench.one)) };
-        bench.follows(0, vec![row.clone()]);
+        let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+        let next_standby = Some(bench.two);
+        let row = Row { spec, ready, fill: next_standby, ..row("kv", bench.me, Some(bench.one)) };
+        bench.learn_table(0, vec![row.clone()]);
         let assignment = assignment(&mut bench);
         assignment.data.began = Some(row.epoch);
         assignment.switching = switching.then_some(row.revision);
@@ -80,8 +80,8 @@ fn a_board_that_lost_its_store_does_not_continue_if_commits_may_have_been_acknow
 #[test]
 fn a_standby_that_was_not_ready_confirms_nothing_before_the_switch_is_durable() {
     let needed = |ready: bool| {
-        let fill = Fixture::new().two;
-        let change = |row: &mut Row| (row.ready, row.fill) = (ready, Some(fill));
+        let next_standby = Fixture::new().two;
+        let change = |row: &mut Row| (row.ready, row.fill) = (ready, Some(next_standby));
         let (mut bench, row) = assigned(true, change);
         assignment(&mut bench).switch.recording_for = Some(row.revision);
         bench.failover.notify_copies(&kv());

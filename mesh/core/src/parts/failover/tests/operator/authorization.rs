@@ -10,10 +10,10 @@ const DAY: u64 = 86_400;
 
 impl Fixture {
     fn revokes(&mut self, target: Revoked) {
-        let mesh = self.around.me.belonging.mesh;
+        let mesh = self.test_board.me.belonging.mesh;
         let revocation = Revocation { mesh, target, at: 0 };
         let signed = Signed::seal(&revocation, &Keypair::from_seed(&[1; 32])).unwrap();
-        assert!(self.around.members.revoke(target, signed));
+        assert!(self.test_board.members.revoke(target, signed));
     }
 
     /// The code with which this board, as master, answers an order. `not-found` means that the order was authorized.
@@ -24,7 +24,7 @@ impl Fixture {
     }
 
     fn clock(&mut self, unix: u64) {
-        self.around.time.read_clock(unix, at(0));
+        self.test_board.time.read_clock(unix, at(0));
     }
 }
 
@@ -38,7 +38,7 @@ fn an_order_of_a_revoked_operator_is_refused_everywhere() {
     let by_key = Revoked::Node(Keypair::from_seed(&[2; 32]).public());
     for target in [by_ticket, by_key] {
         let mut bench = Fixture::new();
-        bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
+        bench.learn_table(0, vec![row("kv", bench.me, Some(bench.one))]);
         let before = stops(BUILD_UNIX);
         assert_eq!(bench.submit_order(Action::Stop(name())), None, "it waits for a master");
         bench.revokes(target);
@@ -61,12 +61,12 @@ fn an_order_of_a_revoked_operator_is_refused_everywhere() {
 fn an_order_that_is_being_stored_when_its_operator_is_revoked_is_refused() {
     let mut bench = Fixture::new();
     bench.leads(60_000);
-    bench.follows(0, vec![]);
+    bench.learn_table(0, vec![]);
     let signed = order(7, run_order(|_| ()));
     let hash = signed.hash();
     assert_eq!(bench.submit_order(run_order(|_| ())), None);
     bench.revokes(Revoked::Ticket(ticket(Role::Operator).id()));
-    bench.around.specs.put(signed).unwrap();
+    bench.test_board.specs.put(signed).unwrap();
     let effects = bench.act(110, |f, ctx, snapshot| f.on_spec_durable(ctx, snapshot, &hash));
     assert_eq!(Fixture::reply_code(&effects).as_deref(), Some("refused"));
     assert!(bench.change().is_none());
@@ -78,11 +78,11 @@ fn a_service_of_a_revoked_operator_runs_on_until_another_one_runs_its_file() {
     bench.leads(60_000);
     let old = bench.runs(false);
     let row = Row { spec: old, ..row("kv", bench.one, Some(bench.two)) };
-    bench.follows(0, vec![row]);
+    bench.learn_table(0, vec![row]);
     let again = |bench: &mut Fixture| {
         let ticket = ticket_until(Role::Operator, BUILD_UNIX + DAY);
         let signed = order_of(&ticket, BUILD_UNIX, 9, run_order(|_| ()));
-        let hash = bench.around.specs.put(signed.clone()).unwrap();
+        let hash = bench.test_board.specs.put(signed.clone()).unwrap();
         bench.act(100, |f, ctx, snapshot| f.on_order(ctx, snapshot, OP, signed));
         (bench.changed_row().unwrap().spec, hash)
     };
@@ -96,7 +96,7 @@ fn a_service_of_a_revoked_operator_runs_on_until_another_one_runs_its_file() {
 fn an_operator_gives_orders_until_its_ticket_expires() {
     let code_for = |expires, unix| {
         let mut bench = Fixture::new();
-        bench.follows(0, vec![]);
+        bench.learn_table(0, vec![]);
         bench.clock(unix);
         let ticket = ticket_until(Role::Operator, expires);
         bench.answer_as_master(order_of(&ticket, unix, 7, Action::Stop(name())))
@@ -112,7 +112,7 @@ fn the_clock_of_the_master_decides_whether_an_order_is_in_time() {
     let now = BUILD_UNIX + 1_000 * DAY;
     let code_for = |clock, issued| {
         let mut bench = Fixture::new();
-        bench.follows(0, vec![]);
+        bench.learn_table(0, vec![]);
         bench.clock(clock);
         bench.answer_as_master(stops(issued))
     };
@@ -128,7 +128,7 @@ fn boards_that_do_not_decide_may_have_another_time() {
     let now = BUILD_UNIX + 1_000 * DAY;
     let mut bench = Fixture::new();
     let two = bench.two;
-    bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
+    bench.learn_table(0, vec![row("kv", bench.me, Some(bench.one))]);
     bench.snapshot.master = Some(two);
     let mut passes = |clock, number| {
         bench.clock(clock);

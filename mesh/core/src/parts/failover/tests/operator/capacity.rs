@@ -7,7 +7,7 @@ use crate::parts::failover::master::search::Search;
 
 /// A further board, with 1,024 MiB for services. The first three have none.
 fn add_large_board(bench: &mut Fixture, number: u8) -> NodeId {
-    bench.around.member(number, |config| config.board.memory_bytes = 1280 << 20)
+    bench.test_board.member(number, |config| config.board.memory_bytes = 1280 << 20)
 }
 
 fn asking(count: u16, reserve_mib: u64) -> ServiceSpec {
@@ -19,18 +19,18 @@ fn asking(count: u16, reserve_mib: u64) -> ServiceSpec {
 /// One instance with 600 MiB runs on a board of its own.
 fn with_one_instance() -> (Fixture, Row) {
     let mut bench = Fixture::new();
-    let spec = bench.around.specs.put(order(1, Action::Run(Box::new(asking(1, 600))))).unwrap();
+    let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(asking(1, 600))))).unwrap();
     let row = Row { spec, ..row("kv", add_large_board(&mut bench, 3), None) };
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     (bench, row)
 }
 
 fn has_capacity(bench: &mut Fixture, spec: &ServiceSpec) -> bool {
-    let hash = bench.around.specs.put(order(2, Action::Run(Box::new(spec.clone())))).unwrap();
+    let hash = bench.test_board.specs.put(order(2, Action::Run(Box::new(spec.clone())))).unwrap();
     let (pending, mut search) = (bench.failover.pending(&bench.snapshot), Search::default());
     let basis = Basis { pending, suspected: &bench.snapshot.suspected, search: &mut search };
     !matches!(
-        decide_run(&mut bench.around.ctx(10), basis, spec, hash),
+        decide_run(&mut bench.test_board.ctx(10), basis, spec, hash),
         Err(CommandError::NoRoom(_))
     )
 }
@@ -51,6 +51,6 @@ fn a_standby_that_is_not_chosen_yet_takes_capacity_from_a_new_instance() {
 fn an_instance_counts_with_its_larger_version_until_the_update_reaches_it() {
     let (mut bench, row) = with_one_instance();
     assert!(has_capacity(&mut bench, &asking(3, 300)), "the first instance is updated at once");
-    bench.follows(5, vec![row.clone(), Row { ordinal: 1, ..row }]);
+    bench.learn_table(5, vec![row.clone(), Row { ordinal: 1, ..row }]);
     assert!(!has_capacity(&mut bench, &asking(3, 300)));
 }

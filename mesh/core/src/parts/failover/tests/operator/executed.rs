@@ -26,7 +26,7 @@ fn refusal(effects: &[Effect]) -> Option<String> {
 fn an_order_that_a_master_passes_on_counts_for_one_epoch_only() {
     let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
-    bench.follows(0, vec![row]);
+    bench.learn_table(0, vec![row]);
     let captures = || Action::Checkpoint(name());
     forward(&mut bench, captures(), 2);
     assert_eq!(bench.failover.take_notices(), []);
@@ -38,7 +38,7 @@ fn an_order_that_a_master_passes_on_counts_for_one_epoch_only() {
 fn only_a_voter_may_pass_an_order_on() {
     let mut bench = Fixture::new();
     let (me, one, two) = (bench.me, bench.one, bench.two);
-    bench.follows(0, vec![row("kv", me, Some(one))]);
+    bench.learn_table(0, vec![row("kv", me, Some(one))]);
     bench.snapshot.electorate = [me, one].into();
     let checkpoint = || Action::Checkpoint(name());
     forward_from(&mut bench, two, checkpoint(), 3);
@@ -51,14 +51,14 @@ fn only_a_voter_may_pass_an_order_on() {
 fn a_repeated_order_is_not_carried_out_again() {
     let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
-    bench.follows(0, vec![row.clone()]);
+    bench.learn_table(0, vec![row.clone()]);
     forward(&mut bench, Action::Checkpoint(name()), 3);
     forward(&mut bench, Action::Checkpoint(name()), 3);
     assert_eq!(bench.failover.take_notices(), [], "a checkpoint is made once");
 
     let mut bench = Fixture::new();
-    bench.follows(0, vec![row.clone()]);
-    bench.around.holdings.put(&kv(), state(3, 4));
+    bench.learn_table(0, vec![row.clone()]);
+    bench.test_board.holdings.put(&kv(), state(3, 4));
     let restore = || Action::Restore { service: name(), at: state(3, 4) };
     let restores = |bench: &Fixture| bench.failover.assignments[&kv()].data.restoring.is_some();
     forward(&mut bench, restore(), 3);
@@ -66,7 +66,7 @@ fn a_repeated_order_is_not_carried_out_again() {
     bench.failover.assignments.get_mut(&kv()).unwrap().data.restoring = None;
     forward(&mut bench, restore(), 3);
     assert!(restores(&bench), "the master repeats the order until the table shows it");
-    bench.follows(200, vec![Row { epoch: Epoch(4), ..row }]);
+    bench.learn_table(200, vec![Row { epoch: Epoch(4), ..row }]);
     forward(&mut bench, restore(), 4);
     assert!(!restores(&bench), "the service would lose what it has written since");
 }
@@ -74,11 +74,11 @@ fn a_repeated_order_is_not_carried_out_again() {
 #[test]
 fn an_order_that_the_table_names_was_carried_out_by_another_board() {
     let mut bench = Fixture::new();
-    bench.follows(0, vec![row("kv", bench.me, Some(bench.one))]);
-    let mut announced = bench.around.directory.newest().unwrap().clone();
+    bench.learn_table(0, vec![row("kv", bench.me, Some(bench.one))]);
+    let mut announced = bench.test_board.directory.newest().unwrap().clone();
     announced.table.version.number += 1;
     announced.table.orders = vec![(7, BUILD_UNIX + 60)];
-    assert!(bench.around.directory.put(announced));
+    assert!(bench.test_board.directory.put(announced));
     forward(&mut bench, Action::Checkpoint(name()), 3);
     assert_eq!(bench.failover.take_notices(), []);
 }
@@ -87,8 +87,8 @@ fn an_order_that_the_table_names_was_carried_out_by_another_board() {
 fn a_service_cannot_go_back_to_a_state_that_this_board_lacks() {
     let mut bench = Fixture::new();
     let row = row("kv", bench.me, Some(bench.one));
-    bench.follows(0, vec![row]);
-    bench.around.holdings.put(&kv(), state(3, 4));
+    bench.learn_table(0, vec![row]);
+    bench.test_board.holdings.put(&kv(), state(3, 4));
     let restore = |seq| Action::Restore { service: name(), at: state(3, seq) };
     assert_eq!(refusal(&forward(&mut bench, restore(5), 3)).as_deref(), Some("no-such-state"));
     assert_eq!(refusal(&forward(&mut bench, restore(4), 3)), None);
@@ -103,8 +103,8 @@ fn a_board_recovers_with_its_newest_state_and_only_if_the_order_names_it() {
         let spec = bench.runs(stateful);
         let (me, one, two) = (bench.me, bench.one, bench.two);
         bench.snapshot.master = Some(two);
-        bench.follows(0, vec![Row { spec, ..row("kv", one, None) }]);
-        own.iter().for_each(|seq| bench.around.holdings.put(&kv(), state(2, *seq)));
+        bench.learn_table(0, vec![Row { spec, ..row("kv", one, None) }]);
+        own.iter().for_each(|seq| bench.test_board.holdings.put(&kv(), state(2, *seq)));
         let from = if named { me } else { one };
         let effects = forward(&mut bench, Action::Recover { service: name(), from }, 3);
         let claim = effects.iter().find_map(|effect| match effect {
@@ -127,10 +127,10 @@ fn an_order_is_done_when_the_row_says_so() {
         bench.leads(60_000);
         let (one, two) = (bench.one, bench.two);
         let row = row("kv", one, Some(two));
-        bench.follows(0, vec![row.clone()]);
+        bench.learn_table(0, vec![row.clone()]);
         bench.orders(100, action(two));
         let next = change(&Row { epoch: Epoch(4), previous: Epoch(3), ..row }, two);
-        Fixture::reply_code(&bench.follows(200, vec![next]))
+        Fixture::reply_code(&bench.learn_table(200, vec![next]))
     };
     let moved = |row: &Row, _: NodeId| Row { released: true, ..row.clone() };
     let by_hand = |row: &Row, _: NodeId| Row { previous: Epoch(0), ..row.clone() };

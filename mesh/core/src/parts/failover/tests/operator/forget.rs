@@ -7,9 +7,9 @@ fn refusal(change: impl FnOnce(&mut Fixture) -> Vec<Row>) -> Option<String> {
     let mut bench = Fixture::new();
     let node = bench.one;
     bench.leads(60_000);
-    bench.around.members.set_standing(&node, Liveness::Down, at(0));
+    bench.test_board.members.set_standing(&node, Liveness::Down, at(0));
     let rows = change(&mut bench);
-    bench.follows(0, rows);
+    bench.learn_table(0, rows);
     bench.failover.take_notices();
     let reply_code = bench.submit_order(Action::Forget { node, incarnation: Incarnation(1) });
     match &bench.failover.take_notices()[..] {
@@ -26,7 +26,7 @@ fn refusal(change: impl FnOnce(&mut Fixture) -> Vec<Row>) -> Option<String> {
 fn a_board_that_is_not_down_is_not_forgotten() {
     assert_eq!(refusal(|_| vec![]), None);
     let reply_code = refusal(|bench| {
-        bench.around.members.set_standing(&bench.one, Liveness::Up, at(0));
+        bench.test_board.members.set_standing(&bench.one, Liveness::Up, at(0));
         vec![]
     });
     assert_eq!(reply_code.as_deref(), Some("not-down"));
@@ -39,7 +39,7 @@ fn a_board_is_forgotten_only_if_its_rows_can_let_it_go() {
     assert_eq!(refusal(|it| vec![row("kv", it.one, Some(it.two))]), needed);
     assert_eq!(refusal(|it| vec![Row { lost: true, ..row("kv", it.two, Some(it.one)) }]), needed);
     let both_are_down = refusal(|it| {
-        it.around.members.set_standing(&it.two, Liveness::Down, at(0));
+        it.test_board.members.set_standing(&it.two, Liveness::Down, at(0));
         vec![row("kv", it.two, Some(it.one))]
     });
     assert_eq!(both_are_down, needed);
@@ -54,8 +54,8 @@ fn a_board_is_forgotten_only_if_its_rows_can_let_it_go() {
 fn only_old_boards_that_are_up_must_be_updated_first() {
     let with_old = |number, standing| {
         refusal(|bench| {
-            let old = bench.around.member(number, |config| config.board.wire = (1, 3));
-            bench.around.members.set_standing(&old, standing, at(0));
+            let old = bench.test_board.member(number, |config| config.board.wire = (1, 3));
+            bench.test_board.members.set_standing(&old, standing, at(0));
             vec![]
         })
     };
