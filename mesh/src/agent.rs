@@ -212,8 +212,7 @@ impl Node {
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
         let node = head.node()?;
         let recorder = recorder(&settings, &head)?;
-        let (listen_hosts, published) =
-            (publish::hosts_of(&settings.listen), publish::Faults::default());
+        let (ips, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
         let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
@@ -230,7 +229,7 @@ impl Node {
         let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
         let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
         let tunnels = planner.tunnels.clone();
-        let publisher = publish::start(listen_hosts, places, published.clone(), tunnels.clone());
+        let publisher = publish::start(ips, places, published.clone(), tunnels.clone());
         let ((remote, calls), is_gateway) = (mpsc::channel(REQUESTS_MAX), services.is_gateway());
         let client = Client {
             services: services.handle(),

@@ -231,7 +231,7 @@ impl World {
             self.queue_order(
                 service.at,
                 &service.name,
-                operator::SimEvent::Run,
+                operator::OrderKind::Run,
                 service.board,
                 None,
             );

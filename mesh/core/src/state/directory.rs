@@ -5,7 +5,7 @@
 //!
 //! A table is trusted if the voters that this board knows have signed it (rule `signed-tables`, in
 //! [`voters`](super::voters)). Otherwise the board asks for a *proof*: the signed changes that lead to the new voters.
-//! Only the active of a row is trusted about where its service can be reached (rule `active-put_report-where`).
+//! Only the active of a row is trusted about where its service can be reached (rule `active-says-where`).
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -88,7 +88,7 @@ impl Fixture {
             "name = 'kv'\nstate = 'state'\nport = [{ name = 'http' }]\nplace.labels.is = 'target'";
         fs::write(&file, format!("{command}\n{rest}")).unwrap();
         until("the service runs", || {
-            target.probe(&["run", file.to_str().unwrap()]).code == Some(0)
+            target.try_json(&["run", file.to_str().unwrap()]).code == Some(0)
         });
         let (tcp, quic) = (address(target, "/tcp/"), address(target, "/quic"));
         Self { ticket: Ticket::parse(&target.ticket()).unwrap(), tcp, quic, boards }
