@@ -124,7 +124,7 @@ fn an_idle_board_sleeps_without_an_alert_and_a_service_that_needs_it_wakes_it() 
     let why = pi.text(&["why", "pi-3"]).prose();
     assert!(why.contains("it does not sleep now: it runs web"), "{why}");
     assert!(pi.ps().as_array().unwrap().iter().any(|it| it["active"] == "pi-3"));
-    // The sleep took more than 10 s. A shorter stall comes from the load of this computer.
+    // The sleep took more than 8 s. A shorter stall comes from the load of this computer.
     let events = boards[3].events();
     for rest in events.split("stalled for ").skip(1) {
         let ms: u64 = rest.split(' ').next().unwrap().parse().unwrap();
