@@ -25,6 +25,8 @@ struct Shared {
     committed: AtomicU64,
     /// The newest value of any service.
     value: AtomicU64,
+    /// The value with which the newest run began.
+    start_value: AtomicU64,
     /// How many services run now.
     running: AtomicU64,
     /// The most services that ran at once.
@@ -103,6 +105,7 @@ impl Hosted for Counter {
             let now = shared.running.fetch_add(1, Ordering::SeqCst) + 1;
             shared.max_running.fetch_max(now, Ordering::SeqCst);
             let _runs = RunGuard(shared.clone());
+            shared.start_value.store(self.value.load(Ordering::SeqCst), Ordering::SeqCst);
             assert!(!ctx.lease().left.is_zero());
             loop {
                 tokio::select! {
@@ -354,6 +357,7 @@ async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_bac
     until("it serves", async || !ports(&meshes[0]).await.is_empty()).await;
     assert_eq!(ports(&meshes[0]).await, ["http"]);
     until_committed_above(&shared, before).await;
+    assert!(shared.start_value.load(Ordering::SeqCst) >= before, "it kept its state");
 }
 
 /// A service that publishes the name of its board. The name and the topic cannot come from the replicated state.
