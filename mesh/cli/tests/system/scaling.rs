@@ -66,11 +66,10 @@ above = 99
 below = 98
 shrink_after = "1s"
 retire = ["python3", "-c", """
-import itertools, os, socket, time
+import itertools, os, socket, sys, time
 assert os.environ["HEDGEROW_SHARDS"] == "1"
 for moved, key in enumerate(os.listdir("state")):
-    while not os.path.exists("GATES/begin" if moved < 4 else "GATES/finish"):
-        time.sleep(0.1)
+    while not os.path.exists(sys.argv[1 if moved < 4 else 2]): time.sleep(0.1)
     for board in itertools.cycle([31, 32, 33]):
         time.sleep(0.3)
         try:
@@ -78,7 +77,7 @@ for moved, key in enumerate(os.listdir("state")):
                 other.send(key.encode())
                 if other.recv(1): break
         except OSError: pass
-"""]
+""", "GATES/begin", "GATES/finish"]
 "#;
 
 const STORE: &str = r#"
