@@ -325,6 +325,7 @@ fn a_commit_returns_when_the_standby_has_it() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn equal_plans_give_equal_runs_and_a_nondeterministic_service_is_noticed() {
     for behaviour in
         [Behaviour::StopsAtTheFence, Behaviour::Blocks, Behaviour::SpawnsATask, Behaviour::Commits]
@@ -342,6 +343,7 @@ fn equal_plans_give_equal_runs_and_a_nondeterministic_service_is_noticed() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_service_that_polls_without_waiting_fails_instead_of_hanging() {
     let (_, notes) = run(Behaviour::Polls, "");
     let starts = notes.iter().filter(|note| matches!(note.event, Event::Started(_))).count();

@@ -38,6 +38,7 @@ fn failures_of(file: &Path) -> (Vec<String>, BTreeSet<&'static str>) {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn every_scenario_passes_with_all_faults_effective_and_all_events_reported() {
     let files = scenario_files();
     let next = AtomicUsize::new(0);

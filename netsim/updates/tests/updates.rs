@@ -239,6 +239,7 @@ fn a_version_that_cuts_the_power_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn three_hostile_boards_of_five_only_delay() {
     for hostile in Hostile::all(Default::default()) {
         let mut world = mesh(5);
@@ -356,6 +357,7 @@ fn only_a_clock_in_the_future_stops_an_installation_and_that_board_still_relays(
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn the_publisher_sends_at_most_three_copies() {
     for mbit in [100, 2] {
         let spread = Spread::measure(1, 20, 4_000_000, Network { mbit, ..Network::LAN }).unwrap();

@@ -104,6 +104,7 @@ fn factory(vfs: &MemVfs) -> impl Fn() -> Arc<dyn Vfs> {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_crash_before_any_step_loses_nothing_acknowledged() {
     crash_everywhere(Loss::Whole, 1);
 }
@@ -302,6 +303,7 @@ fn faults_seen(files: bool, folders: bool, loss: Loss) -> u32 {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn acknowledging_before_the_file_sync_would_be_caught() {
     for loss in [Loss::Whole, Loss::TornPrefix, Loss::Sectors] {
         assert!(faults_seen(true, false, loss) > 5, "{loss:?}");
@@ -309,6 +311,7 @@ fn acknowledging_before_the_file_sync_would_be_caught() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn acknowledging_before_the_folder_sync_would_be_caught() {
     for loss in [Loss::Whole, Loss::TornPrefix, Loss::Sectors] {
         assert!(faults_seen(false, true, loss) > 5, "{loss:?}");

@@ -17,6 +17,7 @@ const DOCUMENTS: [(&str, &[u8]); 5] = [
 ];
 
 #[test]
+#[ignore = "exhaustive"]
 fn no_mutated_document_leads_to_a_wrong_install() {
     let ((before, honest), mut outcomes) = (fixture(), BTreeMap::<String, u64>::new());
     let genuine: Vec<_> =

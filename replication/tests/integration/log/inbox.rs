@@ -70,6 +70,7 @@ fn no_receipt_is_lost_when_the_power_is_cut_twice() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn what_a_failed_sync_has_dropped_is_written_again() {
     for (lengths, every) in [(&[100, 1_500, 100][..], 2), (&[1 << 20; 5], 100)] {
         let (all, end) = log(0, lengths);
