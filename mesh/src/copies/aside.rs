@@ -25,7 +25,7 @@ use hedgerow_sys::clock::unix_now;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use super::folder::Mark;
+use super::folder::EpochMarker;
 use crate::board::home::{SERVICES, SET_ASIDE};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
@@ -366,7 +366,7 @@ fn touches_state(home: &Path, path: &Path) -> bool {
     let names = Folder::open(&services).and_then(|all| all.list());
     names.into_iter().flatten().flatten().any(|name| {
         let service = services.join(name);
-        let Ok(Some(mark)) = Mark::read(&service) else { return false };
+        let Ok(Some(mark)) = EpochMarker::read(&service) else { return false };
         let state = real(&service.join(mark.state));
         state.starts_with(&path)
             || path.strip_prefix(&state).is_ok_and(|below| !below.starts_with(LOST_AND_FOUND))

@@ -33,7 +33,7 @@ use hedgerow_shim::wire::{Refusal, Reply};
 
 use self::priority::PriorityGuard;
 use super::emptied::StateSize;
-use super::folder::{FolderError, Mark, in_use, links};
+use super::folder::{EpochMarker, FolderError, in_use, links};
 use super::snapshots::{NoSnapshot, is_in_snapshot_folder};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use crate::hosted::Fault;
@@ -266,8 +266,8 @@ fn by_reading(
 }
 
 /// The mark of the state folder, if the service runs in that folder under `epoch`.
-fn mark_of(service: &Path, epoch: Epoch) -> Result<Mark, CaptureFailure> {
-    match Mark::read(service)? {
+fn mark_of(service: &Path, epoch: Epoch) -> Result<EpochMarker, CaptureFailure> {
+    match EpochMarker::read(service)? {
         // The folder may be older than the committed writes. The next start prepares it again.
         Some(mark) if mark.epoch == epoch && mark.lost_power() => Err(CaptureFailure::LostPower),
         Some(mark) if mark.epoch == epoch => Ok(mark),

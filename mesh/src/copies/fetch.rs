@@ -32,7 +32,9 @@ use super::messages::{
     VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
-use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, named};
+use super::store_worker::{
+    Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, to_checkpoint_id,
+};
 
 /// Streams to one peer. The peer accepts no more.
 const STREAMS_MAX: usize = 2;
@@ -219,7 +221,7 @@ impl Fetcher {
 fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StoreWorkerError> {
     let without = worker.without_ancestor;
     let states = worker.store()?.states(STATES);
-    let states = states.iter().map(|s| HeldState { id: named(s.ckpt), hash: s.hash.0 });
+    let states = states.iter().map(|s| HeldState { id: to_checkpoint_id(s.ckpt), hash: s.hash.0 });
     Ok(if without { Vec::new() } else { states.collect() })
 }
 
@@ -270,7 +272,7 @@ async fn store_state(
         let ckpt = finished?.ckpt();
         worker.without_ancestor = false;
         let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
-        worker.check_for_loss(named(ckpt), StateSize::of(&manifest));
+        worker.check_for_loss(to_checkpoint_id(ckpt), StateSize::of(&manifest));
         Ok(state_bytes(&manifest))
     });
     stored.await?

@@ -1,10 +1,10 @@
-//! The state folder of a service, and the marker file ("mark") beside it that names its epoch.
+//! The state folder of a service, and the marker file beside it that names its epoch.
 //!
-//! The mark is written when the folder is ready, and before the service runs. If the mark names an epoch, the
+//! The marker is written when the folder is ready, and before the service runs. If the marker names an epoch, the
 //! content of the folder belongs to that epoch, even if this board crashed right after. If it does not, the
 //! folder is a leftover, and is prepared again from the store. So the next start repairs a crash at any step.
 //!
-//! The mark also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
+//! The marker also names the boot. A service that commits (rule `commit-on-standby`) need not sync its files.
 //! After a power cut, its folder may be older than the acknowledged writes. Then the newest state in the store is used.
 //!
 //! The folder may be a link to another disk, or a mount point. Its content stays there, and the service does not
@@ -39,12 +39,12 @@ use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
-/// The mark's name in the service's folder.
+/// The marker's name in the service's folder.
 const MARK: &str = ".hedgerow-epoch";
 
-/// The content of a mark.
+/// The content of a marker.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Mark {
+pub(crate) struct EpochMarker {
     /// The epoch under which the state folder was prepared.
     pub(crate) epoch: Epoch,
     /// The state folder, relative to the service's folder.
@@ -56,7 +56,7 @@ pub(crate) struct Mark {
 /// The result of preparing a state folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Begun {
-    /// The folder and its mark are ready and durable.
+    /// The folder and its marker are ready and durable.
     Ready,
     /// The folder should have been there, and is not.
     Lost,
@@ -121,7 +121,7 @@ pub(crate) fn begin(
     begin: Begin,
 ) -> Result<Begun, FolderError> {
     let link = service.join(state);
-    let mark = Mark::read(service)?;
+    let mark = EpochMarker::read(service)?;
     let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
     if let Some(why) = make_reachable(worker, service, state, begin, begun.is_some())? {
         return Ok(Begun::Missing(why));
@@ -155,7 +155,7 @@ pub(crate) fn begin(
     worker.set_superseded_aside(epoch)?;
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
-    let lost_power = begun.is_some_and(Mark::lost_power);
+    let lost_power = begun.is_some_and(EpochMarker::lost_power);
     match (begin, begun.is_some(), found.device.is_some()) {
         (Begin::GoOn { after_power_cut: Some(id) } | Begin::From(id), true, _) if lost_power => {
             put_in_place(worker, id, &link, folder)?;
@@ -199,7 +199,7 @@ pub(crate) fn begin(
 /// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.
 pub(crate) fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
     let service = worker.service.clone();
-    let mark = Mark::read(&service).ok().flatten();
+    let mark = EpochMarker::read(&service).ok().flatten();
     if let Some(mark) = mark.filter(|mark| mark.epoch == epoch && mark.lost_power()) {
         // The capture reports a missing folder.
         let _ = begin(worker, &service, &mark.state, epoch, Begin::GoOn { after_power_cut: None });
@@ -209,7 +209,7 @@ pub(crate) fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
 /// Marks a folder that is ready for `epoch`.
 fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderError> {
     StateFolder::find(service, state)?.keep()?;
-    Mark { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
+    EpochMarker { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
     Ok(Begun::Ready)
 }
 
@@ -239,7 +239,7 @@ fn make_reachable(
 
 /// The state folder that `mark` names, if it is still the one in which the service runs. Its disk may have been
 /// pulled out, or the program may have made the folder again. The path has no links.
-pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError> {
+pub(crate) fn in_use(service: &Path, mark: &EpochMarker) -> Result<PathBuf, FolderError> {
     let mut found = StateFolder::find(service, &mark.state)?;
     if let FolderMatch::Missing(why) | FolderMatch::New(why) = found.identify() {
         return Err(FolderError::Missing(why));
@@ -252,7 +252,7 @@ pub(crate) fn in_use(service: &Path, mark: &Mark) -> Result<PathBuf, FolderError
 }
 
 /// Whether the folder in which the service ran has no files. It fails if that folder is missing.
-pub(crate) fn is_empty_in_use(service: &Path, mark: &Mark) -> Result<bool, FolderError> {
+pub(crate) fn is_empty_in_use(service: &Path, mark: &EpochMarker) -> Result<bool, FolderError> {
     let found = StateFolder::find(service, &mark.state)?;
     match found.identify() {
         FolderMatch::Same if found.device.is_some() => Ok(is_empty(found.path())),
@@ -388,13 +388,13 @@ fn boot() -> String {
     clock::boot_id().unwrap_or_default()
 }
 
-impl Mark {
+impl EpochMarker {
     /// Whether the board lost power since the folder was last prepared.
     pub(crate) fn lost_power(&self) -> bool {
         self.boot != boot()
     }
 
-    /// Reads the mark in a service's folder. An invalid mark counts as none.
+    /// Reads the marker in a service's folder. An invalid mark counts as none.
     pub(crate) fn read(service: &Path) -> Result<Option<Self>, FolderError> {
         let path = service.join(MARK);
         let bytes = match notes::read(service, MARK) {
@@ -403,7 +403,7 @@ impl Mark {
             Err(source) => return Err(FolderError::Io { path, source }),
         };
         let text = std::str::from_utf8(&bytes).ok();
-        // The service can write the mark, so the path is validated.
+        // The service can write the marker, so the path is validated.
         let is_inside =
             |state: &&str| state.split('/').all(|part| !matches!(part, "" | "." | ".."));
         let mark = text.and_then(|text| {

@@ -9,7 +9,7 @@ use hedgerow_replication::manifest::{Entry, Kind, Manifest};
 use hedgerow_replication::path::RelPath;
 use hedgerow_replication::store::StoreError;
 
-use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, ckpt, named};
+use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
 
 /// Keeps a state in its store until it is dropped.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl PinnedState {
         &self,
         read: impl FnOnce(&dyn ChunkSource) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreWorkerError> {
-        let id = named(self.manifest.ckpt);
+        let id = to_checkpoint_id(self.manifest.ckpt);
         self.queue.run(move |worker| worker.read(id, |store| read(&store.chunks(STATES)))).await?
     }
 }

@@ -39,7 +39,7 @@ use hedgerow_sys::beneath::{Folder, Status};
 use self::resizer::Resizer;
 pub(crate) use self::worker::is_own_folder;
 pub(super) use self::worker::{SnapshotJob, UntilStopped, is_large};
-use super::folder::{Mark, forget_disk};
+use super::folder::{EpochMarker, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;
 
@@ -305,7 +305,7 @@ pub(crate) fn describe(service: &Path) -> Option<String> {
     if super::folder::links::is_served(service) {
         return Some("this board logs each write to its state".to_owned());
     }
-    let link = Mark::read(service).ok().flatten().map(|mark| service.join(mark.state));
+    let link = EpochMarker::read(service).ok().flatten().map(|mark| service.join(mark.state));
     if link.as_deref().is_some_and(is_own_link) {
         return Some("this board holds its state as snapshots".to_owned());
     }

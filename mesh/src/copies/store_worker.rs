@@ -340,7 +340,7 @@ impl StoreWorker {
 
     /// The complete states, oldest first.
     pub(super) fn stored_states(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
-        Ok(self.store()?.states(STATES).iter().map(|state| named(state.ckpt)).collect())
+        Ok(self.store()?.states(STATES).iter().map(|state| to_checkpoint_id(state.ckpt)).collect())
     }
 
     /// The version that a hosted service has given its newest state here. None if there is none, or it cannot be read.
@@ -440,7 +440,7 @@ impl StoreWorker {
         self.previous = None;
         let was_there = self.stored_states()?.contains(&id);
         let lost: Vec<CheckpointId> =
-            self.store()?.condemn(STATES, ckpt(id))?.into_iter().map(named).collect();
+            self.store()?.condemn(STATES, ckpt(id))?.into_iter().map(to_checkpoint_id).collect();
         if lost.is_empty() {
             return Ok(());
         }
@@ -533,7 +533,7 @@ pub(crate) fn ckpt(id: CheckpointId) -> CkptId {
 }
 
 /// Converts the store's id of a state to the node's id.
-pub(crate) fn named(ckpt: CkptId) -> CheckpointId {
+pub(crate) fn to_checkpoint_id(ckpt: CkptId) -> CheckpointId {
     CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
 }
 

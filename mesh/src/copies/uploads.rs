@@ -20,7 +20,9 @@ use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
 use hedgerow_sys::files::sync_folder;
 
 use super::pinned::Pin;
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, named};
+use super::store_worker::{
+    STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
+};
 
 /// The folder in the data folder. Its name hides it from services.
 const FOLDER: &str = ".hedgerow-uploads";
@@ -105,7 +107,7 @@ impl Uploads {
         state: &SealedManifest,
         in_use: Option<CheckpointId>,
     ) -> Result<NewUpload, UploadError> {
-        let id = named(state.ckpt);
+        let id = to_checkpoint_id(state.ckpt);
         check_name(state, id)?;
         let earlier = self.list().into_iter().filter(|it| it.instance == instance);
         earlier.filter(|it| Some(it.id) != in_use).for_each(|it| self.remove(&it));
@@ -200,7 +202,7 @@ impl StoreWorker {
         chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
     ) -> Result<Pin, UploadError> {
         put(self.store()?, state, chunks)?;
-        Ok(self.pins.add(named(state.ckpt)))
+        Ok(self.pins.add(to_checkpoint_id(state.ckpt)))
     }
 }
 
@@ -242,7 +244,7 @@ mod tests {
 
         let chunks = [(ChunkId::of(b"text"), b"text".to_vec())].into_iter();
         uploads.begin("web", &state, None).unwrap().store(&state, chunks).unwrap();
-        let opened = uploads.open("web", named(state.ckpt)).unwrap().unwrap();
+        let opened = uploads.open("web", to_checkpoint_id(state.ckpt)).unwrap().unwrap();
         assert_eq!(opened.manifest.hash(), state.hash());
     }
 }

@@ -59,7 +59,7 @@ pub struct Preview {
     pub ports: Vec<PreviewPort>,
     /// Its networks, each with its members of this service.
     pub networks: BTreeMap<String, Vec<String>>,
-    /// The data that would be set aside, one sentence each.
+    /// The data that the service would no longer see, but that stays on its board until `prune`. One sentence each.
     pub set_aside: Vec<String>,
     /// The warnings that `run` would give.
     pub warnings: Vec<String>,

@@ -63,7 +63,7 @@ pub struct Revision {
     pub digest: Digest16,
     /// Whether the service runs on every board that fits.
     pub is_everywhere: bool,
-    /// Whether only `pull` has set `update = "move"` in the specification.
+    /// Whether `pull`, not the file, has set `update = "move"`: a trial run of the new version on the standby.
     #[serde(default)]
     pub(super) adds_trial: bool,
     /// The files and options.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::board::home::{Home, SERVICES};
 use crate::copies::aside::{self, Aside, Entry};
-use crate::copies::folder::{self, Mark};
+use crate::copies::folder::{self, EpochMarker};
 
 /// Something on a board that no service needs, and that only an operator removes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -149,7 +149,7 @@ impl ServiceData {
         let entries = Aside::of(service).entries();
         let set_aside = entries.iter().map(|entry| Leftover::of(entry, 0)).collect();
         let Some((spec, epoch)) = known else { return Self { set_aside, ..Self::default() } };
-        let mark = Mark::read(service).ok().flatten().filter(|mark| mark.epoch == epoch);
+        let mark = EpochMarker::read(service).ok().flatten().filter(|mark| mark.epoch == epoch);
         let files = mark.and_then(|mark| Files::inspect(service, &mark, paths).ok());
         Self { order: Some(Ordered::of(&spec)), files, set_aside }
     }
@@ -160,7 +160,7 @@ impl Files {
         not(feature = "containers"),
         expect(unused, reason = "only containers have volumes")
     )]
-    fn inspect(service: &Path, mark: &Mark, paths: &[String]) -> io::Result<Self> {
+    fn inspect(service: &Path, mark: &EpochMarker, paths: &[String]) -> io::Result<Self> {
         let is_empty = folder::is_empty_in_use(service, mark).map_err(io::Error::other)?;
         let mut files = Self { is_empty, ..Self::default() };
         #[cfg(feature = "containers")]

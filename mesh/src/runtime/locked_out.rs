@@ -12,7 +12,7 @@ use hedgerow_shim::{owner, tree};
 use rustix::fs::lgetxattr;
 use rustix::process::{Pid, geteuid};
 
-use crate::copies::folder::{Mark, links};
+use crate::copies::folder::{EpochMarker, links};
 
 const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
@@ -35,7 +35,7 @@ pub(super) fn find(shim: Pid, service: &Path, hidden: Option<&Path>) -> Option<S
     if !geteuid().is_root() {
         return None;
     }
-    let state = Mark::read(service).ok()??.state;
+    let state = EpochMarker::read(service).ok()??.state;
     links::resolve(service, &state).ok()?;
     let state = service.join(state);
     // The first process is the init, which is not part of the service.

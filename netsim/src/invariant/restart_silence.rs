@@ -19,7 +19,7 @@ use crate::time::{MILLI, Nanos, Seconds};
 struct Voter {
     node: Option<NodeId>,
     /// The board must not vote or confirm a lease until this true time.
-    silent_until: Nanos,
+    restart_wait_until: Nanos,
     /// The longest lease that each master asked the current process for, ms.
     asked: BTreeMap<NodeId, u32>,
 }
@@ -91,7 +91,7 @@ impl Invariant for RestartSilence {
                 let silence = u64::from(lease) * MILLI * 100 / 99;
                 *voter = Voter {
                     node: Some(boot.node),
-                    silent_until: if lease == 0 { 0 } else { seen.at + silence },
+                    restart_wait_until: if lease == 0 { 0 } else { seen.at + silence },
                     asked: BTreeMap::new(),
                 };
             }
@@ -100,7 +100,7 @@ impl Invariant for RestartSilence {
                 *asked = (*asked).max(app.lease_ms);
             }
             SimEvent::Sent(Effect::Send { to, message }, _) => {
-                let until = voter.silent_until;
+                let until = voter.restart_wait_until;
                 let promise = self.sent(seen, to, message);
                 if let Some(promise) = promise.filter(|_| seen.at < until) {
                     let text = format!(

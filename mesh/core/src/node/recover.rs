@@ -130,14 +130,14 @@ impl Node {
             stalls: Default::default(),
             rng: ChaCha8Rng::from_seed(seed),
         };
-        node.recall(durable.members.into_values(), durable.forgotten.into_values(), now);
-        node.failover.recall_recoveries(durable.recoveries);
-        node.recall_assignments(durable.assigned.into_values(), now);
+        node.reload(durable.members.into_values(), durable.forgotten.into_values(), now);
+        node.failover.reload_recoveries(durable.recoveries);
+        node.reload_assignments(durable.assigned.into_values(), now);
         Ok(node)
     }
 
     /// Restores the assignments of the last process. Their services may still run under their shims.
-    fn recall_assignments(
+    fn reload_assignments(
         &mut self,
         assignments: impl Iterator<Item = KnownAssignment>,
         now: Time,
@@ -145,7 +145,7 @@ impl Node {
         let mut out = Effects::default();
         let (Parts { failover, .. }, mut ctx) = self.ctx(now, &mut out);
         for known in assignments {
-            failover.recall(&mut ctx, known);
+            failover.reload(&mut ctx, known);
         }
     }
 
@@ -154,7 +154,7 @@ impl Node {
         is_founders(&self.me.belonging)
     }
 
-    fn recall(
+    fn reload(
         &mut self,
         members: impl Iterator<Item = Joined>,
         forgotten: impl Iterator<Item = SignedOrder>,
@@ -163,7 +163,7 @@ impl Node {
         let mut out = Effects::default();
         let (Parts { membership, .. }, mut ctx) = self.ctx(now, &mut out);
         for joined in members {
-            membership.recall(&mut ctx, joined);
+            membership.reload(&mut ctx, joined);
         }
         for order in forgotten {
             membership.forget(&mut ctx, &order);

@@ -100,7 +100,7 @@ pub struct Authority {
     supported: support::Supported,
     holders: support::Holders,
     /// After a restart: the end of the longest promise that this node may have forgotten.
-    silent_until: Time,
+    restart_wait_until: Time,
     /// True after a forced recovery, until something is decided: a newer table of the old generation still
     /// counts.
     gathers_tables: bool,
@@ -168,7 +168,7 @@ impl Authority {
             master: None,
             master_due: now,
             supported: BTreeMap::new(),
-            silent_until: promise.until(),
+            restart_wait_until: promise.until(),
             gathers_tables: false,
             continues_from: Version::default(),
             pending_ack: None,

@@ -94,7 +94,7 @@ pub struct Failover {
     /// When this process began.
     started_at: Time,
     /// After a restart: until when forgotten promises of the earlier process may bind this board.
-    silent_until: Time,
+    restart_wait_until: Time,
     /// As master: when to scan for rows without a standby.
     appoint_at: Time,
     neighbours: neighbours::Search,
@@ -248,7 +248,7 @@ impl Failover {
             abilities: BTreeMap::new(),
             granted: BTreeMap::new(),
             started_at: now,
-            silent_until: if grants_ms > 0 { now + forgotten } else { now },
+            restart_wait_until: if grants_ms > 0 { now + forgotten } else { now },
             appoint_at: now,
             neighbours: neighbours::Search::default(),
             skipped_boards: BTreeMap::new(),

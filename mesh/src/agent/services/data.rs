@@ -22,7 +22,7 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::board::home::{IMAGES, SERVICES};
 use crate::copies::aside::{self, Entry};
-use crate::copies::folder::Mark;
+use crate::copies::folder::EpochMarker;
 use crate::copies::snapshots;
 use crate::copies::store_worker::StoreWorker;
 use crate::runtime::data::{Leftover, NotPruned, ServiceData};
@@ -187,7 +187,7 @@ fn image_has_data(entries: &[Entry], service: &str) -> bool {
 /// The removed services whose folders have no state.
 fn removed(sweep: &Sweep) -> impl Iterator<Item = Instance> {
     let gone = sweep.folders().into_iter().filter(|it| !sweep.epochs.contains_key(it));
-    gone.filter(|it| Mark::read(&sweep.folder(it)).is_ok_and(|mark| mark.is_none()))
+    gone.filter(|it| EpochMarker::read(&sweep.folder(it)).is_ok_and(|mark| mark.is_none()))
 }
 
 /// Removes the data and the mounts with these ids. An id that names nothing counts as removed. Blocks.

@@ -20,7 +20,7 @@ use hedgerow_sys::beneath::Folder;
 use crate::board::home::{COPIES, SERVICES, further_instance};
 use crate::copies::aside::Aside;
 use crate::copies::folder::preserve::{Superseded, adopt_earlier};
-use crate::copies::folder::{FolderError, Mark};
+use crate::copies::folder::{EpochMarker, FolderError};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 use crate::runtime::Workers;
 
@@ -149,7 +149,9 @@ impl Sweep {
             let (epoch, last) = (self.epochs.get(&instance).copied(), self.last);
             let is_due = match epoch {
                 Some(epoch) => Superseded::is_due(&folder, epoch),
-                None => Mark::read(&folder).is_ok_and(|it| it.is_some_and(|it| it.epoch <= last)),
+                None => {
+                    EpochMarker::read(&folder).is_ok_and(|it| it.is_some_and(|it| it.epoch <= last))
+                }
             };
             adopt_earlier(&folder);
             if let Ok(stores) = &stores {

@@ -4,7 +4,7 @@ use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
 
 use super::super::messages::{Request, Response, SILENCE_TIMEOUT, WireError};
-use super::super::store_worker::{Queue, STATES, StoreWorker, named};
+use super::super::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
 use super::{Channel, FetchError, Job, store_state};
 
 pub(super) async fn receive(
@@ -15,8 +15,8 @@ pub(super) async fn receive(
     all: bool,
 ) -> Result<Transferred, FetchError> {
     let head = Head::open(head)?;
-    if named(head.ckpt) != job.id {
-        return Err(FetchError::OtherState(named(head.ckpt)));
+    if to_checkpoint_id(head.ckpt) != job.id {
+        return Err(FetchError::OtherState(to_checkpoint_id(head.ckpt)));
     }
     // The sender measures the link by this frame, so it is read before anything waits for the disk.
     let only = if all { Some(next_frame(channel).await?) } else { None };

@@ -6,7 +6,7 @@ use hedgerow_replication::transfer::{HEADER_BYTES_MAX, TransferError};
 use hedgerow_replication::{Durable, Receiver};
 
 use super::super::messages::{Request, WireError};
-use super::super::store_worker::{Queue, STATES, StoreWorker, named};
+use super::super::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
 use super::{Channel, FetchError, Job, store_state};
 
 pub(super) async fn receive(
@@ -22,7 +22,7 @@ pub(super) async fn receive(
     let header = channel.take(header_bytes).await?;
     let opened = queue.run(move |worker| open(worker, header)).await?;
     let mut receiver = opened?;
-    let id = named(receiver.header().ckpt);
+    let id = to_checkpoint_id(receiver.header().ckpt);
     if id != job.id {
         return Err(FetchError::OtherState(id));
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use hedgerow_sys::beneath::Folder;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
-use super::{FolderError, MARK, Mark, links};
+use super::{EpochMarker, FolderError, MARK, links};
 use crate::copies::snapshots::is_in_snapshot_folder;
 
 /// How many files are named in a message.
@@ -36,7 +36,7 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
 /// What is wrong with the state folder of the service in the folder `service`. None if all seems well, or if the
 /// service never ran here or has a file server.
 pub(crate) fn fault(service: &Path) -> Option<String> {
-    let mark = Mark::read(service).ok()?.filter(|_| !links::is_served(service))?;
+    let mark = EpochMarker::read(service).ok()?.filter(|_| !links::is_served(service))?;
     let found = match StateFolder::find(service, &mark.state) {
         Err(FolderError::Link(why)) => return Some(format!("on this board, {why}")),
         found => found.ok()?,

@@ -4,7 +4,7 @@
 //! never replace the state. So the folder has an id (its "mark"), and a metadata file beside the folder (the "note")
 //! records that id.
 //!
-//! The mark is an extended attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have
+//! The marker is an extended attribute of the folder itself ([`MARK`]). A missing, another or an empty disk does not have
 //! it. The attribute stays when a program replaces all files, and `mv` and `cp -a` copy it to another disk. A file in
 //! the folder would do neither, and would break programs that require an empty folder. The UUID of a file system is not
 //! a replacement: a user may not be able to read it, and it changes when data moves to a new disk.
@@ -34,7 +34,7 @@ const NOTE: &str = ".hedgerow-disk";
 struct Note {
     /// The first word of the folder's mark.
     id: String,
-    /// The second word of the mark. It grows when the folder has moved to another disk. So a copy that was left behind
+    /// The second word of the marker. It grows when the folder has moved to another disk. So a copy that was left behind
     /// at the mount point has an outdated mark.
     number: u64,
     /// Whether the file system has accepted the extended attribute.
@@ -63,7 +63,7 @@ pub(crate) struct StateFolder {
 pub(crate) enum FolderMatch {
     /// No difference was found.
     Same,
-    /// It is empty, on the right disk, and has no mark. That is wrong if it had files. The reason is for users.
+    /// It is empty, on the right disk, and has no marker. That is wrong if it had files. The reason is for users.
     Empty(String),
     /// It is an empty folder on another disk, perhaps a new one. A state can be put there. The reason is for users.
     New(String),
@@ -153,7 +153,7 @@ impl StateFolder {
         let mut note = Note { id, number, marked: true, elsewhere, device, boot: super::boot() };
         note.marked = set_mark(&opened, &note).is_ok();
         if note.marked {
-            // The mark is synced first: it may be newer than the note, but never older.
+            // The marker is synced first: it may be newer than the note, but never older.
             opened.sync().map_err(failed)?;
         }
         let path = self.service.join(NOTE);
@@ -164,7 +164,7 @@ impl StateFolder {
         Ok(())
     }
 
-    /// Whether the folder has the mark of this note, or a newer one.
+    /// Whether the folder has the marker of this note, or a newer one.
     fn has_mark(&self, note: &Note) -> bool {
         let mut mark = [0; 64];
         let Ok(folder) = Folder::open_real(&self.real).and_then(|it| it.open_itself()) else {

@@ -18,7 +18,7 @@ use hedgerow_sys::files::READ_ONLY;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
-use super::{FolderError, Mark, notes};
+use super::{EpochMarker, FolderError, notes};
 use crate::board::home::FOLDERS;
 use crate::copies::snapshots::live_in;
 
@@ -175,13 +175,13 @@ pub(crate) fn review(services: &Path, may_run: impl Fn(&str) -> bool) {
     }
 }
 
-/// Gives a mark to a service that an earlier release has started.
+/// Gives a marker to a service that an earlier release has started.
 fn adopt(service: &Path, runs: bool) -> Result<(), FolderError> {
     if Start::read(service)?.is_some() {
         return Ok(());
     }
-    let start = match Mark::read(service).ok().flatten() {
-        Some(Mark { state, .. }) => match resolve(service, &state) {
+    let start = match EpochMarker::read(service).ok().flatten() {
+        Some(EpochMarker { state, .. }) => match resolve(service, &state) {
             Ok(resolved) => Start::at(&state, &resolved),
             Err(FolderError::Link(_)) => Start { state, target: None },
             Err(error) => return Err(error),
@@ -267,7 +267,7 @@ impl LinkId {
     }
 }
 
-/// The folder and the name of a mark.
+/// The folder and the name of a marker.
 fn mark_path(service: &Path, kind: &str) -> (PathBuf, String) {
     let name = service.file_name().unwrap_or_default().to_string_lossy();
     (service.with_file_name(MARKS), format!("{name}.{kind}"))

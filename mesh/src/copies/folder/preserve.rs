@@ -6,7 +6,7 @@
 //! |---|---|
 //! | its service was removed | the table, see [`StoreWorker::retire`] |
 //! | an operator has chosen an older state, or it was written in isolation | a note beside the folder, see [`Superseded`] |
-//! | the service file names another folder, or no service has begun in it | the mark |
+//! | the service file names another folder, or no service has begun in it | the marker |
 //! | one of these happened while the board was off | the attribute [`SINCE`] of the state |
 
 #![warn(clippy::disallowed_methods)]
@@ -21,7 +21,7 @@ use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
-use super::{FolderError, MARK, Mark, forget_disk, restore_to};
+use super::{EpochMarker, FolderError, MARK, forget_disk, restore_to};
 use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::snapshots::{self, is_own_link};
@@ -115,7 +115,7 @@ impl StoreWorker {
         base: CheckpointId,
     ) -> Result<(), FolderError> {
         let service = self.service.clone();
-        let last_run = Mark::read(&service)?.map(|mark| mark.epoch);
+        let last_run = EpochMarker::read(&service)?.map(|mark| mark.epoch);
         if last_run >= Some(epoch) {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl StoreWorker {
             if kind.recorded_epoch(&service).is_none_or(|saved| saved >= epoch) {
                 continue;
             }
-            if let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch < epoch) {
+            if let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch < epoch) {
                 set_aside(self, &service, &mark.state, kind.why())?;
             }
             forget(&service, kind.file())?;
@@ -151,7 +151,7 @@ impl StoreWorker {
     /// belongs to a new service of that name. The service must not run.
     pub(crate) fn retire(&mut self, last: Epoch) -> Result<(), FolderError> {
         let service = self.service.clone();
-        let Some(mark) = Mark::read(&service)?.filter(|mark| mark.epoch <= last) else {
+        let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch <= last) else {
             return Ok(());
         };
         if self.snapshots().is_err() {
@@ -164,7 +164,7 @@ impl StoreWorker {
         if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
             self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
         }
-        // While the mark exists, a listing waits until the data has reached its final path.
+        // While the marker exists, a listing waits until the data has reached its final path.
         self.empty_image();
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain([MARK]) {
             forget(&service, file)?;
@@ -176,8 +176,9 @@ impl StoreWorker {
     /// The store of a removed service is about to be deleted. Keeps the states in it that no folder here has. They may be the
     /// only ones: a board that has just died still counts as up.
     pub(crate) fn retire_store(&mut self) -> Result<(), FolderError> {
-        let has_state = |mark: &Mark| has_files(&self.service.join(&mark.state)).unwrap_or(false);
-        let last_run = Mark::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
+        let has_state =
+            |mark: &EpochMarker| has_files(&self.service.join(&mark.state)).unwrap_or(false);
+        let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
         let (last_run, all) = (last_run.max(self.retired), self.stored_states()?);
         let newest = all.last().copied().filter(|id| Some(id.epoch) > last_run);
         let full = self.full_state().filter(|id| all.contains(id));
@@ -229,7 +230,7 @@ impl StoreWorker {
 pub(super) fn before_replacing(
     worker: &mut StoreWorker,
     (service, state): (&Path, &str),
-    (mark, epoch): (Option<&Mark>, Epoch),
+    (mark, epoch): (Option<&EpochMarker>, Epoch),
     id: CheckpointId,
 ) -> Result<(), FolderError> {
     // If the state cannot be read, the start fails and replaces nothing.
@@ -310,7 +311,7 @@ fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
     aside.take((&parent, Path::new(name)), || parent.try_clone(), why)
 }
 
-/// Sets a folder aside, and creates an empty one with the same disk mark. Without the mark, the disk would not be
+/// Sets a folder aside, and creates an empty one with the same disk mark. Without the marker, the disk would not be
 /// recognized.
 fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
     let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
@@ -330,7 +331,7 @@ fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
 /// Lists what earlier releases have set aside for the service in this folder.
 pub(crate) fn adopt_earlier(service: &Path) {
     let aside = Aside::of(service);
-    let state = Mark::read(service).ok().flatten();
+    let state = EpochMarker::read(service).ok().flatten();
     let found = state.and_then(|mark| StateFolder::find(service, &mark.state).ok());
     let beside = found.map(|found| {
         let name = found.path().file_name().unwrap_or_default();

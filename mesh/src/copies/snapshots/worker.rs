@@ -17,8 +17,8 @@ use hedgerow_sys::beneath::{Folder, Resolution};
 
 use super::super::aside::{Aside, Why};
 use super::super::capture::state_bytes;
-use super::super::folder::{Mark, forget_disk};
-use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, named};
+use super::super::folder::{EpochMarker, forget_disk};
+use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
 use super::{
     FOLDER, IMAGE, NoSnapshot, StateSnapshots, at, engine_of, failed, is_own_link, new_bytes,
     open_image, remove, unmount_service,
@@ -292,7 +292,7 @@ impl StoreWorker {
     /// Removes the snapshots, unless they hold the folder of a service, or one that was set aside.
     pub(in crate::copies) fn remove_snapshots(&mut self) -> Result<(), NoSnapshot> {
         self.end_snapshot_job(true);
-        let mark = Mark::read(&self.service).ok().flatten();
+        let mark = EpochMarker::read(&self.service).ok().flatten();
         let link = mark.map(|mark| self.service.join(mark.state));
         if let Some(snapshots) = self.snapshots()?
             && snapshots.remove(link.as_deref())?
@@ -333,6 +333,6 @@ impl StoreWorker {
     pub(in crate::copies) fn snapshot_state(&self) -> Option<CheckpointId> {
         let newest = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest.as_ref());
         let in_progress = self.snapshot_job.as_ref().map(|job| job.id);
-        newest.map(|state| named(state.ckpt)).or(in_progress)
+        newest.map(|state| to_checkpoint_id(state.ckpt)).or(in_progress)
     }
 }

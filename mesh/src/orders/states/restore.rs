@@ -23,7 +23,7 @@ use hedgerow_replication::{ChunkId, SealedManifest};
 use super::super::follow::{Goal, IMAGES_WAIT};
 use super::super::{Channel, Error, Orders, Progress, Result, Revision, Run, Started};
 use super::{Boards, Failures, Part, of_board, refused};
-use crate::copies::store_worker::named;
+use crate::copies::store_worker::to_checkpoint_id;
 use crate::copies::uploads::with_upload_id;
 use crate::remote::blobs;
 use crate::remote::pipe::{self, Pipe, failed};
@@ -177,7 +177,7 @@ impl Orders {
                 Err(error) => Err(error),
             };
             match sent {
-                Ok(()) => return Ok(named(manifest.ckpt)),
+                Ok(()) => return Ok(to_checkpoint_id(manifest.ckpt)),
                 Err(error) if error.code == UNREADABLE => return Err(Error::Refused(error)),
                 Err(error) => failures.add(board, error),
             }

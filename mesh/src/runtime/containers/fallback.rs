@@ -20,7 +20,7 @@ use hedgerow_sys::beneath::Folder;
 
 use super::super::state::State;
 use super::super::worker::Thread;
-use crate::copies::folder::{Mark, fallback};
+use crate::copies::folder::{EpochMarker, fallback};
 use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::{OciError, StartError};
@@ -49,7 +49,7 @@ impl<'a> Fallback<'a> {
             Begin::From(id) => Some((*id, state.queue(job)?)),
             Begin::GoOn { .. } | Begin::Empty { .. } => None,
         };
-        let mark = Mark::read(&job.folder).ok().flatten();
+        let mark = EpochMarker::read(&job.folder).ok().flatten();
         let lost_power = newest.is_none() && mark.is_some_and(|mark| mark.lost_power());
         // The previous state lacks the newest writes. Only a crash may lose writes, and only those without a commit.
         let may_lose = job.spec.replicate.commit != Commit::Standby;

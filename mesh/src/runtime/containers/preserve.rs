@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::images::seeds::{MARKERS, WRITABLE};
 use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::preserve::OpenState;
-use crate::copies::folder::{FolderError, Mark};
+use crate::copies::folder::{EpochMarker, FolderError};
 use crate::runtime::data::{Edited, VolumeData};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
@@ -126,7 +126,8 @@ impl Volumes {
         let mounted: BTreeSet<String> =
             plan.containers.iter().flat_map(|it| it.volumes()).collect();
         let (service, names) = (Folder::open(&self.service)?, self.names());
-        let epoch = Mark::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
+        let epoch =
+            EpochMarker::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
         let order = Edited::hash(&serde_json::to_vec(&(epoch, all.clone().outline(), &all.seeds))?);
         let last = service.read_to_string(LAST_ORDER, MARKER_BYTES_MAX).ok();
         let key = |order: &str, volume: &str| format!("{order} {volume}");

@@ -114,7 +114,7 @@ impl Authority {
         let follows = self.master == Some(from) && self.term.0.checked_add(1) == Some(vote.term.0);
         let is_current = self.durable == vote.last && self.table.version == vote.last;
         // A forgotten promise may be one to another master (rule `restart-silence`).
-        let is_eligible = self.may_be_master(ctx) && ctx.now >= self.silent_until;
+        let is_eligible = self.may_be_master(ctx) && ctx.now >= self.restart_wait_until;
         if !follows || !is_current || !is_eligible {
             return;
         }

@@ -84,7 +84,7 @@ impl Authority {
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
                 now < self.master_due
                     && self.committed.term == self.term
-                    && now >= self.silent_until
+                    && now >= self.restart_wait_until
             }
         }
     }
@@ -102,13 +102,13 @@ impl Authority {
             false => next.epoch > row.epoch && next.given_up_by() == Some(row.active),
         };
         let binds = || self.supported.get(&row.instance()).is_some_and(|it| it.binds(now));
-        !next.is_some_and(stays) && (now < self.silent_until || binds())
+        !next.is_some_and(stays) && (now < self.restart_wait_until || binds())
     }
 
     /// Whether a promise, remembered or forgotten, forbids writing this table now.
     pub(super) fn must_defer(&self, ctx: &CallContext<'_>, next: &Table) -> bool {
         let (table, now) = (&self.table, ctx.now);
-        let may_bind = now < self.silent_until || self.supports_any(now);
+        let may_bind = now < self.restart_wait_until || self.supports_any(now);
         // The next voters know nothing of the promises.
         let has_other_voters = (&next.voters, &next.incoming) != (&table.voters, &table.incoming);
         let must_keep_row = |row: &Row| self.must_keep(row, next.row(&row.instance()), now);

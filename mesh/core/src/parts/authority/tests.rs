@@ -245,7 +245,7 @@ fn a_board_without_a_vote_checks_only_now_and_then() {
 fn after_a_restart_a_voter_is_silent_for_its_longest_promise() {
     let bench = Fixture::remembering(1_500, Vec::new());
     let free = at(0) + promised(Duration::from_millis(1_500));
-    assert_eq!((bench.authority.silent_until, bench.authority.next_attempt), (free, free));
+    assert_eq!((bench.authority.restart_wait_until, bench.authority.next_attempt), (free, free));
     let bench = Fixture::remembering(0, Vec::new());
-    assert!(bench.authority.silent_until <= at(0) && bench.authority.next_attempt == at(0));
+    assert!(bench.authority.restart_wait_until <= at(0) && bench.authority.next_attempt == at(0));
 }

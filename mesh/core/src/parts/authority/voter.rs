@@ -121,7 +121,7 @@ impl Authority {
         }
         // After a restart this voter may have forgotten a promise to another master. Until that promise is
         // over, its answer must not count for a lease.
-        let sent = if ctx.now < self.silent_until { 0 } else { app.sent };
+        let sent = if ctx.now < self.restart_wait_until { 0 } else { app.sent };
         if self.stored.term < self.term || self.stored.lease_ms < app.lease_ms {
             // The first heartbeat of a term, or a longer lease than ever before. A restart must not forget
             // either, so the answer waits for the disk.

@@ -126,20 +126,21 @@ impl Failover {
     }
 
     /// Restores an assignment from the journal: the instance may still run under its shim.
-    pub(crate) fn recall(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
+    pub(crate) fn reload(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
         let instance = known.row.instance();
         let mut assignment = Assignment::new(known.row, ctx.now);
         assignment.durable.assigned = Some(assignment.row.epoch);
         (assignment.data.began, assignment.durable.began) = (known.began, known.began);
         assignment.data.resumed = known.began == Some(assignment.row.epoch);
-        assignment.recall_captures(ctx.holdings, &instance);
+        assignment.reload_captures(ctx.holdings, &instance);
         assignment.released = known.released;
         assignment.switching = known.switching;
         assignment.log.vouched = known.vouched;
         assignment.log.is_recovered = self.recoveries.has_led_to(&assignment.row);
-        assignment.trial = Trial::recall(known.failed_trial, &assignment.row);
+        assignment.trial = Trial::reload(known.failed_trial, &assignment.row);
         // This board does not remember what a former standby granted to the earlier process.
-        assignment.switch.former_until = self.silent_until.max(ctx.now + self.preset.lease);
+        assignment.switch.old_lease_until =
+            self.restart_wait_until.max(ctx.now + self.preset.lease);
         self.assignments.insert(instance, assignment);
     }
 
@@ -175,7 +176,7 @@ impl Failover {
             assignment.reset_for_epoch(row.clone(), now);
             assignment.log.is_recovered = is_recovered;
             // A power cut may have removed the records "assigned" and "began" of this epoch.
-            assignment.recall_captures(ctx.holdings, &instance);
+            assignment.reload_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
         // A handover that has killed the service, or has been persisted, is not cancelled.
@@ -286,7 +287,7 @@ impl Failover {
     /// Starts an instance if it has a lease, a state and a specification, and no other board may run it.
     pub(super) fn start_if_allowed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let bound_to = self.promised_to(ctx, instance);
-        let silent = ctx.now < self.silent_until;
+        let silent = ctx.now < self.restart_wait_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let kept = assignment.durable.assigned == Some(assignment.row.epoch);
         let idle =

@@ -90,9 +90,9 @@ impl Failover {
             };
         }
         if row.retiring {
-            // The shim of an earlier process may not have been found yet. After `former_until` its lease is
+            // The shim of an earlier process may not have been found yet. After `old_lease_until` its lease is
             // over.
-            let found = ctx.now >= assignment.switch.former_until;
+            let found = ctx.now >= assignment.switch.old_lease_until;
             let has_ended = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
             return (row.removing && has_ended).then_some(Claimed::Stopped);
         }

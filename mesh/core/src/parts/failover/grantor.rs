@@ -77,7 +77,8 @@ impl Failover {
             _ if is_standby => (asked, false),
             _ => return,
         };
-        let silent = ctx.now < self.silent_until && is_standby && !self.still_binds(ctx, &renew);
+        let silent =
+            ctx.now < self.restart_wait_until && is_standby && !self.still_binds(ctx, &renew);
         let full =
             self.granted.len() >= INSTANCES_MAX && !self.granted.contains_key(&renew.instance);
         if lease < self.preset.heartbeat || silent || full {

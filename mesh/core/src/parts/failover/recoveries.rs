@@ -68,8 +68,8 @@ impl Recoveries {
 
 impl Failover {
     /// Restores the recoveries from the journal. Call it before the assignments are restored.
-    pub(crate) fn recall_recoveries(&mut self, epochs: BTreeMap<Instance, Epoch>) {
-        let recall = |(instance, epoch)| (instance, Recovery { epoch, is_in_journal: true });
-        self.recoveries = Recoveries(epochs.into_iter().map(recall).collect());
+    pub(crate) fn reload_recoveries(&mut self, epochs: BTreeMap<Instance, Epoch>) {
+        let reload = |(instance, epoch)| (instance, Recovery { epoch, is_in_journal: true });
+        self.recoveries = Recoveries(epochs.into_iter().map(reload).collect());
     }
 }

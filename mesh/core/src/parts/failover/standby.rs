@@ -146,7 +146,7 @@ impl Failover {
     ) {
         let instance = row.instance();
         let promise = self.granted.get(&instance).map_or(Time::default(), |g| g.promise.until());
-        let free_at = promise.max(self.silent_until);
+        let free_at = promise.max(self.restart_wait_until);
         if let Some(watch) = self.standby_watches.get_mut(&instance) {
             watch.poll_at = free_at.max(ctx.now + self.preset.heartbeat);
         }
@@ -178,6 +178,6 @@ impl Failover {
         let granted = self.granted.get(&row.instance());
         let silence = self.last_contact(row) + self.preset.lease + self.preset.grace;
         let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
-        silence.max(promise).max(self.silent_until)
+        silence.max(promise).max(self.restart_wait_until)
     }
 }

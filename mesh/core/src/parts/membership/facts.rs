@@ -159,7 +159,7 @@ impl Membership {
     }
 
     /// Adds a member that this node remembers from its journal.
-    pub(crate) fn recall(&mut self, ctx: &mut CallContext<'_>, joined: Joined) {
+    pub(crate) fn reload(&mut self, ctx: &mut CallContext<'_>, joined: Joined) {
         if let Ok((record, _)) =
             admission::verify(&joined, ctx.me.config().cell, ctx.me, ctx.members)
             && !ctx.members.is_revoked(&Revoked::Node(record.node))

@@ -164,7 +164,7 @@ fn a_longer_lease_than_any_before_is_durable_before_it_is_promised() {
 fn after_a_restart_the_answers_of_a_voter_do_not_count_for_a_lease() {
     let mut bench = Fixture::remembering(1_500, Vec::new());
     let one = bench.one;
-    let free = bench.authority.silent_until.since(at(0)).as_millis() as u64 + 1;
+    let free = bench.authority.restart_wait_until.since(at(0)).as_millis() as u64 + 1;
     for (ms, counts) in [(free - 2, 0), (free, at(5).0)] {
         let sent = bench.sent(ms, |a, ctx| a.on_app(ctx, one, heartbeat(BEFORE.0, 5)));
         assert!(

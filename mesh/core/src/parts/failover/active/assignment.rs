@@ -139,7 +139,7 @@ pub(super) struct DurableEpochs {
 #[derive(Debug, Default)]
 pub(in crate::parts::failover) struct StandbySwitch {
     /// Until when the lease depended on grants of a former standby.
-    pub(in crate::parts::failover) former_until: Time,
+    pub(in crate::parts::failover) old_lease_until: Time,
     /// The revision for which "the standby does not count" is being written to the disk.
     pub(in crate::parts::failover) recording_for: Option<u64>,
 }
@@ -189,7 +189,7 @@ impl Assignment {
             workload: Workload { runs_since: now, ..Workload::default() },
             data: LocalData::default(),
             durable: DurableEpochs::default(),
-            switch: StandbySwitch { former_until: now, ..StandbySwitch::default() },
+            switch: StandbySwitch { old_lease_until: now, ..StandbySwitch::default() },
             moves: MoveHistory {
                 handed_over_by: row.standby.filter(|_| row.released),
                 not_before: now,
@@ -256,7 +256,7 @@ impl Assignment {
 
     /// Whether the instance may run for longer by the grants of a former standby than by those of the master.
     pub(in crate::parts::failover) fn depends_on_former(&self, now: Time) -> bool {
-        self.is_switching() && now.max(self.lease.until()) < self.switch.former_until
+        self.is_switching() && now.max(self.lease.until()) < self.switch.old_lease_until
     }
 
     /// Whether "the standby does not count" is being written to the disk for this revision.
@@ -429,7 +429,7 @@ impl Assignment {
     }
 
     /// A state that an earlier process captured under this epoch proves that the instance began here.
-    pub(super) fn recall_captures(&mut self, holdings: &Holdings, instance: &Instance) {
+    pub(super) fn reload_captures(&mut self, holdings: &Holdings, instance: &Instance) {
         let epoch = self.row.epoch;
         self.data.newest_at_restart = holdings.own(instance).filter(|id| id.epoch == epoch).max();
         if self.data.newest_at_restart.is_some() {

@@ -252,7 +252,8 @@ impl Failover {
         self.copy_after_end(ctx, instance);
         // The successor would not know of this board's own promise to a former active, and must not start
         // before that promise is over.
-        let is_bound = self.promised_to(ctx, instance).is_some() || ctx.now < self.silent_until;
+        let is_bound =
+            self.promised_to(ctx, instance).is_some() || ctx.now < self.restart_wait_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let is_hopeless =
             assignment.handover.is_some_and(|Handover { to, pace, until, .. }| {
@@ -364,9 +365,9 @@ impl Failover {
                 if let Some(former) = assignment.row.standby {
                     // The row may have changed during an earlier switch. The grants that were removed then
                     // still bind.
-                    let former_until = assignment.lease.forget(&former);
-                    assignment.switch.former_until =
-                        assignment.switch.former_until.max(former_until);
+                    let old_lease_until = assignment.lease.forget(&former);
+                    assignment.switch.old_lease_until =
+                        assignment.switch.old_lease_until.max(old_lease_until);
                     assignment.lease.renew_at = ctx.now;
                 }
                 assignment.claim_at = ctx.now;

@@ -390,7 +390,8 @@ impl Failover {
             return run(reported, result.took).filter(|_| !it.awaits_copy(ctx, result));
         }
         // The shim of an earlier agent may not have been found yet.
-        if it.job.has_program() || runner.epoch == it.row.epoch && ctx.now < it.switch.former_until
+        if it.job.has_program()
+            || runner.epoch == it.row.epoch && ctx.now < it.switch.old_lease_until
         {
             return None;
         }

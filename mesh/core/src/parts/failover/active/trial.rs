@@ -41,7 +41,7 @@ pub(in crate::parts::failover) enum Trial {
 
 impl Trial {
     /// The trial that an earlier process has written to the journal.
-    pub(in crate::parts::failover) fn recall(failed: Option<FailedTrial>, row: &Row) -> Self {
+    pub(in crate::parts::failover) fn reload(failed: Option<FailedTrial>, row: &Row) -> Self {
         let exit = Exit::Error { why: "it did not pass its trial".to_owned() };
         let failed = failed.filter(|trial| trial.epoch == row.epoch);
         failed.map_or(Self::None, |trial| Self::Failed { trial, exit, is_durable: true })

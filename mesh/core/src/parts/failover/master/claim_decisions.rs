@@ -119,7 +119,7 @@ impl Failover {
     ) -> bool {
         let granted = self.granted.get(&row.instance());
         let binds = granted.is_some_and(|granted| granted.promise.binds(ctx.now));
-        let silent = ctx.now < self.silent_until;
+        let silent = ctx.now < self.restart_wait_until;
         row.standby.unwrap_or(ctx.me.id()) == by && !binds && !silent && !snapshot.inherits
     }
 
@@ -133,7 +133,7 @@ impl Failover {
         next: Row,
     ) -> Option<Row> {
         let bound = self.granted.get(&row.instance()).is_some_and(|g| g.promise.binds(ctx.now));
-        let silent = ctx.now < self.silent_until;
+        let silent = ctx.now < self.restart_wait_until;
         if row.standby != Some(from) || !row.ready || row.retiring || bound || silent {
             return None;
         }

@@ -211,9 +211,9 @@ fn write(journal: &mut Durable, effects: Vec<Effect>) {
 
 fn restart(bench: &mut Fixture, ms: u64, journal: &Durable) {
     bench.failover = Failover::new(Preset::LAN, 0, at(ms));
-    bench.failover.recall_recoveries(journal.recoveries.clone());
+    bench.failover.reload_recoveries(journal.recoveries.clone());
     for known in journal.assigned.values() {
-        bench.act(ms, |f, ctx, _| f.recall(ctx, known.clone()));
+        bench.act(ms, |f, ctx, _| f.reload(ctx, known.clone()));
     }
 }
 

@@ -237,7 +237,7 @@ fn a_former_standby_does_not_count_once_that_is_durable() {
     bench.act(300, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::Switching(kv(), 9)));
     let assignment = &bench.failover.assignments[&kv()];
     assert!(assignment.is_switching() && assignment.lease.sent(&one).is_none());
-    assert_eq!((assignment.switch.former_until, assignment.claim_at), (until, at(300)));
+    assert_eq!((assignment.switch.old_lease_until, assignment.claim_at), (until, at(300)));
     let row = assignment.row.clone();
     bench.grant(400, one, &row);
     assert_eq!(bench.failover.assignments[&kv()].lease.until(), Time::default());

@@ -65,7 +65,7 @@ fn silence_counts_from_the_last_request_and_a_promise_delays_the_takeover() {
     assert_eq!(try_takeover(&mut bench, 3_999), None, "a promise to an earlier active");
     assert!(try_takeover(&mut bench, 4_000).is_some());
     let mut bench = watch(false, |_| ());
-    bench.failover.silent_until = at(5_000);
+    bench.failover.restart_wait_until = at(5_000);
     assert_eq!(try_takeover(&mut bench, 4_999), None, "a promise that was forgotten");
     assert!(try_takeover(&mut bench, 5_000).is_some());
 }
@@ -180,7 +180,7 @@ fn a_standby_says_when_it_promises_nothing_about_a_removed_service() {
     let mut bench = watch(false, |row| (row.retiring, row.removing) = (true, true));
     let (one, two) = (bench.one, bench.two);
     bench.failover.has_promised(&kv(), one, at(900));
-    bench.failover.silent_until = at(1_000);
+    bench.failover.restart_wait_until = at(1_000);
     assert_eq!(bench.claims(100), []);
     assert_eq!(bench.claims(999), []);
     assert_eq!(bench.claims(1_000), [(two, Claimed::Stopped)]);

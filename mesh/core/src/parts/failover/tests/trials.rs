@@ -58,7 +58,7 @@ fn a_failed_trial_is_durable_before_the_master_hears_of_it() {
     assert_eq!(reverts(&mut bench, 220), Some(old));
 
     bench.failover = Failover::new(Preset::LAN, 0, at(300));
-    bench.act(300, |f, ctx, _| f.recall(ctx, journal.assigned[&kv()].clone()));
+    bench.act(300, |f, ctx, _| f.reload(ctx, journal.assigned[&kv()].clone()));
     assert_eq!(starts(&bench.grant(400, bench.one, &row)), 0, "the claim may be on its way");
     assert_eq!(reverts(&mut bench, 400), Some(old));
 }

@@ -146,13 +146,13 @@ fn a_revoked_board_is_out_and_stays_out() {
     bench.facts(2_003, two, Fact::Joined(Box::new(with_incarnation(1, 5).joined())));
     assert!(bench.test_board.members.get(&one).is_none());
     let joined = board(1, |_| ()).joined();
-    bench.act(2_004, |m, ctx| m.recall(ctx, joined));
+    bench.act(2_004, |m, ctx| m.reload(ctx, joined));
     assert!(
         bench.test_board.members.get(&one).is_none(),
         "the journal does not bring it back either"
     );
     bench.membership.rings_stale = false;
-    bench.act(2_005, |m, ctx| m.recall(ctx, board(8, |_| ()).joined()));
+    bench.act(2_005, |m, ctx| m.reload(ctx, board(8, |_| ()).joined()));
     assert!(
         bench.test_board.members.get(&board(8, |_| ()).id()).is_some()
             && bench.membership.rings_stale

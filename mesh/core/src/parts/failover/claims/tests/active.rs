@@ -108,7 +108,7 @@ fn a_replacement_is_aborted_if_the_standby_is_usable_again() {
 #[test]
 fn a_synced_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out() {
     let (mut bench, _) = running(true, |_| ());
-    (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =
+    (assignment(&mut bench).switching, assignment(&mut bench).switch.old_lease_until) =
         (Some(9), at(2_000));
     assert_eq!(claims(&mut bench, 1_999), None);
     assert_eq!(claims(&mut bench, 2_000), Some(Claimed::Filled));
@@ -118,7 +118,7 @@ fn a_synced_board_becomes_standby_once_the_grants_of_the_former_one_have_run_out
 fn a_synced_board_becomes_standby_at_once_if_the_masters_grant_ends_no_earlier() {
     let is_filled = |sent_ms| {
         let (mut bench, row) = running(true, |_| ());
-        (assignment(&mut bench).switching, assignment(&mut bench).switch.former_until) =
+        (assignment(&mut bench).switching, assignment(&mut bench).switch.old_lease_until) =
             (Some(9), at(2_000));
         let (master, sent) = (bench.two, at(sent_ms).0);
         let grant = Grant {
@@ -148,7 +148,8 @@ fn a_removed_service_counts_as_stopped_only_when_no_forgotten_shim_can_run_it() 
     let stopped = |removing, run, ms| {
         let (mut bench, row) = running(true, |_| ());
         bench.learn_table(300, vec![Row { revision: 10, retiring: true, removing, ..row }]);
-        (assignment(&mut bench).run, assignment(&mut bench).switch.former_until) = (run, at(1_000));
+        (assignment(&mut bench).run, assignment(&mut bench).switch.old_lease_until) =
+            (run, at(1_000));
         claims(&mut bench, ms) == Some(Claimed::Stopped)
     };
     assert!(stopped(true, Run::Idle, 1_000) && stopped(true, Run::Waiting(at(9_000)), 1_000));

@@ -115,7 +115,7 @@ fn a_ready_standby_takes_over_once_no_promise_binds_the_master() {
     let newer = try_takeover(true, 1_000, |row, _| row.base = state(3, 9)).unwrap();
     assert_eq!(newer.base, state(3, 9), "never less than the row names");
     let mut silent = master(true, |_, _| ());
-    silent.bench.failover.silent_until = at(2_000);
+    silent.bench.failover.restart_wait_until = at(2_000);
     let two = silent.bench.two;
     let take = || Claimed::Take { from: state(3, 5) };
     assert_eq!(silent.judged(1_999, two, take()), None);

@@ -60,26 +60,26 @@ impl Fixture {
 
 #[test]
 fn a_restarted_board_remembers_what_it_ran_and_gave_up() {
-    let recalled = |began, own: &[(u64, u64)], released| {
+    let reloaded = |began, own: &[(u64, u64)], released| {
         let mut bench = Fixture::after(1_500);
         let row = row("kv", bench.me, Some(bench.one));
         own.iter()
             .for_each(|(epoch, seq)| bench.test_board.holdings.put(&kv(), state(*epoch, *seq)));
         let known =
             KnownAssignment { began, released, switching: Some(9), ..KnownAssignment::new(row) };
-        bench.act(0, |f, ctx, _| f.recall(ctx, known));
-        let silent = bench.failover.silent_until;
+        bench.act(0, |f, ctx, _| f.reload(ctx, known));
+        let silent = bench.failover.restart_wait_until;
         let a = assignment(&mut bench);
-        assert!(a.is_switching() && a.switch.former_until == silent.max(at(1_500)));
+        assert!(a.is_switching() && a.switch.old_lease_until == silent.max(at(1_500)));
         (a.data.began, a.data.resumed, a.data.newest_at_restart, a.is_released())
     };
-    assert_eq!(recalled(None, &[], None), (None, false, None, false));
-    assert_eq!(recalled(Some(Epoch(2)), &[], None), (Some(Epoch(2)), false, None, false));
-    assert_eq!(recalled(Some(Epoch(3)), &[], None), (Some(Epoch(3)), true, None, false));
+    assert_eq!(reloaded(None, &[], None), (None, false, None, false));
+    assert_eq!(reloaded(Some(Epoch(2)), &[], None), (Some(Epoch(2)), false, None, false));
+    assert_eq!(reloaded(Some(Epoch(3)), &[], None), (Some(Epoch(3)), true, None, false));
     let captured = [(2, 40), (3, 4), (3, 5)];
-    assert_eq!(recalled(None, &captured, None), (Some(Epoch(3)), true, Some(state(3, 5)), false));
+    assert_eq!(reloaded(None, &captured, None), (Some(Epoch(3)), true, Some(state(3, 5)), false));
     let release_of = |epoch| Some((Epoch(epoch), PublicKey([1; 32]), state(3, 5)));
-    assert!(recalled(None, &[], release_of(3)).3 && !recalled(None, &[], release_of(2)).3);
+    assert!(reloaded(None, &[], release_of(3)).3 && !reloaded(None, &[], release_of(2)).3);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_row_that_is_older_than_the_remembered_one_changes_nothing() {
     let mut bench = Fixture::new();
     let mine = Row { epoch: Epoch(4), ..row("kv", bench.me, None) };
     let known = KnownAssignment::new(mine);
-    bench.act(0, |f, ctx, _| f.recall(ctx, known));
+    bench.act(0, |f, ctx, _| f.reload(ctx, known));
     let older = row("kv", bench.one, None);
     assert_eq!(bench.learn_table(10, vec![older.clone()]), []);
     assert!(bench.failover.assignments.contains_key(&kv()));
