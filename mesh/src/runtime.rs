@@ -23,7 +23,6 @@ mod in_process;
 pub(crate) mod inside;
 mod inspect;
 mod jobs;
-mod listeners;
 mod locked_out;
 #[cfg(not(feature = "containers"))]
 mod no_containers;
@@ -70,7 +69,6 @@ pub(crate) use self::containers::images::Images;
 use self::drills::Drills;
 use self::error::StartError;
 use self::everywhere::Everywhere;
-use self::gate::Gate;
 use self::hosts::Hosts;
 pub(crate) use self::jobs::reads::Reader;
 #[cfg(not(feature = "containers"))]
@@ -84,6 +82,7 @@ pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
 use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorkers;
+use crate::copies::undo::NextVersion;
 
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// Reports that wait for the driver.
@@ -113,13 +112,14 @@ pub(crate) struct Start {
     pub(crate) epoch: Epoch,
     pub(crate) until: Time,
     pub(crate) kill_bound: Duration,
-    /// The digest of the specification in the order.
-    pub(crate) digest: Digest16,
+    pub(crate) version: NextVersion,
     /// The specification with its secrets. None: this board lacks their key.
     pub(crate) spec: Option<ServiceSpec>,
     pub(crate) begin: Begin,
     /// Whether this is a new version that must show that it works.
     pub(crate) on_trial: bool,
+    /// In a trial: the version that this one is to replace.
+    pub(crate) replaces: Option<ServiceSpec>,
     /// Whether the former active has failed.
     pub(crate) taken_over: bool,
     /// Whether a stored state is continued with the write log that this board has received.
@@ -273,27 +273,37 @@ impl Workloads {
             epoch,
             until,
             kill_bound,
-            digest,
+            version,
             spec,
             begin,
             on_trial,
+            replaces,
             taken_over,
             replays_log,
             turn,
         } = start;
         let (stores, log) = (self.store_workers.clone(), self.store_workers.log_folder(&instance));
-        let state = State::Chosen { stores, epoch, begin, taken_over, replays_log };
+        let state = State::Chosen { stores, epoch, begin, taken_over, replays_log, version };
         let (job, tasks) = (self.job(&instance, spec, swarm), self.backends.shims.tasks.clone());
         let workers = self.workers.clone();
-        let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks: tasks.clone() };
+        let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks };
         self.workers.spawn((instance, epoch), false, move |thread| {
             let (backend, job) = job?;
-            let _gate = (on_trial && !job.spec.later.health.is_given())
-                .then(|| Gate::close(thread, backend.clone(), &job, workers, &tasks));
             let folder = job.folder.clone();
-            let run = Run { epoch, until, kill_bound, digest, log: Some(log) };
+            let run = Run {
+                epoch,
+                until,
+                kill_bound,
+                digest: version.digest,
+                log: Some(log),
+                is_judged: on_trial,
+                replaces,
+            };
             let ended = match job.spec.later.job {
                 Some(_) => jobs::run(&*backend, thread, (job, &run), start, state),
+                None if on_trial => gate::on_trial(thread, (&*backend, &job), &workers, || {
+                    backend.run(thread, &job, &run, state)
+                }),
                 None => backend.run(thread, &job, &run, state),
             };
             links::ended(&folder);
@@ -327,7 +337,7 @@ impl Workloads {
                     let shim = workers.shim(&instance);
                     old.ports.iter().any(|it| it.port == port)
                         || old.later.publish.iter().any(|it| it.port == port)
-                        || shim.is_some_and(|shim| listeners::is_below(shim, port))
+                        || shim.is_some_and(|shim| shims::listens(shim, port))
                 })?;
                 backend.prepare(job, old)
             };

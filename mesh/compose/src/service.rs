@@ -81,6 +81,8 @@ pub(crate) fn read(
     options.domainname = text("domainname")?;
     options.labels = labels(service, paths, warnings)?;
     options.expose = exposed(service, warnings)?;
+    let times = service.get("healthcheck").filter(|_| container.health.is_none());
+    options.image_health = times.map(health_times).transpose()?;
     options.dns_search = non_empty("dns_search")?;
     options.dns_options = non_empty("dns_opt")?;
     container.change_options(|it| *it = options);
@@ -352,10 +354,7 @@ fn health(
     let disabled = node.get("disable").map_or(Ok(false), Node::flag)?;
     let command = match node.get("test") {
         _ if disabled => Vec::new(),
-        None => {
-            warnings.add(&node.at, "`healthcheck` has no effect without `test`: write the command, also if the image has one");
-            return Ok(None);
-        }
+        None => return Ok(None),
         Some(Node { value: Value::Text(line), .. }) => shell(line.clone()),
         Some(test) => {
             let mut words = test.texts()?.into_iter();
@@ -383,6 +382,18 @@ fn health(
         retries: node.get("retries").map_or(Ok(defaults.retries), Node::number)?,
         start_ms: time("start_period", 0)?.max(defaults.start_ms),
     }))
+}
+
+/// The values that a `healthcheck` without `test` gives to the check of the image.
+fn health_times(node: &Node) -> Result<ContainerHealth, ComposeError> {
+    let time = |key| node.get(key).map_or(Ok(0), time);
+    Ok(ContainerHealth {
+        command: Vec::new(),
+        every_ms: time("interval")?,
+        timeout_ms: time("timeout")?,
+        retries: node.get("retries").map_or(Ok(0), Node::number)?,
+        start_ms: time("start_period")?,
+    })
 }
 
 fn time(node: &Node) -> Result<u64, ComposeError> {

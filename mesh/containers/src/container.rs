@@ -23,11 +23,12 @@ use super::failures::Failures;
 use super::plan::{Plan, Planned};
 use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
+use super::signs::{Signs, is_one_shot};
 
 /// If the only container of a service exits within this time at its first start, the service fails.
 const EARLY_EXIT: Duration = Duration::from_secs(1);
 /// The maximum interval of health checks until the first pass, because other containers may wait for that pass.
-const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, the operator is told that a container has not passed its first health check.
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// The exit code of a container that cannot be started, as with docker.
@@ -73,6 +74,7 @@ impl Runs {
 pub(super) struct Group {
     pub(super) service: PathBuf,
     pub(super) plan: Plan,
+    pub(super) signs: Signs,
     pub(super) states: watch::Sender<States>,
     /// The containers that keep failing or have failed permanently, each with a message for users.
     pub(super) failing: watch::Sender<BTreeMap<String, String>>,
@@ -96,6 +98,7 @@ impl Group {
         let (failing, broken, runs, starts, is_dumping) = Default::default();
         Self {
             service: service.to_owned(),
+            signs: Signs::new(service, &plan.containers),
             plan,
             states,
             failing,
@@ -120,7 +123,7 @@ impl Group {
         Streams { labelled: self.has_several(), stdin_blocks: options.tty || options.stdin_open }
     }
 
-    fn has_several(&self) -> bool {
+    pub(super) fn has_several(&self) -> bool {
         self.plan.containers.len() > 1
     }
 
@@ -300,6 +303,7 @@ impl Container {
             }
             was_unhealthy = is_unhealthy;
             let (name, reason) = (&self.runc.name, end.text());
+            self.group.signs.record_crash(name, reason.clone());
             eprintln!("hedgerow: container {name} has ended ({reason}), and is started again");
             // A run that never passes its health check takes minutes, so one such run is enough.
             let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
@@ -407,6 +411,10 @@ impl Container {
     fn end_permanently(&self, code: u8, end: &End) {
         let (name, reason) = (&self.runc.name, end.text());
         let text = format!("container {name} has failed ({reason}), and has `restart: \"no\"`");
+        // The container that waits for a one-shot container ends the service, and names both.
+        if code != 0 && !is_one_shot(&self.group, name) {
+            self.group.signs.record_crash(name, reason);
+        }
         self.report_failing((code != 0).then_some(text));
         self.set(State::Ended(code));
     }
@@ -442,6 +450,7 @@ impl Container {
                     self.runc.name, dependency.container
                 )));
             }
+            self.group.signs.wait_for_dependency(&dependency.container).await;
         }
         Ok(())
     }

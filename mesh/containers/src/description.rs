@@ -104,7 +104,7 @@ impl Description {
 }
 
 /// The ports of the image, of `expose` and of `ports`.
-fn ports(planned: &Planned) -> BTreeSet<(u16, String)> {
+pub(super) fn ports(planned: &Planned) -> BTreeSet<(u16, String)> {
     let options = planned.container.options();
     let read = |text: &String| {
         let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));

@@ -34,6 +34,7 @@ mod root;
 mod runc;
 mod seccomp;
 mod setup;
+pub mod signs;
 mod start;
 mod supervisor;
 mod supervisor_socket;

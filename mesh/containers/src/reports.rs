@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::order::Condition;
+use hedgerow_shim::judge::Part;
 use serde::{Deserialize, Serialize};
 
 use super::plan::FOLDER;
@@ -14,6 +15,7 @@ const WORKS: &str = "works";
 const LATE: &str = "late";
 const STARTING: &str = "starting";
 const FAILING: &str = "failing";
+const PARTS: &str = "parts.json";
 const FAILURE: &str = "failure.json";
 
 /// Why the supervisor has ended the service. The texts are for users.
@@ -53,6 +55,11 @@ impl Reports {
         self.0.join(WORKS).exists()
     }
 
+    /// What the supervisor has [observed](super::signs) of each container. None: nothing yet.
+    pub fn parts(&self) -> Option<Vec<Part>> {
+        serde_json::from_slice(&fs::read(self.0.join(PARTS)).ok()?).ok()
+    }
+
     /// Whether the containers still start, and which of them fail.
     pub fn condition(&self) -> Condition {
         // `STARTING` is read before `FAILING`, so that a failed start never looks successful.
@@ -88,6 +95,13 @@ impl Reports {
             "" => fs::remove_file(path),
             _ => fs::write(&next, text).and_then(|()| fs::rename(next, path)),
         };
+    }
+
+    /// If the disk is full, the old report is removed: it must not hide a crash.
+    pub(super) fn report_parts(&self, parts: &[Part]) -> std::io::Result<()> {
+        let (path, next) = (self.0.join(PARTS), self.0.join(PARTS).with_extension("next"));
+        let written = fs::write(&next, serde_json::to_vec(parts)?);
+        written.and_then(|()| fs::rename(next, &path)).inspect_err(|_| drop(fs::remove_file(&path)))
     }
 
     pub(super) fn report_works(&self, works: bool) {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use hedgerow_sys::text::without_arguments;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
@@ -123,11 +124,16 @@ impl Runc {
         match ended? {
             status if status.success() => Ok(()),
             _ if !pid_file.exists() => {
-                let program = args.first().cloned().unwrap_or_default();
+                let program = without_arguments(args.first().map_or("", String::as_str));
                 Err(HealthError::NotStarted { program })
             }
             status => Err(HealthError::Failed(status)),
         }
+    }
+
+    /// The id that the first process of the container got at its last start.
+    pub(super) fn pid(&self) -> Option<Pid> {
+        Pid::from_raw(fs::read_to_string(self.bundle.join("pid")).ok()?.trim().parse().ok()?)
     }
 
     /// The id of the first process of the container, if that runs.
@@ -185,7 +191,11 @@ impl Runc {
     }
 
     fn last_error(&self) -> Option<String> {
-        Self::last_error_in(&self.log())
+        let message = Self::last_error_in(&self.log())?;
+        // runc quotes the program, and repeats it before the cause.
+        let Some((_, rest)) = message.split_once("exec: \"") else { return Some(message) };
+        let (program, cause) = (rest.split('"').next()?, rest.rsplit(": ").next()?);
+        Some(format!("exec: \"{}\": {cause}", without_arguments(program)))
     }
 
     /// The last message in a log of runc.

@@ -21,7 +21,7 @@ use super::ports::Ports;
 use super::reports::{Failure, Reports};
 use super::setup::Setup;
 use super::supervisor_socket::AgentLink;
-use super::{docker_api, mounts, names, texts};
+use super::{docker_api, mounts, names, signs, texts};
 
 /// Startup is complete when no container has started or exited for this time.
 const QUIET: Duration = Duration::from_millis(1500);
@@ -92,6 +92,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     if let Some(memory) = memory {
         tokio::spawn(memory.serve(group.clone()));
     }
+    tokio::spawn(signs::observe(group.clone()));
     watch(&group, running, stop, &reports, &ports).await
 }
 
@@ -131,14 +132,16 @@ async fn watch(
                 is_starting = false;
                 reports.report_failing(&group.failing_text());
                 reports.report_starting(false);
+                group.signs.on_started(&group.service);
             }
             _ = stop.recv() => group.stop(),
         }
     }
 }
 
-/// Returns when no container has started or ended for a while.
+/// Returns when no container has started or ended for a while. A rolling update waits for this.
 async fn wait_until_stable(group: &Group) {
+    group.signs.wait_for_all().await;
     let mut states = group.states.subscribe();
     loop {
         let waits = states.borrow_and_update().values().any(|state| *state == State::Waits);

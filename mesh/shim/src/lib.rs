@@ -60,6 +60,7 @@ pub mod enter;
 pub mod file_server;
 mod frames;
 pub mod init;
+pub mod judge;
 pub mod netlink;
 pub mod overlay;
 pub mod owner;
@@ -68,6 +69,7 @@ mod run;
 mod scope;
 mod script;
 mod shim;
+pub mod sockets;
 pub mod tree;
 pub mod view;
 

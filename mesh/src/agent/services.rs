@@ -5,6 +5,7 @@
 mod alerts;
 mod capacity;
 mod client;
+mod confirm;
 mod data;
 mod findings;
 mod local;
@@ -12,6 +13,7 @@ mod monitor;
 #[cfg(feature = "orders")]
 mod orders;
 mod power;
+mod removed;
 mod revisions;
 mod scaling;
 mod settings;
@@ -19,6 +21,7 @@ mod states;
 #[cfg(feature = "orders")]
 mod successors;
 mod sweep;
+pub(crate) mod undo;
 mod uploads;
 
 use std::io;
@@ -55,6 +58,7 @@ use crate::board::home::{HomeLock, SERVICES};
 use crate::copies::Copies;
 use crate::copies::log::{self, Session};
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
+use crate::copies::undo::NextVersion;
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
 use crate::runtime::{Reported, Start, Workloads};
@@ -218,6 +222,7 @@ impl Services {
         tokio::spawn(client.clone().supply_free_capacity(gauge, with_others));
         scaling::start(&client, self.policies.clone());
         tokio::spawn(client.clone().send_magic_packets(client.switches()));
+        tokio::spawn(client.clone().replicate_undo_states());
         self.assignments.start(client);
     }
 
@@ -277,19 +282,21 @@ impl Services {
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
                 self.copies.inboxes.close(&instance);
-                let (digest, spec) = (spec.digest(), node.decrypt(&instance, &spec));
+                let version = NextVersion::of(node, &instance, &spec);
+                let spec = node.decrypt(&instance, &spec);
                 let on_trial = node.is_on_trial(&instance);
                 let taken_over = node.was_taken_over(&instance);
                 let start = Start {
                     turn: node.job_turn(&instance),
                     on_trial,
+                    replaces: node.tried_against(&instance).cloned(),
                     taken_over,
                     replays_log: node.replays_log(&instance),
                     instance,
                     epoch,
                     until,
                     kill_bound,
-                    digest,
+                    version,
                     spec,
                     begin,
                 };

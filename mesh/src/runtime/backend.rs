@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
@@ -18,6 +18,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_network::swarm::Swarm;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance;
+use hedgerow_shim::judge::{Part, Sign};
 use hedgerow_shim::view::RUNS_CONTAINERS;
 
 use super::Images;
@@ -27,13 +28,9 @@ use super::processes::Processes;
 use super::shims::Shims;
 use super::state::State;
 use super::worker::Thread;
+use super::workers::Shared;
 use crate::copies::log::LogFolder;
 use crate::runtime::hosts::Hosts;
-
-/// In a drill or a trial, a service must [work](Backend::works) for this time. Without a health check, that is the whole test.
-pub(super) const STEADY: Duration = Duration::from_secs(2);
-/// In a drill or a trial, a part may keep failing for this time: it may wait for a database.
-const FAILING_MAX: Duration = Duration::from_secs(20);
 
 /// Runs one kind of service. Each call has a dedicated thread, and may block.
 pub(super) trait Backend: Debug + Send + Sync {
@@ -62,28 +59,28 @@ pub(super) trait Backend: Debug + Send + Sync {
         Exit::Failed { why: "its backend has no shims".to_owned() }
     }
 
-    /// Whether all parts of the service in this folder work, beyond the fact that it has `Started`.
-    fn works(&self, _folder: &Path) -> bool {
-        true
+    /// The parts of a service that runs under a shim, for the judge.
+    fn parts(&self, _: &Job, _: &Shared) -> Vec<Part> {
+        Vec::new()
     }
 
-    /// The parts of the service in this folder that keep failing while the others run. The text is for users.
-    fn failing(&self, _folder: &Path) -> Option<String> {
-        None
-    }
+    /// Called when nobody will ask for the [parts](Backend::parts) of the service in this folder again.
+    fn end_observation(&self, _folder: &Path) {}
 }
 
-/// Detects that a part of a service has failed for too long, so that its trial or its drill has failed, too.
-#[derive(Default)]
-pub(super) struct FailureTimer(Option<Instant>);
-
-impl FailureTimer {
-    /// Call it repeatedly. Returns the failure once it has lasted too long.
-    pub(super) fn poll(&mut self, backend: &dyn Backend, folder: &Path) -> Option<String> {
-        let failing = backend.failing(folder);
-        self.0 = failing.as_ref().map(|_| self.0.unwrap_or_else(Instant::now));
-        failing.filter(|_| self.0.is_some_and(|since| since.elapsed() > FAILING_MAX))
-    }
+/// All that the [judge](hedgerow_shim::judge) of a trial or a drill must know. `has_started`: the backend has reported
+/// `Started`, which it does only after the service has passed its `health`. Blocks.
+pub(super) fn observe(
+    backend: &dyn Backend,
+    job: &Job,
+    shared: &Shared,
+    has_started: bool,
+) -> Vec<Part> {
+    let mut whole = Part::new("the service", if has_started { Sign::Up } else { Sign::Waits });
+    whole.start_ms = job.spec.later.health.grace_ms.into();
+    // Before there is a shim, the folder may have the reports of an earlier run.
+    let parts = shared.shim().map(|_| backend.parts(job, shared));
+    parts.into_iter().flatten().chain([whole]).collect()
 }
 
 /// A service to run, and its folder on this board.
@@ -117,6 +114,12 @@ pub(super) struct Run {
     pub(super) digest: Digest16,
     /// The place for the write log, if the service has one. None: no other board gets the state of this run.
     pub(super) log: Option<LogFolder>,
+    /// Whether this is a trial or a drill.
+    #[cfg_attr(not(feature = "containers"), expect(dead_code, reason = "only containers need it"))]
+    pub(super) is_judged: bool,
+    /// In a trial: the version that this one is to replace.
+    #[cfg_attr(not(feature = "containers"), expect(dead_code, reason = "only containers need it"))]
+    pub(super) replaces: Option<ServiceSpec>,
 }
 
 /// Why a service was not started.

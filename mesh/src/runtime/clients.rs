@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_network::publish::supervisor_socket;
+use hedgerow_shim::sockets;
 use hedgerow_shim::view::CONTAINERS;
 
+use super::Workloads;
 use super::workers::Order;
-use super::{Workloads, listeners};
 
 /// Until all boards know that the instance stops, they may send it new clients.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
@@ -30,7 +31,7 @@ impl Workloads {
         move || {
             let ports = shared.iter().filter_map(|it| it.ports.get()).flatten();
             let ports: Vec<u16> = ports.map(|(_, port)| *port).collect();
-            listeners::has_clients(&ports) || supervisor_socket::has_clients(&supervisor, &name)
+            sockets::has_clients(&ports) || supervisor_socket::has_clients(&supervisor, &name)
         }
     }
 

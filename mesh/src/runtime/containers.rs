@@ -15,6 +15,7 @@ use std::sync::Arc;
 use hedgerow_containers::memory::probe::probe;
 use hedgerow_containers::plan::Plan;
 use hedgerow_containers::reports::{Failure, Reports};
+use hedgerow_containers::signs::Request;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::service::containers::{Container, Containers, Options, Source, stop_grace};
@@ -24,6 +25,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_shim::cgroup;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
+use hedgerow_shim::judge::{Part, Sign};
 
 use self::fallback::Fallback;
 use self::firewall::Firewall;
@@ -35,6 +37,7 @@ use super::health::Target;
 use super::shims::{Shims, ports_of};
 use super::state::State;
 use super::worker::{Thread, Watched};
+use super::workers::Shared;
 
 #[derive(Debug)]
 pub(super) struct Oci {
@@ -69,7 +72,7 @@ impl Backend for Oci {
         state.prepare(thread, job, None, thread.launch())?;
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
-        let plan = || self.images.command(job, has_data);
+        let plan = || self.images.command(job, has_data, Some(run));
         let config = self.shims.describe(job, run, plan()?)?;
         if need_veth(&all.containers) {
             self.firewall.wait();
@@ -96,7 +99,7 @@ impl Backend for Oci {
         let (state, ()) = state.needs(thread, job, self.images.check(&all, &job.swarm))?;
         state.prepare(thread, job, None, thread.launch())?;
         // This populates new volumes, so the standby gets their files.
-        self.images.command(job, true)?;
+        self.images.command(job, true, None)?;
         Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);
         Ok(())
     }
@@ -139,12 +142,13 @@ impl Backend for Oci {
         }
     }
 
-    fn works(&self, folder: &Path) -> bool {
-        Reports::of(folder).works()
+    fn parts(&self, job: &Job, _: &Shared) -> Vec<Part> {
+        let unknown = || vec![Part::new("the supervisor", Sign::Unchecked("its setup".to_owned()))];
+        Reports::of(&job.folder).parts().unwrap_or_else(unknown)
     }
 
-    fn failing(&self, folder: &Path) -> Option<String> {
-        Some(Reports::of(folder).condition().failing.to_string()).filter(|it| !it.is_empty())
+    fn end_observation(&self, folder: &Path) {
+        Request::withdraw(folder);
     }
 }
 

@@ -46,6 +46,8 @@ pub(super) enum StartError {
     NoLog(String),
     #[error("the note that names its state folder cannot be read: check the disk")]
     NoStartMark,
+    #[error("no thread can watch its trial: {0}")]
+    NoThread(#[source] io::Error),
     #[error("no free port: {0}")]
     NoPort(#[source] io::Error),
     #[error("{}: {source}", path.display())]
@@ -91,6 +93,11 @@ pub(super) enum OciError {
     NoDisk { container: String, path: String, point: PathBuf },
     #[error("container {container}: cannot make the folder {path}: {source}")]
     NotMade { container: String, path: String, source: io::Error },
+    #[error(
+        "the new image of container {container} no longer uses the VOLUME {path}, which has data. Mount a volume where \
+         the image expects its data, and fill it with `run --import`"
+    )]
+    VolumeDropped { container: String, path: String },
     #[error("cannot import the volume {name}: {source}")]
     Seed { name: String, source: Box<dyn std::error::Error + Send + Sync> },
     #[error("{}: {source}", path.display())]

@@ -1,68 +1,120 @@
-//! The trial of a new version that has no `health`: its report `Started` waits until all its parts have worked for a moment.
+//! Keeps clients away from a version on trial until the [judge](hedgerow_shim::judge) has decided.
+//!
+//! The gate holds back the report `Started`. Until the node gets it, no board routes a client to the instance, see
+//! [`Node::bars_clients`](hedgerow_core::node::Node::bars_clients). The [`barrier`] stops the clients that need no route.
 
-use std::sync::Arc;
-use std::time::Duration;
+mod barrier;
 
-use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use super::backend::{Backend, FailureTimer, Job, STEADY};
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::{Exit, Report};
+use hedgerow_shim::judge::Judge;
+use tokio::sync::{mpsc, oneshot};
+
+use self::barrier::Barrier;
+use super::Reported;
+use super::backend::{Backend, Job, NotRun, observe};
+use super::error::StartError;
 use super::worker::Thread;
-use super::workers::{Order, Workers};
+use super::workers::{Order, Shared, Workers};
+use crate::copies::folder::preserve::Superseded;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The trial fails after this time plus the longest start period of a container.
-const TRIAL_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The node makes a pass durable within this time. Until then, a power cut still fails the trial.
+const DURABLE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Holds back the report `Started`. Dropping the gate discards that report.
-pub(super) struct Gate(AbortHandle);
+struct Gate<'a> {
+    backend: &'a dyn Backend,
+    job: &'a Job,
+    workers: &'a Workers,
+    shared: &'a Shared,
+    reports: &'a mpsc::Sender<Reported>,
+    started: oneshot::Receiver<Report>,
+    barrier: Barrier,
+    epoch: Epoch,
+    /// Whether the state folder is set aside if the service ends now.
+    keeps_files: bool,
+}
 
-impl Gate {
-    pub(super) fn close(
-        thread: &Thread,
-        backend: Arc<dyn Backend>,
-        job: &Job,
-        workers: Workers,
-        tasks: &Handle,
-    ) -> Self {
-        let (sender, started) = oneshot::channel();
-        thread.gate.set(Some(sender));
-        let (instance, reports) = (thread.instance.clone(), thread.reports.clone());
-        let (folder, longest) = (job.folder.clone(), longest(job));
-        let task = tasks.spawn(async move {
-            let Ok(started) = started.await else { return };
-            let (began, mut since) = (Instant::now(), Instant::now());
-            let mut failure_timer = FailureTimer::default();
-            while since.elapsed() < STEADY {
-                sleep(POLL_INTERVAL).await;
-                if !backend.works(&folder) {
-                    since = Instant::now();
-                }
-                let late = (since - began > longest)
-                    .then(|| format!("its containers did not all work within {longest:?}"));
-                if let Some(why) = failure_timer.poll(&*backend, &folder).or(late) {
-                    workers.send(&instance, Order::Unhealthy(why));
-                    return;
-                }
-            }
-            // An error means that the driver is gone.
-            let _ = reports.send((instance, started)).await;
-        });
-        Self(task.abort_handle())
+/// Calls `run`, which runs the service from its start to its end, as a trial.
+pub(super) fn on_trial(
+    thread: &Thread,
+    (backend, job): (&dyn Backend, &Job),
+    workers: &Workers,
+    run: impl FnOnce() -> Result<Exit, NotRun>,
+) -> Result<Exit, NotRun> {
+    let (sender, started) = oneshot::channel();
+    thread.gate.set(Some(sender));
+    let (shared, reports, barrier) = (&*thread.shared, &thread.reports, Barrier::close(job));
+    let mut gate = Gate {
+        backend,
+        job,
+        workers,
+        shared,
+        reports,
+        started,
+        barrier,
+        epoch: thread.epoch,
+        keeps_files: false,
+    };
+    // The caller renews the lease, so it must not wait for a disk or for the firewall.
+    let ended = thread::scope(|scope| {
+        let ((_running, ended), gate) = (sync_channel(0), &mut gate);
+        let watcher = thread::Builder::new().name("hedgerow-trial".to_owned());
+        watcher.spawn_scoped(scope, move || gate.watch(&ended)).map_err(StartError::NoThread)?;
+        run()
+    });
+    gate.barrier.open();
+    if gate.keeps_files { ended.map(mention_files) } else { ended }
+}
+
+/// Adds to the failure of a trial where the writes of its clients are.
+fn mention_files(exit: Exit) -> Exit {
+    let add =
+        |why| format!("{why}. Clients may have reached it: `prune --dry-run` lists its files");
+    match exit {
+        Exit::Unhealthy { why } => Exit::Unhealthy { why: add(why) },
+        Exit::Error { why } => Exit::Error { why: add(why) },
+        Exit::Code { code } => Exit::Error { why: add(format!("exit code {code}")) },
+        Exit::Signal { signal } => Exit::Error { why: add(format!("signal {signal}")) },
+        other => other,
     }
 }
 
-fn longest(job: &Job) -> Duration {
-    let containers = job.spec.containers().unwrap_or_default().containers;
-    let checks = containers.into_iter().filter_map(|container| container.health);
-    let start_ms = checks.map(|it| it.start_ms).max().unwrap_or(0);
-    TRIAL_MAX.saturating_add(Duration::from_millis(start_ms))
-}
+impl Gate<'_> {
+    /// Returns when the trial is decided, or the service has ended.
+    fn watch(&mut self, ended: &Receiver<()>) {
+        let (mut judge, mut started, job) = (Judge::default(), None, self.job);
+        while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            self.barrier.renew(self.shared.shim());
+            if self.barrier.was_reachable && job.spec.state.is_some() && !self.keeps_files {
+                // The folder may not exist yet.
+                self.keeps_files = Superseded::Trial.note(&job.folder, self.epoch).is_ok();
+            }
+            started = started.or_else(|| self.started.try_recv().ok());
+            let parts = observe(self.backend, job, self.shared, started.is_some());
+            match judge.decide(Instant::now(), &parts) {
+                Ok(None) => {}
+                Ok(Some(_)) => return started.into_iter().for_each(|it| self.pass(it, ended)),
+                Err(exit) => {
+                    if self.workers.send(&job.instance, Order::Fail(exit)) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
 
-impl Drop for Gate {
-    fn drop(&mut self) {
-        self.0.abort();
+    fn pass(&mut self, started: Report, ended: &Receiver<()>) {
+        // An error means that the driver is gone.
+        let _ = self.reports.blocking_send((self.job.instance.clone(), started));
+        self.barrier.open();
+        self.keeps_files = false;
+        self.backend.end_observation(&self.job.folder);
+        let _ = ended.recv_timeout(DURABLE_WITHIN);
+        Superseded::Trial.withdraw(&self.job.folder);
     }
 }

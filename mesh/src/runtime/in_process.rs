@@ -232,7 +232,7 @@ impl Watch<'_> {
                     ending.end(now + grace, Exit::Stopped);
                 }
                 Order::Kill => ending.end(now, Exit::Stopped),
-                Order::Unhealthy(why) => ending.end(now, Exit::Unhealthy { why }),
+                Order::Fail(exit) => ending.end(now, exit),
                 Order::Commit { ticket, outcome } => self.live.committed(ticket, outcome),
             }
         }

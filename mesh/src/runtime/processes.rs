@@ -7,8 +7,10 @@ use std::time::Duration;
 use hedgerow_core::interface::io::Exit;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
+use hedgerow_shim::judge::{Part, Sign};
 use hedgerow_shim::owner::Owner;
 use hedgerow_shim::program::ProgramLookup;
+use hedgerow_shim::sockets;
 use hedgerow_shim::view::CONTAINERS;
 use hedgerow_sys::beneath::Folder;
 
@@ -19,6 +21,7 @@ use super::ownership;
 use super::shims::{Shims, ports_of};
 use super::state::State;
 use super::worker::{Thread, Watched};
+use super::workers::Shared;
 use crate::copies::folder;
 
 #[derive(Debug)]
@@ -61,6 +64,22 @@ impl Backend for Processes {
         let (state, owner) = state.needs(thread, job, owner)?;
         state.prepare(thread, job, owner, thread.launch())?;
         Ok(self.check(job).unwrap_or(Ok(()))?)
+    }
+
+    fn parts(&self, job: &Job, shared: &Shared) -> Vec<Part> {
+        let later = &job.spec.later;
+        let Some(shim) = shared.shim().filter(|_| !later.health.is_given()) else {
+            return Vec::new();
+        };
+        let ports = shared.ports.get().into_iter().flat_map(|ports| ports.iter());
+        let named: Vec<u16> = ports.clone().map(|(_, port)| *port).collect();
+        let published = ports.filter(|(name, _)| later.publish.iter().any(|it| it.name == *name));
+        let published: Vec<u16> = published.map(|(_, port)| *port).collect();
+        // Its ports were free at the start, so a listener whose owner is hidden is probably the service.
+        let probable =
+            || sockets::in_network_of(shim).into_iter().filter(|it| named.contains(&it.port));
+        let open = sockets::owned_by(shim).unwrap_or_else(|| probable().collect());
+        vec![Part::new("its program", Sign::of_ports(&published, &named, &open))]
     }
 
     fn adopt(&self, thread: &Thread, config: &Instance, handle: Handle) -> Exit {

@@ -13,7 +13,8 @@ use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::{Limits, Mode};
 use hedgerow_shim::owner::Owner;
 use hedgerow_shim::process::{ProcessRuntime, Runtime as _, RuntimeError};
-use hedgerow_shim::{instance, process};
+use hedgerow_shim::{instance, process, sockets};
+use rustix::process::Pid;
 
 use super::backend::{Job, Run};
 use super::error::StartError;
@@ -122,6 +123,11 @@ pub(super) fn refuse_taken_ports(
         Some(port) => Err(RuntimeError::PortTaken { name: port.name.to_string(), port: port.port }),
         None => Ok(()),
     }
+}
+
+/// Whether the service below this shim listens on the TCP port. True if that cannot be found out. Blocks.
+pub(super) fn listens(shim: Pid, port: u16) -> bool {
+    sockets::owned_by(shim).is_none_or(|all| all.iter().any(|it| it.is_tcp && it.port == port))
 }
 
 pub(super) fn ports_of(config: &instance::Instance) -> Ports {

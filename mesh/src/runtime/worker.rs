@@ -58,8 +58,8 @@ struct ShimState {
     is_frozen: Arc<AtomicBool>,
     /// The health checks, until the service is asked to end.
     checks: Option<Checks>,
-    /// The error of the health check because of which the service is being killed.
-    unhealthy: Option<String>,
+    /// The failure because of which the service is being killed.
+    failure: Option<Exit>,
     /// The time that the service gets to end by itself.
     stop_grace: Duration,
 }
@@ -113,7 +113,7 @@ impl Thread {
         let mut stopped = false;
         for order in self.orders.try_iter() {
             match order {
-                Order::Stop | Order::Kill | Order::Unhealthy(_) => stopped = true,
+                Order::Stop | Order::Kill | Order::Fail(_) => stopped = true,
                 Order::Freeze(answer) => {
                     let _ = answer.try_send(Err(FreezeError::BeingStarted));
                 }
@@ -150,7 +150,7 @@ impl Thread {
                     self.report(Report::Started { epoch: self.epoch, ports: ports.clone() });
                 }
                 Some(Verdict::Fails(why)) => {
-                    state.unhealthy = Some(why);
+                    state.failure = Some(Exit::Unhealthy { why });
                     let _ = handle.connection().send(Request::Kill);
                 }
                 None => {}
@@ -165,8 +165,8 @@ impl Thread {
                             self.instance
                         );
                     }
-                    return match state.unhealthy {
-                        Some(why) if exit.cause == Cause::Killed => Exit::Unhealthy { why },
+                    return match state.failure {
+                        Some(failure) if exit.cause == Cause::Killed => failure,
                         _ => exit_of(&exit.how, exit.cause),
                     };
                 }
@@ -227,8 +227,8 @@ impl Thread {
                     connection.send(Request::Stop { grace_ms })?;
                 }
                 Order::Kill => drop(connection.send(Request::Kill)?),
-                Order::Unhealthy(why) => {
-                    state.unhealthy = Some(why);
+                Order::Fail(exit) => {
+                    state.failure = Some(exit);
                     connection.send(Request::Kill)?;
                 }
                 Order::Commit { ticket, outcome } => {

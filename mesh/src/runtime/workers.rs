@@ -95,8 +95,8 @@ pub(super) enum Order {
     Stop,
     /// Kill the service.
     Kill,
-    /// Kill the service, because it does not work. The text is for users.
-    Unhealthy(String),
+    /// Kill the service, because it does not work, and report this exit.
+    Fail(Exit),
     /// Answer a commit.
     Commit { ticket: u64, outcome: CommitOutcome },
 }

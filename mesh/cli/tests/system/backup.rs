@@ -100,13 +100,17 @@ fn run_twelve_services(user_files: &UserFiles, old: &[Board]) -> Vec<String> {
     fs::write(user_files.path("seed/text"), random_bytes(1, 1 << 20)).unwrap();
     fs::create_dir(user_files.path("first")).unwrap();
     fs::write(user_files.path("first/rows"), "imported").unwrap();
+    let photos = user_files.path("photos").display().to_string();
+    fs::create_dir(&photos).unwrap();
     for name in ["shop", "wiki"] {
         let text = format!(
             "name: {name}\nservices:\n  app:\n    image: ./image.tar\n    environment: [PASSWORD=first]\n    \
-             volumes: [data:/data, ./seed:/seed:ro]\nvolumes:\n  data:\n"
+             volumes: [data:/data, ./seed:/seed:ro, {photos}:/photos]\nvolumes:\n  data:\n"
         );
         fs::write(user_files.path(&format!("{name}.yaml")), text).unwrap();
-        user_files.try_json(&old[0], &format!("run {name}.yaml --import data=./first")).json();
+        user_files
+            .try_json(&old[0], &format!("run {name}.yaml --import data=./first --local {photos}"))
+            .json();
     }
     let processes: Vec<_> = (0..10).map(|number| format!("app-{number}")).collect();
     for name in &processes {
@@ -150,10 +154,10 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
 
     // `prune` keeps the archive of the read-only volume, and removes the archive of the writable volume.
     user_files.try_json(&old[0], "prune --yes").json();
-    let warnings = user_files.try_json(&old[0], "backup usb wiki").json()["warnings"].to_string();
-    assert!(warnings.contains("image.tar") && warnings.contains("--images"), "{warnings}");
-    let made = user_files.try_json(&old[0], "backup usb --images --keys").json();
-    assert_eq!((&made["complete"], &made["warnings"]), (&true.into(), &Value::Array(Vec::new())));
+    // No registry has the image, so it is saved without `--images`.
+    let made = user_files.try_json(&old[0], "backup usb --keys").json();
+    assert_eq!((&made["complete"], &made["warnings"][2]), (&true.into(), &Value::Null), "{made}");
+    assert!(made["warnings"][1].to_string().contains("photos on its board"), "{made}");
     let root_key = fs::read(old[0].home.join("root.key")).unwrap();
     old.iter().for_each(|board| board.signal(Signal::KILL));
     old.iter_mut().for_each(|board| _ = board.wait_exit());
@@ -177,9 +181,12 @@ fn three_new_boards_and_a_backup_give_twelve_services_again() {
             .clone()
     };
     let of_shop = epoch("shop");
-    // A new backup of the half-restored mesh does not change from which backup the restore resumes.
+    // After a new backup of the half-restored mesh, the user must choose the backup.
     user_files.try_json(&new[0], "backup usb");
-    let restored = user_files.try_json(&new[0], "restore --from usb --yes").json();
+    user_files.try_json(&new[0], "restore --from usb --yes").failure(2, "unfinished-restore");
+    let resume = format!("restore --from usb --yes --at {}", made["backup"].as_str().unwrap());
+    let restored = user_files.try_json(&new[0], &resume).json();
+    assert_eq!(restored["skipped"][0], "shop");
     assert_eq!(restored["services"].as_array().unwrap().len(), 12);
     assert_eq!(summary(&new), before);
     assert_eq!(epoch("shop"), of_shop, "what was done is not done again");
@@ -327,6 +334,14 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
     let services =
         user_files.try_json(&founder, "restore --from usb --to plain").json()["services"].clone();
     assert_eq!((&services[0]["backup"], &services[1]["backup"]), (&good, &backups[1]["backup"]));
+
+    // The board comes back with a new card and its old name.
+    until("its board is down", || founder.ps()[0]["state"] == "down");
+    user_files.try_json(&founder, "restore --from usb app --yes").failure(11, "incomplete");
+    let new = Board::joined(&founder, "guest");
+    user_files.try_json(&founder, "restore --from usb app --yes").json();
+    let mark = |board: &Board| fs::read(board.home.join("services/app/state/mark")).unwrap();
+    assert!(mark(&new) == mark(&guest));
 }
 
 #[test]
@@ -399,7 +414,7 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
         "[ -e state/data ] || echo good > state/data; grep -q good state/data && exec sleep 1000";
     let run = |script: &str| {
         let text = format!(
-            "name = \"db\"\nstate = \"state\"\nupdate = \"move\"\ncommand = [\"sh\", \"-c\", {script:?}]"
+            "name = \"db\"\nstate = \"state\"\nupdate = \"move\"\nhealth.command = ['true']\ncommand = [\"sh\", \"-c\", {script:?}]"
         );
         fs::write(user_files.path("db.toml"), text).unwrap();
         user_files.try_json(&founder, "run db.toml").json();
@@ -428,7 +443,74 @@ fn a_restore_has_no_trial_and_a_state_from_the_standby_is_in_doubt() {
     let output =
         user_files.try_json(&founder, "backup usb --keep-last 1").failure(11, "incomplete");
     assert!(output.contains("the newest writes of db"), "{output}");
+    user_files.try_json(&founder, "export db db.tar").failure(11, "incomplete");
     assert_eq!(user_files.backups(&founder, "usb")[0]["backup"], good);
     let message = finish(user_files.command(&founder, "restore --from usb --to plain"), "");
     assert!(message.code == Some(0) && message.err.contains(good.as_str().unwrap()), "{message:?}");
+}
+
+#[test]
+fn retention_and_restore_leave_other_services_and_meshes_alone() {
+    let (user_files, own, other) =
+        (UserFiles::new(), Board::founder(HEDGEROW), Board::founder(HEDGEROW));
+    for (board, name) in [(&own, "photos"), (&own, "cache"), (&other, "photos")] {
+        user_files.run(board, name, "");
+        for _ in 0..2 {
+            user_files.try_json(board, &format!("backup usb {name}")).json();
+        }
+    }
+    let before = user_files.backups(&own, "usb");
+    let ids = |range: std::ops::Range<usize>| {
+        Value::from_iter(before[range].iter().map(|it| it["backup"].clone()))
+    };
+    let ask = |args| user_files.try_json(&own, args).json();
+    assert_eq!(
+        ask("restore --from usb photos --yes")["services"][0]["backup"],
+        before[1]["backup"]
+    );
+    assert_eq!(ask("backup usb cache --keep-last 1")["pruned"]["removed"], ids(2..4));
+    assert_eq!(ask("backup prune usb --keep-last 1")["removed"], ids(0..1));
+}
+
+#[test]
+fn nothing_starts_on_the_data_that_a_restore_replaces() {
+    let (user_files, founder) = (UserFiles::new(), Board::founder(HEDGEROW));
+    let (guest, starts) = (Board::joined(&founder, "guest"), user_files.path("starts"));
+    let ask = |args: &str| user_files.try_json(&founder, args).json();
+    let next_starts = || {
+        until("it has started", || fs::read(&starts).is_ok_and(|it| !it.is_empty()));
+        let text = fs::read_to_string(&starts).unwrap();
+        fs::remove_file(&starts).unwrap();
+        text
+    };
+    let run = |version: &str| {
+        let script = format!(
+            "was=$(cat state/data); echo {version} > state/data; echo {version} on $was >> {starts:?}; exec sleep 1000"
+        );
+        let text =
+            format!("name = \"db\"\nstate = \"state\"\ncommand = [\"sh\", \"-c\", {script:?}]");
+        fs::write(user_files.path("db.toml"), text).unwrap();
+        ask("run db.toml");
+        next_starts();
+    };
+    run("old");
+    ask("backup usb");
+    for version in ["running", "stopped"] {
+        run(version);
+        if version == "stopped" {
+            ask("stop db");
+        }
+        ask("restore --from usb --yes");
+        assert_eq!(next_starts(), "old on old\n");
+        let mut aside =
+            [&founder, &guest].into_iter().flat_map(|it| files(&it.home.join("set-aside")));
+        assert!(aside.any(|it| fs::read_to_string(it).is_ok_and(|it| it.trim() == version)));
+    }
+    ask("checkpoint db");
+    let states = founder.states("db")["states"].take();
+    let kept = states.as_array().unwrap().iter().find(|it| it["pinned"] == true).unwrap();
+    run("new");
+    ask("stop db");
+    ask(&format!("restore db --at {}", kept["state"].as_str().unwrap()));
+    assert_eq!(next_starts(), "new on old\n");
 }

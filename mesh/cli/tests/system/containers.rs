@@ -7,6 +7,7 @@ mod docker_api;
 mod failing;
 mod hostile;
 mod inside;
+mod judged;
 mod older;
 mod paths;
 mod settings;

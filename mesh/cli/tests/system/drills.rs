@@ -7,19 +7,18 @@ use hedgerow_testkit::{Board, skip, temp_dir, until};
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 
-/// A service that fails if `state/bad` exists. Each start records its network namespace in the test's folder, and
+/// A service that fails late if `state/bad` exists. Each start records its network namespace in the test's folder, and
 /// writes into the service's own folders.
 const PICKY: &str = r#"
 name = "picky"
 command = ["sh", "-c", """
-[ -e state/bad ] && exit 7
+[ -e state/bad ] && sleep 4 && exit 7
 readlink /proc/self/ns/net > OUTSIDE/network-$HEDGEROW_EPOCH
 touch ran state/ran
 exec python3 -m http.server -b 127.0.0.1 $PORT_HTTP
 """]
 state = "state"
 port = [{ name = "http" }]
-health = { http = "http://127.0.0.1:${PORT_HTTP}/state/ran" }
 drill = "1s"
 "#;
 

@@ -47,7 +47,7 @@ fn each_planned_move_lets_the_service_save_first() {
     founder.json(&["drain", &first]);
     assert_ne!(runs_with("+s++s+"), first);
     founder.json(&["undrain", &first]);
-    founder.json(&["run", &file(&founder, &saver(r#"update = "move""#))]);
+    founder.json(&["run", &file(&founder, &saver("update = 'move'\nhealth.command = ['true']"))]);
     assert_eq!(runs_with("+s++s+s+"), first);
     assert_eq!(first, "guest", "the master's board is the last choice");
 

@@ -1,6 +1,8 @@
 //! With `update = "move"`, a new version that fails at its start is rolled back together with its writes. A version
 //! that has already served clients is not rolled back.
 
+mod postgres;
+
 use std::fs;
 
 use hedgerow_testkit::{Board, until};
@@ -46,7 +48,9 @@ fn a_version_that_fails_its_trial_leaves_nothing_in_the_state() {
     until_versions("aaa");
 
     let before = service(&founder)["active"].clone();
-    let after = run("d", "until rm state/crash; do sleep 0.1; done; exit 1", "").json();
+    let after =
+        run("d", "until rm state/crash; do sleep 0.1; done; exit 1", "health.command = ['true']")
+            .json();
     assert!(after["active"] != before && after["update"].is_null(), "{after}");
     fs::write(state().join("crash"), "").unwrap();
     until_versions("aaadd");

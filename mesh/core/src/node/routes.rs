@@ -6,7 +6,7 @@ use crate::interface::io::{PublishedView, Reply, ResolvedView, Target};
 use crate::interface::reason::{CommandError, Reason};
 use crate::interface::views::{Dial, Scope};
 use crate::service::networks::{Binding, Protocol};
-use crate::service::order::{Endpoint, Instance, Serving};
+use crate::service::order::{Endpoint, Instance, Serving, Update};
 use crate::service::routing::Weighing;
 use crate::service::spec::Publish;
 use crate::state::table::Row;
@@ -34,7 +34,15 @@ impl Node {
     /// retiring shard gets no clients, since their writes would be lost.
     pub(super) fn running(&self, instance: &Instance) -> Option<&Serving> {
         let serving = self.directory.serving(instance).filter(|_| !self.retires(instance));
-        serving.filter(|it| it.runs && self.members.is_up(&it.node))
+        serving.filter(|it| it.runs && self.members.is_up(&it.node) && !self.bars_clients(instance))
+    }
+
+    /// Whether no client may reach this instance, because it is on trial (rule `trial-drops-no-promise`). Every route asks
+    /// this, and so do `exec` and `cp`.
+    pub fn bars_clients(&self, instance: &Instance) -> bool {
+        let reported = self.directory.serving(instance);
+        self.is_on_trial(instance)
+            || reported.is_some_and(|it| it.later.update == Some(Update::OnTrial))
     }
 
     fn place_of(&self, instance: &Instance) -> Option<ResolvedView> {

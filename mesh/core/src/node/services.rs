@@ -12,6 +12,7 @@ use crate::interface::reason::{CommitBlocker, Finding, Reason, ServiceReason, St
 use crate::interface::views::{ServiceState, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
+use crate::policy::protection::{Gap, LAST_COPY_FAILS, Protection};
 use crate::service::exit::ExitKind;
 use crate::service::networks::Offer;
 use crate::service::order::{Instance, Serving};
@@ -19,6 +20,7 @@ use crate::service::spec::ServiceSpec;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
+use crate::words::service::other_format;
 
 /// A commit that waits for longer than this is reported.
 const COMMITS_WAIT_SECONDS: u64 = 1;
@@ -91,7 +93,8 @@ impl Node {
 
     fn instance_view(&self, now: Time, row: &Row) -> InstanceView<Reason> {
         let instance = row.instance();
-        let serving = self.directory.serving(&instance);
+        // A failed copy of a stopped service is no failure of its next start.
+        let serving = self.directory.serving(&instance).filter(|it| *it.why != *LAST_COPY_FAILS);
         let here = self.failover.assignments().find(|(known, _)| **known == instance);
         let here = here.map(|(_, assignment)| assignment);
         let serves = serving.is_some_and(|serving| serving.runs);
@@ -129,7 +132,7 @@ impl Node {
             starts: here.map(|assignment| assignment.starts),
             lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
             // A row from the journal says nothing about other boards.
-            ready: has_table && self.is_ready(row),
+            ready: has_table && self.is_protected(row),
             unable: row.able == Some(false),
             fill: row.fill.filter(|_| state != ServiceState::Down).map(|it| self.name_of(&it)),
             copy_age_ms: self.copy_age_ms(now, &instance),
@@ -202,17 +205,20 @@ impl Node {
         !row.retiring && first.is_some_and(|first| first.spec != row.spec)
     }
 
-    /// Whether the standby could take over: it is up, and it has a state and the program.
-    pub(super) fn is_ready(&self, row: &Row) -> bool {
-        let must_fetch = self
-            .specs
-            .get(&row.spec)
-            .is_some_and(|it| !it.later.containers.is_empty() || it.later.secrets.is_some());
-        // A standby reports `able` when it has fetched the images and the key for the secrets. The images may take
-        // minutes, and the active may be the only board with the key.
-        row.ready
-            && row.able.unwrap_or(!must_fetch)
-            && row.standby.is_some_and(|standby| self.members.is_up(&standby))
+    pub(super) fn protection(&self) -> Protection<'_> {
+        Protection { members: &self.members, specs: &self.specs, directory: &self.directory }
+    }
+
+    pub(super) fn is_protected(&self, row: &Row) -> bool {
+        self.protection().of(row).is_ok()
+    }
+
+    /// Whether the standby tries to continue after the death of the active, even if it may lack data.
+    fn takes_over(&self, row: &Row) -> bool {
+        matches!(
+            self.protection().of(row),
+            Ok(_) | Err(Gap::NotCaptured(_) | Gap::OtherFormat(_) | Gap::DataElsewhere)
+        )
     }
 
     /// How many seconds commits of an instance on this board have been waiting, if that is long.
@@ -267,11 +273,16 @@ impl Node {
         }
     }
 
-    /// The only board that holds the state of a stopped service, if there is one.
-    fn lone_copy(&self, row: &Row) -> Option<String> {
+    /// The reason for a stopped instance, with what its protection lacks.
+    fn stopped_reason(&self, row: &Row) -> ServiceReason {
+        let only_on = match self.protection().of(row) {
+            Ok(standby) => self.members.has_left(&row.active).then_some(standby),
+            Err(Gap::Fetching) => None,
+            Err(Gap::NoStandby | Gap::Filling | Gap::Away) => Some(row.active),
+            Err(gap) => return self.gap_reason(row, gap),
+        };
         let stateful = self.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some());
-        let held = row.ready && row.standby.is_some_and(|standby| self.members.is_up(&standby));
-        (stateful && !held).then(|| self.name_of(&row.active))
+        ServiceReason::Stopped { only_on: only_on.filter(|_| stateful).map(|it| self.name_of(&it)) }
     }
 
     /// Whether a quorum of the voters is up.
@@ -312,9 +323,14 @@ impl Node {
             (ServiceState::Unknown, _) => ServiceReason::Remembered,
             (ServiceState::Removing, _) => ServiceReason::Removing(active()),
             (ServiceState::Stopping, _) => ServiceReason::Stopping,
-            (ServiceState::Stopped, _) => ServiceReason::Stopped { only_on: self.lone_copy(row) },
+            (ServiceState::Stopped, _) if self.protection().copy_fault(row).is_some() => {
+                self.not_copied(row)
+            }
+            (ServiceState::Stopped, _) => self.stopped_reason(row),
             (ServiceState::Down, _) if !self.has_quorum() => ServiceReason::DownUndecided(active()),
-            (ServiceState::Down, _) if self.is_ready(row) => ServiceReason::DownTakenOver(active()),
+            (ServiceState::Down, _) if self.takes_over(row) => {
+                ServiceReason::DownTakenOver(active())
+            }
             (ServiceState::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.instance().to_string() }
             }
@@ -340,9 +356,7 @@ impl Node {
             {
                 ServiceReason::Unchecked { before }
             }
-            (ServiceState::Running, Some(why)) => {
-                ServiceReason::NotCopied { active: active(), why }
-            }
+            (ServiceState::Running, Some(_)) => self.not_copied(row),
             (ServiceState::Running, _) if commits_wait.is_some() => {
                 let seconds = commits_wait.unwrap_or_default();
                 ServiceReason::CommitWaits { seconds, blocked: self.waits_for(row) }
@@ -362,11 +376,12 @@ impl Node {
     /// Whether the instance runs and has not passed its health check yet. `reported` is the reason that the active
     /// reports.
     fn is_unchecked(&self, row: &Row, serving: Option<&Serving>, reported: Option<&str>) -> bool {
+        if reported.is_some() {
+            return self.protection().copy_fault(row).is_none();
+        }
         let spec = self.specs.get(&row.spec);
         let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
-        is_checked
-            && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
-            && reported.is_none_or(|why| ExitKind::decode(why) == ExitKind::Unhealthy)
+        is_checked && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
     }
 
     fn is_without_data(&self, row: &Row, serving: Option<&Serving>) -> bool {
@@ -381,7 +396,7 @@ impl Node {
     }
 
     /// Whether the operator who ordered the instance was revoked.
-    fn is_operator_revoked(&self, row: &Row) -> bool {
+    pub(super) fn is_operator_revoked(&self, row: &Row) -> bool {
         self.specs.order(&row.spec).is_some_and(|order| is_revoked(&self.members, order))
     }
 
@@ -397,36 +412,43 @@ impl Node {
         if self.wants_no_standby(row) {
             return None;
         }
-        let Some(standby) = row.standby else {
-            return Some(match self.why_no_standby(row) {
-                Some(reasons) => ServiceReason::NoRoomForStandby(reasons),
-                None => ServiceReason::NoStandby,
-            });
-        };
-        if row.fill.is_some() {
+        if row.standby.is_some() && row.fill.is_some() {
             return Some(ServiceReason::StandbyReplaced);
         }
-        if row.able == Some(false) {
-            let (standby, service) = (self.name_of(&standby), row.instance().to_string());
-            return Some(ServiceReason::StandbyUnable { standby, service });
-        }
-        if row.ready && !self.is_ready(row) {
-            if self.members.is_up(&standby) {
-                return Some(ServiceReason::StandbyFetching);
-            }
-            return Some(match self.why_no_standby(row) {
-                Some(reasons) => ServiceReason::StandbyAwayNoRoom(reasons),
-                None => ServiceReason::StandbyAway,
-            });
-        }
-        if let Some((standby, reasons)) = self.stuck_standby(row) {
+        let gap = self.protection().of(row).err();
+        if matches!(gap, None | Some(Gap::Filling))
+            && let Some((standby, reasons)) = self.stuck_standby(row)
+        {
             return Some(ServiceReason::StandbyStuck { standby, reasons });
         }
-        if !row.ready {
-            return Some(ServiceReason::StandbyFilling);
+        if let Some(gap) = gap {
+            return Some(self.gap_reason(row, gap));
         }
         let interval = self.copies.source(&row.instance())?.stretched()?;
         Some(interval.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
+    }
+
+    fn gap_reason(&self, row: &Row, gap: Gap<'_>) -> ServiceReason {
+        use ServiceReason as R;
+        match gap {
+            Gap::NoStandby => self.why_no_standby(row).map_or(R::NoStandby, R::NoRoomForStandby),
+            Gap::Unable(standby) => {
+                let (standby, service) = (self.name_of(&standby), row.instance().to_string());
+                R::StandbyUnable { standby, service }
+            }
+            Gap::Filling => R::StandbyFilling,
+            Gap::Away => self.why_no_standby(row).map_or(R::StandbyAway, R::StandbyAwayNoRoom),
+            Gap::NotCaptured(_) | Gap::DataElsewhere => self.not_copied(row),
+            Gap::OtherFormat(standby) => {
+                R::NoRoomForStandby(other_format(self.protection(), row, &standby))
+            }
+            Gap::Fetching => R::StandbyFetching,
+        }
+    }
+
+    fn not_copied(&self, row: &Row) -> ServiceReason {
+        let why = self.protection().copy_fault(row).unwrap_or_default().to_owned();
+        ServiceReason::NotCopied { active: self.name_of(&row.active), why }
     }
 
     /// Decrypts the secrets in the specification of a `Start` or `Check`. No effect contains them in plain text. None:
@@ -447,6 +469,17 @@ impl Node {
         self.failover.is_on_trial(instance)
     }
 
+    /// During a trial: the specification that continues if the trial fails.
+    pub fn tried_against(&self, instance: &Instance) -> Option<&ServiceSpec> {
+        self.specs.get(&self.failover.tried_against(instance)?)
+    }
+
+    /// The last state of the old version, if a `Start` of this instance is a trial.
+    pub fn trial_base(&self, instance: &Instance) -> Option<CheckpointId> {
+        let base = self.failover.assignment(instance)?.row.base;
+        (self.is_on_trial(instance) && base != CheckpointId::default()).then_some(base)
+    }
+
     /// Whether the instance of a `Stop` without `kill` first gets time to finish its clients. No board sends it new ones.
     pub fn finishes_clients(&self, instance: &Instance) -> bool {
         self.failover.finishes_clients(instance)
@@ -460,7 +493,8 @@ impl Node {
     /// The epoch and the older state with which an operator lets an instance begin on this node (`restore`, `recover`).
     pub fn goes_back(&self, instance: &Instance) -> Option<(Epoch, CheckpointId)> {
         let row = &self.failover.assignments().find(|(it, _)| *it == instance)?.1.row;
-        let by_hand = row.previous == Epoch::default() && !row.is_first();
+        let by_hand =
+            row.previous == Epoch::default() && !row.is_first() && row.base.epoch != row.epoch;
         (by_hand && !self.failover.is_reverted(instance)).then_some((row.epoch, row.base))
     }
 
@@ -505,8 +539,7 @@ impl Node {
     pub(super) fn instance_findings(&self, now: Time, row: &Row) -> Vec<Reason> {
         let view = self.instance_view(now, row);
         let instance = row.instance();
-        let standby =
-            standby_finding(row, &view, row.standby.is_some_and(|it| self.members.is_up(&it)));
+        let standby = standby_finding(row, &view, self.protection().of(row).err());
         let mut findings =
             vec![Finding::Service(view.state, view.active.clone(), Box::new(view.why))];
         if !view.about.is_empty() {
@@ -543,22 +576,25 @@ impl Node {
 }
 
 /// What the standby of an instance could do.
-fn standby_finding(row: &Row, view: &InstanceView<Reason>, is_up: bool) -> Option<Finding> {
-    let standby = view.standby.as_ref().filter(|_| !row.retiring)?;
-    let active = || view.active.clone();
-    let finding = match (row.ready, &view.fill) {
-        (true, _) if row.able == Some(false) && view.service_state() == ServiceState::Down => {
-            StandbyFinding::Unable
+fn standby_finding(
+    row: &Row,
+    view: &InstanceView<Reason>,
+    gap: Option<Gap<'_>>,
+) -> Option<Finding> {
+    let standby = view.standby.as_ref().filter(|_| !row.removing)?;
+    let (state, active) = (view.service_state(), view.active.clone());
+    let finding = match (gap, &view.fill) {
+        (Some(Gap::Unable(_)), _) if !row.ready => StandbyFinding::NotFilled,
+        (Some(Gap::Unable(_)), _) if state == ServiceState::Down => StandbyFinding::Unable,
+        (Some(Gap::Unable(_) | Gap::OtherFormat(_)), _) => StandbyFinding::WouldBeUnable(active),
+        (Some(Gap::Fetching), _) => StandbyFinding::Fetching,
+        (Some(Gap::Away), _) => StandbyFinding::Away,
+        (Some(Gap::NoStandby | Gap::Filling | Gap::NotCaptured(_) | Gap::DataElsewhere), _) => {
+            StandbyFinding::NotFilled
         }
-        (true, _) if row.able == Some(false) => StandbyFinding::WouldBeUnable(active()),
-        (true, _) if !view.ready && is_up => StandbyFinding::Fetching,
-        (true, _) if !view.ready => StandbyFinding::Away,
-        (true, None) if view.service_state() == ServiceState::Running => {
-            StandbyFinding::CarriesOn(active())
-        }
-        (true, None) => StandbyFinding::Holds,
-        (true, Some(next_standby)) => StandbyFinding::Replaced(next_standby.clone()),
-        (false, _) => StandbyFinding::NotFilled,
+        (None, None) if state == ServiceState::Running => StandbyFinding::CarriesOn(active),
+        (None, None) => StandbyFinding::Holds,
+        (None, Some(next_standby)) => StandbyFinding::Replaced(next_standby.clone()),
     };
     Some(Finding::Standby(standby.clone(), finding))
 }
@@ -618,7 +654,7 @@ mod tests {
         let secret = ServiceSpec { env, ..spec() }.encrypt(origin.keypair()).unwrap();
         let mut is_ready = |spec: &ServiceSpec, can_run| {
             let spec = node.specs.put(order(1, Action::Run(spec.clone().into()))).unwrap();
-            node.is_ready(&Row {
+            node.is_protected(&Row {
                 spec,
                 able: can_run,
                 ready: true,

@@ -155,7 +155,7 @@ pub struct Container {
     /// The time from the stop signal until the container is killed, milliseconds. 0: ten seconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub stop_grace_ms: u64,
-    /// The health check. None: the check of the image is used if [`is_awaited`], and otherwise there is no check.
+    /// The health check. None: the check of the image is used if [`is_awaited`], and otherwise only in updates and drills.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<ContainerHealth>,
 }

@@ -1,7 +1,8 @@
 //! `exec` and `cp` on their target: passes the bytes between a channel and the [helper](crate::runtime::inside).
 
+use std::fs::File;
 use std::future::pending;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::Blob;
@@ -11,15 +12,17 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::process::Child;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::service::details;
 use super::session::Failure;
-use super::tasks::{failed, inherited};
+use super::tasks::{failed, inherited, send_all};
 use crate::agent::Client;
+use crate::copies::aside::Why;
+use crate::remote::states::on_thread;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
-use crate::runtime::inside::{ExecDetails, HelperMessage, Refusal, Work};
+use crate::runtime::inside::{CopyDetails, ExecDetails, HelperMessage, Refusal, Work};
 
 /// Background processes may hold the output open. So after the program exits, the output is read for this time at most.
 const LINGER: Duration = Duration::from_secs(2);
@@ -34,6 +37,43 @@ pub(super) async fn run(
     client: &Client,
     channel: &Channel,
 ) -> Result<u8, Failure> {
+    match task.verb {
+        Verb::PutFiles => put(task, client, channel).await,
+        _ => run_helper(task, None, client, channel).await,
+    }
+}
+
+/// Copies files into a service. The output is the path at which the overwritten files are set aside.
+async fn put(task: ServiceTask, client: &Client, channel: &Channel) -> Result<u8, Failure> {
+    let CopyDetails { path, is_stopped, .. } = details(&task)?;
+    if is_stopped && let Some(why) = client.why_not_writable(&task.service).await? {
+        let message = format!("nothing is copied into {}: {why}. Start it first", task.service);
+        return Err(Failure::new("not-running", message));
+    }
+    let aside = client.site(task.service.clone()).await.map_err(failed)?.aside();
+    let about =
+        format!("the files that `cp` to {path:.200} has overwritten: `tar -xf` unpacks them");
+    let (why, (opened, archive)) = (Why::new("overwritten", about), oneshot::channel());
+    let saved = on_thread(move || aside.collect("files.tar", why, |it| drop(opened.send(it))));
+    let ended = match archive.await {
+        Ok(archive) => run_helper(task, Some(archive), client, channel).await,
+        Err(closed) => Err(failed(closed)),
+    };
+    let saved = saved.await?.map_err(|why| failed(format!("cannot set files aside: {why}")))?;
+    if let Some(path) = saved {
+        send_all(path.as_os_str().as_encoded_bytes(), Frame::Output, channel).await?;
+    }
+    ended
+}
+
+/// The helper gets `archive` with its work.
+async fn run_helper(
+    task: ServiceTask,
+    archive: Option<File>,
+    client: &Client,
+    channel: &Channel,
+) -> Result<u8, Failure> {
+    refuse_trial(&task, client).await?;
     let (mut site, home) =
         (client.site(task.service.clone()).await.map_err(failed)?, client.home.clone());
     // This blocks: it reads the disk, and the lookup of a user may query a server.
@@ -54,7 +94,7 @@ pub(super) async fn run(
     });
     let (work, (helper, mut child)) = started.await.map_err(failed)??;
     let answer = async {
-        helper.send(&work, None).await?;
+        helper.send(&work, archive.as_ref().map(AsFd::as_fd)).await?;
         helper.receive().await
     };
     match answer.await {
@@ -71,6 +111,21 @@ pub(super) async fn run(
             Err(if why.is_empty() { service_ended() } else { failed(why.trim()) })
         }
     }
+}
+
+/// A failed trial would drop what the task has written.
+async fn refuse_trial(task: &ServiceTask, client: &Client) -> Result<(), Failure> {
+    let name = task.service.clone();
+    let is_barred =
+        client.query(move |_, node| node.bars_clients(&node.directory().instance_named(&name)));
+    if !matches!(task.verb, Verb::Exec | Verb::PutFiles) || !is_barred.await.map_err(failed)? {
+        return Ok(());
+    }
+    let advice = "try again when that has ended; `logs` shows what it does";
+    Err(Failure::new(
+        "on-trial",
+        format!("a new version of {} is on trial: {advice}", task.service),
+    ))
 }
 
 /// Forwards input and output until the program exits. `end` is this side of the program's terminal or input pipe.

@@ -15,15 +15,19 @@ use std::io::{self, ErrorKind};
 use std::path::{Component, Path};
 
 use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::STATES_KEPT_MAX;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
-use super::{EpochMarker, FolderError, MARK, forget_disk, restore_to};
+use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options, restore_to};
+use crate::board::home::COPIES;
 use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
+use crate::copies::log;
+use crate::copies::removed::Origin;
 use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 
@@ -31,6 +35,8 @@ use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, l
 /// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
 /// of such a state.
 const SINCE: &str = "user.hedgerow.since";
+/// A state that is this much older than the newest one counts as history.
+const HISTORY_SECONDS_MIN: u64 = 3600;
 /// A state is unpacked only if the disk has this much extra free space, bytes.
 const RESERVE_BYTES: u64 = 128 << 20;
 
@@ -41,6 +47,8 @@ pub(crate) enum Superseded {
     Split,
     /// An operator has chosen an older state.
     Restored,
+    /// They were made in a trial that clients could reach. The folder is set aside only if a start replaces it.
+    Trial,
 }
 
 /// A state folder, from which parts can be set aside.
@@ -61,6 +69,11 @@ impl Superseded {
         Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)
     }
 
+    /// Removes the note. If that fails, a folder may be kept needlessly.
+    pub(crate) fn withdraw(self, service: &Path) {
+        let _ = forget(service, self.file());
+    }
+
     /// The epoch in the note, if there is one.
     fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
         let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
@@ -76,12 +89,17 @@ impl Superseded {
         match self {
             Self::Split => ".hedgerow-split",
             Self::Restored => ".hedgerow-restored",
+            Self::Trial => ".hedgerow-trial",
         }
     }
 
     fn why(self) -> Why {
         match self {
             Self::Split => Why::new("split", "the files that the service had in isolation"),
+            Self::Trial => Why::new(
+                "trial",
+                "the files of a version that failed its trial, which clients may have reached",
+            ),
             Self::Restored => Why::new("restored", "the files that an older state has replaced"),
         }
     }
@@ -161,8 +179,15 @@ impl StoreWorker {
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
             mark.epoch.0
         );
-        if set_aside(self, &service, &mark.state, Why::new("removed", about))? {
+        if set_aside(self, &service, &mark.state, Why::removed_folder(&mark, about))? {
             self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
+        }
+        // The node retires a store only if it knows a state in it.
+        if Folder::open(self.folder()).is_ok() && self.stored_states()?.is_empty() {
+            match self.has_undo_states() {
+                true => self.set_store_aside()?,
+                false => self.remove_catalog(),
+            }
         }
         // While the marker exists, a listing waits until the data has reached its final path.
         self.empty_image();
@@ -173,9 +198,53 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// The store of a removed service is about to be deleted. Keeps the states in it that no folder here has. They may be the
-    /// only ones: a board that has just died still counts as up.
-    pub(crate) fn retire_store(&mut self) -> Result<(), FolderError> {
+    /// The store of a removed service is about to be deleted. Sets aside what only the store has. If that fails, the store
+    /// stays.
+    pub(crate) fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
+        let unpacked = self.unpack_last_copies().inspect_err(|error| {
+            tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
+        });
+        if unpacked.is_ok() && !has_checkpoints && !self.has_older_states() {
+            return Ok(());
+        }
+        self.set_store_aside().inspect_err(|_| self.must_stay = true)
+    }
+
+    /// Whether the store has states that are kept for an operator: from before an update, or of earlier hours.
+    fn has_older_states(&mut self) -> bool {
+        let dates = self.dates();
+        let newest = dates.iter().map(|(_, at)| *at).max().unwrap_or(0);
+        self.has_undo_states() || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
+    }
+
+    /// The entry has the layout of a data folder, so `export` reads it.
+    fn set_store_aside(&mut self) -> Result<(), FolderError> {
+        let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
+        let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
+        let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
+        let (aside, store) = (Aside::of(&self.service), self.folder().to_owned());
+        let name = store.file_name().unwrap_or_default();
+        let about = format!(
+            "the states {} of the removed service: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them from DIR/{COPIES}/{}",
+            states.join(", "),
+            self.instance,
+            name.display()
+        );
+        let why = Why::new("states", about);
+        self.remove_mirror();
+        self.store = None;
+        let moved = aside.write(COPIES, why.clone(), |to| {
+            let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
+            open_parent(&store)?.rename(name, &into, name)?;
+            // An error would remove the entry, and with it the store.
+            let _ = into.sync();
+            io::Result::Ok(())
+        });
+        moved.or_else(|_| take(&aside, &store, why)).map_err(failed(&store))
+    }
+
+    /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
+    fn unpack_last_copies(&mut self) -> Result<(), FolderError> {
         let has_state =
             |mark: &EpochMarker| has_files(&self.service.join(&mark.state)).unwrap_or(false);
         let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
@@ -184,16 +253,7 @@ impl StoreWorker {
         let full = self.full_state().filter(|id| all.contains(id));
         let why =
             Why::new("removed", "a copy of the removed service, which may lack the last writes");
-        let unpacked =
-            newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()));
-        let Err(error) = unpacked else { return Ok(()) };
-        tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
-        let store = self.folder().to_owned();
-        let name = store.file_name().unwrap_or_default().display();
-        let about =
-            format!("the store of the removed service: as copies/{name}, `export` reads it");
-        self.store = None;
-        take(&Aside::of(&self.service), &store, Why::new("removed", about)).map_err(failed(&store))
+        newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()))
     }
 
     /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.
@@ -210,18 +270,30 @@ impl StoreWorker {
         }
     }
 
-    /// Sets a state of the store aside as plain files, unless that was done before.
+    /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
+    /// that this board has received after it: those writes were acknowledged.
     fn unpack(&mut self, id: CheckpointId, mut why: Why) -> Result<(), FolderError> {
         why.about += &format!(", state {}", ckpt(id));
+        why.origin = Some(Origin::of_copy(id));
         let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
         let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
-        if state.entries.is_empty() || aside.entries().iter().any(|it| it.note.why == why) {
+        let is_newest = self.stored_states()?.last() == Some(&id);
+        let has_log = is_newest && !is_empty(&self.log_folder().inbox());
+        if state.entries.is_empty() && !has_log
+            || aside.entries().iter().any(|it| it.note.why == why)
+        {
             return Ok(());
         }
         if lacks_space(&place, state_bytes(&state) + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
-        let write = |to: &Path| restore_to(self, id, to).map_err(io::Error::other);
+        let write = |to: &Path| {
+            restore_to(self, id, to).map_err(io::Error::other)?;
+            if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
+                tracing::warn!(instance = %self.instance, %error, "its last copy lacks the newest writes");
+            }
+            io::Result::Ok(())
+        };
         aside.write("", why, write).map_err(failed(&place))
     }
 }
@@ -239,6 +311,11 @@ pub(super) fn before_replacing(
     let since = since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok());
     // No folder of this mesh is an older version of a state that an operator has uploaded.
     let since = if id.is_given() { Some(epoch.0) } else { since };
+    if mark.is_some_and(|mark| Superseded::Trial.recorded_epoch(service) == Some(mark.epoch)) {
+        set_aside(worker, service, state, Superseded::Trial.why())?;
+        Superseded::Trial.withdraw(service);
+        return Ok(());
+    }
     let why = match mark.filter(|mark| mark.state == state) {
         Some(mark) if (Epoch(since.unwrap_or(0))..=epoch).contains(&mark.epoch) => return Ok(()),
         Some(_) => "the files that the service had here before it was removed or recovered",

@@ -44,6 +44,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A firewall program that hangs delays the first container by this time at most.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Runs commands of nftables as one transaction. Blocks.
+pub(in crate::runtime) fn apply(script: &str) -> Result<(), String> {
+    program::run("nft", &[script]).map(drop).map_err(|error| error.to_string())
+}
+
 /// The handle of the thread that keeps the rules. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Firewall(Arc<(Mutex<State>, Condvar)>);

@@ -1,6 +1,7 @@
 //! The images of this board: gets them, and tells the supervisor what to run ([`hedgerow_containers`]).
 
 mod backup;
+mod judged;
 pub(super) mod seeds;
 
 use std::fs::File;
@@ -32,7 +33,7 @@ use super::preserve::Volumes;
 use crate::board::home::IMAGES;
 use crate::board::registries;
 use crate::copies::messages::WireError;
-use crate::runtime::backend::Job;
+use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::OciError;
 
 /// An image that nothing needs stays for up to this time: it may be wanted again.
@@ -93,6 +94,12 @@ impl Images {
         let imported = self.store().and_then(|store| store.import(path));
         self.postpone_cleanup();
         imported.map(|image| image.digest)
+    }
+
+    /// The paths at which an image expects volumes. None: the image is not here. Blocks.
+    pub(crate) fn volumes_of(&self, digest: &str) -> Option<Vec<String>> {
+        // Opening the store would create it, and a dry run changes nothing.
+        self.folder.exists().then(|| self.store().ok()?.volumes_of(digest))?
     }
 
     /// Packs files of this board, so that all boards can get them from here. Blocks.
@@ -192,7 +199,12 @@ impl Images {
     ///
     /// # Errors
     /// This board cannot run them. The text is for users.
-    pub(super) fn command(&self, job: &Job, has_data: bool) -> Result<Vec<String>, OciError> {
+    pub(super) fn command(
+        &self,
+        job: &Job,
+        has_data: bool,
+        run: Option<&Run>,
+    ) -> Result<Vec<String>, OciError> {
         let Job { instance, folder, swarm, .. } = job;
         let containers = super::containers_of(job)?;
         let images = self.get(&containers, swarm)?;
@@ -210,6 +222,10 @@ impl Images {
                 || job.spec.later.scaling.is_some(),
         };
         let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
+        if let Some((old, volumes)) = run.and_then(|it| it.replaces.as_ref()).zip(volumes.as_ref())
+        {
+            judged::refuse_dropped_volumes(&store, old, &plan, volumes)?;
+        }
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
         let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
         seeds::populate(&containers, &folder.join(VOLUMES), &store, |packer| {
@@ -224,7 +240,9 @@ impl Images {
                 containers::Mount { target: read.target.to_string(), source, read_only: false };
             plan.containers.iter_mut().for_each(|it| it.container.mounts.push(mount.clone()));
         }
+        let is_judged = run.is_some_and(|it| it.is_judged);
         plan.save(folder)
+            .and_then(|()| judged::request_signs(job, &plan, &images, is_judged))
             .map_err(|source| OciError::Write { path: folder.join(FOLDER), source })?;
         Ok(vec![SELF.to_owned(), RUNS_CONTAINERS.to_owned(), folder.display().to_string()])
     }
@@ -347,9 +365,10 @@ fn planned(containers: &Containers, images: &[Image]) -> Vec<Planned> {
     let planned = containers.in_order().into_iter().map(|container| {
         let image = images.iter().find(|image| image.digest == container.image.digest)?;
         // Docker does not stop a container whose health check fails. So many images have a check that fails with
-        // non-default settings. It is used only if another container waits for it.
+        // non-default settings. It restarts a container only if another one waits for it.
         let is_awaited = containers::is_awaited(&containers.containers, container);
-        let health = image.health.as_ref().filter(|_| is_awaited).map(health_of);
+        let health =
+            image.health.as_ref().filter(|_| is_awaited).map(|it| health_of(it, container));
         Some(Planned {
             container: container.clone(),
             root: image.root.clone(),
@@ -375,14 +394,20 @@ fn defaults(config: &ImageConfiguration) -> Defaults {
     }
 }
 
-fn health_of(check: &HealthCheck) -> ContainerHealth {
+/// The check of an image. As with Docker, the values of a `healthcheck` without `test` replace its values.
+fn health_of(check: &HealthCheck, container: &containers::Container) -> ContainerHealth {
+    let own = container.options().image_health;
+    let given = |of: fn(&ContainerHealth) -> u64| {
+        own.as_ref().map(of).filter(|ms| *ms > 0).map(Duration::from_millis)
+    };
+    let retries = own.as_ref().map(|it| it.retries).filter(|count| *count > 0);
     let usual = ContainerHealth::default();
     let ms = |time: Option<Duration>, usual| time.map_or(usual, |time| time.as_millis() as u64);
     ContainerHealth {
         command: check.command.clone(),
-        every_ms: ms(check.interval, usual.every_ms),
-        timeout_ms: ms(check.timeout, usual.timeout_ms),
-        retries: check.retries.unwrap_or(usual.retries),
-        start_ms: ms(check.start_period, 0).max(usual.start_ms),
+        every_ms: ms(given(|it| it.every_ms).or(check.interval), usual.every_ms),
+        timeout_ms: ms(given(|it| it.timeout_ms).or(check.timeout), usual.timeout_ms),
+        retries: retries.or(check.retries).unwrap_or(usual.retries),
+        start_ms: ms(given(|it| it.start_ms).or(check.start_period), 0).max(usual.start_ms),
     }
 }

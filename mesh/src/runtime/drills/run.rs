@@ -13,6 +13,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::spec::OnIsolation;
 use hedgerow_shim::client::after;
+use hedgerow_shim::judge::Judge;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -21,14 +22,13 @@ use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
-use crate::runtime::backend::{Backend, Backends, FailureTimer, Job, Run, STEADY};
+use crate::runtime::backend::{Backend, Backends, Job, Run, observe};
 use crate::runtime::error::StartError;
 
 /// The copy outlives a dead agent by this time at most.
 const LEASE: Duration = Duration::from_secs(10);
 const KILL_BOUND: Duration = Duration::from_secs(1);
-const DRILL_MAX: Duration = Duration::from_secs(600);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
 const MEMORY_RESERVE_PART: u64 = 10;
 
@@ -37,8 +37,6 @@ const MEMORY_RESERVE_PART: u64 = 10;
 pub(super) enum DrillError {
     #[error("it was cancelled")]
     Cancelled,
-    #[error("it did not work within {DRILL_MAX:?}")]
-    Timeout,
     #[error("the standby has too little free memory for it")]
     NoMemory,
     #[error(transparent)]
@@ -88,14 +86,16 @@ pub(super) fn drill(
         kill_bound: KILL_BOUND,
         digest: job.spec.digest(),
         log: None,
+        is_judged: true,
+        replaces: None,
     };
     drill.workers.spawn((job.instance.clone(), run.epoch), false, move |thread| {
         starter.run(thread, &copy, &run, State::InPlace)
     });
     tasks.block_on(async {
-        let watched = timeout(DRILL_MAX, drill.watch(cancelled)).await;
+        let watched = drill.watch(cancelled).await;
         let _ = timeout(LEASE, drill.kill()).await;
-        watched.map_err(|_| DrillError::Timeout)?.map(Outcome::Works)
+        watched.map(Outcome::Works)
     })
 }
 
@@ -109,8 +109,7 @@ struct Drill<'a> {
 impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
         let instance = &self.job.instance;
-        let (mut started, mut since) = (false, None);
-        let mut failure_timer = FailureTimer::default();
+        let (mut started, mut judge) = (false, Judge::default());
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
             if memory_bytes("MemAvailable") < reserve {
@@ -127,12 +126,10 @@ impl Drill<'_> {
                 }
                 _ => {}
             }
-            if let Some(why) = failure_timer.poll(self.backend, &self.job.folder) {
-                return Err(DrillError::Ended(Exit::Error { why }));
-            }
-            let works = started && self.backend.works(&self.job.folder);
-            since = works.then(|| since.unwrap_or_else(Instant::now));
-            if let Some(since) = since.filter(|since| since.elapsed() >= STEADY) {
+            // Without a worker, the next report is that of the end.
+            let Some(worker) = self.workers.of(instance) else { continue };
+            let parts = observe(self.backend, self.job, &worker.shared, started);
+            if let Some(since) = judge.decide(Instant::now(), &parts).map_err(DrillError::Ended)? {
                 return Ok(since);
             }
         }

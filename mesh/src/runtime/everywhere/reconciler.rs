@@ -235,7 +235,15 @@ impl Reconciler {
         let folder = folder.unwrap_or_else(|| self.services.join(instance.to_string()));
         let (backend, run) = (
             self.backends.of(&spec),
-            Run { epoch: Epoch(1), until: until(), kill_bound: KILL_BOUND, digest, log: None },
+            Run {
+                epoch: Epoch(1),
+                until: until(),
+                kill_bound: KILL_BOUND,
+                digest,
+                log: None,
+                is_judged: false,
+                replaces: None,
+            },
         );
         let job = Job {
             instance: instance.clone(),

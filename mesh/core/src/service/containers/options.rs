@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Container, ContainerPort, ContainersError, is_false};
+use super::{Container, ContainerHealth, ContainerPort, ContainersError, is_false};
 use crate::service::networks::{Attachment, Binding};
 
 /// The entry begins with this. The names of capabilities are in upper case.
@@ -83,6 +83,9 @@ pub struct Options {
     /// Its ports that answer on single addresses only. They are no ports of the specification, so 0.3.0 does not open them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bound_ports: Vec<ContainerPort>,
+    /// A `healthcheck` without a command. Its values other than 0 replace those of the image's check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_health: Option<ContainerHealth>,
 }
 
 /// Which later mounts pass between a source and its container. With `R`, that includes the mounts below the source.
