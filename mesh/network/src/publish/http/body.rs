@@ -65,7 +65,10 @@ impl hyper::body::Body for Body {
                 if body.held.is_none() {
                     body.caller.idle_timer.awaits_body.set(polled.is_pending());
                 }
-                let frame = ready!(polled);
+                let mut frame = ready!(polled);
+                if let Some(trailers) = frame.iter_mut().flatten().find_map(Frame::trailers_mut) {
+                    super::headers::rewrite_trailers(trailers);
+                }
                 body.has_ended =
                     frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
                 body.caller.idle_timer.reset();

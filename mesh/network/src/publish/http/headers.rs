@@ -41,6 +41,14 @@ pub(super) fn rewrite_request(
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
     }
+    // An instance might frame any other list of codings differently than the balancer (RFC 9112, section 6.1).
+    let codings = head.headers.get_all(TRANSFER_ENCODING).iter().flat_map(tokens);
+    if codings
+        .enumerate()
+        .any(|(index, coding)| index > 0 || !coding.eq_ignore_ascii_case(b"chunked"))
+    {
+        return Err(Refusal::Coding);
+    }
     normalize_host(head, caller)?;
     let headers = &mut head.headers;
     let shard = headers.get(SHARD).map(|it| it.to_str().ok()?.parse().ok());
@@ -70,6 +78,13 @@ pub(super) fn rewrite_response(headers: &mut HeaderMap, shard: &HeaderValue, is_
     let upgrade = remove_hop_by_hop(headers);
     set_upgrade(headers, upgrade.filter(|_| is_upgrade));
     headers.insert(SHARD, shard.clone());
+}
+
+/// Removes the trailers that an instance could mistake for headers of the balancer.
+pub(super) fn rewrite_trailers(trailers: &mut HeaderMap) {
+    for name in [FORWARDED_FOR, FORWARDED_PROTO, SHARD] {
+        trailers.remove(name);
+    }
 }
 
 /// Ensures that there is exactly one `Host` header, and no host in the request target (RFC 9112, section 3.2).

@@ -39,6 +39,7 @@ pub(super) enum Refusal {
     StalledBody,
     NoSuchShard,
     Connect,
+    Coding,
     Broken,
     Overloaded,
     NoInstance,
@@ -298,6 +299,7 @@ impl Refusal {
             Self::StalledBody => (StatusCode::REQUEST_TIMEOUT, "The body did not come in time.\n"),
             Self::NoSuchShard => (StatusCode::NOT_FOUND, "The service has no such shard.\n"),
             Self::Connect => (StatusCode::NOT_IMPLEMENTED, "This port does not take CONNECT.\n"),
+            Self::Coding => (StatusCode::NOT_IMPLEMENTED, "Transfer-Encoding must be chunked.\n"),
             Self::Broken => (
                 StatusCode::BAD_GATEWAY,
                 "The service gave no valid answer. It may have carried out the request.\n",
@@ -317,7 +319,7 @@ impl Refusal {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         if status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-        } else if status == StatusCode::REQUEST_TIMEOUT {
+        } else if matches!(self, Self::StalledBody | Self::Coding) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response

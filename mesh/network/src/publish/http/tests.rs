@@ -170,6 +170,18 @@ async fn headers_of_one_hop_stay_behind_and_bodies_pass_piece_by_piece() {
 }
 
 #[tokio::test]
+async fn a_trailer_cannot_give_the_address_of_the_client() {
+    let web = Web::new(1, Some(0));
+    let request = "PUT / HTTP/1.1\r\nHost: web\r\nTrailer: x-forwarded-for, sum\r\n\
+         Transfer-Encoding: chunked\r\n\r\n0\r\nx-forwarded-for: forged\r\nsum: 17\r\n\r\n";
+    let _client = web.client(request).await;
+    let (mut server, _) = web.accept().await;
+    head(&mut server).await;
+    let trailers = head(&mut server).await;
+    assert!(trailers.contains("17") && !trailers.contains("forged"), "{trailers}");
+}
+
+#[tokio::test]
 async fn half_an_answer_ends_with_a_reset() {
     let web = Web::new(1, Some(0));
     let mut client = web.client("GET / HTTP/1.0\r\n\r\n").await;
@@ -187,6 +199,8 @@ async fn bad_requests_reach_no_instance() {
     for (request, expected) in [
         (get_with(&format!("Long: {}", "a".repeat(HEAD_BYTES_MAX))), 431),
         (get_with("Host: other"), 400),
+        (get_with("Transfer-Encoding: chunked, chunked"), 501),
+        (get_with("Transfer-Encoding: gzip\r\nTransfer-Encoding: chunked"), 501),
         (get_with("Hedgerow-Shard: first"), 400),
         (get_with("Hedgerow-Shard: 1"), 404),
         ("CONNECT web:80 HTTP/1.1\r\nHost: web\r\n\r\n".to_owned(), 501),
