@@ -110,16 +110,16 @@ impl Local {
         let (target, own) = (&request.target, self.own_hosts(&request.target));
         let port = port_of(target)?;
         let localhost = at_port(&[Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()], port);
-        let localhost = [localhost, vec![target.address.clone()]].concat();
+        let localhost = || [localhost, Vec::from_iter(if_own(&target.address))].concat();
         match loopback_of(request) {
             Loopback::Never => return tcp::connect(external_addresses(&own, target)?).await,
             Loopback::Last if !own.is_empty() => {}
-            Loopback::First | Loopback::Last => return tcp::connect(localhost).await,
+            Loopback::First | Loopback::Last => return tcp::connect(localhost()).await,
         }
         if let Ok(server) = tcp::connect(at_port(&own, port)).await {
             return Ok(server);
         }
-        let server = tcp::connect(localhost).await?;
+        let server = tcp::connect(localhost()).await?;
         // The process may have begun to listen on all addresses between the two attempts.
         Ok(tcp::connect(at_port(&own, port)).await.unwrap_or_else(|_| {
             self.warn_of_loopback(request);
@@ -181,7 +181,17 @@ fn at_port(hosts: &[IpAddr], port: u16) -> Vec<String> {
 /// The addresses for a port that must not be reached over loopback. If the board has only loopback, as when all boards
 /// run on one computer, the announced address is used.
 fn external_addresses(own: &[IpAddr], target: &Target) -> io::Result<Vec<String>> {
-    Ok(if own.is_empty() { vec![target.address.clone()] } else { at_port(own, port_of(target)?) })
+    match own {
+        [] => Ok(vec![if_own(&target.address).ok_or(io::ErrorKind::AddrNotAvailable)?]),
+        _ => Ok(at_port(own, port_of(target)?)),
+    }
+}
+
+/// The announced address, if this computer has it. It may also belong to a NAT or to any other computer.
+fn if_own(announced: &str) -> Option<String> {
+    let ip = announced.parse::<SocketAddr>().ok()?.ip();
+    let is_own = ip.is_loopback() || if_addrs::get_if_addrs().ok()?.iter().any(|it| it.ip() == ip);
+    is_own.then(|| announced.to_owned())
 }
 
 /// The header of the [PROXY protocol](https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt), version 2.
@@ -199,4 +209,15 @@ fn proxy_header(client: Option<Client>) -> Vec<u8> {
         (from, at) => [&TCP_6[..], &ipv6_octets(from), &ipv6_octets(at)].concat(),
     };
     [&PROXY_SIGNATURE[..], &hosts, &from.port().to_be_bytes(), &at.port().to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_announced_address_of_another_computer_is_not_used() {
+        assert_eq!(if_own("127.0.0.2:80").unwrap(), "127.0.0.2:80");
+        assert_eq!((if_own("203.0.113.9:80"), if_own("router.example:80")), (None, None));
+    }
 }
