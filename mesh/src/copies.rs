@@ -18,11 +18,15 @@ pub(crate) mod capture;
 pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;
+pub(crate) mod limit;
 pub(crate) mod log;
 pub(crate) mod pinned;
 pub(crate) mod previous;
+pub(crate) mod removed;
 pub(crate) mod snapshots;
+pub(crate) mod space;
 pub(crate) mod store_worker;
+pub(crate) mod undo;
 pub(crate) mod uploads;
 
 pub(crate) mod fetch;
@@ -145,6 +149,11 @@ impl Copies {
             .remove(&(instance.clone(), id))
     }
 
+    /// Tells the node whether an instance has its data outside of its state folder. False if the queue is full.
+    pub(crate) fn report_data_elsewhere(&self, instance: Instance, is_elsewhere: bool) -> bool {
+        self.inputs.try_send(Input::DataElsewhere { instance, is_elsewhere }).is_ok()
+    }
+
     /// Call it before the node gets this input, so that the write logs see it too.
     pub(crate) fn before(&mut self, input: &Input) {
         match input {
@@ -191,6 +200,11 @@ impl Copies {
     /// The channel that reports such a state to the node.
     pub(crate) fn inputs(&self) -> mpsc::Sender<Input> {
         self.inputs.clone()
+    }
+
+    /// The number of the transfer of an instance's state to a board, while one is in progress.
+    pub(crate) fn transfer(&self, instance: &Instance, to: NodeId) -> Option<u64> {
+        self.server.transfer(instance, to)
     }
 
     /// The compression levels for the deltas of this board.
@@ -257,6 +271,11 @@ impl Copies {
                 why: error.to_string(),
             });
             let queue = store_workers.known(&of);
+            if let Some(queue) = queue.as_ref().filter(|_| arrived) {
+                // An update may start here from this state, so the job comes before the node learns of the state.
+                let writer = spec.as_ref().map(|spec| (spec.digest(), id.epoch));
+                queue.put(move |worker| worker.record_writer(writer));
+            }
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
             if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
                 // If the queue is full, the next state triggers this again.

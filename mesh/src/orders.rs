@@ -15,12 +15,14 @@
 mod amount;
 mod builds;
 mod choices;
+mod confirm;
 mod containers;
 mod default_log;
 mod error;
 mod everywhere;
 mod file;
 mod follow;
+mod image_volumes;
 mod images;
 mod imports;
 mod jobs;
@@ -35,6 +37,7 @@ mod paths;
 mod placing;
 mod preview;
 mod released;
+mod resume;
 mod revisions;
 mod rollback;
 mod routing;
@@ -43,6 +46,7 @@ mod secrets;
 mod states;
 mod syntax;
 mod trial;
+mod undo;
 
 use std::fmt::{self, Debug};
 use std::path::PathBuf;
@@ -76,6 +80,7 @@ pub use self::preview::{
 };
 #[doc(hidden)]
 pub use self::released::ReleasedProject;
+pub use self::resume::Resume;
 pub use self::revisions::{FileKind, Hider, MountedChange, Revision, Written, WrittenFile};
 pub use self::rollback::Pulled;
 pub use self::routing::weights_by_hand;
@@ -84,8 +89,10 @@ pub use self::run::{ImageService, Run, Source, Started};
 pub use self::states::{InitialState, OpenPart, Part, Restored, StateAt, StateReader};
 pub use self::syntax::nearest;
 pub use self::syntax::{Mistake, decode};
+pub use self::undo::Undone;
 pub use crate::board::operator::Operator;
 pub use crate::board::tickets::TicketEntry;
+pub use crate::remote::confirm::Confirmed;
 pub use crate::runtime::data::Leftover;
 pub use hedgerow_compose::Files as ComposeFiles;
 pub use hedgerow_core::service::order::Pace;
@@ -199,8 +206,12 @@ pub struct Orders {
     is_pasted: bool,
     /// If this is set, nothing is changed or stored, and what would happen is recorded here.
     preview: Option<Arc<Mutex<Preview>>>,
-    /// The uploaded states from which the new instances of a `run` order start, by ordinal.
+    /// The uploaded states from which the instances of a `run` order start, by ordinal.
     initial_states: Vec<(u16, CheckpointId)>,
+    /// Whether a `run` order asks for a trial in place.
+    tries_in_place: bool,
+    /// The size of the states that boards must unpack before the ordered instances start.
+    restored_bytes: u64,
 }
 
 /// An open step. Dropping it ends the step.
@@ -222,6 +233,8 @@ impl Orders {
             is_pasted: false,
             preview: None,
             initial_states: Vec::new(),
+            tries_in_place: false,
+            restored_bytes: 0,
         }
     }
 

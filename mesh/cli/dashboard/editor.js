@@ -86,6 +86,11 @@ function editor(draft, isNew, host) {
   /** @type {Preview | undefined} */
   let preview;
   let replaced = "";
+  /** The answer about the data of a removed service. It counts only for the text that has caused the question. */
+  const removed = { resume: true, askedFor: "" };
+  let sent = "";
+  const subject = () => JSON.stringify([draft.name, draft.file]);
+  const isAsked = () => removed.askedFor === subject();
   const send = (/** @type {boolean} */ isCheck) => {
     if (order?.tone === "busy" || href) return;
     if (isNew && /^name *= *["']/m.test(draft.file) && !/^(services|include):/m.test(draft.file)) draft.kind = "service";
@@ -100,7 +105,9 @@ function editor(draft, isNew, host) {
       replaces,
       dry_run: isCheck,
       set_aside: setAside,
+      data: isAsked() ? (removed.resume ? "resume" : "fresh") : "ask",
     };
+    sent = subject();
     preview = undefined;
     const then = (/** @type {{service?: string, preview?: Preview}} */ answer) => {
       preview = answer.preview;
@@ -123,10 +130,13 @@ function editor(draft, isNew, host) {
       const isBusy = order?.tone === "busy";
       // The order itself makes a service of this name.
       if (isNew && !isBusy) replaced = href ? "" : takenName(draft);
+      if (order?.code === "data-set-aside") removed.askedFor = sent;
+      const box = h("input", { type: "checkbox", ...bind(removed, "resume") });
+      const resume = isAsked() && h("label.check", box, "Continue with the data of the removed service");
       return [
         !href && h("fieldset.stack", { disabled: isBusy }, fields(draft, isNew)),
         replaced && callout("warn", h("strong", replaced), " is in the mesh already. This file replaces its file."),
-        order && progress(order, !href && [consent(order, draft), preview && previewOf(preview)]),
+        order && progress(order, !href && [resume, consent(order, draft), preview && previewOf(preview)]),
       ];
     },
     buttons: () => [

@@ -28,6 +28,7 @@ use crate::commands::federation::FederationCommand;
 use crate::commands::mesh::MeshCommand;
 use crate::commands::revisions::{DiffArgs, HistoryArgs, PullArgs, RollbackArgs, ShowArgs};
 use crate::commands::service::FileArgs;
+use crate::commands::service::data::DataArgs;
 use crate::commands::service::image::ImageArgs;
 use crate::commands::service::lifecycle::{Names, RestartArgs, RmArgs};
 use crate::commands::service::ps::PsArgs;
@@ -47,8 +48,8 @@ use crate::tools::experiment::ExperimentArgs;
 use crate::tools::kv::CommitArg;
 
 /// The options of `run` that do not describe the service, or that apply only to one call.
-const NOT_RECORDED: [&str; 7] =
-    ["detach", "file", "build", "set-aside", "dry-run", "json", "import"];
+const NOT_RECORDED: [&str; 9] =
+    ["detach", "file", "build", "set-aside", "resume", "fresh", "dry-run", "json", "import"];
 
 /// Keeps services running on small computers without a central server.
 ///
@@ -178,9 +179,8 @@ pub(crate) enum Command {
         /// A path of the compose file that each board has for itself. With /var/run/docker.sock: docker's real socket.
         #[arg(long, value_name = "PATH")]
         local: Vec<PathBuf>,
-        /// Continue although a volume with data is dropped, or an edited file is overwritten. That data is kept until `prune`.
-        #[arg(long)]
-        set_aside: bool,
+        #[command(flatten)]
+        data: DataArgs,
         /// Only print what would happen. Nothing is changed, pulled or built.
         #[arg(long)]
         dry_run: bool,
@@ -210,7 +210,7 @@ pub(crate) enum Command {
     History(HistoryArgs),
     /// Compare two revisions of a service, or files with the service that runs.
     Diff(DiffArgs),
-    /// Run an earlier revision of a service again. Its data stays as it is.
+    /// Run an earlier revision of a service again, on the present data or with the data that it had.
     Rollback(RollbackArgs),
     /// Give a service the newest images for its tags. If they fail their trial, the service returns to the old images.
     Pull(PullArgs),

@@ -114,13 +114,13 @@ fn run(context: &Context, command: Command) -> Outcome {
             block_on(status::ping(context, &node, count, interval.0))
         }
         Command::Events(args) => block_on(events::events(context, args)),
-        Command::Run { files, state, local, set_aside, dry_run, json: _, choices, image } => {
+        Command::Run { files, state, local, data, dry_run, json: _, choices, image } => {
             let options = service::Options { state, local };
             let recorded = args::recorded_options();
             block_on(service::run(
                 context,
                 files,
-                (options, choices, set_aside),
+                (options, choices, data),
                 recorded,
                 dry_run,
                 *image,

@@ -58,8 +58,16 @@ pub const WIRE_LOG: u16 = 4;
 pub const WIRE_SCALES: u16 = 4;
 /// The first wire version in which boards sleep.
 pub const WIRE_POWER: u16 = 4;
+/// The first version whose boards offer the data of removed services, and describe images.
+pub const WIRE_RESUMES: u16 = 5;
 /// The first wire version with [extensions](crate::base::extensions) in specifications, orders and placement tables.
 pub(crate) const WIRE_EXTENSIONS: u16 = 5;
+/// From this version on, an active fills a new standby of a stopped service.
+pub(crate) const WIRE_COPIES_STOPPED: u16 = 5;
+/// From this version on, an active can try a new version on its own board.
+pub const WIRE_TRIES_IN_PLACE: u16 = 5;
+/// The first version in which the uploaded states of a `run` order also replace the data of existing instances.
+pub const WIRE_REPLACES: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

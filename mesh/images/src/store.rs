@@ -179,6 +179,14 @@ impl Store {
         self.folder.blobs.open(&Digest::parse(digest).ok()?).ok()
     }
 
+    /// The paths at which an image expects volumes. None: the image is not here.
+    #[must_use]
+    pub fn volumes_of(&self, digest: &str) -> Option<Vec<String>> {
+        let recipe = self.folder.recipe(&Digest::parse(digest).ok()?)?;
+        let config = recipe.configuration.config().as_ref();
+        Some(config.and_then(|it| it.volumes().clone()).unwrap_or_default())
+    }
+
     /// The manifests, the configuration and the layers of an image for this board. None: not all of them are here.
     #[must_use]
     pub fn parts_of(&self, digest: &str) -> Option<Vec<Packed>> {

@@ -8,6 +8,7 @@ mod client;
 mod confirm;
 mod data;
 mod findings;
+mod folders;
 mod local;
 mod monitor;
 #[cfg(feature = "orders")]
@@ -305,6 +306,7 @@ impl Services {
             Effect::Check { instance, order, spec } => {
                 let spec = node.decrypt(&instance, &spec);
                 let replaced = node.replaced_by(&instance, &order).cloned();
+                self.workloads.follow_standbys(node);
                 self.workloads.check(instance, order, spec, replaced, swarm);
             }
             Effect::Calendar { instance, question } => {
@@ -320,6 +322,7 @@ impl Services {
             }
             Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
             Effect::Capture { instance, id, freeze, unless } => {
+                self.adopt_stopped_folder(&instance, node);
                 let folder = self.workloads.folder(&instance);
                 let freezer = self.workloads.workers().freezer(&instance, freeze);
                 let begun = self.copies.capture(&instance, (id, unless), folder, freeze, freezer);

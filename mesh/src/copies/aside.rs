@@ -7,6 +7,9 @@
 //!
 //! Data is renamed if that is possible. So data on another disk stays on that disk, and only its note is here. The note is
 //! written first: a crash may leave a note without data, but never data without a note.
+//!
+//! All code that removes or replaces the data of a service goes through here first. `tests/removals.rs` lists the other
+//! removals.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -26,6 +29,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::folder::EpochMarker;
+use super::removed::Origin;
 use crate::board::home::{SERVICES, SET_ASIDE};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
@@ -57,6 +61,9 @@ pub(crate) struct Why {
     /// Names the order that gets the data back if it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) belongs_to: Option<String>,
+    /// Which state of the service the data is, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) origin: Option<Origin>,
 }
 
 /// One piece of data that is set aside.
@@ -95,7 +102,7 @@ struct Draft {
 
 impl Why {
     pub(crate) fn new(reason: &str, about: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), about: about.into(), belongs_to: None }
+        Self { reason: reason.to_owned(), about: about.into(), belongs_to: None, origin: None }
     }
 }
 
@@ -179,6 +186,28 @@ impl Aside {
         let mut draft = self.draft(name, why)?;
         write(&draft.entry.path())?;
         Ok(draft.keep().sync()?)
+    }
+
+    /// Makes an entry with a file that another process fills and syncs. `hand_over` gets the open file. Blocks until that
+    /// is closed everywhere, and returns its path. A file that has stayed empty leaves no entry.
+    #[cfg(feature = "containers")]
+    pub(crate) fn collect(
+        &self,
+        name: &str,
+        why: Why,
+        hand_over: impl FnOnce(File),
+    ) -> io::Result<Option<PathBuf>> {
+        let mut draft = self.draft(name, why)?;
+        let (theirs, ours) = (draft.folder.create(name, 0o600)?, draft.folder.file(name)?);
+        flock(&theirs, FlockOperation::LockExclusive)?;
+        draft.folder.sync()?;
+        hand_over(theirs);
+        let closed = rustix::io::retry_on_intr(|| flock(&ours, FlockOperation::LockShared));
+        if closed.is_ok() && ours.metadata().is_ok_and(|it| it.len() == 0) {
+            return Ok(None);
+        }
+        draft.keep();
+        Ok(Some(draft.entry.path()))
     }
 
     /// Moves the data of entries out of `holder`, into the folders of their notes. Then `holder` can be removed.
@@ -278,6 +307,11 @@ impl Entry {
     /// Where the data is.
     pub(crate) fn path(&self) -> PathBuf {
         self.note.outside.as_ref().unwrap_or(&self.folder).join(&self.note.name)
+    }
+
+    /// Opens the data, if it is a folder.
+    pub(super) fn open(&self) -> io::Result<Folder> {
+        self.holder()?.folder(&self.note.name)
     }
 
     /// The size of its files, as far as they can be read.

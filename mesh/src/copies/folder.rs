@@ -181,9 +181,9 @@ pub(crate) fn begin(
             }
         }
         (Begin::Empty { anew: is_fresh }, begun, _) => {
-            if is_fresh && !begun && mark.is_some() && !is_empty(folder) {
+            if let Some(mark) = mark.as_ref().filter(|_| is_fresh && !begun && !is_empty(folder)) {
                 // This board has missed that a service of this name was removed.
-                let why = Why::new("removed", "the files of a removed service");
+                let why = Why::removed_folder(mark, "the files of a removed service");
                 preserve::set_aside(worker, service, state, why)?;
             }
             make_empty(worker, service, state)?;

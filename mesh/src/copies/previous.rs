@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use hedgerow_replication::capture::CaptureError;
 use hedgerow_replication::chunk::{ChunkSink, ChunkSource};
 use hedgerow_replication::manifest::{ChunkAt, Kind};
 use hedgerow_replication::restore::{RestoreError, RestoreOptions};
@@ -35,6 +36,14 @@ struct Layered<'a>(&'a LocalCopy, &'a dyn ChunkSource);
 impl LocalCopy {
     /// Reads a folder. One that is missing or cannot be read has no chunks.
     pub(crate) fn in_folder(folder: PathBuf) -> Self {
+        match Self::capture(folder.clone()) {
+            Ok((copy, _)) => copy,
+            Err(_) => Self { folder, state: None, chunks: BTreeMap::new() },
+        }
+    }
+
+    /// Reads a folder that no program changes, and also returns its state.
+    pub(super) fn capture(folder: PathBuf) -> Result<(Self, SealedManifest), CaptureError> {
         let options = CaptureOptions {
             ckpt: CkptId::default(),
             layer: Layer::Instance,
@@ -43,15 +52,19 @@ impl LocalCopy {
             previous: None,
             full: true,
         };
-        let captured = hedgerow_replication::capture(&folder, &options, &mut NullSink);
-        let (state, mut chunks) = (captured.ok().map(|it| it.manifest), BTreeMap::new());
-        if let Some(state) = &state {
-            for (file, entry) in state.entries.iter().enumerate() {
-                let Kind::File(body) = &entry.kind else { continue };
-                chunks.extend(body.chunks(state.chunk_bytes).map(|at| (at.id, (file, at))));
-            }
+        let state = hedgerow_replication::capture(&folder, &options, &mut NullSink)?.manifest;
+        let mut chunks = BTreeMap::new();
+        for (file, entry) in state.entries.iter().enumerate() {
+            let Kind::File(body) = &entry.kind else { continue };
+            chunks.extend(body.chunks(state.chunk_bytes).map(|at| (at.id, (file, at))));
         }
-        Self { folder, state, chunks }
+        Ok((Self { folder, state: Some(state.clone()), chunks }, state))
+    }
+
+    /// The content in the order of the files. It ends early at a chunk that cannot be read.
+    pub(super) fn chunks(&self) -> impl Iterator<Item = (ChunkId, Vec<u8>)> {
+        let all = self.state.iter().flat_map(|state| state.chunks());
+        all.map_while(|(id, _)| Some((id, self.read(self.chunks.get(&id)?)?)))
     }
 
     pub(crate) fn has(&self, id: &ChunkId) -> bool {

@@ -71,7 +71,6 @@ pub(crate) struct Upload {
 }
 
 /// The same files with a new upload id.
-#[cfg(any(test, feature = "orders"))]
 pub(crate) fn with_upload_id(state: &SealedManifest) -> Result<SealedManifest, ManifestError> {
     let mut upload = Manifest::clone(state);
     // Each upload has a unique id, so the table shows whether this upload was used.

@@ -17,8 +17,9 @@ impl Orders {
         spec: &mut ServiceSpec,
         history: &History,
     ) -> Result<()> {
-        if !gains_from_log(spec) {
-            let had_log = history.current().is_some_and(|it| it.spec.later.log.is_some());
+        let had_log = history.current().is_some_and(|it| it.spec.later.log.is_some());
+        // An image that only other boards have changes nothing.
+        if !(gains_from_log(spec) && self.has_data(spec).await.unwrap_or(had_log)) {
             let is_lost = had_log && leaves_engine_open(spec);
             if is_lost && spec.later.placement.spare == Some(0) {
                 self.report(Progress::Note(&format!(
@@ -34,7 +35,12 @@ impl Orders {
             return Ok(());
         }
         let has_log = match history.current().map(|it| &it.spec) {
-            Some(current) if !current.may_lack_data() => current.later.log.is_some(),
+            Some(current) if had_log || !current.may_lack_data() => had_log,
+            Some(current)
+                if spec.may_lack_data() && self.has_data(current).await != Some(false) =>
+            {
+                false
+            }
             Some(_) => self.all_know_log(spec).await?,
             None => match self.find(&spec.name).await? {
                 Some(instance) => !instance.fsync.is_empty(),
@@ -62,13 +68,17 @@ fn leaves_engine_open(spec: &ServiceSpec) -> bool {
     spec.later.engine == Engine::Auto && spec.later.log.is_none()
 }
 
-/// Whether the file chooses no engine, and a standby could keep the fsyncs of this service.
+/// Whether the file chooses no engine, and a standby could keep the fsyncs of this service, if it has data.
 fn gains_from_log(spec: &ServiceSpec) -> bool {
     let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
     let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);
     // A program that uses commits already has this guarantee.
     let commits = spec.is_hosted() || spec.replicate.commit == Commit::Standby;
-    leaves_engine_open(spec) && can_wait && !spec.may_lack_data() && !keeps_more && !commits
+    let placement = &spec.later.placement;
+    let has_replicas =
+        !placement.is_sharded && (placement.instances() > 1 || spec.later.scaling.is_some());
+    let may_have_data = !spec.may_lack_data() || spec.state.is_some() && !has_replicas;
+    leaves_engine_open(spec) && can_wait && may_have_data && !keeps_more && !commits
 }
 
 #[cfg(test)]
@@ -85,7 +95,8 @@ mod tests {
         let (process, container) =
             ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['v:/v']");
         assert!(gains(process) && gains(container));
-        assert!(!gains("command = ['a']") && !gains("image = 'a'"));
+        assert!(!gains("command = ['a']") && !gains("image = 'a'\nreplicas = 2"));
+        assert!(gains("image = 'a'"), "its image may name a volume");
         assert!(!gains(&format!("{container}\nkeep = 'disk'")));
         for key in [
             "replicate.engine = 'folder'",

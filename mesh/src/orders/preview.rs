@@ -171,7 +171,7 @@ impl Orders {
                 let spec = everywhere::for_all_members(&dry, spec).await?;
                 (spec.clone(), spec, true)
             }
-            Prepared::Placed { spec, encrypted } => {
+            Prepared::Placed { spec, encrypted, .. } => {
                 dry.check_data(&spec, run).await.map(drop).or_else(|error| dry.refuse(error))?;
                 (spec, *encrypted, false)
             }

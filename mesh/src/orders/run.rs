@@ -14,6 +14,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use super::follow::Goal;
 use super::imports::edits;
 use super::jobs::JobKeys;
+use super::resume::{Resume, Resumed};
 use super::revisions::Draft;
 use super::secrets::Secrets;
 use super::{
@@ -37,6 +38,8 @@ pub struct Run {
     pub compose: Options,
     /// Whether data that the order leaves behind or overwrites is set aside. If not, such an order is refused.
     pub set_aside: bool,
+    /// Whether new instances continue with the data of a removed service.
+    pub resume: Resume,
     /// Whether each image with `build` in a compose file is built, even if it exists.
     pub build: bool,
     /// These settings as options of `hedgerow run`, for the [`Revision`].
@@ -104,7 +107,7 @@ pub enum Started {
 /// A specification that is ready for its order.
 pub(super) enum Prepared {
     Everywhere(ServiceSpec),
-    Placed { spec: ServiceSpec, encrypted: Box<ServiceSpec> },
+    Placed { spec: ServiceSpec, encrypted: Box<ServiceSpec>, resumed: Resumed },
 }
 
 impl Run {
@@ -117,12 +120,20 @@ impl Run {
             imports: Vec::new(),
             compose: Options::default(),
             set_aside: false,
+            resume: Resume::default(),
             build: false,
             options: Vec::new(),
             is_release: false,
             drops_trial: false,
         }
     }
+}
+
+/// Whether the start of a service writes files of its order into its volumes. A job gets them with each run.
+fn brings_files(spec: &ServiceSpec) -> bool {
+    let has_files =
+        spec.containers().is_some_and(|it| !it.seeds.is_empty() || !it.files.is_empty());
+    has_files && spec.later.job.is_none()
 }
 
 impl Orders {
@@ -133,15 +144,25 @@ impl Orders {
     pub async fn run(&self, run: &Run) -> Result<Started> {
         match self.prepare(run).await? {
             (Prepared::Everywhere(spec), draft) => everywhere::run(self, spec, draft).await,
-            (Prepared::Placed { spec, encrypted }, draft) => {
+            (Prepared::Placed { spec, encrypted, resumed }, draft) => {
+                let orders = self.resuming(&spec, &resumed).await?;
                 let checked = self.check_data(&spec, run).await?;
+                let trial = trial::choose(self, &spec, &draft).await?;
                 let record = self.record(draft, (&spec, encrypted.digest()), false);
                 let is_once = spec.later.job.as_ref().is_some_and(|job| job.schedule.is_none());
                 let before = if is_once { self.find(&spec.name).await? } else { None };
-                match checked.finish(self, self.order_and_wait(*encrypted, record).await).await? {
+                match checked
+                    .finish(self, orders.order_and_wait(*encrypted, trial, record).await)
+                    .await?
+                {
                     Started::Running(_) if is_once && !run.is_release => {
                         let before = before.as_ref().and_then(|it| it.job.as_ref());
                         Ok(Started::Running(Box::new(self.finish_once(&spec.name, before).await?)))
+                    }
+                    started @ Started::Running(_)
+                        if brings_files(&spec) && !run.is_release || !resumed.is_empty() =>
+                    {
+                        self.confirm_data(&spec.name).await.map(|_| started)
                     }
                     started => Ok(started),
                 }
@@ -152,8 +173,11 @@ impl Orders {
     /// Reads the description, imports its images and files, and encrypts it.
     pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
         let (mut spec, is_everywhere, mut written) = self.read(run).await?;
+        let is_described = !is_everywhere && !matches!(run.source, Source::Revision(_));
+        let resumed =
+            if is_described { self.choose_data(&spec, run).await? } else { Resumed::default() };
         let history = self.history(&spec.name, is_everywhere).await?;
-        if !is_everywhere && !matches!(run.source, Source::Revision(_)) {
+        if is_described {
             self.add_default_log(&mut spec, &history).await?;
         }
         match &run.source {
@@ -162,7 +186,10 @@ impl Orders {
                 let base = pasted.base.iter().flat_map(|it| it.written.listings.clone());
                 written.listings = base.filter(|it| written.imports.contains_key(&it.0)).collect();
             }
-            _ => edits::add(self, run, (&mut spec, &mut written), history.current()).await?,
+            _ => {
+                edits::add(self, run, (&mut spec, &mut written), history.current(), &resumed)
+                    .await?
+            }
         }
         let mut draft = match &run.source {
             Source::Revision(it) => Draft {
@@ -200,7 +227,7 @@ impl Orders {
         };
         draft.adds_trial |= spec.later.update_by_move && !wants_trial;
         self.require_wire(encrypted.wire_version(), "read this file").await?;
-        Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted) }, draft))
+        Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted), resumed }, draft))
     }
 
     /// The specification of a description, whether the service runs everywhere, and the sources.
@@ -321,13 +348,14 @@ impl Orders {
     async fn order_and_wait(
         &self,
         spec: ServiceSpec,
+        trial: trial::Trial,
         accepted: impl Future<Output = ()>,
     ) -> Result<Started> {
         let name = spec.name.to_string();
         everywhere::refuse_conflicts(self, &spec, false).await?;
         let (count, before) = (spec.later.placement.instances(), self.instances_of(&name).await?);
         let preparing = self.step(Progress::Began(&format!("{name} is being prepared")));
-        trial::order(self, spec.clone(), accepted).await?;
+        trial::order(self, spec.clone(), trial, accepted).await?;
         self.save_outline(&spec);
         drop(preparing);
         // A service that scales keeps the instances that it has.
@@ -341,8 +369,10 @@ impl Orders {
             )));
         }
         let _step = self.step(Progress::Began(&format!("{name} is ordered")));
-        let Some(first) = self.follow(&Goal::of_run(&spec, &before)).await?.into_iter().next()
-        else {
+        let followed = self.follow(&Goal::of_run(&spec, &before)).await;
+        let followed =
+            if before.is_empty() { followed } else { self.with_undo_advice(&spec, followed).await };
+        let Some(first) = followed?.into_iter().next() else {
             return Ok(Started::Pending(name));
         };
         match self.await_surplus(&name, count).await {

@@ -1,6 +1,7 @@
 //! Reads states, and the blobs of images and imports, from the boards that have them. [`restore`] brings them back.
 
 mod restore;
+mod upload;
 
 use std::io::Write;
 
@@ -51,6 +52,16 @@ impl Orders {
     /// # Errors
     /// There is no such instance or state, no board that has it answers, or this folder has no operator's key.
     pub async fn read_state(&self, instance: &str, at: StateAt) -> Result<Option<StateReader>> {
+        self.read_volume(instance, at, None).await
+    }
+
+    /// As [`Orders::read_state`]. With `volume`, the reader has only that folder.
+    pub(super) async fn read_volume(
+        &self,
+        instance: &str,
+        at: StateAt,
+        volume: Option<String>,
+    ) -> Result<Option<StateReader>> {
         let Some(view) = self.instances_of(instance).await?.into_iter().next() else {
             return Err(refused("not-found", format!("there is no service `{instance}`")));
         };
@@ -60,7 +71,7 @@ impl Orders {
         let (name, mut failures) = (&view.instance, Failures::default());
         let Boards { own, others } = self.boards_for(std::slice::from_ref(&view)).await?;
         let state = if let StateAt::Named(id) = at { Some(id) } else { None };
-        let which = states::Which { state, volume: None };
+        let which = states::Which { state, volume };
         let mut newest = None::<StateReader>;
         for board in own.iter().chain(&others).take(BOARDS_MAX) {
             let opened = match self.task_for(board.node, name, Verb::GetState, &which).await? {
@@ -133,7 +144,7 @@ impl Orders {
     }
 
     /// Gives a board a task about a service. The inner error is specific to that board, so another board may succeed.
-    async fn task_for(
+    pub(super) async fn task_for(
         &self,
         board: NodeId,
         name: &str,
@@ -150,8 +161,16 @@ impl Orders {
     async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
         let mut up = self.board.status().await?.nodes;
         up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
-        let roles = views.iter().flat_map(|it| [Some(&it.active), it.standby.as_ref()]).flatten();
-        let rank = |board: &NodeView| roles.clone().position(|name| *name == board.name);
+        let rank = |board: &NodeView| {
+            let is_standby = |it: &InstanceView| {
+                it.standby.as_ref() == Some(&board.name)
+                    && it.boards.get(1).is_none_or(|id| *id == board.node)
+            };
+            views
+                .iter()
+                .flat_map(|it| [is_active_of(it, board), is_standby(it)])
+                .position(|has_role| has_role)
+        };
         up.sort_by_key(|it| (rank(it), !it.me));
         let (own, others) = up.into_iter().partition(|it| rank(it).is_some());
         Ok(Boards { own, others })
@@ -178,6 +197,11 @@ impl Failures {
     fn or(self, code: &str, missing: String) -> Error {
         self.0.map_or_else(|| refused(code, missing), Error::Refused)
     }
+}
+
+/// Names need not be unique. They count only for a view without ids.
+fn is_active_of(instance: &InstanceView, board: &NodeView) -> bool {
+    instance.boards.first().map_or(instance.active == board.name, |id| *id == board.node)
 }
 
 async fn copy_part(

@@ -5,7 +5,9 @@
 //! |---|---|
 //! | `GetState` | sends a [`Head`], and [offers](chunks) a state of its store |
 //! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an upload |
-//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names |
+//! | `FindRemoved` | lists the data of a removed service that it has set aside |
+//! | `UploadRemoved` | copies such data into an upload, and sends the name of that state |
+//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or an undo state |
 
 pub(crate) mod chunks;
 #[cfg_attr(

@@ -45,7 +45,8 @@ impl Home {
     /// What is wrong with the state folder of a service on this board, for its operator: its disk is missing, or it
     /// is empty while the service writes beside it.
     pub fn fault_of_state(&self, service: &str) -> Option<String> {
-        folder::fault(&self.path().join(SERVICES).join(service))
+        let log = LogFolder::in_store(&self.store_of(service));
+        folder::fault(&self.path().join(SERVICES).join(service), log)
     }
 
     /// The containers of a service here that need long for their first health check, for its operator.

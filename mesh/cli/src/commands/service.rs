@@ -3,6 +3,7 @@
 //! Each change is an order, which [`hedgerow::orders`] sends. This module prints the results. Requests go only to the
 //! local daemon, so they also work on an isolated board.
 
+pub(crate) mod data;
 mod files;
 pub(crate) mod image;
 mod job;
@@ -17,6 +18,7 @@ pub(crate) mod route;
 use hedgerow::orders::{Error, ImageService, Run, Source, Started};
 pub(crate) use hedgerow_compose::Options;
 
+use self::data::DataArgs;
 pub(crate) use self::files::FileArgs;
 use self::image::ImageArgs;
 use crate::base::context::Context;
@@ -35,7 +37,7 @@ use crate::operations::target;
 pub(crate) async fn run(
     context: &Context,
     files: FileArgs,
-    (options, choices, set_aside): (Options, Choices, bool),
+    (options, choices, data): (Options, Choices, DataArgs),
     recorded_options: Vec<String>,
     dry_run: bool,
     image: ImageArgs,
@@ -56,7 +58,8 @@ pub(crate) async fn run(
     run.options = recorded_options;
     run.placing = choices.placing();
     (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
-    (run.set_aside, run.build) = (set_aside, build);
+    run.build = build;
+    data.apply(&mut run, !dry_run && question::has_terminal(context));
     for path in run.compose.state.iter_mut().chain(&mut run.compose.local) {
         *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     }

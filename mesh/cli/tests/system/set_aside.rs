@@ -1,11 +1,14 @@
 //! No order loses data. Either `run` refuses, or the boards set the data aside: they move it to a safe folder, from
 //! which `prune` removes it.
 
+mod cp;
 mod random;
+mod resume;
 mod volumes;
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use hedgerow_testkit::{Board, Lan, TempDir, finish, skip, temp_dir, until};
 use serde_json::Value;
@@ -137,18 +140,38 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
     let message = run("data", "two", &["--set-aside"]);
     assert!(message.err.contains("Set aside"), "{message:?}");
     assert!(board.text(&["why", "notes"]).prose().contains("set aside"));
+    let mut checkpoint = String::new();
     for word in ["three", "four"] {
+        board.json(&["checkpoint", "notes"]);
+        let made = board.states("notes")["states"].take();
+        let made = made.as_array().unwrap().iter().find(|it| it["pinned"] == true);
+        checkpoint = made.unwrap()["state"].as_str().unwrap().to_owned();
         assert!(board.text(&["rm", "notes"]).prose().contains("prune --dry-run notes"));
         assert_eq!(run("data", word, &[]).code, Some(0));
     }
-    assert_eq!(set_aside(&board, None), "one\ntwo\nthree\n");
+    assert_eq!(set_aside(&board, Some("state-folder")), "one\n");
+    assert_eq!(set_aside(&board, Some("removed")), "two\nthree\n");
+    let (states, files): (Vec<_>, Vec<_>) =
+        listed(&board).into_iter().partition(|it| it["reason"] == "states");
+    let store = Path::new(states.last().unwrap()["path"].as_str().unwrap());
+    let mut export = Command::new(HEDGEROW);
+    export.arg("--home").arg(store.parent().unwrap()).args([
+        "export",
+        "notes",
+        "-",
+        "--at",
+        &checkpoint,
+    ]);
+    let exported = finish(export, "");
+    assert!(exported.out.contains("three\n"), "{exported:?}");
     assert!(board.text(&["status"]).prose().contains("data is set aside"));
 
     board.try_json(&["prune"]).failure(2, "not-confirmed");
     assert!(finish(board.command(&["prune"]), "n\n").out.contains("set-aside/notes."));
     board.json(&["prune", "--yes", "--older-than", "1h"]);
     board.json(&["prune", "--yes", "another"]);
-    assert_eq!(listed(&board).iter().map(|it| it["bytes"].as_u64().unwrap()).sum::<u64>(), 14);
+    assert_eq!(listed(&board).len(), states.len() + files.len());
+    assert_eq!(files.iter().map(|it| it["bytes"].as_u64().unwrap()).sum::<u64>(), 14);
     assert_eq!(finish(board.command(&["prune"]), "y\n").code, Some(0));
     assert_eq!(content(&board.home.join("set-aside")), "");
     assert_eq!(content(&board.home.join("services/notes/data")), "four\n");

@@ -53,6 +53,19 @@ fn has_logged(api: &Caller, name: &str, text: &str) {
 }
 
 #[test]
+fn a_run_after_a_removal_can_ask_about_the_data_and_continue_with_it() {
+    let founder = founder();
+    let api = Caller::of(&founder, "operate");
+    let with = |data: &str| json!({"kind": "service", "file": notes("hello"), "data": data});
+    api.ok("POST /v1/services", with("ask"));
+    fs::write(founder.home.join("services/notes/state/word"), "kept").unwrap();
+    founder.json(&["rm", "notes"]);
+    assert!(api.refused("POST /v1/services", with("ask"), 409).contains("founder has data"));
+    api.ok("POST /v1/services", with("resume"));
+    has_logged(&api, "notes", "hello <b>kept</b>");
+}
+
+#[test]
 fn the_api_covers_the_lifecycle_of_a_service() {
     let founder = founder();
     let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
@@ -80,7 +93,7 @@ fn the_api_covers_the_lifecycle_of_a_service() {
     reader.refused(&format!("POST {NOTES}/source"), NONE, 403);
     let hidden = service(seen[2]["files"][0]["text"].as_str().unwrap());
     assert!(api.refused(&format!("PUT {NOTES}"), hidden, 422).contains("line 5"));
-    assert_eq!(post("rollback", NONE)["revision"], 1);
+    assert_eq!(post("rollback", json!({"with_data": true}))["revision"], 1);
 
     let (ticket, mut guest) = (api.ok("POST /v1/tickets", NONE), Board::new(HEDGEROW));
     guest.join(ticket["ticket"].as_str().unwrap());
@@ -327,4 +340,23 @@ fn an_edit_changes_no_path_import_or_password_unasked() {
     assert!(api.refused("PUT /v1/services/each", edit.clone(), 400).contains("not kept `.env`"));
     (edit["env"], edit["dry_run"]) = ("PASSWORD=tulip".into(), true.into());
     assert_eq!(api.ok("PUT /v1/services/each", edit)["preview"]["change"], "unchanged");
+}
+
+#[test]
+fn a_read_token_sees_no_value_of_the_environment() {
+    let founder = founder();
+    let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
+    let file = |value| service(&format!("{}env = {{ SMTP = \"{value}\" }}", notes("$SMTP")));
+    api.ok("POST /v1/services", file("aster-1"));
+    api.ok(&format!("PUT {NOTES}"), file("aster-2"));
+    has_logged(&api, "notes", "aster-2 <b></b>");
+    for end in ["revisions/1", "revisions/2", "diff", "logs"] {
+        let [all, seen] = [&api, &reader].map(|it| it.get(&format!("{NOTES}/{end}")).to_string());
+        assert!(all.contains("aster-") && !seen.contains("aster-"), "{all}\n{seen}");
+    }
+
+    let one_word = "name = 'cache'\ncommand = ['serve --word aster-3']";
+    let (_, refusal) = api.ask("POST /v1/services", service(one_word));
+    let seen = format!("{refusal} {}", reader.get("/v1/instances"));
+    assert!(seen.contains("cannot run serve") && !seen.contains("aster-"), "{seen}");
 }

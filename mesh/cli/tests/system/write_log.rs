@@ -269,6 +269,12 @@ fn only_a_new_service_in_a_plain_folder_gets_the_log_unasked() {
     run("new", "");
     assert_eq!(until_fsync("new", "unprotected")["spec"], before["spec"]);
 
+    let is_noticed = || board.json(&["ps", "new"])[0]["why"].to_string().contains("misplaced.db");
+    fs::write(board.home.join("services/new/misplaced.db"), "row").unwrap();
+    until("data beside the empty state is noticed", is_noticed);
+    fs::write(board.home.join("services/new/state/rows"), "row").unwrap();
+    until("the state is in use", || !is_noticed());
+
     run("old", "replicate.engine = 'folder'");
     run("old", "");
     until_fsync("old", "");

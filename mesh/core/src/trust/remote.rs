@@ -85,6 +85,18 @@ pub enum Verb {
     GetUpload,
     /// Send what the board has measured.
     GetTelemetry,
+    /// Make the present data durable, and wait until the standby has it.
+    Confirm,
+    /// List the data that was set aside when the service was removed.
+    FindRemoved,
+    /// Copy such data into an upload, with which the service begins.
+    UploadRemoved,
+    /// Send the paths at which an image expects volumes.
+    DescribeImage,
+    /// List the states from before its updates.
+    ListUndo,
+    /// Check that such a state can be read.
+    CheckUndo,
 }
 
 impl ServiceTask {
@@ -161,8 +173,10 @@ impl Access {
                 Verb::Exec | Verb::GetFiles | Verb::PutFiles => self == Self::All,
                 Verb::Logs | Verb::GetState | Verb::GetPart => self != Self::Off,
                 // These belong to orders, which the setting does not limit.
+                Verb::FindRemoved | Verb::UploadRemoved | Verb::DescribeImage => true,
+                Verb::ListUndo | Verb::CheckUndo => true,
                 Verb::Describe | Verb::Restart | Verb::PutState => true,
-                Verb::GetRevisions | Verb::PutRevision => true,
+                Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
             },
             Task::Control => self != Self::Off,

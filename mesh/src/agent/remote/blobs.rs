@@ -64,6 +64,13 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     Ok(0)
 }
 
+pub(super) async fn describe_image(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let (digest, images): (String, _) = (details(task)?, client.images().map_err(failed)?);
+    let volumes = blocking(move || images.volumes_of(&digest)).await?;
+    pipe.send_json(&volumes.ok_or_else(|| error(NO_PART, "it does not have that image"))?).await?;
+    Ok(0)
+}
+
 impl Blobs for Pieces {
     fn copy(&self, _: &str, _: u64, to: &mut File) -> io::Result<bool> {
         let Ok(mut pieces) = self.0.lock() else { return Ok(false) };

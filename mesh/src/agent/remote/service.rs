@@ -37,11 +37,22 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         Verb::GetRevisions => super::revisions::get(task, client, channel).await,
         Verb::PutRevision => super::revisions::put(task, client, channel).await,
 
+        Verb::Confirm => {
+            Ok(client.confirm(&task.service, details(&task)?, pipe).await.map(|()| 0)?)
+        }
         Verb::GetState => super::states::get(&task, client, pipe).await,
         Verb::PutState => super::states::put(&task, client, pipe).await,
+        Verb::FindRemoved => super::states::find_removed(&task, client, pipe).await,
+        Verb::UploadRemoved => super::states::upload_removed(&task, client, pipe).await,
+        Verb::ListUndo => {
+            answer(&client.undo_listing(&task.service, details(&task)?).await?, channel).await
+        }
+        Verb::CheckUndo => super::states::check_undo(&task, client, pipe).await,
         Verb::GetUpload => super::states::get_upload(&task, client, pipe).await,
         #[cfg(feature = "containers")]
         Verb::GetPart => super::blobs::get(&task, client, pipe).await,
+        #[cfg(feature = "containers")]
+        Verb::DescribeImage => super::blobs::describe_image(&task, client, pipe).await,
         #[cfg(feature = "containers")]
         Verb::PutPart => super::blobs::put(&task, client, pipe).await,
 

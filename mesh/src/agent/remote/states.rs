@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hedgerow_core::service::order::Instance;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
 
@@ -38,6 +39,20 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     Ok(0)
 }
 
+pub(super) async fn find_removed(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let all = pipe.keep_alive(client.find_removed(&task.service, details(task)?)).await??;
+    pipe.send_json(&all).await?;
+    Ok(0)
+}
+
+pub(super) async fn upload_removed(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    let (ordinal, id) = details(task)?;
+    let instance = Instance { service: task.service.clone(), ordinal };
+    let state = pipe.keep_alive(client.upload_removed(instance, id)).await??;
+    pipe.send_json(&state).await?;
+    Ok(0)
+}
+
 pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let state = chunks::manifest(pipe).await?;
     let base = client.base_of(&task.service).await?;
@@ -54,11 +69,21 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
     Ok(0)
 }
 
+pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    pipe.keep_alive(client.check_undo_state(&task.service, details(task)?)).await??;
+    pipe.send_json(&()).await?;
+    Ok(0)
+}
+
 pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let base = client.base_of(&task.service).await?;
+    let Which { state, .. } = details(task)?;
+    let base = client.base_of(&task.service).await?.filter(|_| state.is_none());
     let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
     let opened = blocking(move || base.map(|id| uploads.open(&service, id)).transpose());
-    let opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
+    let mut opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
+    if let (None, Some(id)) = (&opened, state.or(base)) {
+        opened = pipe.keep_alive(client.open_undo_state(&task.service, id)).await??;
+    }
     let uploads::Opened { store, manifest } =
         opened.ok_or_else(|| error(NO_STATE, "this board has no such upload"))?;
     pipe.send_json(&Head::default()).await?;

@@ -1,15 +1,20 @@
 //! Diagnoses a state folder for the operator: its disk is missing, or the service writes somewhere else.
 
 use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
 
 use hedgerow_sys::beneath::Folder;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
 use super::{EpochMarker, FolderError, MARK, links};
+use crate::copies::log::LogFolder;
 use crate::copies::snapshots::is_in_snapshot_folder;
 
 /// How many files are named in a message.
 const NAMED_MAX: usize = 3;
+/// How long the agent waits for a file server, which may hang.
+const SERVER_WAIT: Duration = Duration::from_millis(100);
 
 /// Whether a state can be put into the folder `state` of a service.
 ///
@@ -34,9 +39,12 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
 }
 
 /// What is wrong with the state folder of the service in the folder `service`. None if all seems well, or if the
-/// service never ran here or has a file server.
-pub(crate) fn fault(service: &Path) -> Option<String> {
-    let mark = EpochMarker::read(service).ok()?.filter(|_| !links::is_served(service))?;
+/// service never ran here.
+pub(crate) fn fault(service: &Path, log: LogFolder) -> Option<String> {
+    let mark = EpochMarker::read(service).ok()??;
+    if links::is_served(service) {
+        return misplaced(service, &mark.state).filter(|_| is_empty_below_server(log));
+    }
     let found = match StateFolder::find(service, &mark.state) {
         Err(FolderError::Link(why)) => return Some(format!("on this board, {why}")),
         found => found.ok()?,
@@ -47,11 +55,26 @@ pub(crate) fn fault(service: &Path) -> Option<String> {
     if !is_empty(found.path()) {
         return None;
     }
-    let beside = written_beside(service, &mark.state)?;
+    misplaced(service, &mark.state)
+}
+
+/// Whether the folder below the mount of a file server is known to be empty.
+fn is_empty_below_server(log: LogFolder) -> bool {
+    let (answer, answered) = mpsc::sync_channel(1);
+    let ask = move || {
+        let backing = log.control().ok()??.backing().ok()?;
+        answer.send(is_empty(&backing.proc_path())).ok()
+    };
+    let thread = std::thread::Builder::new().name("hedgerow-data".to_owned());
+    thread.spawn(ask).is_ok() && answered.recv_timeout(SERVER_WAIT) == Ok(true)
+}
+
+/// The message for an empty state folder, if the service writes beside it.
+fn misplaced(service: &Path, state: &str) -> Option<String> {
+    let beside = written_beside(service, state)?;
     Some(format!(
-        "its state folder `{}` is empty, so nothing is copied, but it writes beside it: {beside}. Let it write \
-         to that folder, or name another one in its service file",
-        mark.state
+        "its state folder `{state}` is empty, so nothing is copied, but it writes beside it: {beside}. Let it write \
+         to that folder, or name another one in its service file"
     ))
 }
 
@@ -65,10 +88,11 @@ fn written_beside(service: &Path, state: &str) -> Option<String> {
         .list()
         .ok()?
         .flatten()
-        .filter(|name| service.status(name).is_ok_and(|found| found.modified > began))
         .filter_map(|name| name.into_string().ok())
         // Folders that were set aside have a `~` in their names.
         .filter(|name| name != top && !name.starts_with('.') && !name.contains('~'))
+        // This comes last, because the status of the state folder is a call of its file server.
+        .filter(|name| service.status(name).is_ok_and(|found| found.modified > began))
         .collect();
     names.sort_unstable();
     names.truncate(NAMED_MAX);

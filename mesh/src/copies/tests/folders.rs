@@ -273,7 +273,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
         });
         assert!(from.await.unwrap_err().to_string().contains("disk is not mounted"));
         assert!(folder::can_hold(&home.service(), "state").is_err());
-        assert!(folder::fault(&home.service()).unwrap().contains("disk is not mounted"));
+        assert!(fault_of(&home).unwrap().contains("disk is not mounted"));
     }
     assert_eq!(fs::read_dir(&mount_point).unwrap().count(), 0);
 
@@ -283,7 +283,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
     assert_eq!(begin(&queue, &home.service(), 4, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "old");
     folder::can_hold(&home.service(), "state").unwrap();
-    assert_eq!(folder::fault(&home.service()), None);
+    assert_eq!(fault_of(&home), None);
 }
 
 #[tokio::test]
@@ -342,6 +342,11 @@ async fn an_emptied_folder_is_no_state_after_a_reboot_but_a_restored_one_is() {
     assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
 }
 
+/// What is wrong with the folder of a service that has no file server.
+fn fault_of(home: &Home) -> Option<String> {
+    folder::fault(&home.service(), crate::copies::log::LogFolder::in_store(&home.service()))
+}
+
 #[tokio::test]
 async fn a_service_that_writes_beside_its_empty_state_folder_is_noticed() {
     let home = Home::new();
@@ -349,14 +354,14 @@ async fn a_service_that_writes_beside_its_empty_state_folder_is_noticed() {
     fs::create_dir_all(home.service()).unwrap();
     fs::write(home.service().join("program"), "").unwrap();
     assert_eq!(begin(&queue, &home.service(), 1, FRESH).await, Begun::Ready);
-    assert_eq!(folder::fault(&home.service()), None);
+    assert_eq!(fault_of(&home), None);
     std::thread::sleep(std::time::Duration::from_millis(20));
     fs::write(home.service().join("inventory.db"), "row").unwrap();
-    let message = folder::fault(&home.service()).unwrap();
+    let message = fault_of(&home).unwrap();
     assert!(message.contains("is empty") && message.contains("inventory.db"), "{message}");
     assert!(!message.contains("program"), "{message}");
     fs::write(home.state().join("log"), "").unwrap();
-    assert_eq!(folder::fault(&home.service()), None);
+    assert_eq!(fault_of(&home), None);
 }
 
 #[tokio::test]

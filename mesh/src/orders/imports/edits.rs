@@ -15,6 +15,7 @@ use hedgerow_core::wire::WIRE_NETWORKS;
 use super::listing::{Listing, Tree, is_configuration};
 use super::origin;
 use crate::orders::left_behind::volumes_of;
+use crate::orders::resume::Resumed;
 use crate::orders::{Orders, Progress, Result, Revision, Run, Written};
 
 /// Maximum size of the text files that a first order includes from folders with data, with their names, bytes.
@@ -47,6 +48,7 @@ struct Edits<'a> {
     /// The containers of `current`.
     old: Containers,
     exists: bool,
+    resumed: &'a Resumed,
     /// `cp` does not reach a job between its runs.
     is_job: bool,
     /// Whether the order may include text files of folders with data.
@@ -64,6 +66,7 @@ pub(in crate::orders) async fn add(
     run: &Run,
     (spec, written): (&mut ServiceSpec, &mut Written),
     current: Option<&Revision>,
+    resumed: &Resumed,
 ) -> Result<()> {
     let Some(all) = spec.containers().filter(|all| !all.seeds.is_empty()) else { return Ok(()) };
     // A further shard begins empty, and a few files would make a database think that it is set up.
@@ -72,12 +75,24 @@ pub(in crate::orders) async fn add(
         && orders.board.status().await?.wire >= WIRE_NETWORKS;
     let (old, exists) = (containers(current), orders.find(&spec.name).await?.is_some());
     let is_job = spec.later.job.is_some();
-    let mut edits =
-        Edits { orders, service: &spec.name, all, current, old, exists, is_job, can_send, used: 0 };
+    let mut edits = Edits {
+        orders,
+        service: &spec.name,
+        all,
+        current,
+        old,
+        exists,
+        resumed,
+        is_job,
+        can_send,
+        used: 0,
+    };
     let mut paths = written.import_paths();
     for (volume, path) in run.imports.iter().filter_map(|text| text.split_once('=')) {
         paths.remove(volume);
-        edits.warn_of_import(volume, Path::new(path));
+        if !resumed.volumes().contains(volume) {
+            edits.warn_of_import(volume, Path::new(path));
+        }
     }
     let files_max = LISTED_MAX / paths.len().max(1);
     let mut folders = Vec::new();
@@ -169,6 +184,9 @@ impl Edits<'_> {
         let path = path.display();
         let note = match self.before(volume).is_new {
             _ if !self.all.can_write(volume) => return,
+            true if self.resumed.volumes().contains(volume) => format!(
+                "The volume {volume} keeps its data. Of {path}, it gets only your edits of small configuration files."
+            ),
             true => format!("The volume {volume} begins with a copy of {path}."),
             false if self.current.is_some() => return,
             false => format!("If the volume {volume} is new, it begins with a copy of {path}."),
@@ -201,7 +219,10 @@ impl Edits<'_> {
         let local_path =
             |name: &str| shown(&tree.file.as_ref().map_or(path.join(name), |_| path.into()));
         let sent = Listing::of_texts(texts).files;
+        // A file that `show --to` has written is no edit. The service may have a newer one by now.
+        let fetched = self.orders.fetched_listing(self.service, path).unwrap_or_default();
         let unsent = listing.changed_since(earlier);
+        let unsent = unsent.filter(|it| fetched.files.get(*it) != listing.files.get(*it));
         let mut unsent: Vec<&str> =
             unsent.filter(|it| sent.get(*it) != listing.files.get(*it)).collect();
         unsent.sort_by_key(|name| (!is_configuration(name), name.matches('/').count()));
@@ -265,6 +286,19 @@ impl Revision {
 }
 
 impl Orders {
+    /// Records that the files at `path` have come from the service. It is one of `count` mounted paths.
+    pub(in crate::orders) fn note_fetched(&self, service: &str, path: &Path, count: usize) {
+        let listing = Tree::open(path).map(|tree| tree.list(LISTED_MAX / count.max(1)));
+        if let (Some(kind), Ok(json)) = (fetched_kind(path), serde_json::to_vec(&listing)) {
+            self.write_record(service, &kind, &json);
+        }
+    }
+
+    fn fetched_listing(&self, service: &str, path: &Path) -> Option<Listing> {
+        let json = std::fs::read(self.record_path(service, &fetched_kind(path)?)).ok()?;
+        serde_json::from_slice(&json).ok()
+    }
+
     /// The mounted files that have changed on this computer since it has run the service. Also empty if that is unknown.
     pub async fn changed_files(&self, service: &str) -> Vec<String> {
         let Some(file) = origin(self, service) else { return Vec::new() };
@@ -284,6 +318,12 @@ impl Orders {
         }
         changed
     }
+}
+
+/// The kind of record with the listing of the files that were fetched to `path`.
+fn fetched_kind(path: &Path) -> Option<String> {
+    let real = std::fs::canonicalize(path).ok()?;
+    Some(format!("fetched-{}", blake3::hash(real.as_os_str().as_encoded_bytes())))
 }
 
 fn containers(revision: Option<&Revision>) -> Containers {

@@ -1,28 +1,35 @@
 //! Gets the files back that a compose file mounts.
+//!
+//! `run` replaces a read-only folder, or a single file, with what it finds. So these are written completely, or not at all.
 
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
 use std::path::Path;
 
 use hedgerow_core::service::containers::{Containers, Seed, Source};
 use hedgerow_images::{Blobs, Packed, Store};
+use hedgerow_replication::restore::{RestoreOptions, restore};
+use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::files::RESERVED;
 use tempfile::TempDir;
 
 use super::{Error, Orders, Result, Revision};
+use crate::orders::StateAt;
 
-/// A larger import into a writable volume is old data, and no configuration.
+/// A larger writable folder is data, and no configuration.
 const DATA_BYTES_MAX: u64 = 64 << 20;
 
 /// An archive that is on this computer already.
 struct Fetched(File);
 
 impl Orders {
-    /// Writes the file or folder with which a volume of a revision begins to `path`, in the folder `project`. Files that are there
-    /// stay. Returns a warning if the content is not available.
+    /// Writes a mounted file or folder of a revision to `path`, in the folder `project`. The present revision gives the files
+    /// that the service has now, and another one gives those of its import. Files that are there stay, so write deeper paths
+    /// first. Returns a warning if files are old or left out.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// The folder cannot be written, or no board has content that `run` would replace (code `no-files`).
     pub async fn write_import(
         &self,
         revision: &Revision,
@@ -36,29 +43,92 @@ impl Orders {
             TempDir::with_prefix_in(format!("{RESERVED}-import"), project).map_err(unwritten)?;
         let files = scratch.path().join("files");
         fs::create_dir_all(&files).map_err(unwritten)?;
-        let is_data = |seed: &&Seed| all.can_write(volume) && seed.bytes > DATA_BYTES_MAX;
-        let mut warning = None;
-        let is_partial = revision.written.listings.contains_key(volume);
-        if let Some(seed) = all.seeds.get(volume).filter(|seed| !is_data(seed))
-            && let Err(why) = self.unpack(&revision.service, seed, scratch.path(), &files).await
-            && (!write_texts(&all, volume, &files).map_err(unwritten)? || is_partial)
-        {
-            warning = Some(format!("{} is incomplete: {why}.", path.display()));
-        }
         let name = path.file_name().unwrap_or_default();
         let has_source = |source: String| {
             let mut mounts = all.containers.iter().flat_map(|container| &container.mounts);
             mounts.any(|mount| matches!(&mount.source, Source::Volume(it) if *it == source))
         };
-        let is_file = !has_source(volume.to_owned())
-            && has_source(format!("{volume}/{}", name.display()))
-            && !files.join(name).is_dir();
-        let from = if is_file { files.join(name) } else { files };
-        if fs::symlink_metadata(&from).is_err() {
-            File::create(&from).map_err(unwritten)?;
-        }
+        let is_alone =
+            !has_source(volume.to_owned()) && has_source(format!("{volume}/{}", name.display()));
+        let is_kept = all.can_write(volume) && !is_alone;
+        let missing = |why: &dyn Display| {
+            let (service, number) = (&revision.service, revision.number);
+            let message = format!(
+                "cannot get {}: {why}. Start the boards of {service}. `{} show {service} {number} --secrets` prints its other files",
+                path.display(),
+                self.program
+            );
+            Error::refused("no-files", message)
+        };
+        let bytes_max = if is_kept { DATA_BYTES_MAX } else { u64::MAX };
+        let warning = match self
+            .fetch_mounted(revision, (volume, bytes_max), (scratch.path(), &files))
+            .await
+        {
+            Ok(doubt) => doubt.map(|why| format!("{} may be out of date: {why}.", path.display())),
+            Err(why) => {
+                let is_whole = write_texts(&all, volume, &files).map_err(unwritten)?
+                    && !revision.written.listings.contains_key(volume);
+                if !is_whole && !is_kept {
+                    return Err(missing(&why));
+                }
+                is_kept.then(|| {
+                    format!(
+                        "{} is incomplete: {why}. `run` keeps the data of its volume.",
+                        path.display()
+                    )
+                })
+            }
+        };
+        drop_inner_mounts(revision, volume, &files);
+        let from = match fs::symlink_metadata(files.join(name)) {
+            Ok(found) if is_alone && found.is_file() => files.join(name),
+            Ok(found) if found.is_dir() => files,
+            _ if is_alone => return Err(missing(&"its volume has no such file")),
+            _ => files,
+        };
         fs::create_dir_all(path.parent().unwrap_or(path)).map_err(unwritten)?;
-        merge(&from, path).map(|()| warning).map_err(unwritten)
+        merge(&from, path).map_err(unwritten)?;
+        self.note_fetched(&revision.service, path, revision.written.imports.len());
+        Ok(warning)
+    }
+
+    /// Fills `into` from the volume, or else from its import. Returns why the files may not be the present ones.
+    async fn fetch_mounted(
+        &self,
+        revision: &Revision,
+        (volume, bytes_max): (&str, u64),
+        (scratch, into): (&Path, &Path),
+    ) -> Result<Option<String>> {
+        let check_size = |bytes: u64| match bytes > bytes_max {
+            true => Err(Error::Failed(format!(
+                "it has more than {} MiB, so use `export`",
+                bytes_max >> 20
+            ))),
+            false => Ok(()),
+        };
+        let present = match revision.is_present {
+            true => {
+                self.read_volume(&revision.service, StateAt::Present, Some(volume.to_owned())).await
+            }
+            false => Ok(None),
+        };
+        if let Ok(Some(reader)) = present {
+            check_size(
+                reader.manifest().files().fold(0, |sum: u64, (_, it)| sum.saturating_add(it.size)),
+            )?;
+            let (doubt, into) = (reader.doubt().map(str::to_owned), into.to_owned());
+            let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
+            let written =
+                reader.read_all(move |state, chunks| restore(state, chunks, &into, options));
+            written.await.map_err(Error::Refused)?.map_err(|it| Error::Failed(it.to_string()))?;
+            return Ok(doubt);
+        }
+        if let Some(seed) = revision.spec.containers().unwrap_or_default().seeds.get(volume) {
+            check_size(seed.bytes)?;
+            self.unpack(&revision.service, seed, scratch, into).await?;
+        }
+        Ok(present.err().map(|why| why.to_string()))
     }
 
     async fn unpack(&self, service: &str, seed: &Seed, scratch: &Path, into: &Path) -> Result<()> {
@@ -68,6 +138,19 @@ impl Orders {
         let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
         let store = Store::open(&scratch.join("store")).map_err(Error::Image)?;
         store.unpack_files(&packed, &Fetched(archive), into).map_err(Error::Image)
+    }
+}
+
+/// A folder inside this one may have a volume of its own. Its copy in `files` is then that of the first day.
+fn drop_inner_mounts(revision: &Revision, volume: &str, files: &Path) {
+    let imports = &revision.written.imports;
+    let (Some(top), Ok(files)) = (imports.get(volume), Folder::open(files)) else { return };
+    let top = top.strip_prefix(".").unwrap_or(top);
+    for path in imports.iter().filter(|(name, _)| *name != volume).map(|(_, path)| path) {
+        if let Ok(inner) = path.strip_prefix(".").unwrap_or(path).strip_prefix(top) {
+            // A path that leads out of the folder is refused. Nothing is there to remove.
+            let _ = files.remove_tree(inner);
+        }
     }
 }
 

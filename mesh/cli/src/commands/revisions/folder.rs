@@ -99,8 +99,10 @@ async fn write_files(
         let line = format!("export {}\n", quoted(format!("{name}={value}").as_ref()));
         append(&folder.join(VARIABLES), &line)?;
     }
-    let imports: Vec<(&String, PathBuf)> =
+    let mut imports: Vec<(&String, PathBuf)> =
         written.imports.iter().map(|(volume, path)| (volume, place(path))).collect();
+    // The service may have put a link in the place of a deeper path.
+    imports.sort_by_key(|(_, path)| std::cmp::Reverse(path.components().count()));
     for (volume, path) in imports {
         warnings.extend(context.orders().write_import(revision, volume, (folder, &path)).await?);
     }

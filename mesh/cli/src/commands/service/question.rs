@@ -1,4 +1,4 @@
-//! Asks the user of `run` which of the ambiguous paths hold state.
+//! The questions that `run` asks at a terminal.
 
 use std::io::{self, IsTerminal as _};
 
@@ -7,9 +7,25 @@ use hedgerow_compose::{Decision, Options};
 use crate::base::context::Context;
 use crate::base::text::{print_stderr, wrap};
 
-/// Asks on the terminal, and adds the answer to `options`. False: there is no terminal, or no answer.
+pub(super) fn has_terminal(context: &Context) -> bool {
+    !context.json && io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Proposes to continue with the data of a removed service. None: there is no answer.
+pub(super) fn resume(about: &str) -> Option<bool> {
+    print_stderr(&wrap(about, 0));
+    loop {
+        match &*answer("Continue with that data? [Y/n]")?.trim().to_lowercase() {
+            "" | "y" | "yes" => return Some(true),
+            "n" | "no" => return Some(false),
+            _ => {}
+        }
+    }
+}
+
+/// Asks which of the ambiguous paths hold state, and adds the answer to `options`. False: there is no terminal, or no answer.
 pub(super) fn ask(context: &Context, paths: &[Decision], options: &mut Options) -> bool {
-    if context.json || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+    if !has_terminal(context) {
         return false;
     }
     let head = "Hedgerow cannot tell whether the standby needs a copy of these paths. Without one, each board has its own \
@@ -19,12 +35,9 @@ pub(super) fn ask(context: &Context, paths: &[Decision], options: &mut Options) 
         print_stderr(&wrap(&format!("  {number}. {}: {}", it.path.display(), it.reason), 5));
     }
     let copied = loop {
-        eprint!("Which are copied? [all, none, or numbers such as 1 3] ");
-        let mut line = String::new();
-        if io::stdin().read_line(&mut line).unwrap_or(0) == 0 {
-            eprintln!();
+        let Some(line) = answer("Which are copied? [all, none, or numbers such as 1 3]") else {
             return false;
-        }
+        };
         if let Some(copied) = chosen(&line, paths.len()) {
             break copied;
         }
@@ -34,6 +47,17 @@ pub(super) fn ask(context: &Context, paths: &[Decision], options: &mut Options) 
         list.push(it.path.clone());
     }
     true
+}
+
+/// None: the input has ended.
+fn answer(question: &str) -> Option<String> {
+    eprint!("{question} ");
+    let mut line = String::new();
+    if io::stdin().read_line(&mut line).unwrap_or(0) == 0 {
+        eprintln!();
+        return None;
+    }
+    Some(line)
 }
 
 /// The numbers in an answer, from 1 to `count`. An empty line is no answer: neither choice is safe for all data.

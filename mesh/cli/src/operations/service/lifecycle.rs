@@ -48,7 +48,10 @@ pub(crate) async fn stop_one(context: &Context, target: &Target) -> Outcome<Orde
     let name = order_name(context, target, "stop").await?;
     let (word, is) = match context.orders().stop(&name).await? {
         Stopped::Everywhere => return Ok(stops_everywhere("stopping", &name)),
-        Stopped::Done => ("stopped", "is stopped"),
+        Stopped::Done => {
+            context.orders().confirm_data(&name).await?;
+            ("stopped", "is stopped")
+        }
         _ => ("stopping", "is being stopped"),
     };
     let start = context.hint("; `{}` starts it", &format!("start {name}"));
@@ -128,8 +131,9 @@ pub(crate) async fn remove_one(
         return Ok(stops_everywhere("removed", &name));
     }
     let sentence = format!(
-        "{name} is removed. A new service of this name begins empty. If it had data, that is set aside{}.",
-        context.hint(": `{}` lists it", &format!("prune --dry-run {name}"))
+        "{name} is removed. If it had data, that is set aside, and its next run can continue with it{}{}.",
+        context.hint(": use `{}` with its file", "run --resume"),
+        context.hint(". `{}` lists the data", &format!("prune --dry-run {name}"))
     );
     Ok(OrderResult::done("removed", &name, sentence))
 }

@@ -3,7 +3,7 @@
 use aide::axum::ApiRouter;
 use aide::axum::routing::{post_with, put_with};
 use hedgerow::control::schema::InstanceView;
-use hedgerow::orders::{Pasted, Revision, Run, Source, Started};
+use hedgerow::orders::{Pasted, Resume, Revision, Run, Source, Started};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,21 @@ struct Description {
     /// Continue although a volume with data is dropped. That data is kept until it is pruned.
     #[serde(default)]
     set_aside: bool,
+    /// What to do if a removed service of this name has left data: `resume` continues with it, `fresh` begins without it, and
+    /// `ask` refuses with the code `data-set-aside`. The default is `fresh` with a warning.
+    data: Option<Data>,
+    /// Continue with the newest such data up to this epoch.
+    resume_epoch: Option<u64>,
+}
+
+/// The choice about the data of a removed service.
+#[derive(Clone, Copy, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "DataChoice")]
+enum Data {
+    Resume,
+    Fresh,
+    Ask,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -115,6 +130,20 @@ async fn run(
         (body.kind == Kind::Compose, body.file, body.env);
     let mut run = Run::new(Source::Pasted(Box::new(pasted)));
     run.set_aside = body.set_aside;
+    run.resume = match (body.data, body.resume_epoch) {
+        (None, None) => Resume::Warn,
+        (Some(Data::Resume), None) => Resume::Newest,
+        (Some(Data::Fresh), None) => Resume::Fresh,
+        (Some(Data::Ask), None) => Resume::Ask(|_| None),
+        (None | Some(Data::Resume), Some(epoch)) => Resume::UpTo(epoch),
+        (Some(_), Some(_)) => {
+            return Err(Failure::new(
+                Exit::Usage,
+                "usage",
+                "with `resume_epoch`, leave `data` out",
+            ));
+        }
+    };
     RecordedOptions::apply(options, &mut run)?;
     if !body.dry_run {
         return Ok(ran(context, context.orders().run(&run).await?));
