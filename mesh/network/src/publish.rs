@@ -8,7 +8,7 @@
 //!
 //! A board opens the ports on the addresses on which it listens for other boards. Clients go through a [`tunnel`] to
 //! the board that runs the service, and that board makes the [`local`] connection. The exception is a board of wire
-//! version 3 on the same LAN: it is reached directly at the port that it has announced. [`pick`] balances clients over
+//! version 3 on the same LAN: it is reached directly, at the address of its link. [`pick`] balances clients over
 //! the instances of a service. Connections between services that share a network ([`neighbours`]) use the same path.
 
 mod frontend;
@@ -18,6 +18,7 @@ mod local;
 mod neighbours;
 mod pick;
 mod routes;
+mod shares;
 pub mod supervisor_socket;
 mod tcp;
 mod traffic;
@@ -36,13 +37,14 @@ use hedgerow_core::service::networks::Protocol;
 use rustix::net::sockopt::{set_ip_freebind, set_ipv6_freebind};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::frontend::Frontend;
 pub use self::local::{Folders, Router};
 pub use self::pick::{Choice, FreeCpu, Picker, Place};
 pub use self::routes::{RouteTarget, RouteView};
+use self::shares::{Connections, Sessions};
 use self::traffic::Traffic;
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
 pub use self::tunnel::Tunnels;
@@ -73,8 +75,8 @@ impl Drop for Task {
 /// The permits for clients. Datagrams are easy to forge, so they have separate permits, and cannot starve connections.
 #[derive(Clone)]
 struct Capacity {
-    connections: Arc<Semaphore>,
-    sessions: Arc<Semaphore>,
+    connections: Arc<Connections>,
+    sessions: Arc<Sessions>,
     traffic: Traffic,
     #[cfg(feature = "services")]
     balancer: http::Balancer,
@@ -82,10 +84,9 @@ struct Capacity {
 
 impl Capacity {
     fn new(clients: usize) -> Self {
-        let [connections, sessions] = [(); 2].map(|()| Arc::new(Semaphore::new(clients)));
         Self {
-            connections,
-            sessions,
+            connections: Connections::new(clients),
+            sessions: Arc::new(Sessions::new(clients)),
             traffic: Traffic::default(),
             #[cfg(feature = "services")]
             balancer: http::Balancer::default(),

@@ -21,11 +21,12 @@ use std::{io, thread};
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use self::instance::PoolCapacity;
 use self::port::Port;
+use super::shares::Permit;
 use super::traffic::Traffic;
 use super::upstream::Upstream;
 
@@ -44,7 +45,7 @@ struct NewClient {
     client: std::net::TcpStream,
     upstream: Upstream,
     traffic: Traffic,
-    capacity: OwnedSemaphorePermit,
+    capacity: Permit,
 }
 
 /// Whether all instances of a port use HTTP. During an update that changes the protocol, connections are forwarded as
@@ -62,7 +63,7 @@ impl Balancer {
         client: TcpStream,
         upstream: &Upstream,
         traffic: &Traffic,
-        capacity: OwnedSemaphorePermit,
+        capacity: Permit,
     ) {
         let (Ok(client), Ok(thread)) = (client.into_std(), self.thread()) else {
             return traffic.counters(upstream, None).add_failed_client();

@@ -66,7 +66,12 @@ struct Web {
 
 impl Web {
     async fn with(count: u8) -> (Self, Vec<PublishedView>) {
-        let all = futures::future::join_all((0..count).map(instance)).await;
+        Self::at(80, count, &Capacity::new(64)).await
+    }
+
+    async fn at(port: u16, count: u8, capacity: &Capacity) -> (Self, Vec<PublishedView>) {
+        let mut all = futures::future::join_all((0..count).map(instance)).await;
+        all.iter_mut().for_each(|it| it.port = port);
         let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = listener.local_addr().unwrap();
         let places = watch::Sender::new(Places::new(all.clone(), (0..count).map(board)));
@@ -74,7 +79,7 @@ impl Web {
             let upstream =
                 Upstream::new(Destination::of(&all[0], protocol), places.subscribe(), None);
             let at = (address.port(), address.ip(), protocol);
-            Frontend::open(at, listener, upstream, Faults::default(), &Capacity::new(64))
+            Frontend::open(at, listener, upstream, Faults::default(), capacity)
         };
         let frontend = [(Protocol::Tcp, Some(listener)), (Protocol::Udp, None)].map(open);
         (Self { address, places, _frontend: frontend }, all)
@@ -163,4 +168,19 @@ async fn a_session_stays_with_its_instance_until_that_withdraws() {
     web.set_routes(&all, &[0, 1]);
     let moved = async { while web.datagram(&clients[&0]).await == 0 {} };
     timeout(TIMEOUT, moved).await.unwrap();
+}
+
+#[tokio::test]
+async fn idle_clients_of_one_port_do_not_block_another_port() {
+    let capacity = Capacity::new(32);
+    let ((busy, _), (other, _)) =
+        (Web::at(80, 1, &capacity).await, Web::at(81, 1, &capacity).await);
+    let mut idle = Vec::new();
+    for web in [&busy; 40].into_iter().chain([&other]) {
+        let mut client = TcpStream::connect(web.address).await.unwrap();
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        timeout(TIMEOUT, web.datagram(&socket)).await.unwrap();
+        idle.push((query_ordinal(&mut client).await.is_ok(), client, socket));
+    }
+    assert_eq!([0, 39, 40].map(|at| idle[at].0), [true, false, true]);
 }

@@ -17,7 +17,7 @@ use super::supervisor_socket::Client;
 use super::traffic::{Counted, Counters, Traffic};
 use super::tunnel::{pieces, session};
 use super::upstream::{Route, Upstream};
-use super::{Capacity, Picker, addresses};
+use super::{Capacity, Picker};
 
 /// How long a client waits while another board takes over.
 pub(super) const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
@@ -38,28 +38,32 @@ pub(super) enum Server {
     Tunnel(session::Stream),
 }
 
-/// Forwards connections. While there is no `capacity`, new connections wait in the kernel's backlog.
+/// Forwards connections. While the port has its full share of the `capacity`, new connections wait in the kernel's backlog.
 pub(super) async fn serve(listener: TcpListener, upstream: Upstream, capacity: Capacity) {
     let (mut connections, picker) = (JoinSet::new(), upstream.picker());
     loop {
-        let Ok(permit) = capacity.connections.clone().acquire_owned().await else { return };
-        match listener.accept().await {
-            #[cfg(feature = "services")]
-            Ok((client, _)) if super::http::is_http(&upstream) => {
-                capacity.balancer.take(client, &upstream, &capacity.traffic, permit).await;
-            }
-            Ok((client, _)) => {
-                let (upstream, picker, traffic) =
-                    (upstream.clone(), picker.clone(), capacity.traffic.clone());
-                connections.spawn(async move {
-                    forward(client, upstream, &picker, &traffic).await;
-                    drop(permit);
-                });
-            }
-            // The process may be out of file descriptors.
-            Err(_) => sleep(RETRY_DELAY_MAX).await,
-        }
         while connections.try_join_next().is_some() {}
+        let Ok((client, from)) = listener.accept().await else {
+            // The process may be out of file descriptors.
+            sleep(RETRY_DELAY_MAX).await;
+            continue;
+        };
+        let owner = upstream.owner(Some(from.ip()));
+        let Some(permit) = capacity.connections.acquire_in_queue(owner).await else {
+            capacity.traffic.counters(&upstream, None).add_failed_client();
+            continue;
+        };
+        #[cfg(feature = "services")]
+        if super::http::is_http(&upstream) {
+            capacity.balancer.take(client, &upstream, &capacity.traffic, permit).await;
+            continue;
+        }
+        let (upstream, picker, traffic) =
+            (upstream.clone(), picker.clone(), capacity.traffic.clone());
+        connections.spawn(async move {
+            forward(client, upstream, &picker, &traffic).await;
+            drop(permit);
+        });
     }
 }
 
@@ -159,7 +163,7 @@ pub(super) async fn open(
         } else if let Some(tunnels) = upstream.tunnels_to(target) {
             return tunnels.open(&route, call.clone(), Protocol::Tcp).await.map(Server::Tunnel);
         } else {
-            connect(addresses(target)).await
+            connect(upstream.direct_addresses(target).await?).await
         };
         server.map(Server::Direct)
     };

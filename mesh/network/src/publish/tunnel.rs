@@ -14,27 +14,31 @@ pub(super) mod session;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Target;
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::trust::record::Reachability;
+use hedgerow_core::trust::ticket::host_in;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::session::Session;
 use super::local::{Folders, Local};
 use super::neighbours::Neighbours;
 use super::routes::Pickers;
+use super::shares::{Connections, Owner, Permit, Sessions};
 use super::supervisor_socket::{Call, Client, Descriptions, NeighbourCall};
 use super::traffic::Traffic;
 use super::upstream::Route;
-use super::{Capacity, Frontend, Places, clients_max, udp};
+use super::{Capacity, Frontend, Places, clients_max};
 use crate::swarm::{Path, Swarm};
 
 /// The time limit for the first piece and for its answer.
@@ -71,17 +75,16 @@ pub struct Tunnels {
     /// Permits for the clients of local proxies.
     pub(super) capacity: Capacity,
     /// Permits for the connections of containers to their neighbours.
-    pub(super) calls: Semaphore,
+    pub(super) calls: Arc<Connections>,
     /// Permits for the TCP clients in tunnels.
-    memory: Arc<Semaphore>,
+    memory: Arc<Connections>,
     /// Further permits that only neighbours get. Idle clients must not cut an application off from its database.
-    reserve: Arc<Semaphore>,
-    /// The UDP clients. The second list has the clients that go to boards of wire version 3.
-    datagram_clients: [Mutex<Vec<DatagramClient>>; 2],
+    reserve: Arc<Connections>,
+    /// The UDP clients of tunnels and of neighbours.
+    pub(super) datagram_clients: Sessions,
+    /// The UDP clients that go to boards of wire version 3.
+    pub(super) old_datagram_clients: Sessions,
 }
-
-/// A UDP client. It ends when its sender is dropped.
-type DatagramClient = (udp::LastUse, oneshot::Sender<()>);
 
 /// The first piece. The answer is an empty piece, or the end of the stream.
 #[derive(Default, Serialize, Deserialize)]
@@ -121,10 +124,11 @@ impl Tunnels {
             sessions: Mutex::default(),
             local_proxies: Mutex::default(),
             capacity: Capacity::new(clients_max() / 4),
-            calls: Semaphore::new(clients_max()),
-            memory: Arc::new(Semaphore::new(connections_max() - connections_max() / RESERVE_SHARE)),
-            reserve: Arc::new(Semaphore::new(connections_max() / RESERVE_SHARE)),
-            datagram_clients: Default::default(),
+            calls: Connections::new(clients_max()),
+            memory: Connections::new(connections_max() - connections_max() / RESERVE_SHARE),
+            reserve: Connections::new(connections_max() / RESERVE_SHARE),
+            datagram_clients: Sessions::new(DATAGRAM_CLIENTS_MAX.min(clients_max())),
+            old_datagram_clients: Sessions::new(OLD_DATAGRAM_CLIENTS_MAX.min(clients_max())),
         })
     }
 
@@ -151,24 +155,17 @@ impl Tunnels {
         is_remote && !plan.contacts.get(node).is_some_and(|contact| contact.is_old)
     }
 
-    /// Counts a new UDP client. The result resolves when this client is evicted, as the one that was idle longest.
-    pub(super) fn register_udp_client(
-        &self,
-        server: &udp::Server,
-        to_old: bool,
-    ) -> oneshot::Receiver<()> {
-        let limit = if to_old { OLD_DATAGRAM_CLIENTS_MAX } else { DATAGRAM_CLIENTS_MAX };
-        let all = &self.datagram_clients[usize::from(to_old)];
-        let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|(_, permit)| !permit.is_closed());
-        if all.len() >= limit.min(clients_max())
-            && let Some(idle) = (0..all.len()).min_by_key(|at| all[*at].0.get())
-        {
-            all.swap_remove(idle);
-        }
-        let (permit, evicted) = oneshot::channel();
-        all.push((server.last_use.clone(), permit));
-        evicted
+    /// Whether a target on a board of an earlier release needs a tunnel, and that board has tunnels.
+    pub(super) fn is_needed_for(&self, target: &Target) -> bool {
+        let is_old = self.swarm().plan().contacts.get(&target.node).is_some_and(|it| it.is_old);
+        let is_proven = self.proven_address(target).is_some_and(|it| it == target.address);
+        self.is_needed(&target.node) || !(is_old || is_proven)
+    }
+
+    /// The address of a target at the host from which its board has proven its key.
+    pub(super) fn proven_address(&self, target: &Target) -> Option<String> {
+        let paths = self.swarm().seen();
+        at_link_host(&target.address, paths.routes.get(&target.node).map(|it| &*it.address))
     }
 
     /// Opens the stream of one client to a service on another board.
@@ -179,6 +176,7 @@ impl Tunnels {
         protocol: Protocol,
     ) -> io::Result<session::Stream> {
         let datagrams = protocol == Protocol::Udp;
+        let owner = owner_of(&route.port.instance, &call);
         let request = match call {
             Call::Port(name, client) => {
                 Request { port_name: Text::capped(&name), client, datagrams, ..Request::default() }
@@ -189,7 +187,7 @@ impl Tunnels {
         };
         let memory = match datagrams {
             true => None,
-            false => Some(self.memory_for(request.visit.is_some()).await?),
+            false => Some(self.memory_for(owner, request.visit.is_some()).await),
         };
         let mut stream = self.request(route, request).await?;
         stream.memory = memory;
@@ -197,13 +195,12 @@ impl Tunnels {
     }
 
     /// Waits until there is memory for a further TCP client.
-    async fn memory_for(&self, is_neighbour: bool) -> io::Result<OwnedSemaphorePermit> {
+    async fn memory_for(&self, owner: Owner, is_neighbour: bool) -> Permit {
         tokio::select! {
             biased;
-            permit = self.memory.clone().acquire_owned() => permit,
-            permit = self.reserve.clone().acquire_owned(), if is_neighbour => permit,
+            permit = self.memory.acquire(owner) => permit,
+            permit = self.reserve.acquire(owner), if is_neighbour => permit,
         }
-        .map_err(io::Error::other)
     }
 
     /// Asks a neighbour of the instance `own` for the descriptions of its containers.
@@ -239,6 +236,25 @@ impl Tunnels {
     }
 }
 
+/// For whom a client of an instance counts. All instances of a service, such as `web` and `web.2`, have one share.
+fn owner_of(instance: &str, call: &Call) -> Owner {
+    let numbered = instance.rsplit_once('.').filter(|(_, ordinal)| ordinal.parse::<u16>().is_ok());
+    let service = numbered.map_or(instance, |(service, _)| service);
+    match call {
+        Call::Port(name, client) => Owner::new(service, name, client.map(|it| it.from.ip())),
+        Call::Visit(call) => Owner::new(&call.from_instance, (service, call.port), None),
+    }
+}
+
+/// The announced port at the host of a link. A member may announce the address of any computer. The core accepts
+/// loopback only if all boards are on this computer.
+fn at_link_host(announced: &str, link: Option<&str>) -> Option<String> {
+    if announced.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback()) {
+        return Some(announced.to_owned());
+    }
+    Some(format!("{}:{}", host_in(link?)?, announced.rsplit_once(':')?.1))
+}
+
 fn connections_max() -> usize {
     let system = rustix::system::sysinfo();
     // The field has 32 bits on some boards.
@@ -251,5 +267,19 @@ fn connections_max() -> usize {
 impl std::fmt::Debug for Tunnels {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Tunnels(..)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_chooses_the_port_but_not_the_host() {
+        let link = Some("/ip4/10.0.0.2/udp/4711/quic-v1");
+        for announced in ["10.0.0.2:80", "10.0.0.1:80", "127.router.example:80"] {
+            assert_eq!(at_link_host(announced, link).unwrap(), "10.0.0.2:80");
+            assert_eq!(at_link_host(announced, None), None);
+        }
     }
 }

@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -19,7 +19,6 @@ use socket_pktinfo::PktInfoUdpSocket;
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{UdpSocket, lookup_host};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{consume_budget, yield_now};
 use tokio::time::sleep;
 
@@ -27,13 +26,20 @@ use super::supervisor_socket::Client;
 use super::traffic::Counters;
 use super::tunnel::pieces;
 use super::upstream::{Route, Upstream};
-use super::{Capacity, Picker, Task, addresses, allow_nonlocal_bind};
+use super::{Capacity, Picker, Task, allow_nonlocal_bind};
 
 /// A session without datagrams ends after this time (RFC 4787, REQ-5).
 const IDLE_MAX: Duration = Duration::from_secs(120);
 /// A session ends this long after its instance has stopped accepting clients: replies may be in flight, and UDP has no
 /// close.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+/// The most bytes that follow the first datagram of a client. Its sender may be forged, and a service must not be
+/// able to flood that address from this board.
+const FIRST_REPLY_BYTES_MAX: u64 = 1 << 20;
+/// The most bytes that follow a later datagram: two minutes of video at 17 Mbit/s.
+const REPLY_BYTES_MAX: u64 = 256 << 20;
+/// The headers of IPv4 and UDP. They count, so that empty replies have a limit, too.
+const HEADER_BYTES: u64 = 28;
 /// The longest datagram, bytes.
 const DATAGRAM_MAX: usize = 64 * 1024;
 /// The number of datagrams that are forwarded before the task yields.
@@ -49,10 +55,10 @@ pub(super) struct Frontend {
 
 /// The session of one client with the service.
 struct Session {
-    server: Arc<Server>,
+    /// The task owns the sockets, so they close when the session ends.
+    server: Weak<Server>,
     counters: Arc<Counters>,
     task: Task,
-    capacity: Option<OwnedSemaphorePermit>,
 }
 
 /// The address of a client, and the address of this board to which the client sends.
@@ -97,7 +103,7 @@ impl Frontend {
     }
 }
 
-/// Forwards datagrams. If there is no `capacity`, a new client evicts the session that was idle longest.
+/// Forwards datagrams. If there is no `capacity`, a new client evicts a session of the busiest port.
 pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: Capacity) {
     let mut sessions: HashMap<Pair, Session> = HashMap::new();
     let (mut datagram, picker) = (vec![0; DATAGRAM_MAX], upstream.picker());
@@ -111,20 +117,24 @@ pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: 
         }
         let pair = (client, local);
         if sessions.get(&pair).is_none_or(|session| session.task.0.is_finished()) {
-            sessions.remove(&pair);
+            sessions.retain(|_, session| !session.task.0.is_finished());
             let route = picker.take(&mut upstream.routes());
             let counters = capacity.traffic.counters(&upstream, route.as_ref());
             let begin = async {
-                let (route, permit) = (route?, evict_oldest(&mut sessions, &capacity.sessions)?);
                 let caller = Client { from: client, at: local };
                 let (server, lifetime) =
-                    open(upstream.clone(), picker.clone(), route, caller).await.ok()?;
-                let (to_client, to_server, metrics) =
-                    (frontend.connected(pair).ok()?, server.clone(), counters.clone());
+                    open(upstream.clone(), picker.clone(), route?, caller).await.ok()?;
+                let (to_client, weak, metrics) =
+                    (frontend.connected(pair).ok()?, Arc::downgrade(&server), counters.clone());
+                let evicted = capacity.sessions.register(upstream.owner(None), &server.last_use);
                 let task = Task::spawn(async move {
-                    exchange((&to_client, client), &to_server, lifetime, &metrics).await
+                    let client = (&to_client, client);
+                    tokio::select! {
+                        () = exchange(client, &server, lifetime, &metrics, FIRST_REPLY_BYTES_MAX) => {}
+                        _ = evicted => {}
+                    }
                 });
-                Some(Session { server, counters: counters.clone(), task, capacity: Some(permit) })
+                Some(Session { server: weak, counters: counters.clone(), task })
             };
             match begin.await {
                 Some(session) => {
@@ -134,24 +144,14 @@ pub(super) async fn serve(frontend: Frontend, mut upstream: Upstream, capacity: 
                 None => counters.add_failed_client(),
             }
         }
-        if let Some(session) = sessions.get(&pair) {
+        if let Some(session) = sessions.get(&pair)
+            && let Some(server) = session.server.upgrade()
+        {
             session.counters.bytes_in.add(length);
-            session.server.send(&datagram[..length]).await;
+            server.send(&datagram[..length]).await;
         }
         consume_budget().await;
     }
-}
-
-fn evict_oldest(
-    sessions: &mut HashMap<Pair, Session>,
-    capacity: &Arc<Semaphore>,
-) -> Option<OwnedSemaphorePermit> {
-    sessions.retain(|_, session| !session.task.0.is_finished());
-    if let Ok(permit) = capacity.clone().try_acquire_owned() {
-        return Some(permit);
-    }
-    let idle = *sessions.iter().min_by_key(|(_, session)| session.server.last_use.get())?.0;
-    sessions.remove(&idle)?.capacity.take()
 }
 
 /// Forwards the datagrams of one client over a connected socket. The datagrams in `first` arrived before that socket
@@ -168,7 +168,7 @@ pub(super) async fn forward(
     for datagram in first {
         server.send(datagram).await;
     }
-    exchange((&client, caller.from), &server, lifetime, &Counters::default()).await;
+    exchange((&client, caller.from), &server, lifetime, &Counters::default(), u64::MAX).await;
     Ok(())
 }
 
@@ -194,13 +194,15 @@ async fn open(
         Server::connected(near.into())?
     } else {
         // UDP does not show whether a service listens on an address, so only the best address is used.
-        Server::at(&addresses(target)[0], &target.hosts).await?
+        Server::at(&upstream.direct_addresses(target).await?[0], &target.hosts).await?
     };
     // The sessions of a frontend are limited by its capacity. Those of tunnels and of neighbours need a limit of their own.
     let counted =
         upstream.tunnels.as_ref().filter(|_| tunnel.is_some() || upstream.visit.is_some());
     let to_old = tunnel.is_some() && !target.dial.takes_tunnel;
-    let evicted = counted.map(|tunnels| tunnels.register_udp_client(&server, to_old));
+    let evicted = counted
+        .map(|it| if to_old { &it.old_datagram_clients } else { &it.datagram_clients })
+        .map(|sessions| sessions.register(upstream.owner(None), &server.last_use));
     let lifetime = async move {
         let proxy = async {
             let Some((tunnels, local_proxy)) = tunnel else { return std::future::pending().await };
@@ -223,19 +225,20 @@ async fn open(
 }
 
 /// Forwards datagrams until the session is idle for too long. A datagram that does not fit into a queue is dropped, as
-/// anywhere in the network.
+/// anywhere in the network. The session also ends when the replies have used up their `budget_bytes`.
 async fn exchange(
     client: (&UdpSocket, SocketAddr),
     server: &Server,
     lifetime: impl Future<Output = ()>,
     counters: &Counters,
+    mut budget_bytes: u64,
 ) {
     let mut lifetime = std::pin::pin!(lifetime);
-    loop {
+    while budget_bytes > 0 {
         // Errors are about earlier datagrams.
         tokio::select! {
-            _ = client.0.readable() => forward_requests(client, server, counters),
-            _ = server.socket.readable() => forward_replies(client.0, server, counters),
+            _ = client.0.readable() => forward_requests(client, server, counters, &mut budget_bytes),
+            _ = server.socket.readable() => forward_replies(client.0, server, counters, &mut budget_bytes),
             () = sleep(IDLE_MAX) => return,
             () = &mut lifetime => return,
         }
@@ -249,6 +252,7 @@ fn forward_requests(
     (client, expected): (&UdpSocket, SocketAddr),
     server: &Server,
     counters: &Counters,
+    budget_bytes: &mut u64,
 ) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
@@ -256,16 +260,23 @@ fn forward_requests(
         // Datagrams of others can arrive between `bind` and `connect`.
         if (sender.ip(), sender.port()) == (expected.ip(), expected.port()) {
             counters.bytes_in.add(length);
+            *budget_bytes = REPLY_BYTES_MAX.max(*budget_bytes);
             let _ = server.socket.try_send_to(&datagram[..length], server.address);
         }
     }
 }
 
-fn forward_replies(client: &UdpSocket, server: &Server, counters: &Counters) {
+fn forward_replies(
+    client: &UdpSocket,
+    server: &Server,
+    counters: &Counters,
+    budget_bytes: &mut u64,
+) {
     let mut datagram = [0; DATAGRAM_MAX];
     for _ in 0..BATCH {
         let Ok((length, sender)) = server.socket.try_recv_from(&mut datagram) else { return };
-        if server.is_valid_sender(sender) {
+        if server.is_valid_sender(sender) && *budget_bytes > 0 {
+            *budget_bytes = budget_bytes.saturating_sub(HEADER_BYTES + length as u64);
             counters.bytes_out.add(length);
             let _ = client.try_send(&datagram[..length]);
         }
@@ -349,5 +360,29 @@ impl Server {
         let is_local = sender.ip().is_loopback() && self.address.ip().is_loopback();
         let is_host = sender.ip() == self.address.ip() || self.hosts.contains(&sender.ip());
         sender.port() == self.address.port() && (is_host || is_local)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_client_gets_only_its_budget_of_replies() {
+        let bind = async || UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let (client, to_client, service) = (bind().await, bind().await, bind().await);
+        let server = Server::new(bind().await, service.local_addr().unwrap(), Vec::new());
+        let address = client.local_addr().unwrap();
+        to_client.connect(address).await.unwrap();
+        to_client.writable().await.unwrap();
+        for _ in 0..10 {
+            service.send_to(&[0; 100], server.socket.local_addr().unwrap()).await.unwrap();
+        }
+        let timeout = sleep(Duration::from_secs(30));
+        exchange((&to_client, address), &server, timeout, &Counters::default(), 300).await;
+        to_client.send(&[]).await.unwrap();
+        for length in [100, 100, 100, 0] {
+            assert_eq!(client.recv(&mut [0; 100]).await.unwrap(), length);
+        }
     }
 }

@@ -12,10 +12,11 @@ use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::service::routing::Weighing;
 use tokio::sync::watch;
 
-use super::Tunnels;
 use super::local::{Local, LocalCall, Loopback, Router};
 use super::pick::{Choice, Place};
+use super::shares::Owner;
 use super::supervisor_socket::{Call, Client, NeighbourCall};
+use super::{Tunnels, addresses};
 
 /// The ports of instances, each with its current target (board and address). Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -181,6 +182,15 @@ impl Upstream {
         Self { to, places, tunnels, router: None, visit: None }
     }
 
+    /// For whom a client at this address counts. A connection to a neighbour counts for the service that opens it.
+    pub(super) fn owner(&self, client: Option<IpAddr>) -> Owner {
+        match (&self.visit, &self.to) {
+            (Some(call), to) => Owner::new(&call.from_instance, (to.name(), call.port), None),
+            (None, Destination::Service { name, number, .. }) => Owner::new(name, number, client),
+            (None, to) => Owner::new(to.name(), (), client),
+        }
+    }
+
     /// The connection request of a client for the instance.
     pub(super) fn call(&self, route: &Route, client: Option<Client>) -> Call {
         self.visit.clone().map_or_else(|| Call::Port(route.port.name.clone(), client), Call::Visit)
@@ -214,7 +224,17 @@ impl Upstream {
         // Only the port of the mesh is sure to be open on the other board, and to belong to it.
         self.tunnels
             .clone()
-            .filter(|tunnels| target.dial.takes_tunnel || tunnels.is_needed(&target.node))
+            .filter(|tunnels| target.dial.takes_tunnel || tunnels.is_needed_for(target))
+    }
+
+    /// Where a target without a tunnel is reached, the best address first.
+    pub(super) async fn direct_addresses(&self, target: &Target) -> io::Result<Vec<String>> {
+        let Some(tunnels) = &self.tunnels else { return Ok(addresses(target)) };
+        if tunnels.proven_address(target).is_none() {
+            tunnels.swarm().reach(target.node).await.map_err(io::Error::other)?;
+        }
+        let address = tunnels.proven_address(target).ok_or(io::ErrorKind::HostUnreachable)?;
+        Ok(addresses(&Target { address, ..target.clone() }))
     }
 
     /// The instances that take clients now.

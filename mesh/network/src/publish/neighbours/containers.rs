@@ -159,7 +159,8 @@ async fn forward_calls(
                 udp::forward(UdpSocket::from_std(socket.into())?, &first, upstream).await?;
             } else {
                 let client = TcpStream::from_std(socket.into())?;
-                let _permit = tunnels.calls.try_acquire().map_err(io::Error::other)?;
+                let permit = tunnels.calls.try_acquire(upstream.owner(None));
+                let _permit = permit.ok_or(io::ErrorKind::QuotaExceeded)?;
                 tcp::forward(client, upstream, &Picker::default(), &Default::default()).await;
             }
             io::Result::Ok(())

@@ -11,7 +11,7 @@ use hedgerow_core::service::networks::Protocol;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{OPEN_TIMEOUT, Request, Tunnels, pieces, session};
+use super::{OPEN_TIMEOUT, Request, Tunnels, owner_of, pieces, session};
 use crate::publish::Places;
 use crate::publish::local::{LocalCall, Loopback};
 use crate::publish::supervisor_socket::{
@@ -49,18 +49,19 @@ impl Tunnels {
                 self.resolve_port(peer, port, protocol, request.client)?
             }
         };
+        let owner = owner_of(&local_call.instance, &local_call.call);
         if request.datagrams {
             // Datagrams are forwarded or dropped at once, so their stream never stalls.
             let server = self.local.datagrams(&local_call).await?;
             pieces::write(&mut inbound_client, &[]).await?;
             return tokio::select! {
                 ended = pieces::proxy_datagrams(&server, &mut inbound_client) => ended,
-                _ = self.register_udp_client(&server, false) => Ok(()),
+                _ = self.datagram_clients.register(owner, &server.last_use) => Ok(()),
             };
         }
         // Fail at once: a client that waited for memory would still hold its receive window.
         let is_neighbour = matches!(local_call.call, Call::Visit(_));
-        let _memory = timeout(Duration::ZERO, self.memory_for(is_neighbour)).await??;
+        let _memory = timeout(Duration::ZERO, self.memory_for(owner, is_neighbour)).await?;
         let mut server = self.local.connect(&local_call).await?;
         pieces::write(&mut inbound_client, &[]).await?;
         // The board at which the client has arrived counts its bytes.

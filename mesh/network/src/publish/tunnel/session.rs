@@ -11,6 +11,7 @@ use tokio::time::{Instant, interval};
 use yamux::{Config, Connection, Mode};
 
 use super::paced::Paced;
+use crate::publish::shares::Permit;
 use crate::swarm::{BulkStream, Carrier, Swarm};
 
 /// The maximum number of clients at once, over TCP and UDP. Further ones wait.
@@ -38,7 +39,7 @@ pub(in crate::publish) struct Stream {
     pub(in crate::publish) bytes: yamux::Stream,
     _permit: OwnedSemaphorePermit,
     /// The permit of a TCP connection, which limits the memory that tunnels use.
-    pub(super) memory: Option<OwnedSemaphorePermit>,
+    pub(super) memory: Option<Permit>,
 }
 
 impl Session {
