@@ -1,4 +1,4 @@
-//! Waits until all instances of a service serve: after `run`, during a rolling update, and after `scale`.
+//! Waits until all instances of a service serve: after `run`, during a rolling update, and after `scale` or a restore.
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,12 @@ const ROLLING_WAIT: Duration = CLIENTS_TIME_MAX.saturating_add(Duration::from_se
 const CONTAINER_WAIT: Duration = Duration::from_secs(10);
 /// After this time `run` says why containers may take long.
 const SLOW_START: Duration = Duration::from_secs(10);
+/// How long an instance may be down without a standby that could take over.
+const DOWN_WAIT: Duration = Duration::from_secs(30);
+/// The time between two notes that say what is awaited.
+const NOTE_INTERVAL: Duration = Duration::from_secs(30);
+/// The slowest rate at which a board stores and unpacks an uploaded state.
+const RESTORED_BYTES_PER_S: u64 = 512 << 10;
 /// How many checks in a row must find the service running.
 pub(super) const STEADY_POLLS: u32 = 10;
 
@@ -40,8 +46,33 @@ pub(super) struct Goal {
     timeout: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
+    /// Whether a board may first keep the data of the old version. That takes long for much data.
+    keeps_data: bool,
     /// The ordinals below `count` that the order does not affect.
     others: Vec<u16>,
+    /// The epochs that the order ends, by ordinal.
+    ended: Vec<(u16, u64)>,
+}
+
+/// How long the awaited instance has been in trouble.
+#[derive(Default)]
+struct Trouble {
+    fails_since: Option<Instant>,
+    down_since: Option<Instant>,
+}
+
+impl Trouble {
+    /// Whether it makes no sense to wait longer.
+    fn lasts(&mut self, goal: &Goal, it: &InstanceView) -> bool {
+        let state = it.service_state();
+        if state == ServiceState::Down && !it.ready {
+            return self.down_since.get_or_insert_with(Instant::now).elapsed() > DOWN_WAIT;
+        }
+        self.down_since = None;
+        let limit = if state == ServiceState::Running { CONTAINER_WAIT } else { RUN_WAIT };
+        let fails = is_failing(it) && goal.is_ordered(it);
+        fails && self.fails_since.get_or_insert_with(Instant::now).elapsed() > limit
+    }
 }
 
 impl Goal {
@@ -56,10 +87,12 @@ impl Goal {
                 true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
                 false => IMAGES_WAIT,
             },
+            keeps_data: spec.state.is_some() && !before.is_empty(),
             may_roll: before
                 .iter()
                 .any(|it| it.ordinal > 0 && it.service_state() == ServiceState::Running),
             others: Vec::new(),
+            ended: Vec::new(),
         }
     }
 
@@ -74,7 +107,9 @@ impl Goal {
             needs_endpoints,
             timeout: IMAGES_WAIT,
             may_roll: false,
+            keeps_data: false,
             others: Vec::new(),
+            ended: Vec::new(),
         }
     }
 
@@ -85,8 +120,19 @@ impl Goal {
         Self { others, ..Self::of_scale(service, count, all) }
     }
 
+    /// These instances shall run under a later epoch. The restored version may have no ports.
+    pub(super) fn of_restore(service: &str, before: &[InstanceView]) -> Self {
+        let ended = before.iter().map(|it| (it.ordinal, it.epoch)).collect();
+        Self { ended, needs_endpoints: false, ..Self::of_start(service, before) }
+    }
+
+    fn may_be_keeping_data(&self, it: &InstanceView) -> bool {
+        self.keeps_data && it.service_state() == ServiceState::Starting && !it.failing
+    }
+
     fn is_ordered(&self, instance: &InstanceView) -> bool {
-        self.version.zip(instance.spec).is_none_or(|(wanted, actual)| wanted == actual)
+        !self.ended.contains(&(instance.ordinal, instance.epoch))
+            && self.version.zip(instance.spec).is_none_or(|(wanted, actual)| wanted == actual)
     }
 
     fn is_met_by(&self, it: &InstanceView) -> bool {
@@ -134,16 +180,15 @@ impl Orders {
     /// An instance fails, or does not serve in time.
     pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
         let begun = Instant::now();
-        let (mut reached, mut reached_at, mut polls, mut fails_since) = (0, begun, 0, None);
+        let (mut reached, mut reached_at, mut polls, mut noted_at) = (0, begun, 0, begun);
+        let mut trouble = Trouble::default();
         let (mut is_update, mut explains) =
             (false, goal.version.is_some() && goal.timeout == IMAGES_WAIT);
         loop {
             let mut all = self.board.instances().await?;
             all.retain(|it| it.service() == goal.service);
             let timeout = goal.timeout + if all.len() > 1 { ROLLING_WAIT } else { Duration::ZERO };
-            // An uploaded state may have to come from another board.
-            let timeout =
-                if self.initial_states.is_empty() { timeout } else { timeout + IMAGES_WAIT };
+            let timeout = timeout + self.time_for_states();
             all.retain(|it| it.ordinal < goal.count);
             let next = goal.next(&all);
             // A service that ends at once does not count as running.
@@ -158,11 +203,14 @@ impl Orders {
                         format!("{next} of {count} instances of {name} run the new version.");
                     self.report(Progress::Note(&note));
                 }
-                (reached, reached_at, fails_since) = (next, Instant::now(), None);
+                (reached, reached_at, trouble) = (next, Instant::now(), Trouble::default());
             }
             let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
             if let Some(it) = awaited {
                 self.report(Progress::Instance(it));
+                if goal.may_be_keeping_data(it) && begun.elapsed() < IMAGES_WAIT {
+                    reached_at = Instant::now();
+                }
                 let is_slow = begun.elapsed() > SLOW_START
                     && it.service_state() == ServiceState::Starting
                     && !it.failing;
@@ -173,23 +221,27 @@ impl Orders {
                     );
                     self.report(Progress::Note(&note));
                 }
+                if polls == 0 && noted_at.elapsed() > NOTE_INTERVAL {
+                    noted_at = Instant::now();
+                    let InstanceView { instance, state, active, why, .. } = it;
+                    let note = format!("{instance} is still {state} on {active}: {why}");
+                    self.report(Progress::Note(note.trim_end_matches([':', ' '])));
+                }
                 is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
-            let has_failed = awaited.is_some_and(|it| {
-                let limit = if it.service_state() == ServiceState::Running {
-                    CONTAINER_WAIT
-                } else {
-                    RUN_WAIT
-                };
-                let fails = is_failing(it) && goal.is_ordered(it);
-                fails && fails_since.get_or_insert_with(Instant::now).elapsed() > limit
-            });
+            let has_failed = awaited.is_some_and(|it| trouble.lasts(goal, it));
             if has_failed || polls == 0 && reached_at.elapsed() > timeout {
                 let Some(stuck) = awaited else { return Ok(Vec::new()) };
                 return Err(self.not_running(goal, (&all, stuck), begun, is_update));
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The extra time for uploaded states, which may have to come from another board.
+    fn time_for_states(&self) -> Duration {
+        let fetch = if self.initial_states.is_empty() { Duration::ZERO } else { IMAGES_WAIT };
+        fetch + Duration::from_secs(self.restored_bytes / RESTORED_BYTES_PER_S)
     }
 
     fn not_running(
@@ -209,14 +261,19 @@ impl Orders {
             };
             format!(
                 "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
-                 continues by itself if {which} recovers. To go back, give the old file to `{program} run`"
+                 continues by itself if {which} recovers"
             )
         } else if stuck.service_state() == ServiceState::Running && stuck.failing {
             format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
         } else {
+            let cause = if stuck.why.is_empty() {
+                String::new()
+            } else {
+                format!(". The cause: {}", stuck.why)
+            };
             format!(
                 "the order for {name} was accepted, but {which} does not run as ordered after {seconds} s; \
-                 `{program} ps` shows its state, and `{program} logs {name}` its output"
+                 `{program} ps` shows its state, and `{program} logs {name}` its output{cause}"
             )
         };
         Error::NotRunning { message, instance: Some(Box::new(stuck.clone())) }

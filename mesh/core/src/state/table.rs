@@ -200,6 +200,21 @@ impl Row {
         Self { spec: order, able: self.able.filter(|_| order == self.spec), ..self.clone() }
     }
 
+    /// The row with which the same board begins again, from a state that an operator has chosen.
+    pub(crate) fn restored(&self, generation: Generation, base: CheckpointId) -> Self {
+        Self {
+            epoch: self.next_epoch(generation),
+            previous: Epoch(0),
+            base,
+            ready: false,
+            able: None,
+            fill: None,
+            released: false,
+            lost: false,
+            ..self.clone()
+        }
+    }
+
     /// Whether this is the first epoch of the instance.
     pub fn is_first(&self) -> bool {
         self.previous == Epoch::default() && self.base == CheckpointId::default()

@@ -1,38 +1,33 @@
-//! Runs a revision with states and blobs that come from outside of the mesh.
+//! Lets instances begin again with other states: from outside of the mesh, or older ones that a board keeps.
 //!
 //! ```text
-//! parts, states ─▶ a board ─▶ Run, which names the states of new instances ─▶ Restore for each instance that existed
+//! parts, states ─▶ a board ─▶ one order, with the version and the states ─▶ it serves ─▶ the standby confirms
 //! ```
+//!
+//! Nothing starts on the data that is replaced. The board sets that data aside.
 
 use std::fmt::{self, Debug};
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use hedgerow_core::base::bounded::Text;
-use hedgerow_core::interface::io::{InstanceView, NodeView};
+use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::{Action, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::trust::remote::Verb;
-use hedgerow_core::wire::WIRE_PLACES;
+use hedgerow_core::wire::{WIRE_PLACES, WIRE_REPLACES};
+use hedgerow_replication::SealedManifest;
 use hedgerow_replication::chunk::ChunkSource;
-use hedgerow_replication::{ChunkId, SealedManifest};
 
-use super::super::follow::{Goal, IMAGES_WAIT};
-use super::super::{Channel, Error, Orders, Progress, Result, Revision, Run, Started};
-use super::{Boards, Failures, Part, of_board, refused};
-use crate::copies::store_worker::to_checkpoint_id;
-use crate::copies::uploads::with_upload_id;
-use crate::remote::blobs;
-use crate::remote::pipe::{self, Pipe, failed};
-use crate::remote::states::chunks::{blocking, offer, pack};
+use super::super::follow::Goal;
+use super::super::{Error, Orders, Progress, Result, Revision, Run, Source, Started};
+use super::upload::Origin;
+use super::{NO_STATE, Part, StateAt, is_active_of, refused};
 
-/// The boards that are tried for one upload.
+/// How often an order is given that conflicts with a move.
 const TRIES_MAX: usize = 3;
-/// The code of an error of this side, which no other board would fix.
-const UNREADABLE: &str = "unreadable";
 
 /// Opens the bytes of a blob. It is called on a thread that may block, and perhaps once for each of several boards.
 pub type OpenPart = Arc<dyn Fn(&Part) -> io::Result<Box<dyn Read + Send>> + Send + Sync>;
@@ -72,7 +67,7 @@ impl InitialState {
 }
 
 impl Orders {
-    /// Runs a revision with these states, and waits until it runs. A service that does not exist begins with them. In one
+    /// Runs a revision with these states, and waits until it runs and its standby has them. In a service
     /// that exists, they replace the current states, whose files are set aside. Blobs and states are on a board, and
     /// verified, before any order is given.
     ///
@@ -84,52 +79,153 @@ impl Orders {
         if !with.states.is_empty() {
             self.add_instances_for(&mut revision, &with.states).await?;
         }
-        let mut before = self.instances_of(&name).await?;
-        before.retain(|it| it.service() == &*name);
+        let mut before = self.instances_of_service(&name).await?;
+        let former_board = self.former_board(&before).await?;
+        if former_board.is_some() {
+            before.clear();
+        }
         if !before.is_empty() && !with.states.is_empty() {
             drop_missing_archives(&mut revision.spec, with)?;
         }
         if let Some((parts, open)) = &with.parts {
             self.put_parts(&mut revision.spec, parts, open).await?;
         }
-        let (mut initial_states, mut replaced) = (Vec::new(), Vec::new());
+        let (mut states, mut restored_bytes) = (Vec::new(), 0);
         for state in &with.states {
-            let current = before.iter().find(|it| it.ordinal == state.ordinal);
-            let id = self.put_state(&name, state, current).await?;
-            initial_states.push((state.ordinal, id));
-            replaced.extend(current.map(|it| (it.instance.clone(), id)));
+            let (ordinal, origin) = (state.ordinal, Origin::Caller(state));
+            let instance = Instance { service: name.clone(), ordinal }.to_string();
+            let current = before.iter().find(|it| it.ordinal == ordinal);
+            states.push((ordinal, self.put_state(&instance, origin, current).await?));
+            restored_bytes += origin.bytes();
         }
-        let goal = Goal::of_scale(&name, revision.spec.later.placement.instances(), &[]);
-        // A trial on the current data may fail, and would bring the current version back. A stopped service has no trial.
-        let pauses = revision.spec.later.update_by_move
-            && !replaced.is_empty()
-            && before.iter().any(|it| {
-                !matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-            });
-        if pauses {
-            self.stop(&name).await?;
+        if let Some(board) = former_board {
+            self.report(Progress::Warning(&format!(
+                "{name} was on a former board called {board}, which is down, so it is removed and placed again. Its files stay on that board's disk."
+            )));
+            self.remove(&name, true).await?;
         }
         let run = Run::of_revision(revision, "restore".to_owned());
-        let run = Run { set_aside: !replaced.is_empty(), ..run };
-        // An instance that is removed meanwhile is new for the master, so the order names all states.
-        let started = Orders { initial_states, ..self.clone() }.run(&run).await;
-        match started {
-            // The program of the revision need not work with the state that is about to be replaced.
-            Ok(_) | Err(Error::NotRunning { .. }) if !replaced.is_empty() => {}
-            Err(error) if pauses => {
-                if let Err(why) = self.order(Action::Start(name.clone())).await {
-                    self.report(Progress::Warning(&format!("{name} stays stopped: {why}")));
-                }
-                return Err(error);
+        Orders { restored_bytes, ..self.clone() }.run_with_states(run, states).await
+    }
+
+    /// Lets an instance begin again with a state that any board keeps, and waits until it runs and its standby has the
+    /// state. The current files are set aside. `is_on_active`: no upload is needed.
+    ///
+    /// # Errors
+    /// No board has the state, the master refuses, or the instance does not run with it.
+    #[doc(hidden)]
+    pub async fn restore_state(
+        &self,
+        instance: &str,
+        mut at: CheckpointId,
+        is_on_active: bool,
+    ) -> Result<()> {
+        let Some(view) = self.instances_of(instance).await?.into_iter().next() else {
+            // The master says what is wrong with the name.
+            return self.order(Action::Restore { service: Name::capped(instance), at }).await;
+        };
+        // Only a `run` order starts a stopped service from another state. It would also start the other instances.
+        let needs_run =
+            is_stopped(&view) && self.instances_of_service(view.service()).await?.len() == 1;
+        let mut orders = self.clone();
+        if (needs_run || !is_on_active) && !at.is_given() {
+            let reader = self.read_state(&view.instance, StateAt::Named(at)).await?;
+            let reader =
+                reader.ok_or_else(|| refused(NO_STATE, format!("{instance} has no state")))?;
+            orders.restored_bytes = Origin::Board(&reader).bytes();
+            at = self.put_state(&view.instance, Origin::Board(&reader), Some(&view)).await?;
+        }
+        if needs_run {
+            let run = Run::of_revision(
+                self.present_revision(view.service()).await?,
+                "restore".to_owned(),
+            );
+            return orders.run_with_states(run, vec![(view.ordinal, at)]).await.map(drop);
+        }
+        self.order_restore(&view.instance, at).await?;
+        orders.follow_restore(std::slice::from_ref(&view)).await?;
+        self.confirm_data(&format!("{}.{}", view.service(), view.ordinal)).await.map(drop)
+    }
+
+    /// Runs a revision with uploaded states, by ordinal. Waits until it runs with them, and its standby has them.
+    pub(in crate::orders) async fn run_with_states(
+        &self,
+        run: Run,
+        states: Vec<(u16, CheckpointId)>,
+    ) -> Result<Started> {
+        let Source::Revision(revision) = &run.source else {
+            return Err(Error::Usage(
+                "only a revision can replace the states of a service".to_owned(),
+            ));
+        };
+        if states.is_empty() {
+            return self.run(&run).await;
+        }
+        let name = revision.spec.name.to_string();
+        let mut replaced = self.instances_of_service(&name).await?;
+        replaced.retain(|it| states.iter().any(|(ordinal, _)| *ordinal == it.ordinal));
+        if !replaced.is_empty() && self.board.status().await?.wire < WIRE_REPLACES {
+            self.replace_on_older_boards(&revision.spec, &replaced, &states).await?;
+        }
+        let run = Run { set_aside: run.set_aside || !replaced.is_empty(), ..run };
+        let started = Orders { initial_states: states, ..self.clone() }.run(&run).await?;
+        // With an unchanged version, `run` may have seen the instances from before the order.
+        self.follow_restore(&replaced).await?;
+        self.confirm_data(&name).await?;
+        Ok(self.find(&name).await?.map_or(started, |it| Started::Running(it.into())))
+    }
+
+    /// An older master replaces a state only with an order of its own. That is safe if the version stays and runs.
+    async fn replace_on_older_boards(
+        &self,
+        spec: &ServiceSpec,
+        replaced: &[InstanceView],
+        states: &[(u16, CheckpointId)],
+    ) -> Result<()> {
+        let name = spec.name.to_string();
+        if replaced.iter().any(is_stopped)
+            || !self.present_revision(&name).await?.spec.is_same_version(spec)
+        {
+            let message = format!(
+                "older boards would first start {name} on its present data, so nothing was changed. Update all boards, or set that data aside with `{} rm {name}`",
+                self.program
+            );
+            return Err(refused("update-first", message));
+        }
+        for (ordinal, at) in states {
+            if let Some(it) = replaced.iter().find(|it| it.ordinal == *ordinal) {
+                self.order_restore(&it.instance, *at).await?;
             }
-            started => return started,
         }
-        let _step = self.step(Progress::Began(&format!("{name} gets its state")));
-        for (instance, id) in replaced {
-            self.replace_state(&instance, id).await?;
+        Ok(())
+    }
+
+    /// The name of a board of these instances that is down and has been replaced by one of the same name, as after a
+    /// new SD card. Fails if a board is down otherwise, because it may come back, or its standby takes over.
+    async fn former_board(&self, instances: &[InstanceView]) -> Result<Option<String>> {
+        let (up, mut former) = (self.boards_for(&[]).await?.others, None);
+        for it in instances.iter().filter(|it| !it.is_everywhere() && !it.active.is_empty()) {
+            if up.iter().any(|board| is_active_of(it, board)) {
+                continue;
+            }
+            if it.ready && !is_stopped(it) || up.iter().all(|board| board.name != it.active) {
+                let message = format!(
+                    "the board of {} is down. Wait for the takeover, or remove the service first: `{} rm {} --force`",
+                    it.instance,
+                    self.program,
+                    it.service()
+                );
+                return Err(refused("unreachable", message));
+            }
+            former = Some(it.active.clone());
         }
-        let first = self.follow(&goal).await?.into_iter().next();
-        Ok(first.map_or(Started::Pending(name.to_string()), |it| Started::Running(it.into())))
+        Ok(former)
+    }
+
+    async fn instances_of_service(&self, service: &str) -> Result<Vec<InstanceView>> {
+        let mut all = self.board.instances().await?;
+        all.retain(|it| it.service() == service);
+        Ok(all)
     }
 
     /// Checks that the mesh can take these states, and gives the service an instance for each of them.
@@ -157,98 +253,31 @@ impl Orders {
         Ok(())
     }
 
-    /// Uploads a state, and returns its name. An instance that exists gets it on its active.
-    async fn put_state(
-        &self,
-        service: &Name,
-        state: &InitialState,
-        current: Option<&InstanceView>,
-    ) -> Result<CheckpointId> {
-        let instance = Instance { service: service.clone(), ordinal: state.ordinal }.to_string();
-        let _step = self.step(Progress::Began(&format!("sending the state of {instance}")));
-        let manifest =
-            with_upload_id(&state.manifest).map_err(|it| Error::Failed(it.to_string()))?;
-        let mut boards = self.boards_for(&[]).await?.others;
-        boards.retain(|board| current.is_none_or(|it| it.active == board.name));
-        let mut failures = Failures::default();
-        for board in boards.iter().take(TRIES_MAX) {
-            let sent = match self.task_for(board.node, &instance, Verb::PutState, &()).await? {
-                Ok(channel) => send_state(&channel, &manifest, &state.chunks).await,
-                Err(error) => Err(error),
-            };
-            match sent {
-                Ok(()) => return Ok(to_checkpoint_id(manifest.ckpt)),
-                Err(error) if error.code == UNREADABLE => return Err(Error::Refused(error)),
-                Err(error) => failures.add(board, error),
-            }
-        }
-        let down = format!(
-            "the board of {instance} is down. Wait for the takeover, or remove the service first: `{} rm {service} --force`",
-            self.program
-        );
-        Err(failures.or("unreachable", down))
-    }
-
-    /// Uploads blobs to the board behind the API. An archive goes to the board that the order names for it, if that is up.
-    async fn put_parts(
-        &self,
-        spec: &mut ServiceSpec,
-        parts: &[Part],
-        open: &OpenPart,
-    ) -> Result<()> {
-        let Some(mut all) = spec.containers() else { return Ok(()) };
-        let _step = self.step(Progress::Began(&format!("sending the images of {}", spec.name)));
-        let Boards { others: up, .. } = self.boards_for(&[]).await?;
-        let here = up.first().ok_or_else(|| Error::Failed("no board is up".to_owned()))?;
-        let board_of = |packer| up.iter().find(|it| Some(it.node) == packer).unwrap_or(here);
-        for part in parts {
-            let mut boards = Vec::new();
-            for seed in all.seeds.values_mut().filter(|seed| seed.digest == part.digest) {
-                boards.push(board_of(seed.packer));
-                seed.packer = seed.packer.map(|packer| board_of(Some(packer)).node);
-            }
-            for board in if boards.is_empty() { vec![here] } else { boards } {
-                self.put_part(board, &spec.name, part, open).await?;
-            }
-        }
-        if spec.containers().is_some_and(|before| before.seeds != all.seeds) {
-            spec.later.containers = Text::capped(&all.to_json()?);
-        }
-        Ok(())
-    }
-
-    pub(in crate::orders) async fn put_part(
-        &self,
-        board: &NodeView,
-        service: &str,
-        part: &Part,
-        open: &OpenPart,
-    ) -> Result<()> {
-        let sent = match self.task_for(board.node, service, Verb::PutPart, part).await? {
-            Ok(channel) => send_part(&channel, part, open).await,
-            Err(error) => Err(error),
-        };
-        sent.map_err(|error| Error::Refused(of_board(board, error)))
-    }
-
-    /// Lets an instance begin again with an upload, and waits until the board behind the API knows that.
-    async fn replace_state(&self, instance: &str, at: CheckpointId) -> Result<()> {
+    async fn order_restore(&self, instance: &str, at: CheckpointId) -> Result<()> {
         let mut tries = 1;
-        let epoch = loop {
-            let epoch = self.find(instance).await?.map_or(0, |it| it.epoch);
+        loop {
             match self.order(Action::Restore { service: Name::capped(instance), at }).await {
-                // Retry: a failing instance moves from board to board, which conflicts with this order.
+                // A failing instance moves from board to board, which conflicts with this order.
                 Err(error) if error.code() == "conflict" && tries < TRIES_MAX => tries += 1,
-                ordered => break ordered.map(|()| epoch)?,
+                ordered => return ordered,
             }
-        };
-        self.wait(instance, IMAGES_WAIT, |it| it.epoch > epoch).await.map(drop)
+        }
+    }
+
+    /// Waits until these instances serve under a later epoch.
+    async fn follow_restore(&self, before: &[InstanceView]) -> Result<()> {
+        let Some(name) = before.first().map(InstanceView::service) else { return Ok(()) };
+        let _step = self.step(Progress::Began(&format!("{name} gets its state")));
+        self.follow(&Goal::of_restore(name, before)).await.map(drop)
     }
 }
 
-/// Drops the missing import archives whose files are in the restored states. In a service that exists, the revision
-/// first runs on the current data. The board fetches each archive before that, so a missing archive would block the
-/// restore.
+fn is_stopped(it: &InstanceView) -> bool {
+    matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+}
+
+/// Drops the missing import archives whose files are in the restored states. The board of a running service fetches
+/// each archive before it accepts a new version, so a missing archive would block the restore.
 fn drop_missing_archives(spec: &mut ServiceSpec, with: &Restored) -> Result<()> {
     let Some(mut all) = spec.containers() else { return Ok(()) };
     let has_state = |ordinal| with.states.iter().any(|it| it.ordinal == ordinal);
@@ -262,30 +291,6 @@ fn drop_missing_archives(spec: &mut ServiceSpec, with: &Restored) -> Result<()> 
     if seeds != all.seeds {
         all.seeds = seeds;
         spec.later.containers = Text::capped(&all.to_json()?);
-    }
-    Ok(())
-}
-
-async fn send_state(
-    channel: &Channel,
-    manifest: &SealedManifest,
-    chunks: &Arc<dyn ChunkSource + Send + Sync>,
-) -> pipe::Result<()> {
-    let read = |ids: Vec<ChunkId>| {
-        let chunks = chunks.clone();
-        let packed = blocking(move || pack(&*chunks, &ids));
-        async { packed.await?.map_err(|why| pipe::error(UNREADABLE, why)) }
-    };
-    offer(Pipe::of_asker(channel), manifest, read).await
-}
-
-async fn send_part(channel: &Channel, part: &Part, open: &OpenPart) -> pipe::Result<()> {
-    let pipe = Pipe::of_asker(channel);
-    // A board that has the blob ends the task at once.
-    if pipe.receive(blobs::PIECE_BYTES).await?.is_some() {
-        let (open, of) = (open.clone(), part.clone());
-        blobs::send(pipe, blocking(move || open(&of)).await?.map_err(failed)?, part.bytes).await?;
-        pipe.receive(0).await?;
     }
     Ok(())
 }

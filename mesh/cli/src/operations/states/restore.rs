@@ -1,10 +1,8 @@
 //! `restore`: starts a service again from an older state.
-//!
-//! The board that runs the service must have the state. If only the standby has it, the service moves there first.
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{StateView, StatesView};
-use hedgerow_core::service::order::Action;
+use hedgerow_core::interface::views::BoardRole;
 use hedgerow_core::state::table::CheckpointId;
 use serde::Serialize;
 
@@ -16,8 +14,8 @@ use crate::base::instances;
 use crate::base::names::ShortName;
 use crate::base::output::OrderResult;
 
-/// The service is not moved for a state that is newer by only this many seconds.
-const MOVE_THRESHOLD_S: u64 = 60;
+/// A state is not fetched from another board if it is newer by only this many seconds.
+const FETCH_THRESHOLD_S: u64 = 60;
 
 /// `hedgerow restore`.
 #[derive(Serialize)]
@@ -35,7 +33,7 @@ pub(crate) struct Restored {
 /// Starts a service again from an older state.
 ///
 /// # Errors
-/// There is no such service or state, this folder has no operator's key, or the master refuses.
+/// There is no such service or state, this folder has no operator's key, or the service does not run with the state.
 pub(crate) async fn restore(
     context: &Context,
     name: &ShortName,
@@ -43,6 +41,8 @@ pub(crate) async fn restore(
 ) -> Outcome<OrderResult<Restored>> {
     let name = &instances::shown(context, name).await;
     let listed = ask(context, name).await;
+    let kept = listed.as_ref().map(|it| it.before_updates.clone()).unwrap_or_default();
+    let listed = listed.map(|it| it.base);
     let (id, found) = match wanted {
         // The board that runs the service says what is wrong if it does not have this state.
         At::State(id) => {
@@ -62,44 +62,36 @@ pub(crate) async fn restore(
             (id_of(&found)?, Some(found))
         }
     };
-    if id.is_given() && found.is_none() {
+    let kept = kept.iter().find(|it| it.state == format!("{}.{}", id.epoch.0, id.seq));
+    if id.is_given() && found.is_none() && kept.is_none() {
         // The master would accept the order, and the service would wait for an upload.
         let list = context.command(&format!("states {name}"));
         let message = format!("no board has the state 0.{} of {name}. `{list}` lists them", id.seq);
         return Err(Failure::new(Exit::NotFound, "no-such-state", message));
     }
-    match found.as_ref().map(|found| (&*found.role, &found.board)) {
-        Some(("standby", board)) => {
-            context.orders().move_to_standby(&name.to_name()).await?;
-            context.note(&format!("Only {board} has this state, so {name} has moved there."));
-        }
-        Some(("other", board)) => {
-            let message = format!(
-                "only {board} has the state {}.{} of {name}, and it is not the standby. To use it, let \
-                 that board become the standby: `{}` for the present one, and for each board that takes its place",
-                id.epoch.0,
-                id.seq,
-                context.command("drain")
-            );
-            return Err(Failure::new(Exit::Failed, "elsewhere", message));
-        }
-        _ => {}
-    }
-    context.orders().order(Action::Restore { service: name.to_name(), at: id }).await?;
+    let is_on_active = found.as_ref().is_none_or(|it| it.board_role() == BoardRole::Active);
+    context.orders().restore_state(&name.to_string(), id, is_on_active).await?;
     let done = Restored {
         done: "restored",
         object: name.to_string(),
         state: format!("{}.{}", id.epoch.0, id.seq),
-        at: found.and_then(|found| found.at),
+        at: kept.map(|it| it.at).or(found.and_then(|found| found.at)),
     };
     let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-    let sentence = format!(
-        "{0} starts again from state {1}{of}. The files that it had until now are set aside{2}.",
-        done.object,
-        done.state,
-        context.hint(": `{}` lists them", &format!("prune --dry-run {}", done.object))
-    );
+    let way_back = way_back(context, &[name.to_string()]);
+    let sentence = format!("{name} runs again from state {}{of}. {way_back}", done.state);
     Ok(OrderResult { value: done, sentence })
+}
+
+/// Says how to get back the files that a restore of these services has replaced.
+pub(crate) fn way_back(context: &Context, services: &[String]) -> String {
+    let filter = if let [name] = services { format!(" {name}") } else { String::new() };
+    format!(
+        "The files that {} had until now are set aside{}{}.",
+        services.join(", "),
+        context.hint(": `{}` shows their folder", &format!("prune --dry-run{filter}")),
+        context.hint(". To get them back, stop the service, and use `{}` on that board", "cp -a")
+    )
 }
 
 /// The newest state that is not from after `time`, if possible on the board that runs the service. The error is the
@@ -112,7 +104,7 @@ pub(super) fn choose(listed: &StatesView, time: u64) -> Result<StateView, Option
     };
     let [active, standby, other] = ["active", "standby", "other"].map(newest);
     let better = |old: Option<(u64, _)>, new: Option<(u64, _)>| match (old, new) {
-        (Some((old_at, _)), Some((at, _))) if at <= old_at + MOVE_THRESHOLD_S => old,
+        (Some((old_at, _)), Some((at, _))) if at <= old_at + FETCH_THRESHOLD_S => old,
         (old, new) => new.or(old),
     };
     let best = better(better(active, standby), other);
@@ -152,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_state_that_is_old_enough_is_chosen_and_no_move_is_made_for_a_few_seconds() {
+    fn the_newest_state_that_is_old_enough_is_chosen_and_none_is_fetched_for_a_few_seconds() {
         let node = Keypair::from_seed(&[1; 32]).public();
         let state = |state: &str, role: &str, at| StateView {
             state: state.to_owned(),

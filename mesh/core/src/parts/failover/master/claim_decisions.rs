@@ -69,9 +69,7 @@ impl Failover {
             }
             Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, (to, last))),
             Claimed::Revert(old) => trial::revert(ctx, &row, next, old),
-            Claimed::Restore(base) => {
-                Some(Row { previous: Epoch(0), base, ready: false, lost: false, ..next })
-            }
+            Claimed::Restore(base) => Some(row.restored(generation, base)),
             Claimed::NeedStandby if row.fill.is_none() => self
                 .choose(ctx, snapshot, &row)
                 .map(|next_standby| Row { fill: Some(next_standby), ..row.clone() }),
@@ -92,7 +90,9 @@ impl Failover {
             // `lost-state-is-told`).
             Claimed::Lost => Some(Row { lost: true, ready: row.standby.is_some(), ..row.clone() }),
             // The standby may hold only the former base.
-            Claimed::Begins(base) if base > row.base && base.epoch == row.previous => {
+            Claimed::Begins(base)
+                if base > row.base && [row.previous, row.epoch].contains(&base.epoch) =>
+            {
                 Some(Row { base, ready: false, ..row.clone() })
             }
             Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, &row),
@@ -270,6 +270,7 @@ impl Failover {
         }
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
         self.replace_lost_pairs(ctx, snapshot);
+        self.revoke_jobs(ctx);
         let Some(newest) = ctx.directory.newest() else { return };
         let has_ended =
             |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());

@@ -39,7 +39,7 @@ struct Wanted<'a> {
     spec: &'a ServiceSpec,
     order: SpecHash,
     count: u16,
-    /// The states with which new instances begin, by ordinal.
+    /// The states with which instances begin, by ordinal. They replace the data of existing instances.
     initial_states: &'a [(u16, CheckpointId)],
 }
 
@@ -252,6 +252,12 @@ fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, 
     }
     if row.removing {
         return Err(CommandError::BeingRemoved(row.instance().to_string()));
+    }
+    // Version and state change in one step, so that neither version starts on the data of the other.
+    if let Some((_, state)) = wanted.initial_states.iter().find(|(of, _)| *of == row.ordinal) {
+        let generation =
+            ctx.directory.newest().ok_or(CommandError::NoMaster)?.table.version.generation;
+        return Ok(Row { retiring: false, spec: wanted.order, ..row.restored(generation, *state) });
     }
     let order = if row.ordinal == 0 || row.retiring { wanted.order } else { row.spec };
     Ok(Row { retiring: false, ..row.with_order(order) })
