@@ -276,13 +276,17 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let unprivileged =
-            flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then(|| caller(request));
+        let caller = caller(request);
+        let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
         // For the pages of a mapping, the kernel would treat a short write as complete.
         let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         self.0.change(
             bytes,
-            move |tree, bytes| tree.write(id.0, offset, bytes, unprivileged),
+            move |tree, bytes| match tree.check_range(caller, id.0, offset, bytes.len() as u64) {
+                // The pages of a mapping have no caller, and a refusal would lose them.
+                Err(error) if !is_writeback => (0, Err(error)),
+                _ => tree.write(id.0, offset, bytes, unprivileged),
+            },
             move |(written, result)| match result {
                 Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
                 _ => reply.written(written as u32),
@@ -292,7 +296,7 @@ impl Filesystem for Requests {
 
     fn fallocate(
         &self,
-        _: &Request,
+        request: &Request,
         id: INodeNo,
         _: FileHandle,
         offset: u64,
@@ -300,8 +304,12 @@ impl Filesystem for Requests {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let mode = mode.cast_unsigned();
-        self.0.change(&[], move |tree, _| tree.allocate(id.0, offset, length, mode), done(reply));
+        let (mode, caller) = (mode.cast_unsigned(), caller(request));
+        self.0.change(
+            &[],
+            move |tree, _| tree.allocate(id.0, offset, length, mode, caller),
+            done(reply),
+        );
     }
 
     fn lseek(

@@ -7,6 +7,7 @@ mod attributes;
 mod caller;
 mod content;
 mod entries;
+mod reserve;
 mod search;
 mod xattrs;
 

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 
 use hedgerow_replication::log::Stamp;
 use rustix::fs::{AtFlags, CWD, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT, Uid};
-use rustix::io::Result;
+use rustix::io::{Errno, Result};
 
 use super::{Caller, Tree, or_by_path};
 use crate::nodes::NodeKind;
@@ -91,14 +91,14 @@ impl Tree {
             self.resize(id, size)?;
         }
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
-        let result = apply(&fd, new);
+        let result = apply(&fd, new, self.opened.writable(id).is_some());
         let status = self.or_abandon(Status::of(&fd))?;
         self.log_status(id, &status);
         result.map(|()| status)
     }
 }
 
-fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
+fn apply(fd: &OwnedFd, new: &NewAttributes, is_open_for_writing: bool) -> Result<()> {
     let owner = new.uid.is_some() || new.gid.is_some();
     let times = new.atime.is_some() || new.mtime.is_some();
     // The kernel sends an empty request before a write or a `fallocate` that must clear the setuid and setgid bits, and
@@ -108,6 +108,14 @@ fn apply(fd: &OwnedFd, new: &NewAttributes) -> Result<()> {
         true => new.caller.bits_to_clear(&Status::of(fd)?),
         false => 0,
     };
+    // The kernel has checked no permission for such a `chown`.
+    if empty
+        && cleared != 0
+        && !is_open_for_writing
+        && ![0, Status::of(fd)?.uid].contains(&new.caller.uid)
+    {
+        return Err(Errno::PERM);
+    }
     if owner || empty {
         set_owner(fd, new.uid, new.gid)?;
     }

@@ -106,11 +106,21 @@ impl Tree {
         }
     }
 
-    pub(crate) fn allocate(&mut self, id: u64, offset: u64, length: u64, mode: u32) -> Result<()> {
+    pub(crate) fn allocate(
+        &mut self,
+        id: u64,
+        offset: u64,
+        length: u64,
+        mode: u32,
+        caller: Caller,
+    ) -> Result<()> {
         let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         let mode = FallocateFlags::from_bits_retain(mode);
         if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {
             return Err(Errno::OPNOTSUPP);
+        }
+        if !mode.contains(FallocateFlags::PUNCH_HOLE) {
+            self.check_range(caller, id, offset, length)?;
         }
         let fd = self.opened.file(id)?;
         let hole = mode.intersects(zeroing).then_some((offset, length));

@@ -41,6 +41,7 @@ impl Tree {
         caller: Caller,
     ) -> Result<(u64, Status)> {
         self.check_length(&name)?;
+        self.check_reserve(caller, u64::from(matches!(new, New::Folder | New::Symlink(_))))?;
         if matches!(new, New::Open(_)) {
             self.check_descriptors()?;
         }

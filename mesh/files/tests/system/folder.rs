@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::fs::{FlockOperation, OFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
-use crate::harness::{Fixture, Served, eventually, open};
+use crate::harness::{Fixture, Served, as_user, eventually, open};
 
 #[test]
 fn a_write_is_logged_as_what_it_changes() {
@@ -162,4 +162,45 @@ fn the_service_cannot_use_up_the_descriptors_of_the_server() {
     drop(files);
     eventually(|| open(served.path("file")).is_ok());
     served.assert_replays();
+}
+
+#[test]
+fn only_the_owner_clears_the_setuid_bit_with_chown() {
+    let Some(served) = Served::new() else { return };
+    let path = served.path("program");
+    drop(open(&path).unwrap());
+    let chown = || std::os::unix::fs::chown(&path, None, None);
+    // The kernel tells the server of the close a moment later.
+    eventually(|| {
+        rustix::fs::chmod(&path, 0o4755.into()).unwrap();
+        as_user(1000, chown).is_err()
+    });
+    assert_eq!(path.metadata().unwrap().mode() & 0o7777, 0o4755);
+    chown().unwrap();
+    assert_eq!(path.metadata().unwrap().mode() & 0o7777, 0o755);
+}
+
+#[test]
+fn a_user_cannot_fill_the_reserve_of_root() {
+    let fixture = Fixture::new().filter(|_| hedgerow_testkit::has_programs(&["mkfs.ext4"]));
+    let Some(mut fixture) = fixture else { return };
+    let script = "mkfs.ext4 -q -m 25 image 16M; mkdir disk; mount -o loop image disk; mkdir -m 777 disk/state";
+    let made = Command::new("sh").args(["-ec", script]).current_dir(&fixture.folder).status();
+    assert!(made.unwrap().success());
+    let disk = fixture.settings.state.with_file_name("disk");
+    fixture.settings.state = disk.join("state");
+    let served = fixture.serve();
+    let (film, block) = (served.path("film"), vec![7; 1 << 20]);
+    as_user(1000, || {
+        let mut file = open(&film).unwrap();
+        let full = (0..20).find_map(|_| file.write_all(&block).err()).unwrap();
+        assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
+        file.write_all_at(&block, 0).unwrap();
+        file.set_len(100 << 20).unwrap();
+        assert!(file.write_all_at(&block, 50 << 20).is_err());
+        let mode = rustix::fs::FallocateFlags::empty();
+        assert_eq!(rustix::fs::fallocate(&file, mode, 60 << 20, 1 << 20), Err(Errno::NOSPC));
+    });
+    fs::write(served.path("of root"), &block).unwrap();
+    rustix::mount::unmount(&disk, rustix::mount::UnmountFlags::DETACH).unwrap();
 }
