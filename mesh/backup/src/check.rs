@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::Path;
 
 use serde::Serialize;
+use serde::de::IgnoredAny;
 
 use crate::error::if_intact;
 use crate::inventory::{INVENTORY, Inventory};
 use crate::key::KeyFiles;
-use crate::pack::{DATA, Pack};
+use crate::pack::{DATA, Pack, PackReader};
 use crate::pack_set::Health;
 use crate::repository::{BACKUPS, KEYS};
 use crate::{Backup, PackSet, Repository, Result};
@@ -93,6 +95,41 @@ impl Repository {
             )?);
         }
         Ok(Checked { backups: listing.backups.len(), bytes, faults })
+    }
+
+    /// The faults that affect a backup, as far as they show without reading all data: missing and truncated files, and
+    /// damage that an earlier command has found.
+    pub fn known_faults(&self) -> Result<Vec<Fault>> {
+        let (listing, inventory) = (self.list()?, Inventory::read(self)?);
+        let mut faults = listing.faults;
+        for (folder, items) in self.items_by_pack_set(&listing.backups) {
+            if PackSet::load(self, &folder, |_| true)?.mark_all_needed(&items)? != Health::Complete
+            {
+                faults.extend(self.check_folder(
+                    &folder,
+                    &listing.backups,
+                    &inventory,
+                    &mut |_| {},
+                )?);
+            }
+        }
+        Ok(faults)
+    }
+
+    /// Whether `path` has the intact content of `file`, which is a path in the repository. A key file is verified in
+    /// its place.
+    pub fn is_intact(&self, file: &str, path: &Path) -> Result<bool> {
+        let read = match file.split_once('/') {
+            Some((KEYS, name)) => {
+                return Ok(KeyFiles::read(&self.path().join(KEYS))?
+                    .damaged
+                    .iter()
+                    .all(|it| it != name));
+            }
+            Some((DATA, _)) => PackReader::verify(self, file, path),
+            _ => self.read_document_at(file, path.to_owned()).map(|_: IgnoredAny| ()),
+        };
+        Ok(if_intact(read)?.is_some())
     }
 
     /// Like `check`, for the packs of one pack set only.

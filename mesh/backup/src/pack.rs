@@ -9,7 +9,7 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::folder::{self, NewFile};
 use crate::key::{BlobId, FileKey, NAME_DIGITS, random_name};
@@ -120,6 +120,14 @@ impl Pack {
 }
 
 impl PackReader {
+    /// Reads every blob of `path`, as the pack whose path in the repository is `name`.
+    pub(crate) fn verify(repository: &Repository, name: &str, path: &Path) -> Result<()> {
+        let file = File::open(path).map_err(Error::reading(path))?;
+        let key = repository.key().of_file(name.strip_suffix(RETIRED).unwrap_or(name));
+        let mut pack = Self { file, path: path.to_owned(), key };
+        pack.index()?.into_iter().try_for_each(|row| pack.blob(repository, row).map(drop))
+    }
+
     pub(crate) fn index(&mut self) -> Result<Vec<Row>> {
         let size = self.file.metadata().map_err(Error::reading(&self.path))?.len();
         let end = u32::try_from(size).ok().and_then(|it| it.checked_sub(4));

@@ -191,6 +191,13 @@ impl PackSet {
             .try_fold(Health::Complete, |worst, list| Ok(worst.max(self.mark_list(list, 2)?)))
     }
 
+    /// [`Self::mark_needed`] for each item. Returns the worst result.
+    pub(crate) fn mark_all_needed(&mut self, items: &[&Item]) -> Result<Health> {
+        items
+            .iter()
+            .try_fold(Health::Complete, |worst, item| Ok(worst.max(self.mark_needed(item)?)))
+    }
+
     fn mark_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
         self.copies(id).for_each(|at| self.entries[at].is_needed = true);
         if depth == 0 {

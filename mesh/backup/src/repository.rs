@@ -180,7 +180,15 @@ impl Repository {
     }
 
     pub(crate) fn read_document<T: DeserializeOwned>(&self, file: &str) -> Result<T> {
-        let path = self.path().join(file);
+        self.read_document_at(file, self.path().join(file))
+    }
+
+    /// Reads `path` as the document whose path in the repository is `file`.
+    pub(crate) fn read_document_at<T: DeserializeOwned>(
+        &self,
+        file: &str,
+        path: PathBuf,
+    ) -> Result<T> {
         let mut bytes = folder::read(&path, DOCUMENT_BYTES_MAX)?;
         let packed = self.key().of_file(file).open(0, &[], &mut bytes);
         let json = packed.and_then(|it| decompress(it, DOCUMENT_BYTES_MAX));

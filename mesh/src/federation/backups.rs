@@ -1,7 +1,8 @@
 //! A copy of a folder of backups in another cluster.
 //!
 //! The files are encrypted and never change, so both sides only compare names and sizes. Each request and each answer is a line of
-//! JSON, and the bytes of a file follow their line.
+//! JSON, and the bytes of a file follow their line. Only the owner has the key, so it verifies what it sends, and what
+//! it takes for a repair.
 
 mod folder;
 mod server;
@@ -31,6 +32,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const FETCHING: &str = ".fetching";
 /// What a fetch leaves free on the disk, bytes.
 const LEFT_FREE_BYTES: u64 = 128 << 20;
+/// The suffix of a pack that is damaged or about to be removed. It is still the same pack.
+const RETIRED: &str = ".retired";
 const OTHER_BACKUPS: &str = "the two folders hold different backups, and nothing was changed. To continue with those of the \
                              other cluster, run `hedgerow backup fetch CLUSTER DIR` with a new folder";
 
@@ -61,6 +64,10 @@ pub struct Copied {
     pub removed: u64,
 }
 
+/// Decides whether a file may be copied. It gets the name in the folder of backups, and the path of the content. It may
+/// block. An error ends the transfer.
+pub type Accept<'a> = &'a (dyn Fn(&str, &Path) -> io::Result<bool> + Sync);
+
 struct Wire(BufReader<Box<dyn Stream>>);
 
 /// Updates the copy at the other end of `stream`. With `prunes`, backups that `dir` lacks are removed from the copy.
@@ -68,23 +75,62 @@ struct Wire(BufReader<Box<dyn Stream>>);
 /// # Errors
 /// A disk or the connection fails, or the other cluster refuses. What was copied stays, and the next call continues.
 pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Result<Copied> {
+    send(stream, dir, prunes, None).await
+}
+
+/// As [`push`], but sends only what `accept` has verified, also in place of a file that is damaged in the copy. If a file
+/// is held back, nothing is removed.
+///
+/// # Errors
+/// As for [`push`], or `accept` fails.
+pub async fn push_verified(
+    stream: Box<dyn Stream>,
+    dir: &Path,
+    prunes: bool,
+    accept: Accept<'_>,
+) -> io::Result<Copied> {
+    send(stream, dir, prunes, Some(accept)).await
+}
+
+async fn send(
+    stream: Box<dyn Stream>,
+    dir: &Path,
+    prunes: bool,
+    accept: Option<Accept<'_>>,
+) -> io::Result<Copied> {
     if dir.join(FETCHING).exists() {
         return Err(io::Error::other("the folder is incomplete: repeat `hedgerow backup fetch`"));
     }
     let (mut wire, folder) = (Wire(BufReader::new(stream)), Folder::new(dir));
     let (local, remote) = wire.listings(&folder).await?;
-    let mut copied = Copied::default();
-    for name in lacking(&local, &remote) {
+    let is_due = |name: &&String| match remote.get(*name) {
+        Some(bytes) => accept.is_some() && *bytes != local[*name],
+        None => !remote.contains_key(unretired(name)),
+    };
+    let mut names: Vec<_> = local.keys().filter(is_due).collect();
+    names.sort_by_key(|name| rank(name));
+    let (mut copied, mut is_complete) = (Copied::default(), true);
+    for name in names {
+        if !accept.map_or(Ok(true), |accept| accept(name, &dir.join(name)))? {
+            is_complete = false;
+            continue;
+        }
         let (file, bytes) = folder.open(name).await?;
         wire.ask::<()>(&Request::Put { name: name.clone(), bytes }).await?;
         folder::copy(file, &mut wire.0, bytes).await?;
         wire.answer::<()>().await?;
         (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);
     }
-    refuse_other_sizes(&local, &remote)?;
-    let is_replaced = |name: &str| name.starts_with("keys/") || name.starts_with("inventory/");
-    let mut extra: Vec<_> = remote.keys().filter(|it| !local.contains_key(*it)).collect();
-    extra.retain(|name| prunes || is_replaced(name));
+    if accept.is_none() {
+        refuse_other_sizes(&local, &remote)?;
+    }
+    let is_replaced = |name: &str| {
+        name.starts_with("keys/")
+            || name.starts_with("inventory/")
+            || local.contains_key(unretired(name))
+    };
+    let mut extra: Vec<_> = remote.keys().filter(|it| !has(&local, it)).collect();
+    extra.retain(|name| is_complete && (prunes || is_replaced(name)));
     // A backup is removed before its packs.
     extra.sort_by_key(|name| std::cmp::Reverse(rank(name)));
     for name in extra {
@@ -92,6 +138,45 @@ pub async fn push(stream: Box<dyn Stream>, dir: &Path, prunes: bool) -> io::Resu
         copied.removed += 1;
     }
     Ok(copied)
+}
+
+/// Replaces these files of `dir` with those at the other end of `stream` that `accept` has verified. A name that ends
+/// with `*` means the files that its folder lacks.
+///
+/// # Errors
+/// As for [`push_verified`].
+pub async fn repair(
+    stream: Box<dyn Stream>,
+    dir: &Path,
+    faulty: &[&str],
+    accept: Accept<'_>,
+) -> io::Result<Copied> {
+    let (mut wire, folder) = (Wire(BufReader::new(stream)), Folder::new(dir));
+    let (local, remote) = wire.listings(&folder).await?;
+    let mut copied = Copied::default();
+    for name in remote.keys() {
+        let target = faulty.iter().find_map(|file| match file.strip_suffix('*') {
+            Some(prefix) => {
+                (name.starts_with(prefix) && !has(&local, name)).then_some(name.as_str())
+            }
+            None => (unretired(file) == unretired(name)).then_some(*file),
+        });
+        let Some(target) = target else { continue };
+        let bytes = wire.ask::<u64>(&Request::Get(name.clone())).await?;
+        if folder.write_if(target, &mut wire.0, bytes, accept).await? {
+            (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);
+        }
+    }
+    Ok(copied)
+}
+
+fn unretired(name: &str) -> &str {
+    name.strip_suffix(RETIRED).unwrap_or(name)
+}
+
+/// Whether a folder has this file, also if it has retired it.
+fn has(files: &Listing, name: &str) -> bool {
+    files.contains_key(name) || files.contains_key(&format!("{name}{RETIRED}"))
 }
 
 /// Copies into `dir` what it lacks of the folder at the other end of `stream`.
@@ -134,7 +219,7 @@ fn lacking<'a>(source: &'a Listing, target: &Listing) -> Vec<&'a String> {
     names
 }
 
-/// No file is ever replaced, since the damaged one may be on either side.
+/// Without the key, no file is replaced, since the damaged one may be on either side.
 fn refuse_other_sizes(local: &Listing, remote: &Listing) -> io::Result<()> {
     let differs =
         |(name, bytes): &(&String, &u64)| remote.get(*name).is_some_and(|it| it != *bytes);

@@ -177,6 +177,17 @@ fn a_cluster_keeps_backups_of_another_and_gives_the_federation_no_power() {
     shed.json(&["federation", "keep", "barn", &there, "--limit", "10 MiB"]).unwrap();
     let copied = backup(&["--schedule", "0 3 * * *", "--keep-last", "1"]);
     assert_eq!(copied.code, Some(0), "{copied:?}");
+    for set in fs::read_dir(path("here/data")).unwrap() {
+        for pack in fs::read_dir(set.unwrap().path()).unwrap() {
+            fs::write(pack.unwrap().path(), "damaged").unwrap();
+        }
+    }
+    // The next backup has another description, so only the copy can repair the first one.
+    barn.json(&["stop", "notes"]).unwrap();
+    let repaired = backup(&[]);
+    assert!(repaired.code == Some(0) && repaired.err.contains("repaired"), "{repaired:?}");
+    barn.json(&["backup", "check", &here, "--passphrase-file", &phrase]).unwrap();
+    barn.json(&["start", "notes"]).unwrap();
     barn.json(&["backup", "fetch", "shed", &fetched]).unwrap();
     barn.json(&["backup", "check", &fetched, "--passphrase-file", &phrase]).unwrap();
     let args =

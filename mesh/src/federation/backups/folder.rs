@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::IDLE_TIMEOUT;
+use super::{Accept, IDLE_TIMEOUT};
 
 /// The maximum number of files in a folder: 4 TiB of packs.
 pub(super) const FILES_MAX: usize = 1 << 18;
@@ -65,24 +65,39 @@ impl Folder {
         source: impl AsyncRead + Unpin,
         bytes: u64,
     ) -> io::Result<()> {
+        self.write_if(name, source, bytes, &|_, _| Ok(true)).await.map(drop)
+    }
+
+    /// As [`Self::write`], if `accept` agrees with the content. Returns whether it did.
+    pub(super) async fn write_if(
+        &self,
+        name: &str,
+        source: impl AsyncRead + Unpin,
+        bytes: u64,
+        accept: Accept<'_>,
+    ) -> io::Result<bool> {
         let (path, draft) = (self.checked(name, bytes)?, self.0.join(DRAFT));
         let written = async {
             let mut file = File::create(&draft).await?;
             copy(source, &mut file, bytes).await?;
             file.sync_all().await?;
             drop(file);
+            if !accept(name, &draft)? {
+                return Ok(false);
+            }
             fs::create_dir_all(path.parent().unwrap_or(&self.0)).await?;
-            fs::rename(&draft, &path).await
+            fs::rename(&draft, &path).await.map(|()| true)
         };
-        if let Err(error) = written.await {
+        if let unwritten @ (Ok(false) | Err(_)) = written.await {
             let _ = fs::remove_file(&draft).await;
-            return Err(with_context("write", &path)(error));
+            return unwritten.map_err(with_context("write", &path));
         }
         // Network shares make their names durable by themselves, and some refuse the call.
         let depth = name.split('/').count();
         let sync =
             move || path.ancestors().skip(1).take(depth).for_each(|it| drop(sync_folder(it)));
-        Ok(spawn_blocking(sync).await?)
+        spawn_blocking(sync).await?;
+        Ok(true)
     }
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {

@@ -89,3 +89,35 @@ async fn a_damaged_or_incomplete_folder_takes_nothing_from_the_copy() {
         assert_eq!(files, intact.map(|(name, bytes)| (name.to_owned(), bytes as u64)).into());
     }
 }
+
+#[tokio::test]
+async fn damage_on_either_side_is_repaired_from_the_other_and_never_spreads() {
+    let is_intact = |_: &str, path: &Path| Ok(fs::metadata(path)?.len() == 9);
+    let local = folder(&[
+        ("keys/a.1", 9),
+        ("data/s/1.retired", 1),
+        ("data/s/2", 9),
+        ("data/s/3", 9),
+        ("data/s/4", 1),
+    ]);
+    let remote = folder(&[
+        ("keys/a.1", 9),
+        ("data/s/1", 9),
+        ("data/s/2", 1),
+        ("data/s/3.retired", 1),
+        ("data/s/4", 2),
+        ("data/t/1", 9),
+    ]);
+    let server = || backup_server(&remote, NO_LIMIT);
+    let sent = push_verified(server(), local.path(), true, &is_intact).await.unwrap();
+    assert_eq!(sent, Copied { files: 2, bytes: 18, removed: 0 });
+
+    let faulty = ["data/s/1.retired", "data/s/4", "data/t/*"];
+    assert_eq!(repair(server(), local.path(), &faulty, &is_intact).await.unwrap().files, 2);
+    let size = |name| fs::metadata(local.path().join(name)).unwrap().len();
+    assert_eq!(["data/s/1.retired", "data/s/4", "data/t/1"].map(size), [9, 1, 9]);
+
+    fs::remove_file(local.path().join("data/s/4")).unwrap();
+    push_verified(server(), local.path(), true, &is_intact).await.unwrap();
+    assert_eq!(names(&remote).await, ["data/s/1", "data/s/2", "data/s/3", "data/t/1", "keys/a.1"]);
+}
