@@ -18,6 +18,9 @@ use crate::yaml::{Node, Value};
 const TMPFS_OPTIONS: &str = "async atime dev diratime dirsync exec gid mode mpol noatime nodev nodiratime noexec norelatime \
                              nostrictatime nosuid nr_blocks nr_inodes relatime size strictatime suid sync uid";
 
+/// The most mounts of one container. Several checks compare each mount with each other one.
+const MOUNTS_MAX: usize = 256;
+
 /// One mount of a service.
 pub(crate) struct Bind {
     pub(crate) at: Place,
@@ -160,6 +163,12 @@ pub(crate) fn read(
     }
     let mut binds = Vec::new();
     let items = |key| service.get(key).map_or(&[][..], Node::items);
+    let mut all = ["volumes", "tmpfs", "secrets", "configs"].into_iter().flat_map(items);
+    if let Some(item) = all.nth(MOUNTS_MAX) {
+        return Err(item.error(format!(
+            "the container has more than {MOUNTS_MAX} mounts: mount their common folder instead"
+        )));
+    }
     for item in items("volumes") {
         let bind = match item.value {
             Value::Map(_) => long(item, paths, warnings)?,

@@ -37,6 +37,7 @@ fn a_file_that_grows_without_end_is_refused() {
         (format!("{WEB}    environment: [{}]", "A,".repeat(1000)), &a, grows),
         (format!("{WEB}    env_file: [{}]", ".env,".repeat(1000)), &a, grows),
         (format!("{WEB}    command: {long}\n{extending}"), "", grows),
+        (format!("{WEB}    volumes: [{}]", "/a,".repeat(40_000)), "", "more than 256 mounts"),
         (WEB.to_owned(), &"# a comment\n".repeat(100_000), "more than 1 MiB"),
         (format!("x-a:\n  {}1\n{WEB}", "- ".repeat(200)), "", deep),
         (format!("x-0: &a0 1\n{nested}{WEB}"), "", deep),
