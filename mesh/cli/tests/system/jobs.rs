@@ -210,3 +210,28 @@ fn a_job_reads_a_copy_of_a_volume_on_another_board() {
     assert_eq!(board.json(&["run", &file(board, CHECK)])["state"], "idle");
     board.json(&["restart", "check"]);
 }
+
+#[test]
+fn the_job_of_a_revoked_operator_reads_nothing_until_it_is_ordered_again() {
+    let founder = Board::founder(HEDGEROW);
+    // This board is no voter, so it does not have the order of the job.
+    let (_barn, laptop) = (Board::joined(&founder, "barn"), founder.client());
+    let on = |board: &str, text: &str| {
+        file(&founder, &format!("{text}\nplace = {{ constraints = ['node.hostname == {board}'] }}"))
+    };
+    until("a master is elected", || founder.status().is_some_and(|it| it["master"].is_object()));
+    founder
+        .json(&["run", &on("barn", "name = 'shop'\ncommand = ['sleep', '600']\nstate = 'state'")]);
+    let job = "name = 'dump'\ncommand = ['true']\nschedule = '@yearly'\nreads = { all = 'shop' }";
+    laptop.json(&["run", &on("founder", job)]);
+    founder.json(&["restart", "dump"]);
+
+    let key = founder.json(&["history", "dump"])[0]["operator"].clone();
+    founder.json(&["ticket", "revoke", "--operator", key.as_str().unwrap()]);
+    until("a run fails", || {
+        founder.try_json(&["restart", "dump"]);
+        ps_row(&founder, "dump")["job"]["last"]["outcome"] == "failed"
+    });
+    founder.json(&["run", &on("founder", job)]);
+    founder.json(&["restart", "dump"]);
+}

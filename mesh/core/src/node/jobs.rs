@@ -36,10 +36,13 @@ impl Node {
         })
     }
 
-    /// The jobs that are not stopped, and whose active is the board `active`.
+    /// The jobs that are not stopped, and whose active is the board `active`. A board that has the order of a job
+    /// needs no master to notice the revocation of its operator.
     fn jobs_of(&self, active: NodeId) -> impl Iterator<Item = &JobRecord> {
         self.directory.newest().into_iter().flat_map(move |newest| {
-            let is_there = move |row: &Row| row.active == active && !row.retiring;
+            let is_there = move |row: &Row| {
+                row.active == active && !row.retiring && !self.is_operator_revoked(row)
+            };
             let jobs = newest.table.jobs.iter();
             jobs.filter(move |job| newest.table.rows_of(&job.service).first().is_some_and(is_there))
         })

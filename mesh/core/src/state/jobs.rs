@@ -79,6 +79,8 @@ pub enum JobStep {
     Asked(Turn, Runner),
     /// The run in progress is over.
     End(JobRun),
+    /// The job reads nothing any more, because its operator is revoked.
+    Revoke,
 }
 
 impl JobRecord {
@@ -99,6 +101,11 @@ impl JobRecord {
         self.reads.contains(&hash_of(name))
     }
 
+    /// Whether the job may read any other service.
+    pub(crate) fn reads_any(&self) -> bool {
+        self.reads_all || !self.reads.is_empty()
+    }
+
     /// The record after a step. None: the step does not fit, or changes nothing (rule `due-time-claimed-first`).
     pub(crate) fn after(&self, step: &JobStep) -> Option<Self> {
         let mut new = self.clone();
@@ -115,6 +122,7 @@ impl JobRecord {
                     new.last = Some(JobRun { turn: *turn, outcome, took_ms: 0, why });
                 }
             }
+            JobStep::Revoke => (new.reads, new.reads_all) = (List::new(), false),
             JobStep::Ask => new.is_asked = true,
             JobStep::Asked(turn, runner) if is_next(turn) && self.is_asked => {
                 (new.is_asked, new.running) = (false, Some((*turn, *runner)));
@@ -181,7 +189,7 @@ impl Table {
         step: &JobStep,
     ) -> Option<JobRecord> {
         let row = self.rows_of(service).first()?;
-        let may = !row.retiring || matches!(step, JobStep::End(_));
+        let may = !row.retiring || matches!(step, JobStep::End(_) | JobStep::Revoke);
         let counts = may && epoch.is_none_or(|epoch| epoch == row.epoch);
         self.job(service).filter(|_| counts)?.after(step)
     }

@@ -13,7 +13,7 @@ use crate::state::change::ChangeOf;
 /// Release 0.1.0 has these types here.
 #[doc(hidden)]
 pub use crate::state::change::{Change, ChangeOf as What, Verdict};
-use crate::state::jobs::JOBS_MAX;
+use crate::state::jobs::{JOBS_MAX, JobStep};
 use crate::state::order_id;
 use crate::state::scales::SCALES_MAX;
 use crate::state::specs::Specs;
@@ -197,9 +197,15 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
         }
         // The job and scaling records stay unchanged if the master lacks the order of their row.
         if instance.ordinal == 0 && row.is_none_or(|row| specs.get(&row.spec).is_some()) {
+            let could_read = table.job(&instance.service).is_none_or(|job| job.reads_any());
             table.follow_job(&instance.service, before, job_of(row));
             if is_other_order {
                 table.follow_scaling(&instance.service, scaling_of(row));
+            } else if !could_read
+                && let Some(job) = table.job_after(&instance.service, None, &JobStep::Revoke)
+            {
+                // Only another order gives a revoked right back.
+                table.put_job(job);
             }
         }
         table.follow_retirement(&instance.service);

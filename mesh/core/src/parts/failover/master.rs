@@ -8,6 +8,7 @@
 //! - `repair`: moves an instance to a chosen board, and repairs violated placement rules.
 //! - `provision`: checks and applies what a scaling policy proposes.
 //! - `power`: which board sleeps, is woken or is power-cycled.
+//! - `revoked_jobs`: ends the right of a revoked operator's job to read.
 //! - `without_data`: starts a service without data elsewhere when both of its boards are dead.
 
 mod claim_decisions;
@@ -17,6 +18,7 @@ pub mod orders;
 pub(super) mod power;
 pub(super) mod provision;
 pub(super) mod repair;
+mod revoked_jobs;
 pub(super) mod rolling;
 pub(super) mod run_decisions;
 pub(super) mod search;

@@ -286,7 +286,7 @@ impl Failover {
             return false;
         }
         (assignment.run, assignment.claim_at) = (Run::Idle, ctx.now);
-        (assignment.workload.containers, assignment.data.captures_fail) = Default::default();
+        (assignment.workload.containers, assignment.data.capture_fault) = Default::default();
         self.announce_serving(ctx, instance, &List::new());
         self.notify_copies(instance);
         self.copy_what_was_saved(instance);
@@ -449,7 +449,7 @@ impl Failover {
         let is_active = newest.table.row(&instance).is_some_and(|row| row.active == from);
         let (service, epoch) = (instance.service, Some(epoch));
         let fits = newest.table.job_after(&service, epoch, &step).is_some();
-        if is_active && fits && step != JobStep::Ask {
+        if is_active && fits && !matches!(step, JobStep::Ask | JobStep::Revoke) {
             let what = ChangeOf::Job { service, epoch, step };
             self.notices.push(Notice::Change(Box::new(Change { id: 0, what, order: None })));
         } else if from != ctx.me.id() {
