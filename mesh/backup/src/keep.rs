@@ -80,7 +80,8 @@ impl Keep {
         }
         // `restore` takes the list of services from the newest backup of the whole mesh.
         let mut kept: Vec<_> = backups.last().into_iter().collect();
-        kept.extend(backups.iter().rfind(|it| it.is_whole_mesh));
+        let mut meshes = BTreeSet::new();
+        kept.extend(backups.iter().rev().filter(|it| it.is_whole_mesh && meshes.insert(&it.mesh)));
         for ((mesh, name, _), Series { good, complete, newest, restored }) in &series {
             kept.extend(self.of_series(good).into_iter().chain(*newest).chain(*restored));
             // The damage may be temporary, so the backup keeps its slot.

@@ -64,11 +64,32 @@ impl Repository {
         self.prune_watched(keep, remove, &mut || {})
     }
 
+    /// As [`Repository::prune`], but `keep` removes only backups for which `may_expire` is true. The others still count
+    /// as copies.
+    pub fn prune_among(
+        &self,
+        keep: Keep,
+        may_expire: &dyn Fn(&Backup) -> bool,
+        remove: &[String],
+    ) -> Result<Pruned> {
+        self.run_prune(keep, may_expire, remove, &mut || {})
+    }
+
     /// As [`Repository::prune`]. `before_retiring` lets a test act at the worst moment.
     #[doc(hidden)]
     pub fn prune_watched(
         &self,
         keep: Keep,
+        remove: &[String],
+        before_retiring: &mut dyn FnMut(),
+    ) -> Result<Pruned> {
+        self.run_prune(keep, &|_| true, remove, before_retiring)
+    }
+
+    fn run_prune(
+        &self,
+        keep: Keep,
+        may_expire: &dyn Fn(&Backup) -> bool,
         remove: &[String],
         before_retiring: &mut dyn FnMut(),
     ) -> Result<Pruned> {
@@ -95,7 +116,7 @@ impl Repository {
             let chosen =
                 keep.choose(&kept, |it| intact.contains(&(&it.shelf, it.content, it.chunks)));
             let chosen: BTreeSet<_> = chosen.into_iter().map(str::to_owned).collect();
-            to_remove.extend(kept.extract_if(.., |it| !chosen.contains(&it.id)));
+            to_remove.extend(kept.extract_if(.., |it| may_expire(it) && !chosen.contains(&it.id)));
         }
         let known = kept.iter().map(|it| it.id.clone()).collect();
         let (inventory, done) = (Inventory::read(self)?, Pruned::default());
@@ -188,10 +209,7 @@ impl Prune<'_> {
         before_retiring: &mut dyn FnMut(),
     ) -> Result<bool> {
         let mut pack_set = PackSet::load(self.repository, folder, |_| true)?;
-        let mut health = Health::Complete;
-        for item in items {
-            health = health.max(pack_set.mark_needed(item)?);
-        }
+        let health = pack_set.mark_all_needed(items)?;
         if health == Health::Unknown {
             self.done.postponed = Some("a backup is damaged. `backup check` names it".to_owned());
             return Ok(true);

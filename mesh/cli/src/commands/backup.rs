@@ -4,6 +4,7 @@ mod copy;
 mod maintenance;
 mod restore;
 mod schedule;
+mod unfinished;
 
 use std::fs;
 use std::io::Write as _;
@@ -39,7 +40,7 @@ pub(crate) struct BackupArgs {
     /// Only these services [default: all].
     #[arg(value_name = "SERVICE")]
     services: Vec<ShortName>,
-    /// Also save the images of containers.
+    /// Also save the images that come from a registry. Other images are always saved.
     #[arg(long)]
     images: bool,
     /// Also save the root key and the operator's key of this data folder.
@@ -147,7 +148,8 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         must_exist: !is_new,
         keep: args.keep.rule(),
     };
-    let report = make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
+    let (report, repository) =
+        make(&orders, &passphrase, &options, &progress::printer(context.clone())).await?;
     if is_new {
         context.note(
             "Keep the passphrase outside the mesh. Without it, nobody can read these backups.",
@@ -157,9 +159,8 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     context.show(&report, |report| to_text(report, &dir))?;
     let has_content = report.keys || report.services.iter().any(|it| it.failure.is_none());
     if let Some(cluster) = args.copy_to.as_ref().filter(|_| has_content) {
-        // Nothing is pruned while a backup of the folder is missing or damaged.
-        let (board, prunes) = (args.schedule.client(context)?, !report.pruned.removed.is_empty());
-        copy::send(context, &board, (&dir, cluster), prunes).await?;
+        copy::send(context, &args.schedule.client(context)?, (&repository, cluster), &report)
+            .await?;
     }
     report.outcome()
 }

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use hedgerow::orders::Progress;
+use hedgerow::orders::{Board as _, Progress};
 use hedgerow_backup::{Backup, Fault, Pruned, Repository};
 use indicatif::HumanBytes;
 use serde::Serialize;
@@ -92,7 +92,13 @@ pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>
             let lost = listing.faults.iter().filter_map(Fault::backup);
             let all: Vec<_> = listing.backups.iter().map(|it| &*it.id).chain(lost).collect();
             let ids = remove.iter().map(|id| Ok(all[plan::index_of(&all, id)?].to_owned()));
-            let pruned = repository.prune(keep.rule(), &ids.collect::<Outcome<Vec<_>>>()?)?;
+            let ids = ids.collect::<Outcome<Vec<_>>>()?;
+            let mesh = match keep.rule().is_all() {
+                true => None,
+                false => mesh_to_prune(context, &listing.backups).await?,
+            };
+            let is_own = |it: &Backup| Some(&it.mesh) == mesh.as_ref();
+            let pruned = repository.prune_among(keep.rule(), &is_own, &ids)?;
             context.show(&pruned, removed)?;
             let postponed = |why| {
                 Failure::new(Exit::Failed, "postponed", format!("not all space was freed: {why}"))
@@ -112,6 +118,30 @@ pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>
     }
 }
 
+/// The mesh to whose backups the retention applies: this one. Without a mesh, the only one in the folder.
+async fn mesh_to_prune(context: &Context, backups: &[Backup]) -> Outcome<Option<String>> {
+    let Some(first) = backups.first() else { return Ok(None) };
+    let mesh = match context.client().status().await {
+        Ok(status) => status.mesh.to_string(),
+        Err(_) if backups.iter().all(|it| it.mesh == first.mesh) => first.mesh.clone(),
+        Err(error) => {
+            let why = Failure::from(error);
+            let message = format!(
+                "the folder has backups of several meshes, so a board must tell which are its own: {}",
+                why.message
+            );
+            return Err(Failure { message, ..why });
+        }
+    };
+    if let others @ 1.. = backups.iter().filter(|it| it.mesh != mesh).count() {
+        context.note(&format!(
+            "The --keep flags do not apply to {} of other meshes.",
+            counted(others, "backup")
+        ));
+    }
+    Ok(Some(mesh))
+}
+
 pub(super) fn removed(pruned: &Pruned) -> String {
     let freed = HumanBytes(pruned.removed_bytes.saturating_sub(pruned.written_bytes));
     format!("Removed {}, and freed {freed}.", counted(pruned.removed.len(), "backup"))
@@ -127,7 +157,8 @@ fn check(context: &Context, repository: &Repository) -> Outcome {
         let verdict = if it.faults.is_empty() { " All data is intact." } else { "" };
         format!("Read {}, {}.{verdict}", counted(it.backups, "backup"), HumanBytes(it.bytes))
     })?;
-    let advice = "Check the disk, and make a new backup. The new backup uses none of these files.";
+    let advice = "Check the disk, and make a new backup. The new backup uses none of these files. With \
+                  --copy-to, it repairs them from the copy.";
     if checked.faults.is_empty() {
         Ok(())
     } else {

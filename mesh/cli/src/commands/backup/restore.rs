@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use hedgerow::orders::{Board as _, Progress};
 use hedgerow_backup::Repository;
-use hedgerow_sys::files::write_durably;
-use serde::{Deserialize, Serialize};
+use hedgerow_sys::clock::unix_now;
+use serde::Serialize;
 
 use super::open;
+use super::unfinished::{Asked, Unfinished};
 use crate::base::context::{Context, progress};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -20,9 +21,6 @@ use crate::operations::backup::plan::{Chosen, Plan, time_of};
 use crate::operations::backup::restore::{service, skip_jobs, skip_untrusted};
 use crate::operations::backup::{counted, extract};
 use crate::operations::states;
-
-/// The file in the data folder that lets an interrupted restore continue.
-const UNFINISHED: &str = "restoring.json";
 
 /// The arguments of `restore`.
 #[derive(clap::Args, Debug)]
@@ -60,27 +58,12 @@ struct Done {
     services: Vec<Chosen>,
     /// The error for each service that was not restored.
     failed: BTreeMap<String, String>,
-}
-
-/// The progress of a restore. A repeated restore skips the finished services, because they may have written new data.
-#[derive(Default, Serialize, Deserialize)]
-struct Unfinished {
-    asked: RestoreId,
-    /// The id of the newest backup that this restore may use. A later backup may contain the half-restored mesh. None:
-    /// the restore has not begun.
-    backup: Option<String>,
-    /// The services that the mesh did not have, and that get their history back.
-    new: BTreeSet<String>,
-    done: BTreeSet<String>,
-}
-
-/// The arguments that identify a restore.
-#[derive(Default, PartialEq, Serialize, Deserialize)]
-struct RestoreId {
-    mesh: String,
-    from: String,
-    names: BTreeSet<String>,
-    at: Option<String>,
+    /// The `services` that an earlier run has restored, and that this run has not touched.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<String>,
+    /// The services whose files were set aside.
+    #[serde(skip)]
+    replaced: Vec<String>,
 }
 
 /// Runs either kind of `restore`.
@@ -102,11 +85,11 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     let repository = open(dir, args.passphrase_file.as_deref())?;
     let _held = repository.hold();
     let names: Vec<_> = args.names.iter().map(ToString::to_string).collect();
-    let unfinished = match args.to {
-        Some(_) => Unfinished::default(),
-        None => Unfinished::of(context, &repository, &args).await?,
-    };
-    let mut plan = unfinished.plan(context, &repository, &names, args.at.as_deref())?;
+    let mesh = context.client().status().await.map(|it| it.mesh.to_string());
+    let mut plan = Plan::new(&repository, mesh.as_deref().ok(), &names, args.at.as_deref())?;
+    if names.is_empty() && args.to.is_none() {
+        skip_jobs(context, &repository, &mut plan);
+    }
     plan.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     let mut done =
         Done { done: "restored", failed: plan.lacking.drain(..).collect(), ..Done::default() };
@@ -123,25 +106,13 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
             )
         }
         None => {
-            if names.is_empty() {
-                skip_jobs(context, &repository, &mut plan);
-            }
+            let unfinished =
+                Unfinished::load(&context.home, args.asked(mesh?, dir), &plan.newest, unix_now())?;
             into_mesh(context, &repository, (plan, unfinished), &args, &mut done).await?;
             String::new()
         }
     };
-    context.show(&done, |done| {
-        let of = done.services.iter().max_by_key(|it| it.at);
-        let of = of.map(|it| format!(" from the backup {} of {}", it.backup, states::local(it.at)));
-        text::wrap(
-            &format!(
-                "Restored {}{place}{}.",
-                counted(done.services.len(), "service"),
-                of.unwrap_or_default()
-            ),
-            2,
-        )
-    })?;
+    context.show(&done, |done| done.to_text(context, &place))?;
     let lines: String =
         done.failed.iter().map(|(name, why)| format!("\n  {name}: {why}")).collect();
     let advice =
@@ -164,14 +135,14 @@ async fn into_mesh(
     let orders = context.orders();
     orders.operator().await?;
     let existing: BTreeSet<String> = orders.services().await?.into_iter().collect();
-    unfinished.backup = Some(plan.newest.clone());
     unfinished.done.retain(|name| existing.contains(name));
     done.services.extend(plan.services.extract_if(.., |it| unfinished.done.contains(&it.name)));
-    if !done.services.is_empty() {
-        context.note(&format!(
-            "An earlier run of this command has restored {}.",
-            names(done.services.iter())
-        ));
+    done.skipped = done.services.iter().map(|it| it.name.clone()).collect();
+    if !done.skipped.is_empty() {
+        progress::printer(context.clone())(Progress::Warning(&format!(
+            "skipping {}, which an earlier run of this command has restored. To restore one again, name only that service.",
+            done.skipped.join(", ")
+        )));
     }
     let revocations: Vec<String> = context.client().get("/v1/revocations").await?;
     done.failed.extend(skip_untrusted(context, repository, &mut plan, (&revocations, args.trust)));
@@ -201,21 +172,23 @@ async fn into_mesh(
         if !existing.contains(&chosen.name) {
             unfinished.new.insert(chosen.name.clone());
         }
-        unfinished.store(context);
+        unfinished.store();
         let is_new = unfinished.new.contains(&chosen.name);
         match service(context, &orders, repository, (&chosen, is_new), &revocations).await {
             Ok(()) => {
                 context.note(&format!("{} is restored.", chosen.name));
                 unfinished.done.insert(chosen.name.clone());
-                unfinished.store(context);
+                unfinished.store();
+                let has_state = contents::states(&chosen.copy).next().is_some();
+                let is_replaced = has_state && existing.contains(&chosen.name);
+                done.replaced.extend(is_replaced.then(|| chosen.name.clone()));
                 done.services.push(chosen);
             }
             Err(failure) => drop(done.failed.insert(chosen.name, failure.message)),
         }
     }
     if done.failed.is_empty() {
-        // The file does not exist if there was nothing to do.
-        let _ = fs::remove_file(context.home.join(UNFINISHED));
+        unfinished.finish();
     }
     Ok(())
 }
@@ -224,42 +197,26 @@ fn names<'a>(services: impl Iterator<Item = &'a Chosen>) -> String {
     services.map(|it| &*it.name).collect::<Vec<_>>().join(", ")
 }
 
-impl Unfinished {
-    /// Loads the progress of an earlier run of the same command, or starts with no progress.
-    async fn of(context: &Context, repository: &Repository, args: &RestoreArgs) -> Outcome<Self> {
-        let from = fs::canonicalize(repository.path());
-        let asked = RestoreId {
-            mesh: context.client().status().await?.mesh.to_string(),
-            from: from.as_deref().unwrap_or(repository.path()).display().to_string(),
-            names: args.names.iter().map(ToString::to_string).collect(),
-            at: args.at.clone(),
-        };
-        let stored = fs::read(context.home.join(UNFINISHED)).unwrap_or_default();
-        let stored = serde_json::from_slice::<Self>(&stored).ok();
-        Ok(stored.filter(|it| it.asked == asked).unwrap_or(Self { asked, ..Self::default() }))
+impl RestoreArgs {
+    fn asked(&self, mesh: String, dir: &Path) -> Asked {
+        let from = fs::canonicalize(dir).as_deref().unwrap_or(dir).display().to_string();
+        let names = self.names.iter().map(ToString::to_string).collect();
+        Asked { mesh, from, names, at: self.at.clone() }
     }
+}
 
-    fn plan(
-        &self,
-        context: &Context,
-        repository: &Repository,
-        names: &[String],
-        at: Option<&str>,
-    ) -> Outcome<Plan> {
-        let Some(id) = &self.backup else { return Plan::new(repository, names, at) };
-        let note = format!(
-            "This command continues its unfinished restore from the backup {id:.8}. To begin again, name a backup with --at."
-        );
-        let plan = Plan::new(repository, names, Some(id));
-        let plan =
-            plan.map_err(|it| Failure { message: format!("{}\n{note}", it.message), ..it })?;
-        context.note(&note);
-        Ok(plan)
-    }
-
-    fn store(&self, context: &Context) {
-        let json = serde_json::to_vec(self).expect("all keys are texts");
-        // An error is ignored: without the file, a repeated restore asks before it replaces these services.
-        let _ = write_durably(&context.home.join(UNFINISHED), &json);
+impl Done {
+    fn to_text(&self, context: &Context, place: &str) -> String {
+        let of = self.services.iter().max_by_key(|it| it.at);
+        let of = of.map(|it| format!(" from the backup {} of {}", it.backup, states::local(it.at)));
+        let count = counted(self.services.len() - self.skipped.len(), "service");
+        let mut text = format!("Restored {count}{place}{}.", of.unwrap_or_default());
+        if !self.skipped.is_empty() {
+            text += &format!(" Skipped {}.", self.skipped.join(", "));
+        }
+        if !self.replaced.is_empty() {
+            text += &format!(" {}", states::way_back(context, &self.replaced));
+        }
+        text::wrap(&text, 2)
     }
 }

@@ -53,7 +53,9 @@ pub(crate) fn write(
         names.try_for_each(|name| fs::rename(draft.join(name), to.join(name)).map_err(fault(to)))
     });
     let _ = fs::remove_dir_all(&draft);
-    moved
+    // One call makes the names in all new folders durable.
+    let sync = || Ok(rustix::fs::syncfs(File::open(to)?)?);
+    moved.and_then(|()| if to.exists() { sync().map_err(fault(to)) } else { Ok(()) })
 }
 
 fn write_all(

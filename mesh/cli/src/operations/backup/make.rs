@@ -10,6 +10,7 @@ use hedgerow_backup::{
     Backup, ContentWriter, Draft, Error, Item, Keep, PackSetWriter, Pruned, Repository, Service,
 };
 use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::containers::Source;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -31,7 +32,7 @@ pub(crate) struct Options {
     pub(crate) mesh: String,
     /// Empty: all services.
     pub(crate) services: Vec<String>,
-    /// Whether images are saved.
+    /// Whether the images from registries are saved, too.
     pub(crate) images: bool,
     /// The data folder whose keys are saved.
     pub(crate) keys: Option<PathBuf>,
@@ -64,6 +65,9 @@ pub(crate) struct BackupReport {
     pub(crate) pruned: Pruned,
     /// What may not be as the user expects.
     pub(crate) warnings: Vec<String>,
+    /// Each image that is neither in the backup nor in a registry, with the reason.
+    #[serde(skip)]
+    lacking_images: Vec<String>,
 }
 
 /// A service in a backup.
@@ -84,6 +88,7 @@ struct Maker<'a> {
     progress: &'a (dyn Fn(Progress<'_>) + Sync),
     written_bytes: u64,
     warnings: Vec<String>,
+    lacking_images: Vec<String>,
     /// The blobs that this backup has saved.
     parts: Vec<Item>,
 }
@@ -114,8 +119,9 @@ pub(crate) async fn make(
     passphrase: &str,
     options: &Options,
     progress: &(dyn Fn(Progress<'_>) + Sync),
-) -> Outcome<BackupReport> {
-    let (names, doubt) = chosen(orders, options).await?;
+) -> Outcome<(BackupReport, Repository)> {
+    let mut warnings = Vec::new();
+    let (names, doubt) = chosen(orders, options, &mut warnings).await?;
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
     let open = if options.must_exist { Repository::open } else { Repository::create };
     let repository =
@@ -129,7 +135,7 @@ pub(crate) async fn make(
     }
     let mut report = written?;
     progress(Progress::Began("freeing space"));
-    let pruned = repository.prune(options.keep, &[]);
+    let pruned = repository.prune_among(options.keep, &|it| options.covers(it), &[]);
     progress(Progress::Ended);
     let left = match pruned {
         Ok(pruned) => {
@@ -138,12 +144,19 @@ pub(crate) async fn make(
         }
         Err(error) => Some(error.to_string()),
     };
-    if let Some(why) = left {
-        let warning = format!("not all space was freed: {why}");
-        progress(Progress::Warning(&warning));
-        report.warnings.push(warning);
+    warnings.extend(left.map(|why| format!("not all space was freed: {why}")));
+    warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
+    report.warnings.extend(warnings);
+    Ok((report, repository))
+}
+
+impl Options {
+    /// Whether the command names all that this backup holds. Only then may its retention remove the backup.
+    fn covers(&self, backup: &Backup) -> bool {
+        let is_named = backup.services.iter().all(|it| self.services.contains(&it.name))
+            && (backup.keys.is_none() || self.keys.is_some());
+        backup.mesh == self.mesh && (self.services.is_empty() || is_named)
     }
-    Ok(report)
 }
 
 impl BackupReport {
@@ -156,7 +169,9 @@ impl BackupReport {
             }
         };
         let others = self.doubt.iter().map(|why| format!("\n  perhaps other services: {why}"));
-        let lines: String = self.services.iter().filter_map(line).chain(others).collect();
+        let images = self.lacking_images.iter().map(|image| format!("\n  {image}"));
+        let lines: String =
+            self.services.iter().filter_map(line).chain(images).chain(others).collect();
         match self.complete {
             true => Ok(()),
             false => {
@@ -175,7 +190,11 @@ impl Saved {
 }
 
 /// The services to save, and why some may be lacking.
-async fn chosen(orders: &Orders, options: &Options) -> Outcome<(BTreeSet<String>, Option<String>)> {
+async fn chosen(
+    orders: &Orders,
+    options: &Options,
+    warnings: &mut Vec<String>,
+) -> Outcome<(BTreeSet<String>, Option<String>)> {
     let (all, doubt) = orders.services_with_doubt().await?;
     let mut all = BTreeSet::from_iter(all);
     // A job that makes backups belongs to a board and its disk, so no other mesh could run it.
@@ -192,6 +211,11 @@ async fn chosen(orders: &Orders, options: &Options) -> Outcome<(BTreeSet<String>
         if !options.services.contains(&name)
             && orders.find(&name).await?.is_none_or(|it| it.epoch == 0)
         {
+            let warning = format!(
+                "{name} comes from a release, and is not in the backup. `update push` brings it back."
+            );
+            warnings
+                .extend((options.services.is_empty() && all.contains(&name)).then_some(warning));
             all.remove(&name);
         }
     }
@@ -238,9 +262,17 @@ async fn write(
     (backup.time, backup.mesh) = (unix_now(), options.mesh.clone());
     backup.is_whole_mesh = options.services.is_empty() && !names.is_empty() && doubt.is_none();
     backup.doubt = doubt;
-    let (warnings, parts) = Default::default();
-    let mut maker =
-        Maker { orders, options, draft: &draft, progress, written_bytes: 0, warnings, parts };
+    let (warnings, lacking_images, parts) = Default::default();
+    let mut maker = Maker {
+        orders,
+        options,
+        draft: &draft,
+        progress,
+        written_bytes: 0,
+        warnings,
+        lacking_images,
+        parts,
+    };
     draft.earlier().faults.iter().for_each(|fault| maker.warn(fault.to_string()));
     for name in names {
         let mut service = Service::new(name);
@@ -249,12 +281,12 @@ async fn write(
         backup.services.push(service);
     }
     backup.keys = keys.map(|keys| maker.small_item(KEYS, KEYS, &keys)).transpose()?;
-    let Maker { written_bytes, warnings, .. } = maker;
+    let Maker { written_bytes, warnings, lacking_images, .. } = maker;
     let written_bytes = written_bytes + draft.commit(&mut backup)?;
     Ok(BackupReport {
         backup: backup.short_id().to_owned(),
         at: backup.time,
-        complete: backup.is_complete(),
+        complete: backup.is_complete() && lacking_images.is_empty(),
         doubt: backup.doubt.clone(),
         services: backup.services.iter().map(Saved::of).collect(),
         keys: backup.keys.is_some(),
@@ -262,6 +294,7 @@ async fn write(
         written_bytes,
         pruned: Pruned::default(),
         warnings,
+        lacking_images,
     })
 }
 
@@ -293,11 +326,7 @@ impl Maker<'_> {
         );
         service.items.push(self.small_item(&format!("service {name}"), DESCRIPTION, &json)?);
         let Revision { spec, is_everywhere, .. } = &description.present;
-        if *is_everywhere && spec.state.is_some() {
-            self.warn(format!(
-                "{name} runs everywhere. The data that it has on each board is not in the backup."
-            ));
-        }
+        left_out(&description).into_iter().for_each(|warning| self.warn(warning));
         // Replicas have no data of their own.
         let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
         for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
@@ -375,8 +404,8 @@ impl Maker<'_> {
         copied
     }
 
-    /// Saves the images and imports of a service. A missing image is only a warning, and so is the missing archive of a
-    /// volume that is in a saved state: the data can be restored without them.
+    /// Saves the images and imports of a service. The data can be restored without an image, and without the archive
+    /// of a volume that is in a saved state. So neither counts as a failure of the service.
     async fn parts_of(
         &mut self,
         service: &mut Service,
@@ -385,27 +414,26 @@ impl Maker<'_> {
         let Some(all) = revision.spec.containers() else { return Ok(()) };
         let images: BTreeSet<_> =
             all.containers.iter().map(|it| (&it.image.name, &it.image.digest)).collect();
-        service.has_images = self.options.images;
+        service.has_images = true;
         for (name, digest) in images {
-            if self.options.images {
-                let saved = match self.orders.image_parts(&service.name, digest).await {
-                    Ok(parts) => self.parts(service, &parts).await,
-                    Err(error) => Err(error.into()),
-                };
-                if let Err(SaveError::Service(why)) = saved {
-                    service.has_images = false;
-                    self.warn(format!(
-                        "the image {name} of {} is not in the backup: {why}",
-                        service.name
-                    ));
-                } else {
-                    saved?;
+            let is_local =
+                name.starts_with(['.', '/']) || revision.written.local_images.contains(name);
+            if !is_local && !self.options.images {
+                service.has_images = false;
+                continue;
+            }
+            let saved = match self.orders.image_parts(&service.name, digest).await {
+                Ok(parts) => self.parts(service, &parts).await,
+                Err(error) => Err(error.into()),
+            };
+            service.has_images &= saved.is_ok();
+            let image = format!("the image {name} of {}", service.name);
+            match saved {
+                Err(SaveError::Service(why)) => {
+                    self.warn(format!("{image} is not in the backup: {why}"));
+                    self.lacking_images.extend(is_local.then(|| format!("{image}: {why}")));
                 }
-            } else if name.starts_with(['.', '/']) || revision.written.local_images.contains(name) {
-                self.warn(format!(
-                    "the image {name} of {} comes from no registry, and is not in the backup: add --images",
-                    service.name
-                ));
+                saved => saved?,
             }
         }
         let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
@@ -471,6 +499,39 @@ impl Maker<'_> {
         (self.progress)(Progress::Warning(&warning));
         self.warnings.push(warning);
     }
+}
+
+/// A warning for each place to which the service can write, and that no backup holds.
+fn left_out(Description { present, count, .. }: &Description) -> BTreeSet<String> {
+    let (name, mut warnings) = (&present.spec.name, BTreeSet::new());
+    if present.is_everywhere && present.spec.state.is_some() {
+        warnings.insert(format!(
+            "{name} runs everywhere. The data that it has on each board is not in the backup."
+        ));
+    }
+    let has_replicas =
+        *count > 1 && !present.is_everywhere && !present.spec.later.placement.is_sharded;
+    let containers = present.spec.containers().unwrap_or_default().containers;
+    let mounts = containers.iter().flat_map(|it| &it.mounts);
+    for mount in mounts.filter(|it| !it.read_only && !it.source.is_optional()) {
+        warnings.extend(match &mount.source {
+            Source::Board(path) if !is_without_data(path) => Some(format!(
+                "{name} can write to {path} on its board. That path is not in the backup."
+            )),
+            Source::Volume(volume) if has_replicas => Some(format!(
+                "the backup has the volume {volume} of {name} only from its first replica."
+            )),
+            _ => None,
+        });
+    }
+    warnings
+}
+
+/// Whether a path is a socket or an interface of the kernel.
+fn is_without_data(path: &str) -> bool {
+    let path = Path::new(path);
+    ["/dev", "/proc", "/sys", "/run/dbus", "/run/udev"].iter().any(|it| path.starts_with(it))
+        || path.extension().is_some_and(|it| it == "sock")
 }
 
 fn describe(mut others: Vec<Revision>, views: &[InstanceView]) -> Result<Description, SaveError> {

@@ -41,9 +41,10 @@ pub(crate) struct Chosen {
 }
 
 impl Plan {
-    /// Each service comes from the newest backup up to `at` that has all of it.
+    /// Each service comes from the newest backup up to `at` that has all of it. The backups of `mesh` come first.
     pub(crate) fn new(
         repository: &Repository,
+        mesh: Option<&str>,
         names: &[String],
         at: Option<&str>,
     ) -> Outcome<Self> {
@@ -62,6 +63,7 @@ impl Plan {
         } else if let Some(time) = time_of(at)? {
             backups.retain(|it| it.time <= time);
         }
+        let warning = keep_one_mesh(&mut backups, mesh.filter(|_| id.is_none()), names);
         let newest = backups
             .last()
             .ok_or_else(|| not_found(format!("there is no backup{}", old_enough(at))))?;
@@ -70,7 +72,7 @@ impl Plan {
             services: Vec::new(),
             keys: None,
             lacking: Vec::new(),
-            warnings: Vec::new(),
+            warnings: Vec::from_iter(warning),
         };
         let mut wanted: BTreeSet<&String> = names.iter().collect();
         if names.is_empty() {
@@ -191,6 +193,28 @@ impl Plan {
             Some(_) => Err(damage(repository, &faults, advice)),
         }
     }
+}
+
+/// Meshes that share a folder may have services of the same name. So only the backups of `own` count, or else those of
+/// the mesh with the newest backup, if they have what is asked for. Returns a warning if there are several meshes.
+fn keep_one_mesh(backups: &mut Vec<Backup>, own: Option<&str>, names: &[String]) -> Option<String> {
+    let newest = backups.last()?.mesh.clone();
+    if backups.iter().all(|it| it.mesh == newest) {
+        return None;
+    }
+    let suffices = |mesh: &&str| {
+        let all = || backups.iter().filter(|it| it.mesh == *mesh);
+        let has = |name: &String| {
+            all().flat_map(|it| &it.services).any(|it| it.name == *name && it.failure.is_none())
+        };
+        if names.is_empty() { all().any(|it| it.is_whole_mesh) } else { names.iter().all(has) }
+    };
+    let chosen = own.into_iter().chain([&*newest]).find(suffices);
+    backups.retain(|it| chosen.is_none_or(|mesh| it.mesh == mesh));
+    let used = chosen.map_or("all of them".to_owned(), |mesh| format!("those of the mesh {mesh}"));
+    Some(format!(
+        "the folder has backups of several meshes, and this restore uses {used}. `--at BACKUP` chooses a backup."
+    ))
 }
 
 /// The index of the only id with this prefix.

@@ -28,8 +28,9 @@ pub(crate) fn skip_jobs(context: &Context, repository: &Repository, plan: &mut P
         };
         let command =
             context.command(&format!("restore --from {} {name}", repository.path().display()));
-        context
-            .note(&format!("{name} is {what}, and is left out. `{command}` restores it. {then}."));
+        let warning =
+            format!("{name} is {what}, and is left out. `{command}` restores it. {then}.");
+        plan.warnings.push(warning);
         false
     });
 }
