@@ -47,7 +47,7 @@ fn check(planned: &Planned, has_layer: bool) -> Result<(), SetupError> {
     };
     match has_layer || folders.into_iter().any(may_be_program) {
         true => Ok(()),
-        false => Err(SetupError::ProgramMissing(program)),
+        false => Err(SetupError::ProgramMissing(hedgerow_sys::text::without_arguments(&program))),
     }
 }
 

@@ -51,6 +51,7 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     let mut command = Command::new(&argv[0]);
     command.args(&argv[1..]).env_clear().envs(&environment).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let program = hedgerow_sys::text::without_arguments(program);
     match command.spawn().and_then(wait) {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("`{program}` failed ({status})").into()),

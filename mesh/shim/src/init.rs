@@ -226,6 +226,7 @@ fn become_service(release: &Release) -> Report {
         true => format!(" (looked up in {})", release.folder.display()),
         false => String::new(),
     };
+    let program = hedgerow_sys::text::without_arguments(program);
     Report::Failed(format!("cannot run {program}{searched}: {error}"))
 }
 

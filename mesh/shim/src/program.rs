@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use hedgerow_sys::beneath::Resolution;
+use hedgerow_sys::text::without_arguments;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,7 @@ pub struct ProgramLookup {
 #[non_exhaustive]
 pub enum ProgramError {
     /// No folder of `PATH` has the program.
-    #[error("cannot run {command}: no such program in {path}")]
+    #[error("cannot run {}: no such program in {path}", without_arguments(command))]
     NotInPath {
         /// The program, as the specification names it.
         command: String,
@@ -39,7 +40,7 @@ pub enum ProgramError {
         path: String,
     },
     /// The file is missing, or cannot be executed.
-    #[error("cannot run {command}{}: {source}", looked_up(folder.as_deref()))]
+    #[error("cannot run {}{}: {source}", without_arguments(command), looked_up(folder.as_deref()))]
     NotExecutable {
         /// The program, as the specification names it.
         command: String,

@@ -1,4 +1,4 @@
-//! Text in UTF-16, which PowerShell and older versions of Notepad write.
+//! Text as people write it: in the UTF-16 of PowerShell and Notepad, or with a whole command in one word.
 
 use std::char::DecodeUtf16Error;
 
@@ -13,4 +13,13 @@ pub fn decode_utf16(bytes: &[u8]) -> Option<impl Iterator<Item = Result<char, De
     };
     let units = bytes[2..].chunks(2).map(move |pair| unit([pair[0], *pair.get(1).unwrap_or(&0)]));
     Some(char::decode_utf16(units))
+}
+
+/// The name of a program for an error message. All members see such messages, and a command that is one word by
+/// mistake may have a password in its arguments.
+pub fn without_arguments(program: &str) -> String {
+    match program.split_once(|c: char| c.is_whitespace() || c == '=') {
+        Some((name, _)) => format!("{name}… (a name with a space or =)"),
+        None => program.to_owned(),
+    }
 }
