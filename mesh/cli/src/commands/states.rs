@@ -1,18 +1,20 @@
 //! `states` and `export`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use hedgerow::orders::Error;
+use hedgerow::control::schema::UndoStateView;
+use hedgerow::orders::Progress;
 use hedgerow_core::interface::io::{StateView, StatesView};
 use serde::Serialize;
 
-use crate::base::context::Context;
-use crate::base::exit::{Exit, Outcome};
+use crate::base::context::{Context, progress};
+use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::instances;
 use crate::base::names::ShortName;
 use crate::base::text::{self, Table, wrap};
-use crate::operations::states::export::{from_mesh, from_store, is_locked_out, write};
+use crate::operations::states::export::{self, Archived};
+use crate::operations::states::output::is_stdout;
 use crate::operations::states::{At, ask, at};
 
 /// Lists the states of a service that can be restored, with their times and boards.
@@ -21,7 +23,20 @@ use crate::operations::states::{At, ask, at};
 /// No agent answers, or there is no such service.
 pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
     let listed = ask(context, name).await?;
-    context.show(&listed, to_text)
+    context.show(&listed, |listed| match &listed.before_updates[..] {
+        [] => to_text(listed),
+        kept if listed.states.is_empty() && listed.silent.is_empty() => before_updates(kept),
+        kept => format!("{}\n{}", to_text(listed), before_updates(kept)),
+    })
+}
+
+fn before_updates(states: &[UndoStateView]) -> String {
+    let mut table = Table::new(&["BEFORE AN UPDATE", "TIME", "DATA OF", "BOARDS"]);
+    for it in states {
+        let of = it.revision.map_or("unknown".to_owned(), |number| format!("revision {number}"));
+        table.row(vec![it.state.clone(), at::local(it.at), of, it.boards.join("; ")]);
+    }
+    table.render()
 }
 
 fn to_text(listed: &StatesView) -> String {
@@ -70,13 +85,16 @@ struct Exported {
     at: Option<u64>,
     /// The archive.
     file: PathBuf,
+    /// Why the state may lack the newest writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    doubt: Option<String>,
 }
 
 /// Writes a state of a service to the archive `file`, or to standard output for `-`. Without `wanted`, it is the present
 /// state.
 ///
 /// # Errors
-/// No board gives such a state, or the archive cannot be written.
+/// No board gives such a state, the archive cannot be written, or it has an older state because of a fault.
 pub(crate) async fn export(
     context: &Context,
     name: &ShortName,
@@ -84,37 +102,31 @@ pub(crate) async fn export(
     file: PathBuf,
 ) -> Outcome {
     let name = &instances::shown(context, name).await;
-    let (ckpt, at) = match from_mesh(context, name, wanted).await {
-        Ok(reader) => {
-            if let Some(doubt) = reader.doubt() {
-                let board = reader.board();
-                context
-                    .note(&format!("This state from {board} may lack the newest writes: {doubt}."));
-            }
-            let (named, to) = ((reader.manifest().ckpt, reader.at()), file.clone());
-            let written = reader.read_all(move |state, chunks| write(state, chunks, &to)).await;
-            written.map_err(Error::Refused)??;
-            named
-        }
-        Err(failure) if context.is_client() => return Err(failure),
-        Err(failure) => match from_store(context, name, wanted, &file).await {
-            // Without a daemon or a key, only the store of this board can be read.
-            Err(local) if local.exit == Exit::NotFound && !is_locked_out(&failure) => {
-                return Err(failure);
-            }
-            written => written?,
-        },
+    let Archived { state, at, doubt, is_incomplete } =
+        export::export(context, name, wanted, &file).await?;
+    let of = at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
+    let which = format!("{state} of {name}{of}");
+    let done = Exported {
+        done: "exported",
+        object: name.to_string(),
+        state: state.to_string(),
+        at,
+        file,
+        doubt,
     };
-    if file == Path::new("-") {
-        return Ok(());
+    if !is_stdout(&done.file) {
+        context.show(&done, |done| {
+            text::wrap(&format!("State {which}, is in {}.", done.file.display()), 2)
+        })?;
     }
-    let object = name.to_string();
-    let done = Exported { done: "exported", object, state: ckpt.to_string(), at, file };
-    context.show(&done, |done| {
-        let of = done.at.map(|unix| format!(", of {}", at::local(unix))).unwrap_or_default();
-        let (object, file) = (&done.object, done.file.display());
-        text::wrap(&format!("State {} of {object}{of}, is in {file}.", done.state), 2)
-    })
+    let Some(why) = done.doubt else { return Ok(()) };
+    let message =
+        format!("the archive has the state {which}, which may lack the newest writes: {why}");
+    if is_incomplete {
+        return Err(Failure::new(Exit::Incomplete, "incomplete", message));
+    }
+    progress::printer(context.clone())(Progress::Warning(&message));
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,18 +3,19 @@
 mod archive;
 pub(crate) mod at;
 pub(crate) mod export;
+pub(crate) mod output;
 mod restore;
 mod tail;
 
-use hedgerow_core::interface::io::StatesView;
+use hedgerow::control::schema::ExtendedStatesView;
 
 pub(crate) use self::at::{At, local};
-pub(crate) use self::restore::restore;
+pub(crate) use self::restore::{restore, way_back};
 use crate::base::client::segment;
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::names::ShortName;
 
-pub(crate) async fn ask(context: &Context, name: &ShortName) -> Outcome<StatesView> {
+pub(crate) async fn ask(context: &Context, name: &ShortName) -> Outcome<ExtendedStatesView> {
     context.client().get(&format!("/v1/states/{}", segment(&name.to_string()))).await
 }

@@ -81,6 +81,16 @@ fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_
     fs::write(state(&guest, "notes", "word"), "before a reboot").unwrap();
     assert_eq!(exported_word(&founder), "before a reboot");
     founder.try_json(&["restore", "notes", "--at", "0.7"]).failure(4, "no-such-state");
+
+    let pipe = founder.home.join("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let reader = std::thread::spawn({
+        let pipe = pipe.clone();
+        move || fs::read(pipe).unwrap()
+    });
+    founder.json(&["export", "notes", pipe.to_str().unwrap()]);
+    assert!(!pipe.is_file(), "the pipe was replaced");
+    assert!(String::from_utf8_lossy(&reader.join().unwrap()).contains("before a reboot"));
 }
 
 #[test]

@@ -5,29 +5,69 @@
 
 #![warn(clippy::disallowed_methods)]
 
-use std::fs::File;
-use std::io::{self, BufWriter};
+use std::io;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use hedgerow::control::schema::{BoardRole, Status};
 use hedgerow::net::Home;
-use hedgerow::orders::{StateAt, StateReader};
+use hedgerow::orders::{Error, StateAt, StateReader};
 use hedgerow_core::interface::io::StateView;
-use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::store::StoreError;
-use hedgerow_replication::{CkptId, SealedManifest, Store};
-use hedgerow_sys::beneath::Folder;
+use hedgerow_replication::{CkptId, Store};
 
+use super::ask;
 use super::at::At;
+use super::output::write;
 use super::restore::{choose as choose_anywhere, id_of, no_state_old_enough};
 use super::tail::WithTail;
-use super::{archive, ask};
 use crate::base::context::Context;
 use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 
-pub(crate) async fn from_mesh(
+/// The state in an archive.
+pub(crate) struct Archived {
+    pub(crate) state: CkptId,
+    /// When its board stored it, unix seconds.
+    pub(crate) at: Option<u64>,
+    /// Why it may be older than the state that was asked for.
+    pub(crate) doubt: Option<String>,
+    /// Whether a fault is the reason for that. Without a daemon or a key, a stored state is all that can be expected.
+    pub(crate) is_incomplete: bool,
+}
+
+/// Writes a state to `file`. Without `wanted`, it is the present state.
+pub(crate) async fn export(
+    context: &Context,
+    name: &ShortName,
+    wanted: Option<At>,
+    file: &Path,
+) -> Outcome<Archived> {
+    let failure = match from_mesh(context, name, wanted).await {
+        Ok(reader) => {
+            let doubt =
+                reader.doubt().map(|why| format!("it comes from {}, and {why}", reader.board()));
+            let (state, at, to) = (reader.manifest().ckpt, reader.at(), file.to_owned());
+            let home = context.home.clone();
+            let written =
+                reader.read_all(move |state, chunks| write(state, chunks, &to, &home)).await;
+            written.map_err(Error::Refused)??;
+            return Ok(Archived { state, at, is_incomplete: doubt.is_some(), doubt });
+        }
+        Err(failure) if context.is_client() => return Err(failure),
+        Err(failure) => failure,
+    };
+    match from_store(context, name, wanted, file).await {
+        stored if is_locked_out(&failure) => stored,
+        Err(local) if local.exit == Exit::NotFound => Err(failure),
+        Ok(stored) if !matches!(wanted, Some(At::State(_))) => {
+            Ok(Archived { doubt: Some(failure.message), is_incomplete: true, ..stored })
+        }
+        stored => stored,
+    }
+}
+
+async fn from_mesh(
     context: &Context,
     name: &ShortName,
     wanted: Option<At>,
@@ -36,7 +76,7 @@ pub(crate) async fn from_mesh(
         None => StateAt::Present,
         Some(At::State(id)) => StateAt::Named(id),
         Some(At::Time(time)) => {
-            let found = choose_anywhere(&ask(context, name).await?, time);
+            let found = choose_anywhere(&ask(context, name).await?.base, time);
             StateAt::Named(id_of(
                 &found.map_err(|oldest| no_state_old_enough(context, name, oldest))?,
             )?)
@@ -55,18 +95,18 @@ pub(crate) async fn from_mesh(
 }
 
 /// Whether the failure means that this command has no access to states through the mesh.
-pub(crate) fn is_locked_out(failure: &Failure) -> bool {
+fn is_locked_out(failure: &Failure) -> bool {
     failure.exit == Exit::NoDaemon
         || matches!(&*failure.code, "no-operator" | "remote-off" | "refused")
 }
 
-/// Writes a state from the store of this board. Returns its name, and when this board stored it.
-pub(crate) async fn from_store(
+/// Writes a state from the store of this board.
+async fn from_store(
     context: &Context,
     name: &ShortName,
     wanted: Option<At>,
     file: &Path,
-) -> Outcome<(CkptId, Option<u64>)> {
+) -> Outcome<Archived> {
     let store_dir = Home::at(&context.home).store_of(&name.to_string());
     let store = match Store::open_to_read(&store_dir) {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -82,37 +122,31 @@ pub(crate) async fn from_store(
         return Err(elsewhere(context, name, wanted).await);
     };
     let state = store.manifest(&instance, ckpt).map_err(|error| unreadable(&error))?;
+    let mut archived = Archived { state: ckpt, at, doubt: None, is_incomplete: false };
     if wanted.is_none() {
         check_newest(context, name).await?;
         let (home, name) = (Home::at(&context.home), name.to_string());
-        if home.writes_log(&name) {
-            context.note(
-                "This board was the active one, and does not sync its own write log. After a crash the archive may lack the last \
-                 minute: export on the standby then, or use the operator's key.",
-            );
-        }
+        let doubt = match home.writes_log(&name) {
+            true => {
+                "this board was the active one, and does not sync its own write log. After a crash, export on the \
+                     standby, or use the operator's key"
+            }
+            false => "only the store of this board could be read",
+        };
+        archived.doubt = Some(doubt.to_owned());
         let log = home.write_log_behind(&name, ckpt);
         match log.map(|log| WithTail::of(&state, &store.chunks(&instance), &log)) {
-            Some(Ok(newer)) => return write(&newer.state, &newer.chunks(), file).map(|()| (ckpt, at)),
-            Some(Err(error)) => context.note(&format!(
-                "This state may lack the last minute of writes, because its write log cannot be applied: {error}."
-            )),
+            Some(Ok(newer)) => {
+                return write(&newer.state, &newer.chunks(), file, &context.home).map(|()| archived);
+            }
+            Some(Err(error)) => {
+                archived.doubt = Some(format!("its write log cannot be applied: {error}"));
+                archived.is_incomplete = true;
+            }
             None => {}
         }
     }
-    write(&state, &store.chunks(&instance), file).map(|()| (ckpt, at))
-}
-
-pub(crate) fn write(state: &SealedManifest, chunks: &dyn ChunkSource, file: &Path) -> Outcome {
-    if file == Path::new("-") {
-        let out = BufWriter::new(io::stdout().lock());
-        return archive::write(state, chunks, out).map_err(|error| match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::reader_gone(),
-            _ => exit::fault("write", Path::new("standard output"), &error),
-        });
-    }
-    into_file(file, |out| archive::write(state, chunks, out))
-        .map_err(|error| exit::fault("write", file, &error))
+    write(&state, &store.chunks(&instance), file, &context.home).map(|()| archived)
 }
 
 /// Refuses on a board that is neither active nor standby, because its newest state is outdated. This check needs the
@@ -160,27 +194,6 @@ fn choose(store: &Store, instance: &str, wanted: Option<At>) -> Option<(CkptId, 
             old_enough.max_by_key(|(_, at)| *at)
         }
     }
-}
-
-/// Writes a file beside `path`, syncs it, and gives it that name. It may hold secrets, so only this user can read it.
-fn into_file(
-    path: &Path,
-    write: impl FnOnce(BufWriter<&File>) -> io::Result<()>,
-) -> io::Result<()> {
-    let name = path.file_name().ok_or(io::ErrorKind::IsADirectory)?;
-    let (folder, mut part) = (Folder::open(path.parent().unwrap_or(path))?, name.to_owned());
-    part.push(".part");
-    // An earlier export may have left this file. In a folder such as `/tmp`, it may also be a link or a pipe that a
-    // service has created.
-    let _ = folder.remove_file(&part);
-    let file = folder.create(&part, 0o600)?;
-    let written = write(BufWriter::new(&file)).and_then(|()| file.sync_all());
-    let named = written.and_then(|()| folder.rename(&part, &folder, name));
-    if named.is_err() {
-        // The earlier error is the one to report.
-        let _ = folder.remove_file(&part);
-    }
-    named
 }
 
 /// The error for a state that is not on this board. It names the boards that have states, if the daemon knows them.
