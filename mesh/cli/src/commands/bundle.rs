@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hedgerow::control::schema::{ExtendedVersion, InstanceView};
-use hedgerow::orders::{FileKind, Hider};
+use hedgerow::orders::Hider;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use serde_json::Value;
@@ -172,14 +172,13 @@ impl Bundle {
             return;
         };
         let all = context.orders().revisions(&name.to_name()).await.map_err(Failure::from);
-        let mut hiders: Vec<Hider> = all.iter().flatten().map(Hider::of).collect();
-        hiders.iter().for_each(|it| self.secrets.add(it.secrets().iter().map(String::as_str)));
-        // Values such as `postgres` are hidden only in logs. The other parts never quote a file of variables.
+        for hider in all.iter().flatten().map(Hider::of) {
+            self.secrets.add(hider.secrets().iter().map(String::as_str));
+        }
+        // Values such as `postgres` are hidden only in revisions and logs. The other parts never quote an environment.
+        let mut hiders: Vec<Hider> = all.iter().flatten().map(Hider::strict).collect();
         let mut variables = Secrets::default();
-        let files = all.iter().flatten().flat_map(|it| &it.written.files);
-        files
-            .filter(|it| it.kind == FileKind::Variables)
-            .for_each(|it| variables.of_variables(&it.text));
+        variables.add(hiders.iter().flat_map(Hider::secrets).map(String::as_str));
         let shown =
             all.map(|all| all.iter().rev().map(revisions::without_secrets).collect::<Vec<_>>());
         self.add(

@@ -5,7 +5,7 @@ pub(crate) mod diff;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use hedgerow::orders::{Hider, Revision};
+use hedgerow::orders::{Error, Hider, Revision, Started, Undone};
 use hedgerow_core::words::shell::quoted;
 use serde::Serialize;
 
@@ -16,6 +16,36 @@ use crate::operations::states::local;
 
 /// How many characters of a key or a digest are shown.
 const SHORT: usize = 12;
+
+/// What the reader of a revision does not see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hide {
+    Nothing,
+    /// For an operator, who can also ask for everything.
+    Secrets,
+    /// For everybody else: the secrets, and all values of the environment.
+    Environment,
+}
+
+impl Hide {
+    /// For a command with the flag `--secrets`.
+    pub(crate) fn unless(secrets: bool) -> Self {
+        if secrets { Self::Nothing } else { Self::Secrets }
+    }
+
+    fn hider(self, revision: &Revision) -> Hider {
+        if self == Self::Environment { Hider::strict(revision) } else { Hider::of(revision) }
+    }
+
+    /// Takes lines of a revision, each as it is and without its secrets, and hides the rest.
+    fn lines(self, revision: &Revision, mut lines: Vec<(String, String)>) -> Vec<(String, String)> {
+        if self == Self::Environment {
+            let hider = self.hider(revision);
+            lines.iter_mut().for_each(|(_, shown)| *shown = hider.line(shown));
+        }
+        lines
+    }
+}
 
 /// A line of `history`.
 #[derive(Serialize)]
@@ -63,9 +93,30 @@ pub(crate) fn changes(all: &[Revision], revision: &Revision) -> Option<String> {
     })
 }
 
-/// The result of `rollback`, for people.
-pub(crate) fn rolled_back(name: &str, number: u32) -> String {
-    format!("{name} is as in revision {number} again. Its data has not changed.")
+/// Orders an earlier revision again. Returns its number, the service, and the result for people.
+pub(crate) async fn roll_back(
+    context: &Context,
+    name: &str,
+    number: Option<u32>,
+    (with_data, set_aside): (bool, bool),
+) -> Result<(u32, Started, String), Error> {
+    if !with_data {
+        let (number, started) = context.orders().rollback(name, number, set_aside).await?;
+        let sentence =
+            format!("{name} is as in revision {number} again. Its data was not rolled back.");
+        return Ok((number, started, sentence));
+    }
+    let Undone { revision, newer, started, .. } =
+        context.orders().rollback_with_data(name, number).await?;
+    let list = context.command(&format!("prune --dry-run {name}"));
+    let back = context.command(&match newer {
+        Some(newer) => format!("rollback {name} {newer} --with-data"),
+        None => "cp -a".to_owned(),
+    });
+    let sentence = format!(
+        "{name} is as in revision {revision} again, with the data that it had then. The newer data is set aside: `{list}` lists it, and `{back}` brings it back."
+    );
+    Ok((revision, started, sentence))
 }
 
 /// The result of `pull`, for people.
@@ -128,16 +179,16 @@ impl Listed {
     }
 }
 
-/// A revision as `show` prints it, with its files and with its settings.
+/// A revision for a bundle, with its files and with its settings.
 pub(crate) fn without_secrets(revision: &Revision) -> String {
-    let shown = Shown::of(revision, false);
+    let shown = Shown::of(revision, Hide::Environment);
     format!("{}\n\n{}\n", shown.to_text(false), shown.to_text(true))
 }
 
 impl Shown {
-    /// A revision, with or without its `secrets`.
-    pub(crate) fn of(revision: &Revision, secrets: bool) -> Self {
-        let (hider, written) = (Hider::of(revision), &revision.written);
+    pub(crate) fn of(revision: &Revision, hide: Hide) -> Self {
+        let (hider, written, secrets) =
+            (hide.hider(revision), &revision.written, hide == Hide::Nothing);
         let pick = |(real, hidden): (String, String)| if secrets { real } else { hidden };
         let file = |it: &hedgerow::orders::WrittenFile| ShownFile {
             path: it.path.clone(),
@@ -148,7 +199,7 @@ impl Shown {
             options: written.options.iter().map(|it| pick((it.clone(), hider.line(it)))).collect(),
             variables: written.variables.keys().cloned().collect(),
             files: written.files.iter().map(file).collect(),
-            settings: revision.settings().into_iter().map(pick).collect(),
+            settings: hide.lines(revision, revision.settings()).into_iter().map(pick).collect(),
         }
     }
 

@@ -13,8 +13,8 @@ use crate::health::file;
 
 /// Each secret has the word `planted`.
 const SERVICE: &str = r#"name = "web"
-command = ["sh", "-c", "echo hello from web; echo x$DB; echo $NOTIFY; echo TICKET; sleep 600"]
-env = { NOTIFY = "https://example.org/planted-hook", ADMIN_PASSWORD = "planted-word" }
+command = ["sh", "-c", "echo hello from web; echo x$DB; echo $NOTIFY $SMTP; echo TICKET; sleep 600"]
+env = { SMTP = "planted-mail", NOTIFY = "https://example.org/planted-hook", ADMIN_PASSWORD = "planted-word" }
 [secrets]
 DB = "planted-secret"
 "#;

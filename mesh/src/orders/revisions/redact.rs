@@ -1,7 +1,9 @@
 //! Hides the secrets in the texts of a revision. Each line stays one line, so a diff can show that a secret has changed.
 //!
 //! Declared secrets and the values in files of variables are always hidden. Elsewhere, a secret is recognised by its name or by
-//! its form.
+//! its form. For those who are not operators, nothing about the environment is guessed: see [`environment`].
+
+mod environment;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,25 +46,42 @@ pub struct Hider {
     names: BTreeSet<String>,
     /// The lines of all secrets, longest first.
     values: Vec<String>,
+    /// Whether each value of the environment is a secret.
+    is_strict: bool,
 }
 
 #[derive(Deserialize, Default)]
 struct Declared {
     #[serde(default)]
     secrets: BTreeMap<String, Spanned<toml::Value>>,
+    #[serde(default)]
+    env: BTreeMap<String, Spanned<toml::Value>>,
 }
 
 impl Hider {
     /// Finds the secrets of a revision.
     pub fn of(revision: &Revision) -> Self {
+        Self::new(revision, false)
+    }
+
+    /// For readers who are not operators: each value of the environment is a secret, too.
+    pub fn strict(revision: &Revision) -> Self {
+        Self::new(revision, true)
+    }
+
+    fn new(revision: &Revision, is_strict: bool) -> Self {
         let (files, spec) = (&revision.written.files, &revision.spec);
         let services = files.iter().filter(|file| file.kind == FileKind::Service);
         let names = services.flat_map(|file| declared(&file.text).secrets.into_keys()).collect();
-        let hider = Self { names, values: Vec::new() };
+        let mut hider = Self { names, values: Vec::new(), is_strict };
         let all = spec.containers().unwrap_or_default();
         let of_containers = all.containers.iter().flat_map(|it| &it.env).map(|(k, v)| (&**k, &**v));
         let env = spec.env.iter().map(|(name, value)| (&**name, &**value)).chain(of_containers);
-        let env: Vec<(&str, &str)> = env.collect();
+        let mut env: Vec<(&str, &str)> = env.collect();
+        if is_strict {
+            env.extend(environment::variables(&revision.written));
+            hider.names.extend(env.iter().map(|(name, _)| (*name).to_owned()));
+        }
         let is_secret = |name: &str| is_secret_name(name) || hider.names.contains(name);
         let secret = env.iter().filter(|(name, _)| is_secret(name)).map(|(_, value)| *value);
         let logins = all.logins.values().map(|(_, password)| &**password);
@@ -96,7 +115,8 @@ impl Hider {
     /// The text of a file.
     pub fn file(&self, file: &WrittenFile) -> String {
         let text = match file.kind {
-            FileKind::Service => without_declared(&file.text),
+            FileKind::Service => without_declared(&file.text, self.is_strict),
+            FileKind::Compose if self.is_strict => environment::without_values(&file.text),
             _ => file.text.clone(),
         };
         // The indentation of the key whose value may continue in the next lines.
@@ -153,12 +173,22 @@ impl Hider {
 
     /// One line of a compose file, an option, or a setting.
     pub fn line(&self, line: &str) -> String {
+        if self.is_strict
+            && let Some(name) = environment::setting(line)
+        {
+            return format!("{name} = {HIDDEN}");
+        }
         let line = self.without_values(line);
         // A password such as `postgres` must not hide the name of an image.
         let is_image = line.trim_start().starts_with("image");
         let values = self.values.iter().filter(|_| !is_image);
         let line = values.fold(without_logins(&line), |line, value| without_word(&line, value));
         without_keys(&line)
+    }
+
+    /// One line of the output of the service. Only known secrets are hidden, because ids in a log look like keys.
+    pub fn output(&self, line: &str) -> String {
+        self.values.iter().fold(line.to_owned(), |line, value| without_word(&line, value))
     }
 
     /// Hides what follows a secret name. In a table such as `{ A = "…", B = "…" }`, the other entries stay.
@@ -231,10 +261,12 @@ fn declared(text: &str) -> Declared {
     toml::from_str(text).unwrap_or_default()
 }
 
-/// A service file without the texts of its `secrets`.
-fn without_declared(text: &str) -> String {
-    let secrets = declared(text).secrets.into_values().filter(|it| it.get_ref().is_str());
-    let mut spans: Vec<_> = secrets.map(|it| it.span()).collect();
+/// A service file without the texts of its `secrets`, and perhaps without the values of its `env`.
+fn without_declared(text: &str, hides_env: bool) -> String {
+    let Declared { secrets, env } = declared(text);
+    let secrets = secrets.into_values().filter(|it| it.get_ref().is_str());
+    let mut spans: Vec<_> =
+        secrets.chain(env.into_values().filter(|_| hides_env)).map(|it| it.span()).collect();
     spans.sort_by_key(|span| usize::MAX - span.start);
     spans.into_iter().fold(text.to_owned(), |mut text, span| {
         let lines = text[span.clone()].split('\n').count();
@@ -338,7 +370,7 @@ mod tests {
 
     fn shown(kind: FileKind, text: &str) -> String {
         let names = declared(text).secrets.into_keys().collect();
-        let hider = Hider { names, values: vec!["tulip".to_owned()] };
+        let hider = Hider { names, values: vec!["tulip".to_owned()], is_strict: false };
         let shown = hider.file(&WrittenFile { path: "f".into(), kind, text: text.to_owned() });
         assert_eq!(shown.lines().count(), text.lines().count(), "{shown}");
         shown

@@ -38,14 +38,6 @@ impl Secrets {
         self.0.extend(secrets.filter(|it| it.len() >= SECRET_BYTES_MIN).map(str::to_owned));
     }
 
-    /// Records all values of a file such as `.env` as secrets.
-    pub(super) fn of_variables(&mut self, text: &str) {
-        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let values = lines.map(|line| line.split_once('=').map_or(line, |(_, value)| value));
-        let plain = values.flat_map(|it| [it, it.split(" #").next().unwrap_or(it)]);
-        self.add(plain.map(|it| it.trim().trim_matches(['"', '\''])));
-    }
-
     /// Records the secrets of `hedgerow.toml`, and returns the file without them and without its comments.
     pub(super) fn of_settings(&mut self, text: &str) -> Outcome<String> {
         let Ok(mut table) = text.trim_start_matches('\u{feff}').parse::<toml::Table>() else {
@@ -116,13 +108,6 @@ fn without_words(text: &str, mark: &str, bytes_min: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_variable_with_a_harmless_name_is_a_secret() {
-        let mut secrets = Secrets::default();
-        secrets.of_variables("# a comment\r\nSMTP=hunter22 # mail\r\nB=\"two words\"\r\nPORT=80");
-        assert_eq!(secrets.hide("hunter22, two words, 80"), "<hidden>, <hidden>, 80");
-    }
 
     #[test]
     fn settings_keep_only_what_is_known_to_be_harmless() {

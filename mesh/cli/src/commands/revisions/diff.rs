@@ -9,7 +9,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
 use crate::commands::service::FileArgs;
 use crate::operations::revisions::diff::{between, previous};
-use crate::operations::revisions::{choose, printable};
+use crate::operations::revisions::{Hide, choose, printable};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DiffArgs {
@@ -65,7 +65,7 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
         (number, _) => choose(context, &all, number)?,
     };
     let to = local.is_none().then_some(new.number);
-    let diff = between((old, new), to, args.secrets);
+    let diff = between((old, new), to, Hide::unless(args.secrets));
     let compared = Compared { service: new.service.clone(), from: old.number, to, diff, warnings };
     context.show(&compared, |it| match it.diff.is_empty() {
         true => "Nothing differs.".to_owned(),

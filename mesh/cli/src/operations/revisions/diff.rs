@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use hedgerow::orders::{Hider, Revision};
+use hedgerow::orders::Revision;
 use similar::{ChangeTag, TextDiff};
 
+use super::Hide;
 use crate::base::exit::{Exit, Failure, Outcome};
 
 /// The unchanged lines of a file that are shown around a change.
@@ -38,21 +39,17 @@ pub(crate) fn previous<'a>(all: &'a [Revision], new: &Revision) -> Outcome<&'a R
 }
 
 /// The difference in the unified format. `to` is the number of `new`, if it has one.
-pub(crate) fn between(
-    (old, new): (&Revision, &Revision),
-    to: Option<u32>,
-    secrets: bool,
-) -> String {
+pub(crate) fn between((old, new): (&Revision, &Revision), to: Option<u32>, hide: Hide) -> String {
     let sides = [
         format!("revision {}", old.number),
         to.map_or("here".to_owned(), |it| format!("revision {it}")),
     ];
     let of = |name: &str, [old, new]: [&[(String, String)]; 2], around: usize| {
-        let hunks = unified(old, new, around, secrets);
+        let hunks = unified(old, new, around, hide == Hide::Nothing);
         let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
         if hunks.is_empty() { hunks } else { head + &hunks }
     };
-    let (before, after) = (texts(old), texts(new));
+    let (before, after) = (texts(old, hide), texts(new, hide));
     let mut text = String::new();
     for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
         let lines = [&before, &after].map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
@@ -61,9 +58,9 @@ pub(crate) fn between(
     let mut others = Vec::new();
     for change in new.mounted_changes(old) {
         let name = Path::new(".").join(&change.path).display().to_string();
-        match &change.lines {
+        match change.lines {
             // Unchanged lines could only show further secrets.
-            Some([old, new]) => text += &of(&name, [old, new], 0),
+            Some([was, is]) => text += &of(&name, [&hide.lines(old, was), &hide.lines(new, is)], 0),
             None => others.push(format!("{name} differs\n")),
         }
     }
@@ -71,7 +68,8 @@ pub(crate) fn between(
     if others.len() > FILES_MAX {
         text += &format!("{} more files differ\n", others.len() - FILES_MAX);
     }
-    text + &of(SETTINGS, [&settings(old), &settings(new)], 0)
+    let [was, is] = [old, new].map(|it| hide.lines(it, settings(it)));
+    text + &of(SETTINGS, [&was, &is], 0)
 }
 
 /// The settings that no other part of a difference shows.
@@ -117,8 +115,8 @@ fn seeded_volume(setting: &str) -> Option<&str> {
     }
 }
 
-fn texts(revision: &Revision) -> BTreeMap<String, Lines> {
-    let (hider, written) = (Hider::of(revision), &revision.written);
+fn texts(revision: &Revision, hide: Hide) -> BTreeMap<String, Lines> {
+    let (hider, written) = (hide.hider(revision), &revision.written);
     let files = written.files.iter().map(|file| {
         let hidden = hider.file(file);
         let lines = file

@@ -2,9 +2,10 @@
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::get_with;
+use axum::Extension;
 use axum::extract::State;
 use futures::{StreamExt as _, stream};
-use hedgerow::orders::Progress;
+use hedgerow::orders::{Hider, Progress};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -18,6 +19,7 @@ use crate::base::names::ShortName;
 use crate::operations::service::logs::{self, LogsArgs, Sent};
 use crate::web::guard::busy;
 use crate::web::problem::{Path, Problem, Query};
+use crate::web::tokens::Role;
 
 /// The maximum number of logs that are followed at a time.
 const FOLLOWED_MAX: usize = 16;
@@ -54,17 +56,20 @@ async fn read(
     State(context): State<Context>,
     Path(path): Path<Service>,
     Query(which): Query<WhichLines>,
+    Extension(role): Extension<Role>,
 ) -> Result<Reply<Vec<Sent>>, Problem> {
     let usage = |why: String| Failure::new(Exit::Usage, "usage", why);
     let time = |text: Option<String>| text.map(|it| logs::time(&it).map_err(usage)).transpose();
     let container = which.container.filter(|it| !it.is_empty()).map(|it| it.parse().map_err(usage));
+    let service = path.service.clone();
     let mut args = LogsArgs::default();
     (args.targets, args.follow) = (vec![path.target(container.transpose()?)], which.follow);
     (args.since, args.until) = (time(which.since)?, time(which.until)?);
     args.tail = Some(which.tail.unwrap_or(TAIL).min(TAIL_MAX).into());
     args.board = which.board.map(|it| it.to_string());
+    let hiders = if role == Role::Read { hiders(&context, service).await? } else { Vec::new() };
     if which.follow {
-        return follow(&context, args).await;
+        return follow(&context, args, hiders).await;
     }
     let all = ask(&context, async |context| {
         let (reader, lines) = mpsc::channel(EVENTS_MAX);
@@ -73,10 +78,34 @@ async fn read(
         // If one board is down, the lines of the other instances are still returned.
         if lines.is_empty() { read.map(|()| lines) } else { Ok(lines) }
     });
-    all.await.map(Reply::Single)
+    Ok(Reply::Single(all.await?.into_iter().map(|line| hide(&hiders, line)).collect()))
 }
 
-async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, Problem> {
+/// The values of the environment that a service may have printed. They are unknown without an operator's key.
+async fn hiders(context: &Context, name: ShortName) -> Result<Vec<Hider>, Problem> {
+    ask(context, async move |context| {
+        let (name, mut all) = (name.to_name(), Vec::new());
+        // The name may be that of an instance, such as `web.2`.
+        for service in [&*name].into_iter().chain(name.rsplit_once('.').map(|it| it.0)) {
+            all.extend(context.orders().revisions(service).await.unwrap_or_default());
+        }
+        let mut hiders: Vec<Hider> = all.iter().map(Hider::strict).collect();
+        hiders.dedup_by(|a, b| a.secrets() == b.secrets());
+        Ok(hiders)
+    })
+    .await
+}
+
+fn hide(hiders: &[Hider], mut line: Sent) -> Sent {
+    line.text = hiders.iter().fold(line.text, |text, hider| hider.output(&text));
+    line
+}
+
+async fn follow(
+    context: &Context,
+    args: LogsArgs,
+    hiders: Vec<Hider>,
+) -> Result<Reply<Vec<Sent>>, Problem> {
     let permit = FOLLOWED
         .try_acquire()
         .map_err(|_| busy("too-many-streams", FOLLOWED_MAX, "logs are followed"))?;
@@ -96,7 +125,7 @@ async fn follow(context: &Context, args: LogsArgs) -> Result<Reply<Vec<Sent>>, P
             () = reader.closed() => Ok(()),
         }
     });
-    let lines = each(lines).map(|line| event("line", &line));
+    let lines = each(lines).map(move |line| event("line", &hide(&hiders, line)));
     // A note such as "is stopped" must follow the lines that were sent before it.
     let both =
         stream::select_with_strategy(lines, each(notes), |(): &mut ()| stream::PollNext::Left);

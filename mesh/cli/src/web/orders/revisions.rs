@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use aide::axum::ApiRouter;
 use aide::axum::routing::{get_with, post_with};
-use axum::Json;
 use axum::extract::State;
+use axum::{Extension, Json};
 use hedgerow::orders::{FileKind, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,10 +18,11 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::operations::revisions::{
-    Listed, Shown, between, changes, choose, previous, variable_lines,
+    Hide, Listed, Shown, between, changes, choose, previous, variable_lines,
 };
 use crate::operations::service::RecordedOptions;
 use crate::web::problem::{Answer, Path, Query};
+use crate::web::tokens::Role;
 
 #[derive(Deserialize, JsonSchema)]
 struct Numbered {
@@ -133,11 +134,15 @@ async fn list(
         .await
 }
 
-async fn show(State(context): State<Context>, Path(path): Path<Numbered>) -> Answer<RevisionText> {
+async fn show(
+    State(context): State<Context>,
+    Extension(role): Extension<Role>,
+    Path(path): Path<Numbered>,
+) -> Answer<RevisionText> {
     let Numbered { service, number } = path;
     of_all(&context, service, move |context, all| {
         let revision = choose(context, all, Some(number))?;
-        let Shown { files, options, settings, .. } = Shown::of(revision, false);
+        let Shown { files, options, settings, .. } = Shown::of(revision, hidden_from(role));
         let files = files.into_iter().enumerate().map(|(index, it)| RevisionFile {
             name: it.path.display().to_string(),
             text: it.text,
@@ -153,6 +158,7 @@ async fn diff(
     State(context): State<Context>,
     Path(path): Path<Service>,
     Query(sides): Query<Sides>,
+    Extension(role): Extension<Role>,
 ) -> Answer<Difference> {
     of_all(&context, path.service, move |context, all| {
         let new = choose(context, all, sides.to)?;
@@ -161,7 +167,7 @@ async fn diff(
         } else {
             previous(all, new)
         };
-        Ok(Difference { diff: between((old?, new), Some(new.number), false) })
+        Ok(Difference { diff: between((old?, new), Some(new.number), hidden_from(role)) })
     })
     .await
 }
@@ -201,6 +207,13 @@ async fn of_all<T: Send + 'static>(
 ) -> Answer<T> {
     let name = service.to_name();
     ask(context, async move |it| make(it, &it.orders().revisions(&name).await?)).await.map(Json)
+}
+
+fn hidden_from(role: Role) -> Hide {
+    match role {
+        Role::Read => Hide::Environment,
+        Role::Operate => Hide::Secrets,
+    }
 }
 
 fn kind_of(revision: &Revision) -> Option<Kind> {

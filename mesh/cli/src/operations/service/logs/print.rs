@@ -58,7 +58,7 @@ pub(crate) struct Sent {
     /// `out` or `err`.
     stream: String,
     /// Without colours and control characters.
-    text: String,
+    pub(crate) text: String,
 }
 
 pub(super) struct Printer {
