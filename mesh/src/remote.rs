@@ -20,6 +20,8 @@ mod ask;
 pub(crate) mod blobs;
 mod channel;
 #[cfg(feature = "net")]
+pub(crate) mod confirm;
+#[cfg(feature = "net")]
 pub(crate) mod pipe;
 #[cfg(feature = "control")]
 mod splice;

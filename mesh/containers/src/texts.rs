@@ -22,7 +22,7 @@ const HISTORY_BYTES_MAX: u64 = 4 << 20;
 
 type Texts = BTreeMap<String, String>;
 
-/// Writes the texts. Call this only while no container runs.
+/// Writes the texts. They are durable before the history says so. Call this only while no container runs.
 pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
     let failed = |name: &str, source| TextError { path: service.join(VOLUMES).join(name), source };
     let volumes = state_folder(service).map_err(|source| failed("", source))?;
@@ -43,7 +43,9 @@ pub(super) fn write(service: &Path, texts: &Texts) -> Result<(), TextError> {
             // The order contains only a part of that volume, or none of it. So the file stays.
             history.insert(name, text);
         } else if volumes.read(&name, text.len() as u64).is_ok_and(|it| it == text.as_bytes()) {
-            volumes.remove_file(&name).map_err(|source| failed(&name, source))?;
+            let removed =
+                volumes.remove_file(&name).and_then(|()| sync_folders_above(&volumes, &name));
+            removed.map_err(|source| failed(&name, source))?;
         }
     }
     let history = serde_json::json!(history).to_string();
@@ -93,7 +95,8 @@ fn write_one(volumes: &Folder, name: &str, text: &str, replaces: bool) -> io::Re
         Ok(found) if found.is_file() => {
             let mut file = volumes.pin(name)?.open(Access::Write)?;
             file.set_len(0)?;
-            file.write_all(text.as_bytes())
+            file.write_all(text.as_bytes())?;
+            file.sync_all()
         }
         // A link, a pipe or a device holds no data. A folder stays.
         Ok(_) => volumes.remove_file(name).and_then(|()| create(volumes, name, text)),
@@ -103,7 +106,13 @@ fn write_one(volumes: &Folder, name: &str, text: &str, replaces: bool) -> io::Re
 fn create(volumes: &Folder, name: &str, text: &str) -> io::Result<()> {
     volumes.make_folders(name.rsplit_once('/').map_or("", |(above, _)| above), 0o755)?;
     let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
-    volumes.create(name, mode)?.write_all(text.as_bytes())
+    // An existing file may count as data, so a power cut must not leave a part of a text.
+    volumes.replace(name, text.as_bytes(), mode)?;
+    sync_folders_above(volumes, name)
+}
+
+fn sync_folders_above(volumes: &Folder, name: &str) -> io::Result<()> {
+    Path::new(name).ancestors().skip(1).try_for_each(|above| volumes.folder(above)?.sync())
 }
 
 fn has_volume_of(texts: &Texts, name: &str) -> bool {

@@ -7,6 +7,7 @@ mod accessors;
 mod capacity;
 mod commands;
 mod compatibility;
+pub mod confirmation;
 mod departure;
 mod handshake;
 mod jobs;
@@ -176,7 +177,7 @@ impl Node {
             Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
             Input::Workload { instance, report: Report::Commit { ticket } } => {
                 let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
-                failover.before_commit(&ctx, &instance);
+                failover.before_commit(&mut ctx, &instance);
                 copies.on_commit(&mut ctx, &instance, ticket);
             }
             Input::Workload { instance, report } => {
@@ -202,9 +203,9 @@ impl Node {
             Input::Dated { instance, states } => {
                 states.iter().for_each(|(id, unix)| self.holdings.date(&instance, *id, *unix));
             }
-            Input::DiskNearlyFull => {
-                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
-                copies.evict_history(&mut ctx);
+            Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
+            Input::DataElsewhere { instance, is_elsewhere } => {
+                self.on_data_elsewhere(now, &instance, is_elsewhere, out);
             }
             Input::Log { instance, epoch, report } => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);

@@ -9,6 +9,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod overwritten;
 mod unpack;
 
 use std::collections::HashMap;
@@ -21,7 +22,7 @@ use hedgerow_sys::beneath::{Folder, Kind};
 use rustix::io::Errno;
 use tar::Builder;
 
-pub use self::unpack::{Shape, unpack};
+pub use self::unpack::{Shape, unpack, unpack_saving};
 use crate::{ENTRIES_MAX, files};
 
 /// The deepest nesting of folders. Each level needs an open file.

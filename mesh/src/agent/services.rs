@@ -322,7 +322,7 @@ impl Services {
             }
             Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
             Effect::Capture { instance, id, freeze, unless } => {
-                self.adopt_stopped_folder(&instance, node);
+                self.adopt_stopped_folder(&instance, node, freeze);
                 let folder = self.workloads.folder(&instance);
                 let freezer = self.workloads.workers().freezer(&instance, freeze);
                 let begun = self.copies.capture(&instance, (id, unless), folder, freeze, freezer);

@@ -30,6 +30,7 @@ use hedgerow_replication::{Layer, SealedManifest};
 use hedgerow_shim::client::ClientError;
 use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::wire::{Refusal, Reply};
+use hedgerow_sys::beneath::Folder;
 
 use self::priority::PriorityGuard;
 use super::emptied::StateSize;
@@ -186,6 +187,41 @@ pub(crate) fn capture_as(
         return by_snapshot(worker, (id, skip_if), last, freezer);
     }
     by_reading(worker, &root, (id, skip_if), last, freezer)
+}
+
+/// Opens the folder that a capture under `epoch` would read. That is never the mount of a file server, which ignores
+/// `syncfs`.
+pub(crate) fn open_present(worker: &StoreWorker, epoch: Epoch) -> Result<Folder, CaptureFailure> {
+    let mark = mark_of(&worker.service, epoch)?;
+    if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
+        return server.backing().map_err(CaptureFailure::FileServer);
+    }
+    let path = in_use(&worker.service, &mark)?;
+    Ok(Folder::open_real(&path).map_err(|source| FolderError::Io { path, source })?)
+}
+
+/// Stores the folder `root` of a service that does not run, under the id that `name` gives it. The node gets no such state.
+pub(super) fn capture_at_rest(
+    worker: &mut StoreWorker,
+    root: &Path,
+    name: impl FnOnce(&SealedManifest) -> Result<SealedManifest, ManifestError>,
+) -> Result<SealedManifest, CaptureFailure> {
+    let (store, kept) = worker.parts()?;
+    // The service is down meanwhile, so files that the last capture knows are not read again.
+    let (mut folder, was_tracked) = match kept.take().filter(|it| it.folder.is_at(root)) {
+        Some(tracked) => (tracked.folder, true),
+        None => (TrackedFolder::without_links(root, page_bytes(), false)?, false),
+    };
+    let (mut draft, open) = (store.begin(STATES)?, OpenFiles::none());
+    folder.doubt();
+    folder.scan(Scan { now_ns: wall_ns(), open: &open, still: true, full: false }, &mut draft)?;
+    check_consistent(folder.report(), true)?;
+    let state = name(&folder.seal(ckpt(CheckpointId::default()), Layer::Instance, None)?)?;
+    let _durable = draft.commit(&state)?;
+    // This state may be gone by the next capture.
+    folder.doubt();
+    *kept = was_tracked.then_some(Tracked { folder, state: None, scanned: None });
+    Ok(state)
 }
 
 fn by_reading(

@@ -10,7 +10,7 @@ mod segments;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
@@ -90,19 +90,35 @@ pub(super) struct Server {
     store_workers: StoreWorkers,
     /// The boards that may fetch each instance.
     served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
+    /// The last transfer of each instance to each of those boards.
+    transfers: Mutex<BTreeMap<(Instance, NodeId), Transfer>>,
     slots: Semaphore,
     pub(super) compression: Compression,
+}
+
+#[derive(Debug, Default)]
+struct Transfer {
+    number: u64,
+    /// The task that sends holds the strong reference.
+    in_progress: Weak<()>,
 }
 
 impl Server {
     pub(super) fn new(store_workers: StoreWorkers) -> Self {
         let slots = Semaphore::new(SERVED_MAX);
-        Self { store_workers, served: Mutex::default(), slots, compression: Compression::new() }
+        Self {
+            store_workers,
+            served: Mutex::default(),
+            transfers: Mutex::default(),
+            slots,
+            compression: Compression::new(),
+        }
     }
 
     /// From now on, exactly these boards may fetch that instance.
     pub(super) fn allow(&self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
         self.compression.set_feeds(&instance, &to);
+        self.transfers().retain(|(of, peer), _| *of != instance || to.contains(peer));
         if to.is_empty()
             && let Some(queue) = self.store_workers.known(&instance)
         {
@@ -113,6 +129,25 @@ impl Server {
             true => drop(served.remove(&instance)),
             false => drop(served.insert(instance, to)),
         }
+    }
+
+    /// The number of the transfer of an instance to a peer, while one is in progress.
+    pub(super) fn transfer(&self, instance: &Instance, peer: NodeId) -> Option<u64> {
+        let all = self.transfers();
+        let last = all.get(&(instance.clone(), peer))?;
+        (last.in_progress.strong_count() > 0).then_some(last.number)
+    }
+
+    /// The transfer is in progress until the result is dropped.
+    fn begin_transfer(&self, instance: &Instance, peer: NodeId) -> Arc<()> {
+        let (mut all, in_progress) = (self.transfers(), Arc::new(()));
+        let last = all.entry((instance.clone(), peer)).or_default();
+        *last = Transfer { number: last.number + 1, in_progress: Arc::downgrade(&in_progress) };
+        in_progress
+    }
+
+    fn transfers(&self) -> MutexGuard<'_, BTreeMap<(Instance, NodeId), Transfer>> {
+        self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn may_fetch(&self, instance: &Instance, peer: &NodeId) -> bool {
@@ -176,6 +211,7 @@ impl Sending<'_> {
         outgoing: &mut Outgoing,
         pace: &mut Pace,
     ) -> Result<(), WireError> {
+        let _in_progress = self.server.begin_transfer(&self.want.instance, self.peer);
         pace.begin();
         let began = clock::now_ns();
         match self.want.version {

@@ -3,6 +3,7 @@
 //! Only its own thread uses a store, for one job after another. So captures, packing, the end of a fetch and the removal of
 //! old states never overlap. And a slow disk job delays neither another instance nor the driver.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -118,6 +119,8 @@ pub(crate) struct StoreWorker {
     pub(super) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.
     pub(super) retired: Option<Epoch>,
+    /// Whether the store of a removed service could not be set aside. The next start of the agent tries again.
+    pub(super) must_stay: bool,
     pub(super) snapshots: Option<StateSnapshots>,
     pub(super) mirror: Option<Mirror>,
     pub(super) snapshot_job: Option<SnapshotJob>,
@@ -231,6 +234,7 @@ impl StoreWorkers {
             inbox_lock: Arc::default(),
             since: None,
             retired: None,
+            must_stay: false,
             snapshots: None,
             mirror: None,
             snapshot_job: None,
@@ -338,9 +342,11 @@ impl StoreWorker {
         Ok((self.store.as_ref().ok_or_else(stuck)?, &mut self.index))
     }
 
-    /// The complete states, oldest first.
+    /// The complete states, oldest first, without the [undo states](super::undo).
     pub(super) fn stored_states(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
-        Ok(self.store()?.states(STATES).iter().map(|state| to_checkpoint_id(state.ckpt)).collect())
+        let all = self.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt));
+        let catalog = LazyCell::new(|| self.catalog());
+        Ok(all.filter(|id| !id.is_given() || catalog.find(*id).is_none()).collect())
     }
 
     /// The version that a hosted service has given its newest state here. None if there is none, or it cannot be read.
@@ -371,7 +377,7 @@ impl StoreWorker {
             self.reported_full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_INTERVAL);
         // A takeover without a snapshot or a mirror writes the whole state once more.
         let next = self.size.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
-        let next = next.map_or(0, |(_, size)| size.bytes());
+        let next = next.map_or(0, |(_, size)| size.space.bytes);
         if was_reported || !(is_nearly_full(&self.folder) || lacks_space(&self.folder, next)) {
             return;
         }
@@ -386,6 +392,7 @@ impl StoreWorker {
     pub(super) fn keep(&mut self, states: &[CheckpointId]) -> Result<(), StoreWorkerError> {
         if !states.is_empty() {
             let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
+            let kept = kept.chain(self.catalog().states.into_iter().map(|it| it.id));
             let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
             self.store()?.save_space(full);
@@ -404,6 +411,9 @@ impl StoreWorker {
         if let Err(error) = self.remove_snapshots() {
             tracing::warn!(instance = %self.instance, %error, "cannot remove the snapshots of a service");
         }
+        if std::mem::take(&mut self.must_stay) {
+            return Ok(());
+        }
         self.store()?.forget(STATES)?;
         self.store = None;
         match fs::remove_dir_all(&self.folder) {
@@ -416,7 +426,7 @@ impl StoreWorker {
 
     /// Discards the states whose manifests cannot be read. Otherwise they would block garbage collection.
     fn discard_unreadable(&mut self) -> Result<(), StoreWorkerError> {
-        for id in self.stored_states()? {
+        for id in self.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt)) {
             let read = self.store()?.manifest(STATES, ckpt(id));
             if read.is_err_and(|error| error.is_loss()) {
                 self.discard_damaged(id)?;
@@ -435,7 +445,7 @@ impl StoreWorker {
 
     /// Handles a state that cannot be read. The lost states are removed from the index, and the node is notified. Otherwise
     /// it would continue offering them or starting from them. Blocks.
-    pub(super) fn discard_damaged(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
+    pub(crate) fn discard_damaged(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
         // Files that are unchanged since the last capture must be read again.
         self.previous = None;
         let was_there = self.stored_states()?.contains(&id);
@@ -548,12 +558,12 @@ fn instance_of(name: &str) -> Option<Instance> {
 }
 
 /// Whether the disk with this folder has less space than that. False if that cannot be found out.
-pub(super) fn lacks_space(folder: &Path, bytes: u64) -> bool {
+pub(crate) fn lacks_space(folder: &Path, bytes: u64) -> bool {
     statvfs(folder).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < bytes)
 }
 
 /// Whether the disk with this folder has hardly any space left. False if that cannot be found out.
-fn is_nearly_full(folder: &Path) -> bool {
+pub(crate) fn is_nearly_full(folder: &Path) -> bool {
     statvfs(folder).is_ok_and(|disk| {
         let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         free < FREE_BYTES_MIN.min(all / FREE_PART_MIN)

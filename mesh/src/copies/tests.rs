@@ -6,7 +6,9 @@ mod captures;
 mod deltas;
 mod folders;
 mod older;
+mod removals;
 mod snapshots;
+mod undo;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -20,7 +20,7 @@ use hedgerow_core::trust::remote::DataTask;
 
 use super::{Error, Orders, Progress, Result, Run, Started, containers, imports};
 use crate::board::home::ORIGINS;
-use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData};
+use crate::runtime::data::{Edited, Files, Ordered, ServiceData, VolumeData, is_unnamed_volume_of};
 
 /// How long a board may take to describe a service.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -444,16 +444,5 @@ fn mounted_at(all: &Containers, volume: &str) -> Option<String> {
     all.containers.iter().find_map(|container| {
         let mount = container.mounts.iter().find(|it| it.source.volume() == Some(volume))?;
         Some(format!(", which `{}` has at {}", container.name, mount.target))
-    })
-}
-
-/// Whether the container would get this anonymous volume, for a path at which its image expects a volume.
-fn is_unnamed_volume_of(container: &Container, volume: &str) -> bool {
-    let Some(place) = volume.strip_prefix(&container.name).filter(|it| it.starts_with('_')) else {
-        return false;
-    };
-    !container.mounts.iter().any(|mount| {
-        let target = mount.target.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-        format!("{place}_").starts_with(&format!("{target}_"))
     })
 }

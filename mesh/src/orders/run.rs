@@ -147,7 +147,7 @@ impl Orders {
             (Prepared::Placed { spec, encrypted, resumed }, draft) => {
                 let orders = self.resuming(&spec, &resumed).await?;
                 let checked = self.check_data(&spec, run).await?;
-                let trial = trial::choose(self, &spec, &draft).await?;
+                let trial = trial::choose(self, run, &spec, &draft).await?;
                 let record = self.record(draft, (&spec, encrypted.digest()), false);
                 let is_once = spec.later.job.as_ref().is_some_and(|job| job.schedule.is_none());
                 let before = if is_once { self.find(&spec.name).await? } else { None };

@@ -22,7 +22,7 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 /// How long a board waits for a command, which may write to a pager or read other states first.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
 /// How long one step may take, such as a capture or a sync of 16 GB on an SD card.
-const WORK_MAX: Duration = Duration::from_secs(1800);
+pub(crate) const WORK_MAX: Duration = Duration::from_secs(1800);
 /// The interval of keep-alive frames during long work.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest message of JSON, bytes: an image has some thousand parts at most.

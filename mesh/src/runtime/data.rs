@@ -7,6 +7,8 @@ use std::io;
 use std::path::Path;
 
 use hedgerow_core::base::id::Epoch;
+#[cfg(feature = "containers")]
+use hedgerow_core::service::containers::Container;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
@@ -30,7 +32,7 @@ pub struct Leftover {
     /// How long ago that was, seconds.
     pub age: Option<u64>,
     /// Why it is left: `removed`, `restored`, `replaced`, `split`, `state-folder`, `volume`, `text`, `layer`, `damaged`,
-    /// `mount` or `images`.
+    /// `overwritten`, `states`, `mount` or `images`.
     pub reason: String,
     /// A description, for people.
     pub about: String,
@@ -177,6 +179,18 @@ impl Files {
         }
         Ok(files)
     }
+}
+
+/// Whether the container would get this anonymous volume, for a path at which its image expects a volume.
+#[cfg(feature = "containers")]
+pub(crate) fn is_unnamed_volume_of(container: &Container, volume: &str) -> bool {
+    let Some(place) = volume.strip_prefix(&container.name).filter(|it| it.starts_with('_')) else {
+        return false;
+    };
+    !container.mounts.iter().any(|mount| {
+        let target = mount.target.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        format!("{place}_").starts_with(&format!("{target}_"))
+    })
 }
 
 impl Home {

@@ -37,6 +37,7 @@ use tokio::process::{Child, Command};
 pub use self::details::{CopyDetails, ExecDetails};
 use super::Workloads;
 use super::everywhere::Ordinal;
+use crate::copies::aside::Aside;
 use crate::copies::folder::links;
 
 /// A service on this board.
@@ -227,6 +228,11 @@ impl Site {
             },
         };
         Ok(if writes { Work::Put(details, root) } else { Work::Get(details, root) })
+    }
+
+    /// Where the data of the service is set aside.
+    pub(crate) fn aside(&self) -> Aside {
+        Aside::of(&self.folder)
     }
 
     /// Starts a helper, which waits for its work. Blocks.

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use futures::FutureExt as _;
 use hedgerow::control::schema::NodeView;
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, CopyDetails, Frame, service_task};
+use hedgerow::orders::Confirmed;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_images::copy::{self, CopyError, Shape};
 use hedgerow_sys::beneath::Folder;
@@ -78,17 +79,38 @@ pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
     let (instance, board) = find(context, &target, args.board.as_deref(), &mut details).await?;
     let task =
         service_task(&instance, verb, &details).map_err(|_| usage("the path is too long"))?;
+    let epoch = context.orders().find(&instance).await?.map(|it| it.epoch);
     let channel = remote::begin(context, &board, task).await?;
     match (is_get, is_stream) {
         (true, true) => receive(&channel, &board, tokio::io::stdout()).await,
         (true, false) => get(&channel, &board, (absolute(local)?, name), args.archive).await,
         (false, true) => {
-            put(&channel, &board, remote::send_input(&channel, Some(io::stdin()))).await
+            put(context, &channel, &board, remote::send_input(&channel, Some(io::stdin()))).await
         }
         (false, false) => {
-            put(&channel, &board, send(&channel, (absolute(local)?, name), args.follow_link)).await
+            let input = send(&channel, (absolute(local)?, name), args.follow_link);
+            put(context, &channel, &board, input).await
         }
-    }
+    }?;
+    drop(channel);
+    if is_get { Ok(()) } else { confirm(context, &instance, epoch).await }
+}
+
+/// Fails unless each board that could continue the instance has the files that were copied under `epoch`.
+async fn confirm(context: &Context, instance: &str, epoch: Option<u64>) -> Outcome {
+    let Some(view) = context.orders().find(instance).await? else { return Ok(()) };
+    // The name of the first instance would mean all instances.
+    let name = format!("{}.{}", view.service(), view.ordinal);
+    let why = match context.orders().confirm_data(&name).await?.pop() {
+        Some(it) if Some(it.epoch) != epoch => "it has moved meanwhile".to_owned(),
+        Some(Confirmed { doubt: Some(doubt), .. }) => doubt,
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "the files are copied, but {instance} may continue without them: {why}. Repeat the command when `{}` shows no problem",
+        context.command("ps")
+    );
+    Err(Failure::new(Exit::Failed, "not-copied", message))
 }
 
 /// As with docker, a path that begins with `/` or `.` is local, also with a colon.
@@ -167,12 +189,31 @@ async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + 
     }
 }
 
-/// Waits for the board while the input is sent.
-async fn put(channel: &Channel, board: &NodeView, input: impl Future<Output = Outcome>) -> Outcome {
+/// Waits for the board while the input is sent. The board names the archive with the files that it has overwritten.
+async fn put(
+    context: &Context,
+    channel: &Channel,
+    board: &NodeView,
+    input: impl Future<Output = Outcome>,
+) -> Outcome {
+    let ended = async {
+        loop {
+            match channel.receive().await {
+                Ok(Frame::Output(path)) => context.note(&format!(
+                    "The overwritten files are set aside on {}, until `{}` removes them. `tar -xf` unpacks them from {}",
+                    board.name,
+                    context.command("prune"),
+                    text::clean(&String::from_utf8_lossy(&path))
+                )),
+                Ok(Frame::Exit(0)) => return Ok(()),
+                other => return Err(remote::connection_lost(board, other)),
+            }
+        }
+    };
     tokio::select! {
         biased;
         Err(failure) = input => Err(failure),
-        ended = receive(channel, board, tokio::io::sink()) => ended,
+        ended = ended => ended,
     }
 }
 

@@ -65,6 +65,10 @@ fn to_text(found: &Pruned) -> String {
         true => "There is nothing to remove.".to_owned(),
         false => format!("Together {}.", HumanBytes(found.bytes)),
     });
+    if found.items.iter().any(|it| it.left.at.is_some()) {
+        let back = "To get files back, run `hedgerow cp -a PATH/. SERVICE:FOLDER` on their board.";
+        lines.push(text::wrap(back, 2));
+    }
     if !found.further.is_empty() {
         let names = Vec::from_iter(found.further.iter().cloned()).join(", ");
         lines.push(text::wrap(

@@ -97,8 +97,14 @@ fn without_standby(context: &Context, status: &Status, board: &NodeView) -> Opti
 /// # Errors
 /// There is no such service, this folder has no operator's key, or the master refuses.
 pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<OrderResult<Done>> {
-    context.orders().order(Action::Checkpoint(name.to_name())).await?;
+    let made = context.orders().checkpoint(&name.to_name()).await?;
+    // Scripts know this word.
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
+    if let Some(state) = made.checkpoint {
+        let back = context.hint("; `{}` goes back to it", &format!("restore {name} --at {state}"));
+        let sentence = format!("The checkpoint {state} of {name} is made{back}.");
+        return Ok(OrderResult { value: done, sentence });
+    }
     let sentence = format!(
         "The board that runs {} was asked to make a checkpoint{}.",
         done.object,

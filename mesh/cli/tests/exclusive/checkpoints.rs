@@ -31,8 +31,10 @@ impl Home {
             stalls.display()
         );
         fs::write(script, text.replacen(": > ", &wait, 1)).unwrap();
-        self.boards[0].json(&["checkpoint", "shell"]);
+        let mut waits = self.boards[0].command(&["checkpoint", "shell"]).spawn().unwrap();
         until("CRIU has written the memory", || stalls.exists());
+        waits.kill().unwrap();
+        waits.wait().unwrap();
         let runc = process(&active.home, "--leave-running").unwrap();
         Pid::from_raw(children(runc)[0].cast_signed()).unwrap()
     }

@@ -85,7 +85,9 @@ fn shards_on_one_board_have_their_own_data_and_only_a_removed_one_is_set_aside()
     assert_eq!(String::from_utf8_lossy(&unpacked.stdout), "data 1\n");
 
     let set_aside = |name: &str| {
-        board.json(&["prune", "--dry-run", "--board", "founder", name])["items"][0]["path"].clone()
+        let all = board.json(&["prune", "--dry-run", "--board", "founder", name]);
+        let files = all["items"].as_array().unwrap().iter().find(|it| it["reason"] == "removed");
+        files.map(|it| it["path"].clone()).unwrap_or_default()
     };
     let mine =
         |name: &str| fs::read_to_string(board.home.join(format!("services/{name}/state/mine")));

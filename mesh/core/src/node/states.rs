@@ -81,8 +81,26 @@ impl Node {
             let has_memory = || self.specs.get(&it.row.spec)?.containers().map(|all| all.memory);
             it.is_at_rest() && (it.row.retiring || has_memory() != Some(true))
         });
+        let is_stopped = here.is_some_and(|it| it.row.retiring && !it.is_released());
         let (parts, mut ctx) = self.ctx(now, out);
-        parts.copies.capture_for(&mut ctx, instance, op, is_at_rest);
+        parts.copies.capture_for(&mut ctx, instance, op, (is_at_rest, is_stopped));
+    }
+
+    pub(super) fn on_disk_nearly_full(&mut self, now: Time, out: &mut Effects) {
+        let (parts, mut ctx) = self.ctx(now, out);
+        parts.copies.evict_history(&mut ctx);
+        parts.failover.check_abilities_soon(now);
+    }
+
+    pub(super) fn on_data_elsewhere(
+        &mut self,
+        now: Time,
+        instance: &Instance,
+        is_elsewhere: bool,
+        out: &mut Effects,
+    ) {
+        let (parts, ctx) = self.ctx(now, out);
+        parts.failover.on_data_elsewhere(&ctx, instance, is_elsewhere);
     }
 
     pub(super) fn list_states(

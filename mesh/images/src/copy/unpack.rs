@@ -1,6 +1,7 @@
 //! The receiving end of `cp`.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -9,7 +10,7 @@ use hedgerow_sys::beneath::Folder;
 use rustix::fs::{AtFlags, utimensat};
 use tar::EntryType;
 
-use super::{CopyError, DEPTH_MAX, locate};
+use super::{CopyError, DEPTH_MAX, locate, overwritten};
 use crate::entries::{Entries, Entry};
 use crate::unpack::timestamps;
 
@@ -32,6 +33,21 @@ pub fn unpack(
     (shape, keeps_owners): (Shape<'_>, bool),
     from: impl Read,
 ) -> Result<(), CopyError> {
+    unpack_saving(root, path, (shape, keeps_owners), from, None)
+}
+
+/// As [`unpack`]. With the empty file `saved`, nothing is lost: a file is overwritten only when its content is durable in
+/// that tar archive, and the disk of the copy is synced at the end.
+///
+/// # Errors
+/// As for [`unpack`].
+pub fn unpack_saving(
+    root: &Folder,
+    path: &str,
+    (shape, keeps_owners): (Shape<'_>, bool),
+    from: impl Read,
+    saved: Option<File>,
+) -> Result<(), CopyError> {
     let mut entries = Entries::new(from);
     let first = entries.next().map_err(CopyError::Archive)?;
     let first = first.ok_or_else(|| CopyError::Archive(io::Error::other("it is empty")))?;
@@ -41,13 +57,19 @@ pub fn unpack(
         Shape::Archive => PathBuf::new(),
     };
     let keeps_owners = keeps_owners && rustix::process::geteuid().is_root();
-    let mut copy = Unpacker { folder, top, stream_top, label, keeps_owners, open: Vec::new() };
+    let mut copy =
+        Unpacker { folder, top, stream_top, label, keeps_owners, saved, open: Vec::new() };
     let mut next = Some(first);
     while let Some(entry) = next {
         copy.entry(&entry, &mut entries)?;
         next = entries.next().map_err(CopyError::Archive)?;
     }
-    copy.close_folders(Path::new(""))
+    copy.close_folders(Path::new(""))?;
+    // A folder may be writable, but not readable.
+    if let (Some(_), Ok(folder)) = (&copy.saved, copy.folder.open_itself()) {
+        rustix::fs::syncfs(folder).map_err(|why| CopyError::Io(copy.label, why.into()))?;
+    }
+    Ok(())
 }
 
 /// The destination folder, the name of the copy in that folder, and the folder's path for errors.
@@ -97,6 +119,8 @@ struct Unpacker {
     stream_top: PathBuf,
     label: PathBuf,
     keeps_owners: bool,
+    /// The archive for the files that are overwritten.
+    saved: Option<File>,
     /// The ancestor folders of the last entry. Each gets its mode and time when its content is complete.
     open: Vec<(PathBuf, u32, (i64, u32))>,
 }
@@ -141,7 +165,7 @@ impl Unpacker {
                 let original =
                     (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
                 let new = (entry, original.transpose()?, existing.is_some());
-                self.replace((&folder, name), new, content).map_err(&failed)
+                self.replace((&folder, name, &path), new, content).map_err(&failed)
             }
         }
     }
@@ -149,7 +173,7 @@ impl Unpacker {
     /// Creates a file or link under a temporary name, and then renames it. `original` is the target of a hard link.
     fn replace(
         &self,
-        (folder, name): (&Folder, &OsStr),
+        (folder, name, path): (&Folder, &OsStr, &Path),
         (entry, original, replaces): (&Entry, Option<PathBuf>, bool),
         content: &mut impl Read,
     ) -> io::Result<()> {
@@ -167,7 +191,11 @@ impl Unpacker {
             (EntryType::Char | EntryType::Block | EntryType::Fifo, _) => return Ok(()),
             _ => return Err(io::Error::other("the archive has it in a format that is not known")),
         };
-        let renamed = made.and_then(|()| folder.rename(&new, folder, name));
+        let saved = made.and_then(|()| match &self.saved {
+            Some(archive) if replaces => overwritten::save(archive, folder, (name, &new), path),
+            _ => Ok(()),
+        });
+        let renamed = saved.and_then(|()| folder.rename(&new, folder, name));
         // A rename leaves both names if they are hard links to one file.
         if renamed.is_err() || entry.kind == EntryType::Link {
             let _ = folder.remove_file(&new);

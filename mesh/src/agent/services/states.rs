@@ -7,7 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, ReplyError};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::Commit;
+use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
@@ -16,7 +16,6 @@ use tokio::time::sleep;
 
 use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
-use crate::copies::folder::adopt_after_reboot;
 use crate::copies::pinned::PinnedState;
 use crate::copies::previous::LocalCopy;
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
@@ -31,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 type Result<T> = std::result::Result<T, ReplyError>;
 
 #[derive(Debug, thiserror::Error)]
-enum CaptureError {
+pub(super) enum CaptureError {
     #[error(transparent)]
     Gone(#[from] Gone),
     #[error("its present files cannot be copied: {0}")]
@@ -85,18 +84,19 @@ impl Client {
         }
     }
 
-    /// Brings all that an instance of this board has written into its store.
-    async fn capture(&self, instance: &Instance) -> std::result::Result<(), CaptureError> {
+    /// Accepts the folder of a stopped instance after a reboot, if its next start would.
+    pub(super) async fn adopt_stopped(&self, instance: &Instance) -> std::result::Result<(), Gone> {
         let of = instance.clone();
-        let adopt = self.query(move |services, node| {
-            let (spec, epoch) = node.ordered(&of)?;
-            // With other settings, the next start would not use the folder unchanged.
-            let keeps_memory = spec.containers().is_some_and(|all| all.memory);
-            let is_plain = spec.replicate.commit == Commit::Async && !keeps_memory;
-            let queue = services.copies.store(&of).filter(|_| is_plain)?;
-            row_of(node, &of)?.retiring.then(|| queue.put(move |it| adopt_after_reboot(it, epoch)))
-        });
-        adopt.await?;
+        let adopt =
+            self.query(move |services, node| services.adopt_stopped_folder(&of, node, false));
+        adopt.await.map(drop)
+    }
+
+    /// Brings all that an instance of this board has written into its store.
+    pub(super) async fn capture(
+        &self,
+        instance: &Instance,
+    ) -> std::result::Result<(), CaptureError> {
         let mut tries = 1;
         loop {
             match self.answer(Command::Capture(instance.clone())).await {
@@ -201,6 +201,11 @@ async fn put_into(reader: StateReader, into: PathBuf) -> Result<Option<String>> 
         reader.feed(&wanted, |arriving| on_thread(move || earlier.replace(&state, &arriving)));
     put.await??.map_err(failed)?;
     Ok(reader.doubt().map(str::to_owned))
+}
+
+/// Whether a start after a reboot uses the state folder unchanged.
+pub(super) fn survives_reboot(spec: &ServiceSpec) -> bool {
+    spec.replicate.commit == Commit::Async && !spec.containers().is_some_and(|all| all.memory)
 }
 
 pub(super) fn row_of<'a>(node: &'a Node, instance: &Instance) -> Option<&'a Row> {

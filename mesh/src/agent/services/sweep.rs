@@ -3,7 +3,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +31,8 @@ pub(super) struct Sweeper {
     workers: Workers,
     /// The last table that was checked, and its services.
     seen: Option<(Version, Vec<Instance>)>,
+    /// The instances that have had checkpoints here. The node forgets these before it deletes their store.
+    with_checkpoints: BTreeSet<Instance>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
@@ -42,17 +44,31 @@ pub(super) struct Sweep {
     workers: Workers,
     /// The epoch of each instance.
     pub(super) epochs: BTreeMap<Instance, Epoch>,
+    /// The instances that begin here with a given state. Their start sets the folder aside, after it has kept an undo state.
+    starting: Vec<Instance>,
     last: Epoch,
     is_due: Arc<AtomicBool>,
 }
 
 impl Sweeper {
     pub(super) fn new(home: &Path, stores: StoreWorkers, workers: Workers) -> Self {
-        Self { home: home.to_owned(), stores, workers, seen: None, is_due: Arc::default() }
+        Self {
+            home: home.to_owned(),
+            stores,
+            workers,
+            seen: None,
+            with_checkpoints: BTreeSet::new(),
+            is_due: Arc::default(),
+        }
     }
 
     /// Sweeps at the first table, and when an instance was removed.
     pub(super) fn watch(&mut self, node: &Node) {
+        for instance in node.instances_with_checkpoints() {
+            if !self.with_checkpoints.contains(instance) {
+                self.with_checkpoints.insert(instance.clone());
+            }
+        }
         let Some(table) = table_of(node) else { return };
         if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
             return;
@@ -72,7 +88,7 @@ impl Sweeper {
     }
 
     /// Call this before an effect is executed, because the effect may replace a folder or delete a store.
-    pub(super) fn before(&self, effect: &Effect, node: &Node) {
+    pub(super) fn before(&mut self, effect: &Effect, node: &Node) {
         match effect {
             Effect::Start { instance, .. } | Effect::Stop { instance, .. } => {
                 self.before_change(instance, node);
@@ -95,9 +111,10 @@ impl Sweeper {
         self.put(instance, move |worker| worker.before_restore(epoch, base));
     }
 
-    fn before_forgetting(&self, instance: &Instance, node: &Node) {
+    fn before_forgetting(&mut self, instance: &Instance, node: &Node) {
         if table_of(node).is_some_and(|table| table.row(instance).is_none()) {
-            self.put(instance, StoreWorker::retire_store);
+            let has_checkpoints = self.with_checkpoints.remove(instance);
+            self.put(instance, move |worker| worker.retire_store(has_checkpoints));
         }
     }
 
@@ -109,6 +126,12 @@ impl Sweeper {
             stores: self.stores.clone(),
             workers: self.workers.clone(),
             epochs: table.rows.iter().map(|row| (row.instance(), row.epoch)).collect(),
+            starting: table
+                .rows
+                .iter()
+                .filter(|row| row.active == node.id() && row.base.is_given() && !row.retiring)
+                .map(|row| row.instance())
+                .collect(),
             // An upper bound: each new epoch needs a new table, and a new service begins above the number of its table.
             last: Epoch(table.version.generation.first_epoch().0 + table.version.number),
             is_due: self.is_due.clone(),
@@ -159,7 +182,7 @@ impl Sweep {
                     let _ = Aside::of(&folder).adopt(stores, &format!("{service}.{ordinal}~"));
                 }
             }
-            if is_due && !self.set_aside(&instance, epoch) {
+            if is_due && (self.starting.contains(&instance) || !self.set_aside(&instance, epoch)) {
                 self.is_due.store(true, Ordering::Relaxed);
             }
         }

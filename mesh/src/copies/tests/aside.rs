@@ -14,7 +14,7 @@ use crate::copies::aside::{Aside, LOST_AND_FOUND, Why, entries};
 async fn removed(queue: &Queue) {
     on(queue, move |worker| {
         worker.retire(Epoch(100)).unwrap();
-        worker.retire_store().unwrap();
+        worker.retire_store(false).unwrap();
         worker.keep(&[]).unwrap();
     })
     .await;

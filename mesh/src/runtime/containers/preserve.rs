@@ -1,7 +1,8 @@
 //! Finds the parts of a state that a new order leaves behind or overwrites, and sets them aside before the containers start.
 //!
 //! `run` asks the same questions before it gives the order. Files that are exactly as `run` has imported them are no reason
-//! to refuse an order. A volume with such files is still set aside when it is dropped: it may be their last copy.
+//! to refuse an order. A volume with such files is still set aside when it is dropped or replaced: it may be their
+//! last copy.
 
 #![warn(clippy::disallowed_methods)]
 
@@ -21,7 +22,7 @@ use super::images::seeds::{MARKERS, WRITABLE};
 use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{EpochMarker, FolderError};
-use crate::runtime::data::{Edited, VolumeData};
+use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
@@ -29,6 +30,9 @@ const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
 const TEXT_BYTES_MAX: u64 = CONTAINERS_BYTES_MAX as u64;
 /// The file in the folder of the service that names the order which ran last.
 const LAST_ORDER: &str = ".hedgerow-order";
+/// The marker of a read-only volume while it is set aside or put back. It matches no archive. Without a marker, its files
+/// would count as writable data, which no import replaces.
+const IN_TRANSIT: &str = "in transit";
 /// No marker file is longer.
 const MARKER_BYTES_MAX: u64 = 1024;
 
@@ -101,13 +105,17 @@ impl Volumes {
             let recorded = self.marker(name);
             let wanted = if all.can_write(name) { WRITABLE } else { &seed.digest };
             let is_replaced = recorded.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
-            if is_replaced && self.inspect(name).has_data {
+            if is_replaced {
                 let about = format!("the read-only volume `{name}`, which new files have replaced");
-                self.drop_volume(name, Why::new("volume", about))?;
+                let mut why = Why::new("volume", about);
+                let unedited = recorded.as_ref().filter(|_| !self.inspect(name).has_data);
+                why.belongs_to = unedited.map(|digest| key(digest, name));
+                self.drop_volume(name, why)?;
             }
             let is_empty = || self.state.folder.folder(name).map_or(true, |it| is_empty(&it));
             if is_replaced || recorded.is_none() && is_empty() {
                 new.push(name.clone());
+                self.put_import_back(name, wanted)?;
             }
         }
         let is_new = |name: &str| new.iter().any(|new| name.split('/').next() == Some(new));
@@ -120,6 +128,48 @@ impl Volumes {
         Ok(new)
     }
 
+    /// Brings back the read-only volume that had the archive with this digest. No board may have the archive any more.
+    fn put_import_back(&self, name: &str, digest: &str) -> io::Result<()> {
+        let folder = &self.state.folder;
+        let Some(entry) = self.entry_of(digest, name).filter(|_| !folder.has(name)) else {
+            return Ok(());
+        };
+        let markers = folder.make_folders(MARKERS, 0o700)?;
+        markers.replace(name, IN_TRANSIT.as_bytes(), 0o600)?;
+        match entry.put_back(folder, name) {
+            Ok(()) => markers.replace(name, digest.as_bytes(), 0o600)?,
+            Err(error) => tracing::warn!(%error, "the volume {name} is imported again"),
+        }
+        Ok(())
+    }
+
+    /// The newest entry with this volume of an order or an archive.
+    fn entry_of(&self, owner: &str, volume: &str) -> Option<Entry> {
+        let wanted = Some(key(owner, volume));
+        self.state.aside.entries().into_iter().rfind(|it| it.note.why.belongs_to == wanted)
+    }
+
+    /// Whether only an earlier image of a container has asked for this volume. No operator has dropped it, so it stays in
+    /// the state: that image finds it again, on whichever board it runs.
+    fn is_of_earlier_image(&self, all: &Containers, name: &str) -> bool {
+        all.containers.iter().any(|it| is_unnamed_volume_of(it, name))
+            && self.marker(&named_marker(name)).is_none()
+    }
+
+    /// Marks the volumes of the file whose names could be mistaken for those of an image.
+    fn mark_named(&self, all: &Containers) -> io::Result<()> {
+        let mounts = all.containers.iter().flat_map(|it| &it.mounts);
+        for name in mounts.filter_map(|mount| mount.source.volume()) {
+            let is_alike =
+                all.containers.iter().any(|it| name.starts_with(&format!("{}_", it.name)));
+            if is_alike && self.marker(&named_marker(name)).is_none() {
+                let markers = self.state.folder.make_folders(MARKERS, 0o700)?;
+                markers.replace(named_marker(name), b"", 0o600)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sets aside the volumes that no container mounts. An order gets back those that it had in this epoch, so that a rollback
     /// finds its data.
     fn change_volumes(&self, all: &Containers, plan: &Plan) -> io::Result<()> {
@@ -130,19 +180,19 @@ impl Volumes {
             EpochMarker::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
         let order = Edited::hash(&serde_json::to_vec(&(epoch, all.clone().outline(), &all.seeds))?);
         let last = service.read_to_string(LAST_ORDER, MARKER_BYTES_MAX).ok();
-        let key = |order: &str, volume: &str| format!("{order} {volume}");
+        // Without its marker, a volume only stays longer.
+        let _ = self.mark_named(all);
         for name in mounted
             .difference(&names)
             .filter(|name| all.can_write(name) || !all.seeds.contains_key(*name))
         {
-            let is_its = |it: &Entry| it.note.why.belongs_to == Some(key(&order, name));
-            if let Some(entry) = self.state.aside.entries().into_iter().rfind(is_its)
+            if let Some(entry) = self.entry_of(&order, name)
                 && let Err(error) = entry.put_back(&self.state.folder, name)
             {
                 tracing::warn!(%error, "service {}: the volume {name} begins again", plan.service);
             }
         }
-        for name in names.difference(&mounted) {
+        for name in names.difference(&mounted).filter(|it| !self.is_of_earlier_image(all, it)) {
             let mut why =
                 Why::new("volume", format!("the volume `{name}`, which no container mounts"));
             why.belongs_to = last.as_ref().map(|last| key(last, name));
@@ -177,18 +227,26 @@ impl Volumes {
         Ok(())
     }
 
-    /// Removes a volume, or sets it aside. Its markers are removed first, so that a later volume of this name gets its
-    /// import.
+    /// Removes a volume, or sets it aside. After a failure at any step, a later volume of this name still gets its import.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
         let (folder, found) = (&self.state.folder, self.inspect(name));
         // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.
         let is_spare = found.seed.is_some() && self.has_only_texts(name);
         let is_kept =
             found.has_data || !is_spare && !folder.folder(name).is_ok_and(|it| is_empty(&it));
-        for marker in [name, &import_marker(name)] {
-            folder.remove_tree(Path::new(MARKERS).join(marker))?;
+        let remove = |marker: &str| folder.remove_tree(Path::new(MARKERS).join(marker));
+        match found.seed {
+            Some(_) => {
+                folder.replace(Path::new(MARKERS).join(name), IN_TRANSIT.as_bytes(), 0o600)?
+            }
+            None => remove(name)?,
         }
-        if is_kept { self.state.take(Path::new(name), why) } else { folder.remove_tree(name) }
+        remove(&import_marker(name))?;
+        match is_kept && folder.has(name) {
+            true => self.state.take(Path::new(name), why)?,
+            false => folder.remove_tree(name)?,
+        }
+        remove(name).and_then(|()| remove(&named_marker(name)))
     }
 
     /// The file is copied, because it must keep its owner and its mode.
@@ -286,6 +344,16 @@ impl Volumes {
 /// The name of the marker with the `Imported` record. No volume has a name that begins with a dot.
 fn import_marker(volume: &str) -> String {
     format!(".filled.{volume}")
+}
+
+/// The name of the marker which says that a file has named the volume.
+fn named_marker(volume: &str) -> String {
+    format!(".named.{volume}")
+}
+
+/// What [`Why::belongs_to`] says about a volume of an order or an archive.
+fn key(owner: &str, volume: &str) -> String {
+    format!("{owner} {volume}")
 }
 
 fn names_in(folder: &Folder) -> impl Iterator<Item = String> {

@@ -39,10 +39,11 @@ pub(crate) fn main() -> ExitCode {
 
 async fn serve() -> io::Result<()> {
     let agent = message_socket(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?))?;
-    let ended = match agent.receive().await?.0 {
+    let (work, saved) = agent.receive().await?;
+    let ended = match work {
         Work::Exec(details, host) => exec(&agent, &details, host).await,
         Work::Get(details, root) => get(&agent, &details, root).await.map(|()| 0),
-        Work::Put(details, root) => put(&agent, &details, root).await.map(|()| 0),
+        Work::Put(details, root) => put(&agent, &details, root, saved).await.map(|()| 0),
     };
     agent.send(&ended.map_or_else(HelperMessage::Failed, HelperMessage::Ended), None).await
 }
@@ -167,14 +168,26 @@ async fn get(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Res
     Ok(copy::pack(&root, (&path, name), details.follow, output)?)
 }
 
-async fn put(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Result<(), Refusal> {
+/// `saved` is the archive for the files that are overwritten.
+async fn put(
+    agent: &SupervisorSocket,
+    details: &CopyDetails,
+    root: Root,
+    saved: Option<OwnedFd>,
+) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
     let (input, theirs) = io::pipe()?;
     agent.send(&HelperMessage::Started, Some(theirs.as_fd())).await?;
     drop(theirs);
     let shape = details.name.as_deref().map_or(Shape::Archive, Shape::One);
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
-    Ok(copy::unpack(&root, &path, (shape, details.keeps_owners), input)?)
+    Ok(copy::unpack_saving(
+        &root,
+        &path,
+        (shape, details.keeps_owners),
+        input,
+        saved.map(File::from),
+    )?)
 }
 
 /// The root of a copy, and the path in it.

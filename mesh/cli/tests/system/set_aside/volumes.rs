@@ -100,3 +100,42 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     site.order(&["failover", "store"]);
     site.settle();
 }
+
+#[test]
+fn a_rollback_finds_the_volume_of_its_image_and_its_read_only_files() {
+    let Some(site) = Site::new() else { return };
+    let (operator, dir) = (&site.boards[0], site.dir.path());
+    let images = "mkdir pages; cp -r image old; umoci config --image old:x --config.volume /db";
+    site.lan.shell(0, &format!("set -e; cd {}; {images}", dir.display()));
+    let run = |image: &str, logo: &str, more: &str| {
+        let text = format!(
+            "name: shop
+services:
+  shop:
+    image: ./{image}
+    command: [sleep, '900']
+    stop_signal: SIGKILL
+    volumes: ['./pages:/pages:ro'{more}]
+volumes: {{ shop_named: }}"
+        );
+        fs::write(site.file(), text)
+            .and_then(|()| fs::write(dir.join("pages/logo"), logo))
+            .unwrap();
+        operator.json(&["run", &site.file(), "--set-aside"]);
+    };
+    let sh = |line: &str| operator.text(&["exec", "shop", "sh", "-c", line]).out;
+    run("old", "old logo\0", ", 'shop_named:/other'");
+    sh("echo row > /db/table; echo named > /other/file");
+    run("image", "new logo\0", "");
+    assert_eq!(set_aside(operator, Some("volume")), "named\nold logo\0");
+    operator.json(&["rollback", "shop"]);
+    assert_eq!(sh("cat /db/table /pages/logo"), "row\nold logo\0");
+    assert_eq!(set_aside(operator, Some("volume")), "new logo\0");
+
+    run("image", "new logo\0", "");
+    site.settle();
+    site.order(&["failover", "shop"]);
+    site.settle();
+    operator.json(&["rollback", "shop"]);
+    assert_eq!(sh("cat /db/table"), "row\n", "the volume has moved with the service");
+}

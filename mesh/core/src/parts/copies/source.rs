@@ -83,6 +83,8 @@ pub struct Source {
     closed: bool,
     /// True if an operator asked for the next capture. That state is pinned.
     is_manual: bool,
+    /// How often an operator has asked for that.
+    checkpoint_orders: u64,
     /// When the states were captured that targets may still confirm.
     captured_at: BTreeMap<CheckpointId, Time>,
     /// When the newest state was captured that another board has confirmed.
@@ -133,6 +135,7 @@ impl Source {
             closing: false,
             closed: false,
             is_manual: false,
+            checkpoint_orders: 0,
             captured_at: BTreeMap::new(),
             confirmed_at: None,
             failed: 0,
@@ -159,6 +162,19 @@ impl Source {
     /// Whether the last state of a service that has ended is still in transit to another board.
     pub(crate) fn is_sending_last(&self) -> bool {
         self.closing || self.closed && !self.offered.is_empty()
+    }
+
+    pub(crate) fn checkpoint_orders(&self) -> u64 {
+        self.checkpoint_orders
+    }
+
+    /// Whether a checkpoint is ordered, but not made yet.
+    pub(crate) fn is_checkpoint_due(&self) -> bool {
+        self.is_manual || self.capturing.as_ref().is_some_and(|it| it.is_manual)
+    }
+
+    pub(crate) fn is_capturing(&self) -> bool {
+        self.capturing.is_some()
     }
 
     pub(super) fn capturing(&self) -> Option<&Capturing> {
@@ -197,7 +213,7 @@ impl Source {
     /// Whether a capture is useful. Without a target, or while all targets still fetch the last state, a capture would
     /// only wear the disk.
     fn wants_capture(&self) -> bool {
-        if !self.hosting.began_is_durable || self.closed {
+        if !self.hosting.began_is_durable || self.closed && !self.has_new_reader() {
             return false;
         }
         if self.has_new_reader() {
@@ -213,7 +229,8 @@ impl Source {
         });
         let worth_it = !self.hosting.targets.is_empty() && (has_free_target || asked);
         let anyway = self.log().is_some_and(|log| log.captures_anyway);
-        (self.hosting.runs || self.closing || anyway) && (worth_it || self.is_manual)
+        (self.hosting.runs || self.closing || anyway)
+            && (worth_it || self.is_manual || self.closing)
     }
 
     fn has_new_reader(&self) -> bool {
@@ -439,6 +456,7 @@ impl Copies {
     pub(crate) fn capture_now(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         if let Some(source) = self.sources.get_mut(instance) {
             (source.next_at, source.is_manual) = (ctx.now, true);
+            source.checkpoint_orders += 1;
         }
         self.proceed(ctx, instance);
     }
@@ -449,10 +467,11 @@ impl Copies {
         ctx: &mut CallContext<'_>,
         instance: &Instance,
         op: OpId,
-        is_at_rest: bool,
+        (is_at_rest, is_stopped): (bool, bool),
     ) {
         let reply = match self.sources.get_mut(instance) {
-            Some(source) if source.closed => Reply::Done,
+            // `cp` can change the folder of a stopped instance after its last capture.
+            Some(source) if source.closed && !(is_at_rest && is_stopped) => Reply::Done,
             Some(source) if source.readers.len() >= READERS_MAX => CommandError::Busy.into(),
             Some(source) if source.hosting.runs || is_at_rest => {
                 source.readers.push((op, None));

@@ -1,0 +1,126 @@
+//! The wait at the end of each command that changes data: until that data is durable, and the standby has confirmed it.
+
+use hedgerow_core::interface::io::{InstanceView, ReplyError};
+use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_core::service::order::Action;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::words::plain::clean;
+
+use super::{Channel, Error, Orders, Progress, Result};
+use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
+use crate::remote::pipe::{Pipe, error};
+
+/// The first wire version with `Verb::Confirm`.
+const WIRE_CONFIRMS: u16 = 5;
+
+/// The first answer of an active.
+enum Asked {
+    Works(Channel),
+    Done(Confirmed),
+}
+
+impl Orders {
+    /// Waits until the present data of a service, or of an instance such as `web.2`, is synced on its board and confirmed
+    /// by its standby. The service may run or be stopped. There is no time limit while a copy is in progress.
+    ///
+    /// A board that is down is not awaited. That is reported as a warning, and as [`Confirmed::doubt`].
+    ///
+    /// # Errors
+    /// The data cannot be synced or captured, or its copy makes no progress (code `not-copied`).
+    pub async fn confirm_data(&self, name: &str) -> Result<Vec<Confirmed>> {
+        let mut all = Vec::new();
+        for view in self.instances_of(name).await? {
+            if !view.is_everywhere() && view.service_state() != ServiceState::Removing {
+                let asked = self.ask_to_confirm(&view, Request::default()).await?;
+                all.push(self.await_confirmation(&view, asked).await?);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Keeps the present state of an instance, and waits as [`Orders::confirm_data`] does.
+    ///
+    /// # Errors
+    /// As there; or the master refuses the order.
+    pub async fn checkpoint(&self, name: &Name) -> Result<Confirmed> {
+        let order = Action::Checkpoint(name.clone());
+        let Some(view) = self.instances_of(name).await?.into_iter().next() else {
+            return self.order(order).await.map(|_| Confirmed::default());
+        };
+        // The master answers before the active has the order. So the active must already wait for it.
+        let asked = self.ask_to_confirm(&view, Request { awaits_checkpoint: true }).await;
+        self.order(order).await?;
+        self.await_confirmation(&view, asked?).await
+    }
+
+    async fn ask_to_confirm(&self, view: &InstanceView, request: Request) -> Result<Asked> {
+        let status = self.board.status().await?;
+        let active = status.nodes.iter().find(|it| {
+            view.boards.first().map_or(it.name == view.active, |id| *id == it.node)
+                && matches!(it.board_state(), BoardState::Up | BoardState::Suspect)
+        });
+        let Some(active) = active else {
+            let doubt = Some(format!("its board {} is not up", view.active));
+            return Ok(Asked::Done(Confirmed { doubt, ..Confirmed::default() }));
+        };
+        let first = match self.task_for(active.node, &view.instance, Verb::Confirm, &request).await
+        {
+            Ok(Ok(it)) => Pipe::of_asker(&it).expect_json().await.map(|report| (report, it)),
+            Ok(Err(why)) => Err(why),
+            Err(why) => Err(error(NOT_COPIED, why)),
+        };
+        match first {
+            Ok((Report::Waiting(_), channel)) => Ok(Asked::Works(channel)),
+            Ok((Report::Done(confirmed), _)) => Ok(Asked::Done(confirmed)),
+            Err(_) if status.wire < WIRE_CONFIRMS => {
+                self.report(Progress::Note(&format!(
+                    "{} has not confirmed the data of {}. Boards of earlier releases cannot do that.",
+                    view.active, view.instance
+                )));
+                Ok(Asked::Done(Confirmed::default()))
+            }
+            Err(why) => Err(not_confirmed(view, &why)),
+        }
+    }
+
+    async fn await_confirmation(&self, view: &InstanceView, asked: Asked) -> Result<Confirmed> {
+        let (mut shown, mut step) = (String::new(), None);
+        let mut confirmed = match asked {
+            Asked::Done(confirmed) => confirmed,
+            Asked::Works(channel) => loop {
+                let report = Pipe::of_asker(&channel).expect_json().await;
+                match report.map_err(|why| not_confirmed(view, &why))? {
+                    Report::Done(confirmed) => break confirmed,
+                    Report::Waiting(text) if text == shown => {}
+                    Report::Waiting(text) => {
+                        drop(step.take());
+                        step = Some(self.step(Progress::Began(&clean(&text))));
+                        shown = text;
+                    }
+                }
+            },
+        };
+        drop(step);
+        let Confirmed { instance, epoch, standby, checkpoint, doubt } = &mut confirmed;
+        (*instance, *epoch) = (view.instance.clone(), view.epoch.max(*epoch));
+        for text in [standby, checkpoint, &mut *doubt].into_iter().flatten() {
+            *text = clean(text);
+        }
+        if let Some(doubt) = doubt {
+            self.report(Progress::Warning(&format!(
+                "the newest data of {instance} is not confirmed: {doubt}"
+            )));
+        }
+        Ok(confirmed)
+    }
+}
+
+fn not_confirmed(view: &InstanceView, why: &ReplyError) -> Error {
+    let InstanceView { instance, active, .. } = view;
+    let message = format!(
+        "the command was accepted, but the newest data of {instance} on {active} is not confirmed: {}",
+        why.message
+    );
+    Error::Refused(error(NOT_COPIED, message))
+}
