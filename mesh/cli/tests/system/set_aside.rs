@@ -2,7 +2,6 @@
 //! which `prune` removes it.
 
 mod cp;
-mod random;
 mod resume;
 mod volumes;
 

@@ -1,0 +1,189 @@
+//! Runs the drawn sequences, adds power cuts, and calls the oracle after each step.
+
+use std::thread;
+use std::time::Duration;
+
+use hedgerow_testkit::{Rng, Unflushed, finish_within};
+
+use super::deck::{Deck, Line, Sequence, Verb};
+use super::expected::{Expected, Phase, SERVICES};
+use super::oracle;
+use super::site::{Site, TIMEOUT, board_index, board_name};
+use super::writers::Writers;
+
+/// One mesh with its model.
+pub(super) struct Run {
+    pub(super) site: Site,
+    pub(super) steps: u64,
+    model: [Expected; SERVICES.len()],
+    /// The number of draws from it never depends on what the mesh does, so a seed always gives the same commands.
+    rng: Rng,
+    /// The service of the present sequence.
+    service: usize,
+    /// False after a power cut that the mesh did not promise to survive.
+    must_serve: bool,
+}
+
+impl Run {
+    pub(super) fn new(boards: usize, seed: u64) -> Option<Self> {
+        let (site, rng) = (Site::new(boards)?, Rng::new(!seed));
+        Some(Self { site, steps: 0, model: Default::default(), rng, service: 0, must_serve: true })
+    }
+
+    /// Runs at least this number of steps. With None, goes through the deck once.
+    pub(super) fn play(&mut self, deck: &mut Deck, steps: Option<u64>) {
+        let writers = Writers::default();
+        self.site.start();
+        oracle::until_serving(&self.site, &writers, &[Phase::Running; SERVICES.len()]);
+        while steps.is_none_or(|steps| self.steps < steps) {
+            let holds = |service: usize, condition: &str| self.holds(service, condition);
+            let mut drawn = deck.draw(holds);
+            if drawn.is_none() && steps.is_some() {
+                deck.refill();
+                drawn = deck.draw(holds);
+            }
+            let Some((sequence, service)) = drawn else { return };
+            self.service = service;
+            self.sequence(&sequence, &writers);
+        }
+    }
+
+    fn holds(&self, service: usize, condition: &str) -> bool {
+        match condition.split_once('=') {
+            Some(("boards", counts)) => counts.contains(&self.site.boards().to_string()),
+            Some(("all", condition)) => self.model.iter().all(|it| it.holds(condition)),
+            _ => self.model[service].holds(condition),
+        }
+    }
+
+    fn sequence(&mut self, sequence: &Sequence, writers: &Writers) {
+        let [here, board] = [(); 2].map(|()| board_name(self.any_board()));
+        let (service, other) = (SERVICES[self.service], SERVICES[1 - self.service]);
+        println!("{}: SERVICE={service} HERE={here} BOARD={board}", sequence.labels[0]);
+        self.site.set("SERVICE", service);
+        self.site.set("OTHER", other);
+        self.site.set("HERE", &here);
+        self.site.set("BOARD", &board);
+        for line in &sequence.lines {
+            let script = self.rng.pick(&line.scripts);
+            match line.verb {
+                Verb::Sh => drop(self.site.shell(script)),
+                Verb::Let => {
+                    let (name, script) = script.split_once(' ').unwrap();
+                    let value = self.site.shell(script);
+                    println!("      {name}={:.60}", value.trim());
+                    self.site.set(name, value.trim());
+                }
+                _ => {
+                    let may_cut = line.verb == Verb::Do && !sequence.has_label("uncut");
+                    self.step(line, script, may_cut, writers);
+                }
+            }
+        }
+    }
+
+    fn step(&mut self, line: &Line, script: &str, may_cut: bool, writers: &Writers) {
+        let mut phases = self.model.each_ref().map(|it| it.phase);
+        if let Some(phase) = line.effects.iter().find_map(|it| Phase::named(it)) {
+            phases[self.service] = phase;
+        }
+        let first = writers.number();
+        self.site.set("NUMBER", &first.to_string());
+        self.announce(&format!("{:?} {script}   # NUMBER={first}", line.verb));
+        let during = writers.during(self.site.boards(), || {
+            self.act(line.verb, script);
+            let during = first..writers.number();
+            self.must_serve |= line.effects.iter().any(|it| it == "serving");
+            // No pause comes before this cut: what a command has reported as done must be durable.
+            if may_cut && self.site.off.is_empty() && self.rng.below(STEPS_PER_CUT) == 0 {
+                let boards = self.random_cut();
+                self.settle(writers, &phases);
+                self.boot(&boards);
+            }
+            self.settle(writers, &phases);
+            during
+        });
+        for (expected, acknowledged) in self.model.iter_mut().zip(writers.take_acknowledged()) {
+            expected.live.extend(acknowledged);
+        }
+        for effect in line.effects.iter().filter(|it| *it != "serving") {
+            match effect.strip_prefix("all ") {
+                Some(effect) => self.model.iter_mut().for_each(|it| it.apply(effect, &during)),
+                None => self.model[self.service].apply(effect, &during),
+            }
+        }
+        if self.must_serve {
+            oracle::check(&self.site, writers, &mut self.model);
+        }
+    }
+
+    fn act(&mut self, verb: Verb, script: &str) {
+        match verb {
+            Verb::Cut => self.cut(&self.named_boards(script)),
+            Verb::Boot => self.boot(&self.named_boards(script)),
+            Verb::Interrupt => {
+                let command = self.site.command(script);
+                let first_try = thread::spawn(move || finish_within(command, "", TIMEOUT));
+                // The pause only chooses the moment. A correct program passes with any pause.
+                thread::sleep(Duration::from_millis(self.rng.below(INTERRUPT_WITHIN_MS)));
+                let boards = self.random_cut();
+                self.boot(&boards);
+                first_try.join().expect("an interrupted command ends");
+                oracle::until_agreed(&self.site, &[]);
+                self.site.shell(script);
+            }
+            Verb::Do | Verb::Let | Verb::Sh => drop(self.site.shell(script)),
+        }
+    }
+
+    fn settle(&self, writers: &Writers, phases: &[Phase]) {
+        if self.site.off.is_empty() {
+            oracle::until_agreed(&self.site, phases);
+        }
+        if self.must_serve {
+            oracle::until_serving(&self.site, writers, phases);
+        }
+    }
+
+    /// Cuts the power of one board or of all, and returns them.
+    fn random_cut(&mut self) -> Vec<usize> {
+        let boards = match self.rng.below(2) {
+            0 => Vec::from_iter(0..self.site.boards()),
+            _ => vec![self.any_board()],
+        };
+        self.announce("A random power cut");
+        self.cut(&boards);
+        boards
+    }
+
+    fn cut(&mut self, boards: &[usize]) {
+        let torn = Unflushed::Torn { seed: self.rng.below(1000) };
+        let unflushed = *self.rng.pick(&[Unflushed::Lost, torn]);
+        let survives = self.site.status(self.site.here().unwrap())["survives"] == true;
+        self.site.cut_power(boards, unflushed);
+        self.must_serve = survives && boards.len() == 1;
+        println!("      boards {boards:?}, {unflushed:?}, must survive: {}", self.must_serve);
+    }
+
+    fn boot(&mut self, boards: &[usize]) {
+        self.site.boot(boards);
+        self.must_serve |= self.site.off.is_empty();
+    }
+
+    fn named_boards(&self, words: &str) -> Vec<usize> {
+        self.site.shell(&format!("echo {words}")).split_whitespace().map(board_index).collect()
+    }
+
+    fn any_board(&mut self) -> usize {
+        self.rng.below(self.site.boards() as u64) as usize
+    }
+
+    fn announce(&mut self, step: &str) {
+        self.steps += 1;
+        println!("{:5} {} {step}", self.steps, jiff::Timestamp::now().strftime("%T"));
+    }
+}
+
+/// On average, one of this many commands is followed by a power cut.
+const STEPS_PER_CUT: u64 = 14;
+const INTERRUPT_WITHIN_MS: u64 = 3000;
