@@ -17,7 +17,7 @@ use hedgerow_core::trust::record::Board as Facts;
 use hedgerow_core::trust::ticket::{
     Address, Bootstrap, Credential, Revocation, Revoked, Role, Ticket, TicketRequest,
 };
-use hedgerow_core::wire::WIRE_VERSION_MIN;
+use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 use zeroize::Zeroizing;
 
 use crate::disk::Disk;
@@ -27,11 +27,6 @@ use crate::plan::Plan;
 use crate::queue::{BoardIndex, ConnIndex};
 use crate::seed::{self, Purpose, Stream};
 use crate::time::{self, Clock, Nanos, PPM_MAX, SECOND};
-
-/// The wire version that boards announce, which is part of each trace hash. Version 5 only adds extensions, and no
-/// simulation uses one.
-const SIMULATED_WIRE: u16 = 4;
-const _: () = assert!(hedgerow_core::wire::WIRE_VERSION == 5, "simulate the new wire version");
 
 /// The name of `heavy_slots` in earlier releases.
 #[doc(hidden)]
@@ -232,7 +227,7 @@ impl Board {
             board: Facts {
                 wire: (
                     WIRE_VERSION_MIN,
-                    if self.is_older { WIRE_VERSION_MIN } else { SIMULATED_WIRE },
+                    if self.is_older { WIRE_VERSION_MIN } else { WIRE_VERSION },
                 ),
                 ..facts(self.index, &self.hardware)
             },

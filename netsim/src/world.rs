@@ -42,6 +42,7 @@ mod scaling;
 mod serving;
 mod shim;
 mod task;
+mod trial;
 mod write_log;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -30,7 +30,7 @@ pub struct Choices {
 pub enum UpdateBy {
     /// Its board starts it again.
     Restart,
-    /// Its standby tries the new version. If that fails, the old version continues from the same state.
+    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same state.
     Move,
 }
 

@@ -67,6 +67,9 @@ impl Orders {
             Action::Run(_) if !self.initial_states.is_empty() => {
                 operator.sign_with(&self.initial_states, nonce, action)
             }
+            Action::Run(_) if self.tries_in_place => operator
+                .sign_at(pace, nonce, action)
+                .and_then(|it| it.with_trial_in_place(&operator.key)),
             _ => operator.sign_at(pace, nonce, action),
         };
         let signed =

@@ -9,7 +9,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
 use super::revisions::{Derived, Draft, History};
-use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images};
+use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images, trial};
 
 /// What `pull` has done.
 #[derive(Debug)]
@@ -41,6 +41,19 @@ impl Orders {
         number: Option<u32>,
         set_aside: bool,
     ) -> Result<(u32, Started)> {
+        let (history, target) = self.rollback_target(service, number).await?;
+        self.mention_data(&history.revisions, &target).await;
+        let number = target.number;
+        let run = Run { set_aside, ..Run::of_revision(target, format!("rollback to {number}")) };
+        Ok((number, self.run(&run).await?))
+    }
+
+    /// The revisions of a service, and the one that a rollback orders.
+    pub(super) async fn rollback_target(
+        &self,
+        service: &str,
+        number: Option<u32>,
+    ) -> Result<(History, Revision)> {
         let history = self.known_history(service).await?;
         let advice = format!("`{} history {service}` lists the revisions", self.program);
         let refused = |why: String| Error::refused("no-revision", format!("{why}: {advice}"));
@@ -55,13 +68,10 @@ impl Orders {
         self.check_signed(&history, &revision, number.is_some())?;
         self.keep_count(&history, &mut revision.spec).await?;
         self.find_packers(&mut revision.spec, &history).await?;
-        let number = revision.number;
-        let run = Run { set_aside, ..Run::of_revision(revision, format!("rollback to {number}")) };
-        Ok((number, self.run(&run).await?))
+        Ok((history, revision))
     }
 
-    /// Asks the registries for newer images with the same tags. If there are some, the service gets them: through a trial, or
-    /// one instance after the other.
+    /// Asks the registries for newer images with the same tags. If there are some, the service gets them through a trial.
     ///
     /// # Errors
     /// The service is stopped, or a registry does not answer. Then nothing has changed. Or as for [`Orders::run`].
@@ -110,20 +120,7 @@ impl Orders {
         revision.spec.later.containers = Text::capped(&all.to_json()?);
         self.keep_count(&history, &mut revision.spec).await?;
         self.find_packers(&mut revision.spec, &history).await?;
-        let mut tried = revision.spec.clone();
-        tried.later.update_by_move = true;
-        if !revision.is_everywhere && tried.check().is_ok() {
-            revision.adds_trial |= !revision.spec.later.update_by_move;
-            revision.spec = tried;
-        }
-        if let [only] = &views[..]
-            && !(revision.spec.later.update_by_move && only.standby.is_some())
-        {
-            self.report(Progress::Note(&format!(
-                "No standby can try the new images of {service}. If they fail, `{} rollback {service}` goes back.",
-                self.program
-            )));
-        }
+        trial::prefer_standby(&mut revision, &views);
         let mut started = self.run(&Run::of_revision(revision, "pull".to_owned())).await;
         if let Err(Error::NotRunning { message, .. }) = &mut started {
             let images: Vec<&str> = changed.keys().map(String::as_str).collect();

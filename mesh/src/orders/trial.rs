@@ -1,57 +1,193 @@
-//! `run` with `update = "move"`: gives the order, and waits until the new version has passed its trial.
+//! Chooses the trial of a new version, gives its order, and waits for the result.
+//!
+//! | the version | its trial |
+//! |---|---|
+//! | has `update = "move"`, and a standby | on the standby |
+//! | has `update = "move"`, and no standby | in place |
+//! | has a newer image for a tag | in place, unless it has `update = "move"` and a ready standby |
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use hedgerow_core::base::id::Digest16;
+use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::service::containers::{Image, Source};
 use hedgerow_core::service::order::{Action, Update};
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_TRIES_IN_PLACE;
+use hedgerow_images::is_path;
 use tokio::time::sleep;
 
-use super::follow::{IMAGES_WAIT, STEADY_POLLS};
-use super::{Error, Orders, Result};
+use super::follow::STEADY_POLLS;
+use super::revisions::Draft;
+use super::{Error, Orders, POLL_INTERVAL, Progress, Result, Revision, Run, UpdateBy};
 
 /// How long the order waits for a standby that is still getting its first copy.
 const READY_WAIT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long the command waits while no version runs on trial: for the stop, the saved state, or the way back. The board
+/// limits the trial itself.
+const STEP_WAIT: Duration = Duration::from_secs(600);
 
-/// Orders a service, and awaits `accepted` when the master has accepted it. Returns then, unless the specification wants a trial.
+/// Where a new version is tried.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Trial {
+    None,
+    OnStandby,
+    InPlace,
+}
+
+/// Chooses the trial of a plain specification, and tells the user about tags that have moved.
+pub(super) async fn choose(
+    orders: &Orders,
+    run: &Run,
+    spec: &ServiceSpec,
+    draft: &Draft,
+) -> Result<Trial> {
+    let (name, by_move, moved) = (&spec.name, spec.later.update_by_move, moved_tags(spec, draft));
+    for tag in moved.iter().filter(|_| draft.source.is_none()) {
+        orders.report(Progress::Warning(&format!(
+            "the tag {tag} has moved, so {name} also gets a new image. To keep an image, name it by its digest"
+        )));
+    }
+    let is_wanted = (by_move || !moved.is_empty())
+        && run.choices.update != Some(UpdateBy::Restart)
+        && spec.later.job.is_none()
+        && orders.initial_states.is_empty();
+    let found = if is_wanted { orders.find(name).await? } else { None };
+    let Some(present) = found else { return Ok(Trial::None) };
+    let runs = present.service_state() == ServiceState::Running;
+    let can_move = by_move && runs && present.standby.is_some();
+    let trial = if moved.is_empty() && (can_move || !runs) || can_move && is_movable(&present) {
+        // The master gives a service that does not run its new version without a trial.
+        Trial::OnStandby
+    } else if orders.board.status().await?.wire >= WIRE_TRIES_IN_PLACE {
+        Trial::InPlace
+    } else if can_move {
+        Trial::OnStandby
+    } else {
+        orders.report(Progress::Warning(&format!(
+            "{name} gets no trial, because a board has an older version of Hedgerow. If the update fails, `{} rollback {name}` goes back",
+            orders.program
+        )));
+        return Ok(Trial::None);
+    };
+    for path in writable_local_paths(spec) {
+        orders.report(Progress::Note(&format!(
+            "A failed trial does not undo changes in the local path {path}."
+        )));
+    }
+    Ok(trial)
+}
+
+/// Lets the standby try the images of a `pull`, if it can and no data would stay behind. A takeover then stays
+/// possible during the trial.
+pub(super) fn prefer_standby(revision: &mut Revision, views: &[InstanceView]) {
+    if revision.is_everywhere || revision.spec.later.update_by_move && !revision.adds_trial {
+        return;
+    }
+    revision.spec.later.update_by_move = true;
+    revision.adds_trial = matches!(views, [only] if is_movable(only))
+        && revision.spec.check().is_ok()
+        && writable_local_paths(&revision.spec).is_empty();
+    revision.spec.later.update_by_move = revision.adds_trial;
+}
+
+/// Orders a service, and awaits `accepted` when the master has accepted it. Returns then, or at the end of the trial.
 ///
 /// # Errors
 /// The order is refused, or the new version has not passed its trial.
 pub(super) async fn order(
     orders: &Orders,
     spec: ServiceSpec,
+    trial: Trial,
     accepted: impl Future<Output = ()>,
 ) -> Result<()> {
-    let (name, by_move) = (spec.name.to_string(), spec.later.update_by_move);
+    let (name, version) = (spec.name.to_string(), spec.digest());
     let action = Action::Run(Box::new(spec));
-    let before = if by_move { orders.find(&name).await? } else { None };
+    let before = if trial == Trial::None { None } else { orders.find(&name).await? };
+    let signer = Orders { tries_in_place: trial == Trial::InPlace, ..orders.clone() };
     let begun = Instant::now();
-    while let Err(error) = orders.order(action.clone()).await {
+    while let Err(error) = signer.order(action.clone()).await {
         if before.is_none() || error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
             return Err(error);
         }
         sleep(RETRY_DELAY).await;
     }
     accepted.await;
-    let Some(before) = before else { return Ok(()) };
-    let mut polls = 0;
-    let ended = orders.wait(&name, IMAGES_WAIT, |it| {
-        // This board may learn of the move a moment later.
-        let is_over = it.update != Some(Update::OnTrial)
-            && (it.service_state() == ServiceState::Running || it.failing);
-        polls = if is_over { polls + 1 } else { 0 };
-        polls >= STEADY_POLLS
-    });
-    match ended.await?.0.filter(|it| it.epoch > before.epoch).and_then(|it| it.update) {
+    match before {
+        Some(before) => await_result(orders, name, &before, version).await,
         None => Ok(()),
-        Some(Update::Reverted(why)) => Err(Error::Reverted { name, why: why.to_string() }),
-        Some(Update::OnTrial) => {
-            let message = format!(
-                "the new version of {name} is still on trial: `{} ps` shows its state",
-                orders.program
-            );
-            Err(Error::NotRunning { message, instance: None })
-        }
     }
+}
+
+async fn await_result(
+    orders: &Orders,
+    name: String,
+    before: &InstanceView,
+    version: Digest16,
+) -> Result<()> {
+    let (mut polls, mut has_changed, mut tried_at) = (0, false, Instant::now());
+    while let Some(it) = orders.find(&name).await? {
+        let (state, is_on_trial) = (it.service_state(), it.update == Some(Update::OnTrial));
+        has_changed |= !it.current || it.epoch != before.epoch || it.update != before.update;
+        // This board may learn of the new version a moment later.
+        polls = if !is_on_trial && (it.current || it.failing) { polls + 1 } else { 0 };
+        if is_on_trial && state == ServiceState::Running {
+            tried_at = Instant::now();
+        }
+        let is_stuck = tried_at.elapsed() > STEP_WAIT
+            || state == ServiceState::Stopped && before.service_state() != state;
+        if polls >= STEADY_POLLS || is_stuck {
+            return match &it.update {
+                // An order that changes nothing leaves the result of an earlier trial in place.
+                Some(Update::Reverted(why))
+                    if it.spec.map_or(has_changed, |runs| runs != version) =>
+                {
+                    Err(Error::Reverted { name, why: why.to_string() })
+                }
+                _ if is_stuck => {
+                    let message = format!(
+                        "the trial of {name} has no result yet: `{} ps` shows its state",
+                        orders.program
+                    );
+                    Err(Error::NotRunning { message, instance: Some(Box::new(it)) })
+                }
+                _ => Ok(()),
+            };
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn is_movable(instance: &InstanceView) -> bool {
+    instance.ready && instance.fill.is_none()
+}
+
+/// The tags for which a registry has given another image than the one that runs.
+fn moved_tags(spec: &ServiceSpec, draft: &Draft) -> BTreeSet<String> {
+    let images = |spec: &ServiceSpec| -> Vec<Image> {
+        spec.containers().unwrap_or_default().containers.into_iter().map(|it| it.image).collect()
+    };
+    // Other orders of a revision take its images, and ask no registry.
+    let current =
+        draft.history.current().filter(|_| draft.source.is_none() || draft.cause == "pull");
+    let running = current.map(|it| images(&it.spec)).unwrap_or_default();
+    let has_moved = |new: &Image| {
+        let is_local = is_path(&new.name) || draft.written.local_images.contains(&new.name);
+        !is_local && running.iter().any(|old| old.name == new.name && old.digest != new.digest)
+    };
+    images(spec).into_iter().filter(has_moved).map(|it| it.name).collect()
+}
+
+/// The paths of the board that the containers may change. They are in no state.
+pub(super) fn writable_local_paths(spec: &ServiceSpec) -> BTreeSet<String> {
+    let mounts =
+        spec.containers().unwrap_or_default().containers.into_iter().flat_map(|it| it.mounts);
+    let writable = mounts.filter(|it| !it.read_only && !it.source.is_optional());
+    let paths = writable
+        .filter_map(|it| if let Source::Board(path) = it.source { Some(path) } else { None });
+    paths.filter(|path| !path.ends_with(".sock")).collect()
 }

@@ -13,6 +13,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::task::Task;
+use super::trial::is_tried;
 use crate::board::{self, Operator, Wake};
 use crate::expect::Expect;
 use crate::faults::Fault;
@@ -372,7 +373,11 @@ impl World {
             action,
         };
         let Operator { key, credential, .. } = &self.operator;
-        SignedOrder::seal(&order, key, credential.clone()).expect("a small order fits")
+        let mut signed = SignedOrder::seal(&order, key, credential.clone());
+        if matches!(wanted.what, OrderKind::Update(..)) && is_tried(&wanted.subject) {
+            signed = signed.and_then(|it| it.with_trial_in_place(key));
+        }
+        signed.expect("a small order fits")
     }
 
     /// A board answers an order.

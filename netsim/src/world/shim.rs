@@ -183,6 +183,7 @@ impl World {
             true => Report::Started { epoch, ports: ports() },
             false => Report::Found(Found { epoch, spec, ports: ports() }),
         };
+        let report = self.begin_trial(board, instance, serial, report);
         self.report(board, instance, report);
         if has_log && !self.is_program(instance) {
             self.later(now, Task::Fsync(board, instance.clone(), serial));
@@ -473,6 +474,9 @@ impl World {
 
     /// A client commits all its writes so far, and commits again some time later.
     pub(super) fn client_commits(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
+        if !self.admits_client(board, instance, serial, Task::Commit) {
+            return;
+        }
         let now = self.now;
         let (commit_id, busy_gap) = (self.commit_ids + 1, self.busy_gap(instance));
         let state = self.board(board);
@@ -523,7 +527,7 @@ impl World {
 }
 
 /// Every simulated service has one port.
-fn ports() -> List<(hedgerow_core::trust::record::Name, u16), PORTS_MAX> {
+pub(super) fn ports() -> List<(hedgerow_core::trust::record::Name, u16), PORTS_MAX> {
     List::capped([(Text::capped("web"), 8000)])
 }
 

@@ -28,6 +28,8 @@ pub(super) enum Task {
     Stopped(BoardIndex, Instance, u64),
     /// A version that fails ends by itself.
     Exit(BoardIndex, Instance, u64),
+    /// A version passes its trial.
+    Passes(BoardIndex, Instance, u64),
     /// A run of a job has done its work.
     Done(BoardIndex, Instance, u64),
     /// A client commits.
@@ -76,6 +78,7 @@ impl Task {
             | Self::Deadline(board, ..)
             | Self::Stopped(board, ..)
             | Self::Exit(board, ..)
+            | Self::Passes(board, ..)
             | Self::Done(board, ..)
             | Self::Commit(board, ..)
             | Self::Fsync(board, ..)
@@ -128,6 +131,7 @@ impl World {
             Some(Task::Stopped(board, instance, serial)) => {
                 self.service_stopped(board, &instance, serial);
             }
+            Some(Task::Passes(board, of, serial)) => self.trial_passes(board, &of, serial),
             Some(Task::Exit(board, instance, serial)) => {
                 self.version_fails(board, &instance, serial);
             }

@@ -64,6 +64,9 @@ impl World {
 
     /// The service calls fsync, and again some time later.
     pub(super) fn service_syncs(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
+        if !self.admits_client(board, instance, serial, Task::Fsync) {
+            return;
+        }
         let (now, busy_gap) = (self.now, self.busy_gap(instance));
         let host = &mut self.board(board).host;
         let gap = busy_gap.unwrap_or(host.draws.between(FSYNC_GAP_MIN, FSYNC_GAP_MAX));

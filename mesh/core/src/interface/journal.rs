@@ -137,7 +137,8 @@ pub enum Record {
     Voters(Box<KnownVoters>),
     /// The keys for the secrets of an instance. An empty list forgets them.
     Key(Instance, KeptKeys),
-    /// This board never starts the instance under the epoch of the trial again (rule `durable-before-sent`).
+    /// After a restart, this board never starts the instance under the epoch of the trial (rule `failed-trial-ends`). A
+    /// record with epoch 0 takes that back.
     TrialFailed(Instance, FailedTrial),
     /// The order by which a member counts as left, until the next [`Record::Member`] of that board.
     Forgotten(Box<SignedOrder>),
@@ -419,6 +420,8 @@ impl Durable {
         let rows = self.table.iter().flat_map(|table| &table.rows);
         let rows = rows.chain(self.assigned.values().map(|known| &known.row));
         let mut older: BTreeSet<SpecHash> = rows.map(|row| row.spec).collect();
+        // A trial may return to its old order.
+        older.extend(self.assigned.values().filter_map(|known| Some(known.failed_trial?.old)));
         older.retain(|hash| !self.newest_specs.contains(hash));
         let live = older.into_iter().chain(self.newest_specs.iter().copied());
         live.filter_map(|hash| self.specs.get(&hash))

@@ -56,7 +56,7 @@ pub enum DurablePromise {
     Released(Instance, Epoch),
     /// From this revision of the row on, this board no longer relies on its former standby.
     Switching(Instance, u64),
-    /// The new version of this epoch has failed its trial.
+    /// The trial of this epoch counts as failed. With epoch 0: the trial has passed.
     TrialFailed(Instance, Epoch),
     /// The standby may be reported as ready. So under this revision of the row, every fsync waits for the standby.
     Vouched(Instance, u64),

@@ -15,7 +15,7 @@ use super::scaling::{PolicyName, Retired};
 use super::spec::{PORTS_MAX, Publish, ServiceSpec, SpecError, service_name};
 use crate::base::bounded::{List, Text};
 use crate::base::codec::{self, CodecError, Gap};
-use crate::base::extensions::{ExtensionError, Extensions};
+use crate::base::extensions::{ExtensionError, Extensions, TAGS_MAX, Tag};
 use crate::base::id::{CellId, Domain, Epoch, Incarnation, Keypair, MeshId, NodeId, PublicKey};
 use crate::base::signed::{Signable, Signed};
 use crate::state::power::PowerVerb;
@@ -23,6 +23,9 @@ use crate::state::specs::SpecHash;
 use crate::state::table::CheckpointId;
 use crate::trust::record::Name;
 use crate::trust::ticket::{ChainError, Credential};
+
+/// The extension of an order that asks for a trial in place. It has no payload.
+const TRIAL_IN_PLACE: Tag = Tag::optional(1);
 
 /// The largest order in bytes, with the specification.
 pub const ORDER_BYTES_MAX: usize = 224 * 1024;
@@ -310,6 +313,22 @@ impl SignedOrder {
         }
         let trailer = (pace, Gap, states, extensions);
         Ok(Self { order: Signed::seal_with(&order, &trailer, key)?, credential })
+    }
+
+    /// This order to run a service, with a trial on the board of its first instance. Every member must speak
+    /// [`WIRE_TRIES_IN_PLACE`](crate::wire::WIRE_TRIES_IN_PLACE).
+    ///
+    /// # Errors
+    /// The order is damaged or too large.
+    pub fn with_trial_in_place(&self, key: &Keypair) -> Result<Self, CodecError> {
+        let mut extensions = self.extensions()?;
+        let too_many = CodecError::TooLarge { len: TAGS_MAX + 1, max: TAGS_MAX };
+        extensions.set(TRIAL_IN_PLACE, Some(Vec::new())).or(Err(too_many))?;
+        self.with_extensions(&extensions, key)
+    }
+
+    pub(crate) fn has_trial_in_place(&self) -> bool {
+        self.extensions().is_ok_and(|it| it.get(TRIAL_IN_PLACE).is_some())
     }
 
     /// The extensions of this order. The signature is not checked.

@@ -285,7 +285,8 @@ pub enum Claimed {
     Recover(CheckpointId),
     /// Whether the standby has the program, so that it could start the instance.
     Able(bool),
-    /// Nothing has started under this epoch yet, and the active would start from this state.
+    /// Nothing has started under this epoch yet, and the active would start from this state. Or, from wire version 5
+    /// on: a trial in place begins with this state.
     Begins(CheckpointId),
     /// The active cannot start the instance, and the board that it came from, now its standby, cannot either.
     NeedAnother,

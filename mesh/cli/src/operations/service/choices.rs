@@ -111,7 +111,7 @@ enum Keep {
 enum UpdateBy {
     /// Its board starts it again.
     Restart,
-    /// Its standby tries the new version. If that fails, the old version continues from the same state.
+    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same state.
     Move,
 }
 

@@ -10,8 +10,9 @@
 //! - [`renewal`]: asks for leases.
 //! - `serving`: announces where the service can be reached.
 //! - [`handover`]: gives the epoch up, for a planned move or because the service does not start.
-//! - `trial`: tries a new specification after a move, and rolls it back if it fails.
+//! - `trial`: tries a new specification, and rolls it back if it fails.
 //! - `restart`: restarts an instance at an operator's request.
+//! - `stopped`: copies the last state of a stopped instance.
 //! - `fsyncs`: which boards the fsyncs of a service with the write log need.
 //! - `jobs`: a job claims each due time in the placement table before it runs.
 //! - `peak`: the measured memory of an instance.
@@ -24,6 +25,7 @@ mod peak;
 pub mod renewal;
 mod restart;
 mod serving;
+mod stopped;
 pub(super) mod trial;
 
 use core::time::Duration;
@@ -163,11 +165,11 @@ impl Failover {
             .entry(instance.clone())
             .or_insert_with(|| Assignment::new(row.clone(), now));
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
+        let was_saving = (changed || row.retiring) && assignment.save_again();
         if moved {
-            let standby_spec = self.abilities.get(&instance).map(|ability| ability.spec);
-            assignment.trial = core::mem::take(&mut assignment.trial).next(&row, standby_spec);
+            assignment.move_trial(ctx, &row, self.abilities.get(&instance).map(|it| it.spec));
         } else if changed {
-            assignment.replace_trial(ctx);
+            assignment.replace_trial(ctx, row.spec);
         }
         if changed {
             assignment.forget_failures();
@@ -183,9 +185,11 @@ impl Failover {
         let before = &assignment.row;
         let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
         let was_stopped = assignment.row.retiring && !row.retiring;
-        let thaws = assignment.handover.take_if(ends).is_some() || was_stopped;
-        report_protection(ctx, known.as_ref(), &row);
+        let thaws = assignment.handover.take_if(ends).is_some() || was_stopped || was_saving;
         assignment.row = row;
+        assignment.follow_protection(ctx, known.as_ref());
+        assignment.forget_last_copy();
+        assignment.plan_trial(ctx);
         assignment.learnt = now;
         assignment.lease.renew_at = now;
         assignment.claim_at = now;
@@ -231,8 +235,11 @@ impl Failover {
     fn adopt(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
         let Some(assignment) = self.assignments.get_mut(&instance) else { return };
         assignment.workload.epoch = found.epoch;
-        assignment.end_trial();
-        if assignment.row.epoch != found.epoch || !assignment.should_run() {
+        if assignment.save_again() {
+            self.notices.push(Notice::Close(instance.clone(), false));
+        }
+        let has_failed = matches!(assignment.trial, Trial::Failed { .. });
+        if assignment.row.epoch != found.epoch || !assignment.should_run() || has_failed {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance, kill: true });
             return;
@@ -254,6 +261,7 @@ impl Failover {
             return self.notify_copies(&instance);
         }
         spec.into_iter().for_each(|spec| assignment.log.follow(spec));
+        assignment.skip_trial(ctx);
         assignment.run = Run::Running;
         assignment.workload.serves = true;
         assignment.workload.runs_since = ctx.now;
@@ -306,8 +314,7 @@ impl Failover {
         if !resumes && (bound || (silent && !assignment.row.released)) {
             return;
         }
-        if matches!(assignment.trial, Trial::Failed { .. }) || self.keys.wait(ctx, &assignment.row)
-        {
+        if self.keys.wait(ctx, &assignment.row) {
             return;
         }
         let hash = assignment.row.spec;
@@ -319,12 +326,12 @@ impl Failover {
         if spec.name != instance.service {
             return;
         }
-        if !spec.later.update_by_move {
-            assignment.end_trial();
-        }
         let phase = spec.later.job.as_ref().map(|_| assignment.job.next_phase(&hash, ctx.now));
         let Some(phase) = phase.unwrap_or(Some(Phase::Idle)) else { return };
         let spec = Box::new(spec.clone());
+        if self.waits_for_trial(ctx, instance) {
+            return;
+        }
         if phase != Phase::Preparing || !self.refuses_job(ctx, instance) {
             self.start(ctx, instance, spec, phase);
         }
@@ -374,6 +381,7 @@ impl Failover {
         assignment.job.enter(phase);
         assignment.workload.stop_grace = spec.stop_grace();
         assignment.starts += 1;
+        assignment.data.capture_fault.clear();
         ctx.out.push(Effect::Start {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
@@ -389,6 +397,9 @@ impl Failover {
 
     /// Continues with the instances that waited for this specification.
     pub(super) fn start_what_waits_for(&mut self, ctx: &mut CallContext<'_>, hash: &SpecHash) {
+        for assignment in self.assignments.values_mut().filter(|it| it.row.spec == *hash) {
+            assignment.plan_trial(ctx);
+        }
         let waiting: Vec<Instance> = self
             .assignments
             .iter()
@@ -506,14 +517,13 @@ impl Failover {
         ports: Option<&List<(Name, u16), PORTS_MAX>>,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let has_passed = ports.is_some() && assignment.has_shim() && assignment.end_trial();
+        let is_passing =
+            ports.is_some() && assignment.has_shim() && assignment.pass_trial(ctx, ports);
+        let ports = ports.filter(|_| !is_passing);
         let is_ready_now =
             assignment.run == Run::Running && !assignment.workload.serves && ports.is_some();
         if is_ready_now {
             assignment.workload.serves = true;
-            if has_passed {
-                self.notify_copies(instance);
-            }
             return self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
         }
         // If a stop was asked for meanwhile, the next report is about the end.
@@ -553,13 +563,13 @@ impl Failover {
             served && ctx.now.since(assignment.workload.runs_since) >= SETTLED_AFTER;
         let why = exit.to_string();
         assignment.workload.address_fault.clear();
-        assignment.data.captures_fail = false;
+        assignment.data.capture_fault.clear();
         assignment.workload.finishes_clients = false;
         assignment.workload.containers = Default::default();
         assignment.failures.count += u32::from(matches!(exit, Exit::Failed { .. }));
         assignment.last_exit = Some(exit.clone());
         if !stopping && exit != Exit::Fenced {
-            assignment.fail_trial(ctx, &exit);
+            assignment.fail_trial(&exit);
         }
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
         assignment.run = match stopping || exit == Exit::Fenced {
@@ -636,17 +646,6 @@ impl Failover {
         self.assignments.values().any(|it| it.is_saving(now))
     }
 
-    /// Sends the standby the data that a stopped instance has written at its end. This board may be gone before the
-    /// next start.
-    pub(super) fn copy_what_was_saved(&mut self, instance: &Instance) {
-        let Some(it) = self.assignments.get(instance) else { return };
-        let is_stopped = (it.row.retiring || self.is_closed) && !it.row.removing && !it.has_shim();
-        let is_kept = !it.is_unused() && !it.trial.is_pending() && !it.is_released();
-        if is_stopped && is_kept && it.handover.is_none() && it.row.standby.is_some() {
-            self.notices.push(Notice::Close(instance.clone(), true));
-        }
-    }
-
     /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
     pub(super) fn notify_copies(&mut self, instance: &Instance) {
         let Some(assignment) = self.assignments.get(instance) else { return };
@@ -663,6 +662,7 @@ impl Failover {
         };
         let offers_base = assignment.data.only_base_state_left
             || assignment.cannot_begin()
+            || assignment.is_stopped()
             || assignment.handover.is_some();
         let hosting = Hosting {
             epoch: row.epoch,
@@ -682,16 +682,6 @@ impl Failover {
             log: assignment.hosted_log(),
         };
         self.notices.push(Notice::Hosting(instance.clone(), hosting));
-    }
-}
-
-/// Emits an event if another standby protects the instance, or if none does any longer.
-fn report_protection(ctx: &mut CallContext<'_>, before: Option<&Row>, row: &Row) {
-    let protection = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
-    if before.map(protection) != Some(protection(row)) {
-        let (standby, epoch) = protection(row);
-        let (instance, epoch) = (row.instance().to_string(), epoch.0);
-        ctx.event(Event::Protected { instance, epoch, standby });
     }
 }
 

@@ -45,6 +45,7 @@ impl Failover {
             return;
         }
         assignment.claim_at = next_beat(ctx.now, heartbeat);
+        assignment.report_protection(ctx);
         let row = assignment.row.clone();
         let is_cooldown_over = ctx.now >= assignment.moves.not_before;
         // A drained standby would hand the instance back at once, and so on forever.
@@ -59,6 +60,7 @@ impl Failover {
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
         self.advance_log(ctx, instance);
+        self.advance_last_copy(ctx, instance);
         self.switch_if_copied(ctx, snapshot, instance);
         self.advance_job(ctx, snapshot, instance);
         self.announce_fsync_status(ctx, instance);
@@ -87,6 +89,12 @@ impl Failover {
             return match row.fill {
                 Some(_) => Some(Claimed::AbortFill),
                 None => has_switched.then_some(Claimed::Filled),
+            };
+        }
+        if assignment.is_stopped() {
+            return match assignment.is_switching() {
+                true => has_switched.then_some(Claimed::Filled),
+                false => self.claim_about_copies(ctx, assignment),
             };
         }
         if row.retiring {
@@ -125,7 +133,7 @@ impl Failover {
         if assignment.is_switching() {
             return has_switched.then_some(Claimed::Filled);
         }
-        self.claim_about_copies(ctx, assignment)
+        assignment.claim_before_trial(ctx).or_else(|| self.claim_about_copies(ctx, assignment))
     }
 
     /// The claim about the standby or the future standby (`fill`), if that board has become ready or unusable.
@@ -163,7 +171,12 @@ impl Failover {
             // board can start it.
             let drained = drained && !assignment.is_unused();
             let is_too_old = assignment.needs_followers() && ctx.lacks_log(node);
-            silent(granted) || drained || unable(node) || left(node) || is_too_old
+            let is_silent = match ctx.members.get(node).filter(|_| row.retiring) {
+                // A stopped instance asks for no leases.
+                Some(member) => !ctx.protection().is_available(row, node) && silent(member.since),
+                None => silent(granted),
+            };
+            is_silent || drained || unable(node) || left(node) || is_too_old
         };
         let holds = |node: &NodeId| {
             let id = ctx.holdings.confirmed(&instance, node);
@@ -188,7 +201,7 @@ impl Failover {
             return assignment.may_claim_ready().then_some(Claimed::Ready);
         }
         let useless = useless(&standby);
-        if !useless && assignment.needs_another(ctx.now) {
+        if !useless && !row.retiring && assignment.needs_another(ctx.now) {
             return Some(Claimed::NeedAnother);
         }
         useless.then_some(Claimed::NeedStandby)
@@ -210,8 +223,8 @@ impl Failover {
         let sheds = assignment.sheds_standby(ctx);
         let Some(standby) = row.standby.filter(|_| row.fill.is_some() || sheds) else { return };
         let is_stopped = row.retiring && !assignment.needs_lease(ctx.now);
-        let idle =
-            assignment.handover.is_none() && (assignment.should_run() || sheds && is_stopped);
+        let is_kept = assignment.should_run() || assignment.is_stopped() || sheds && is_stopped;
+        let idle = assignment.handover.is_none() && is_kept;
         if !idle
             || assignment.switching == Some(row.revision)
             || assignment.is_recording_switch(row.revision)

@@ -8,6 +8,7 @@ use super::handover::Handover;
 use super::jobs::JobState;
 use super::peak::Peak;
 use super::renewal::Lease;
+use super::stopped::LastCopy;
 use super::trial::Trial;
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
@@ -65,6 +66,9 @@ pub struct Assignment {
     pub(in crate::parts::failover) log: Log,
     /// Whether the row names a forgotten board, so that a claim is due even while the service is stopped.
     pub(in crate::parts::failover) names_forgotten: bool,
+    pub(super) last_copy: LastCopy,
+    /// Whether no event has reported the present standby yet, or the lack of one.
+    pub(super) is_protection_new: bool,
     /// When to tell the master again about a needed change.
     pub(in crate::parts::failover) claim_at: Time,
     /// When this board learnt of this row.
@@ -113,8 +117,8 @@ pub(in crate::parts::failover) struct LocalData {
     /// can be neither started nor captured, and no state of this epoch was captured earlier (because of a
     /// power cut, for example).
     pub(in crate::parts::failover) only_base_state_left: bool,
-    /// Whether the captures of the running instance fail repeatedly.
-    pub(super) captures_fail: bool,
+    /// Why the captures of the running instance fail repeatedly. Empty: they do not.
+    pub(super) capture_fault: String,
     /// Since when the disk with the state is missing.
     pub(super) missing_since: Option<Time>,
     /// The order whose containers have no data, according to the runtime.
@@ -210,6 +214,8 @@ impl Assignment {
             job: JobState::default(),
             log: Log::default(),
             names_forgotten: false,
+            last_copy: LastCopy::default(),
+            is_protection_new: false,
             claim_at: now,
             learnt: now,
             appointed: now,
@@ -297,7 +303,8 @@ impl Assignment {
         id: CheckpointId,
     ) -> bool {
         let begins = || self.is_base(id) && holdings.start_of(&self.row) == Some(id);
-        id.epoch == self.row.epoch || (self.has_base_only() && begins())
+        // A trial in place raises the base within the epoch, and no board starts from an older state.
+        (id.epoch == self.row.epoch && id >= self.row.base) || (self.has_base_only() && begins())
     }
 
     /// Whether the row names this state, and another board may continue from it.
@@ -374,11 +381,7 @@ impl Assignment {
 
     pub(in crate::parts::failover) fn due(&self) -> Time {
         if self.row.retiring && !self.is_saving(self.lease.renew_at) {
-            let claims = self.row.removing
-                || self.names_forgotten
-                || self.job.is_busy()
-                || self.job.is_announced;
-            return if claims { self.claim_at } else { Time::NEVER };
+            return self.claim_at;
         }
         let renew =
             if self.needs_lease(self.lease.renew_at) { self.lease.renew_at } else { Time::NEVER };

@@ -226,6 +226,12 @@ impl Assignment {
         ctx: &CallContext<'_>,
         node: NodeId,
     ) -> bool {
+        if self.is_tried_in_place() {
+            return false;
+        }
+        if self.row.retiring {
+            return self.holds_last_copy(ctx, node);
+        }
         let state = self.log.joining.filter(|it| it.node == node).and_then(|it| it.state);
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
         self.is_plain() || state.is_some() && held >= state

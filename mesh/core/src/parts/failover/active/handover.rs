@@ -20,6 +20,7 @@ use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{Failover, Notice};
 use crate::parts::ops::{DurablePromise, Purpose};
+use crate::policy::protection::Gap;
 use crate::service::order::{Instance, Pace};
 use crate::state::table::{CheckpointId, Row};
 
@@ -141,6 +142,10 @@ impl Failover {
             return Err("it does not run on this board");
         };
         let to = assignment.successor()?;
+        let gap = ctx.protection().of(&assignment.row).err();
+        if assignment.has_shim() && matches!(gap, Some(Gap::NotCaptured(_) | Gap::OtherFormat(_))) {
+            return Err("its state cannot be captured, or its standby may not read it");
+        }
         let spec = ctx.specs.get(&assignment.row.spec);
         let must_stop = assignment.has_shim() && spec.is_none_or(|spec| !spec.moves_frozen());
         let pace = if must_stop { wanted } else { Pace::Fast };
@@ -149,9 +154,6 @@ impl Failover {
             // Nothing stops for a standby that would not take the last copy (rule `stop-before-last-copy`).
             Pace::Graceful if !assignment.is_taking_copies(ctx, to, self.preset.heartbeat * 4) => {
                 return Err("its standby does not answer, or cannot store its state");
-            }
-            Pace::Graceful if assignment.data.captures_fail => {
-                return Err("its state cannot be captured");
             }
             Pace::Graceful => Stage::Stopping,
         };
@@ -222,6 +224,8 @@ impl Failover {
         instance: &Instance,
         state: Option<CheckpointId>,
     ) {
+        self.on_old_state(ctx, instance, state);
+        self.on_last_copy(ctx, instance, state.is_some());
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         // A folder may be impossible to capture and to start from, after a power cut for example. Then the
         // newest earlier capture is all that is left.
@@ -346,9 +350,8 @@ impl Failover {
                 assignment.durable.began = assignment.durable.began.max(Some(epoch));
                 self.notify_copies(instance);
             }
-            DurablePromise::TrialFailed(_, epoch) => {
-                assignment.record_failed_trial_is_durable(epoch);
-                assignment.claim_at = ctx.now;
+            DurablePromise::TrialFailed(ref instance, epoch) => {
+                self.on_trial_recorded(ctx, instance, epoch);
             }
             DurablePromise::Vouched(_, revision) => {
                 assignment.log.vouch_durable = Some(revision);

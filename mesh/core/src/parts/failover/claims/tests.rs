@@ -1,6 +1,7 @@
 mod active;
 mod forgotten;
 mod master;
+mod stopped;
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ fn judged(board: &mut TestBoard, row: &Row, claim: Claimed) -> Option<Row> {
 }
 
 #[test]
-fn an_active_begins_only_with_a_newer_state_of_the_previous_epoch() {
+fn an_active_begins_only_with_a_newer_state_of_its_lineage() {
     let mut board = TestBoard::new();
     let row = row("kv", board.peer(1), Some(board.peer(2)));
     board.set_table(1, vec![row.clone()]);
@@ -47,7 +48,8 @@ fn an_active_begins_only_with_a_newer_state_of_the_previous_epoch() {
     assert_eq!(begins(2, 41), Some((newer, false)), "the standby may not hold it");
     assert_eq!(begins(2, 40), None, "the row names this state already");
     assert_eq!(begins(2, 39), None, "acknowledged writes would be lost");
-    assert_eq!(begins(3, 1), None, "the state is of its own epoch");
+    assert!(begins(3, 1).is_some_and(|(_, ready)| !ready), "a trial in place begins");
+    assert_eq!(begins(4, 1), None, "that epoch has not begun");
     assert_eq!(begins(1, 50), None, "the state is of another lineage");
 }
 

@@ -11,7 +11,7 @@ use crate::base::id::{Epoch, Incarnation};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
-use crate::service::order::{Instance, Serving};
+use crate::service::order::{Instance, Serving, Update};
 use crate::state::directory::Directory;
 use crate::state::specs::Specs;
 use crate::state::table::Row;
@@ -72,7 +72,8 @@ pub(crate) fn serves_by<'a>(
 ) -> Option<&'a Serving> {
     let has_ports = specs.get(&row.spec).is_some_and(|spec| !spec.ports.is_empty());
     directory.serving(&row.instance()).filter(|it| {
-        let is_reachable = !has_ports || !it.endpoints.is_empty();
+        let is_on_trial = it.later.update == Some(Update::OnTrial);
+        let is_reachable = !is_on_trial && (!has_ports || !it.endpoints.is_empty());
         it.runs && it.spec == row.spec && is_reachable && it.later.containers.is_fine()
     })
 }

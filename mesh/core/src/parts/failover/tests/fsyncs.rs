@@ -311,6 +311,8 @@ fn a_service_is_protected_only_when_the_standby_has_what_was_answered_without_it
     bench.failover.assignments.get_mut(&kv()).unwrap().trial = Trial::Open(row.spec);
     report_log(&mut bench, 200, 0, &[]);
     bench.report(1_000, started());
+    let passed = DurablePromise::TrialFailed(kv(), Epoch(0));
+    bench.act(1_000, |f, ctx, _| f.on_promise_durable(ctx, passed));
     for (ms, behind, shown) in [
         (1_000, 0, FsyncStatus::Alone),
         (2_000, 1_500, FsyncStatus::Alone),

@@ -1,6 +1,7 @@
 //! The trial of a new version: its writes are dropped only if nobody can rely on them.
 
 use super::*;
+use crate::interface::io::Found;
 use crate::interface::journal::{Durable, KnownAssignment};
 use crate::service::spec::Commit;
 use crate::state::specs::SpecHash;
@@ -17,7 +18,8 @@ fn on_trial() -> (Fixture, Row, SpecHash) {
     bench.learn_table(0, vec![Row { spec: old, epoch: Epoch(2), ..row("kv", one, Some(me)) }]);
     let row = Row { spec: new, released: true, ..row("kv", me, Some(one)) };
     bench.learn_table(10, vec![row.clone()]);
-    assert_eq!(starts(&bench.grant(100, one, &row)), 1);
+    assert_eq!(starts(&bench.grant(100, one, &row)), 0, "the trial is not durable yet");
+    assert_eq!(starts(&sync(&mut bench, 105, row.epoch)), 1);
     bench.report(110, Report::Prepares { epoch: row.epoch });
     (bench, row, old)
 }
@@ -33,10 +35,40 @@ fn reverts(bench: &mut Fixture, ms: u64) -> Option<SpecHash> {
     })
 }
 
-fn sync(bench: &mut Fixture, ms: u64) {
-    bench.act(ms, |f, ctx, _| {
-        f.on_promise_durable(ctx, DurablePromise::TrialFailed(kv(), Epoch(3)))
-    });
+fn sync(bench: &mut Fixture, ms: u64, epoch: Epoch) -> Vec<Effect> {
+    bench.act(ms, |f, ctx, _| f.on_promise_durable(ctx, DurablePromise::TrialFailed(kv(), epoch)))
+}
+
+/// The returned order has run here, and was asked to end for a trial in place. Also returns the effects of the new row.
+fn stopping() -> (Fixture, Row, SpecHash, Vec<Effect>) {
+    let mut bench = Fixture::new();
+    let (me, one, old) = (bench.me, bench.one, bench.runs(true));
+    let new = order(2, Action::Run(Box::new(bench.test_board.specs.get(&old).unwrap().clone())));
+    let new = new.with_trial_in_place(bench.test_board.ctx(0).me.keypair()).unwrap();
+    let spec = bench.test_board.specs.put(new).unwrap();
+    bench.snapshot.master = Some(bench.two);
+    bench.test_board.holdings.put(&kv(), state(2, 40));
+    let row = Row { spec: old, ..row("kv", me, Some(one)) };
+    bench.learn_table(0, vec![row.clone()]);
+    assert_eq!(starts(&bench.grant(10, one, &row)), 1);
+    bench.report(20, started());
+    let row = Row { spec, revision: row.revision + 1, ..row };
+    let effects = bench.learn_table(30, vec![row.clone()]);
+    (bench, row, old, effects)
+}
+
+/// The agent restarts with a journal that has the records among `effects`.
+fn restart(bench: &mut Fixture, ms: u64, row: &Row, effects: Vec<Effect>) {
+    let mut journal = Durable::default();
+    journal.assigned.insert(kv(), KnownAssignment::new(row.clone()));
+    journal.apply(Record::Began(kv(), row.epoch));
+    for effect in effects {
+        if let Effect::Persist { record, .. } = effect {
+            journal.apply(record);
+        }
+    }
+    bench.failover = Failover::new(Preset::LAN, 0, at(ms));
+    bench.act(ms, |f, ctx, _| f.reload(ctx, journal.assigned[&kv()].clone()));
 }
 
 fn is_captured(bench: &mut Fixture) -> bool {
@@ -44,23 +76,44 @@ fn is_captured(bench: &mut Fixture) -> bool {
 }
 
 #[test]
-fn a_failed_trial_is_durable_before_the_master_hears_of_it() {
-    let (mut bench, row, old) = on_trial();
-    let mut journal = Durable::default();
-    journal.assigned.insert(kv(), KnownAssignment::new(row.clone()));
-    for effect in bench.report(200, crash()) {
-        if let Effect::Persist { record, .. } = effect {
-            journal.apply(record);
-        }
-    }
-    assert_eq!(reverts(&mut bench, 210), None);
-    sync(&mut bench, 220);
-    assert_eq!(reverts(&mut bench, 220), Some(old));
+fn a_restart_repeats_the_saving_and_fails_a_trial_that_has_begun() {
+    let (mut bench, row, old, effects) = stopping();
+    restart(&mut bench, 50, &row, effects);
+    assert_eq!(starts(&bench.grant(60, bench.one, &row)), 0);
+    assert!(bench.failover.take_notices().contains(&Notice::Close(kv(), true)));
+    let base = state(3, 7);
+    bench.act(70, |f, ctx, _| f.on_final(ctx, &kv(), Some(base)));
+    assert_eq!(bench.claims(70), [(bench.two, Claimed::Begins(base))]);
+    assert_eq!(starts(&sync(&mut bench, 75, row.epoch)), 0, "the row has an older base");
 
-    bench.failover = Failover::new(Preset::LAN, 0, at(300));
-    bench.act(300, |f, ctx, _| f.reload(ctx, journal.assigned[&kv()].clone()));
-    assert_eq!(starts(&bench.grant(400, bench.one, &row)), 0, "the claim may be on its way");
+    let row = Row { base, ready: false, revision: row.revision + 1, ..row };
+    let effects = bench.learn_table(80, vec![row.clone()]);
+    assert_eq!((starts(&effects), starts(&sync(&mut bench, 90, row.epoch))), (0, 1));
+    bench.test_board.holdings.confirm(&kv(), bench.one, base);
+    assert_eq!(bench.claims(90), [], "the standby could not roll the trial back");
+
+    restart(&mut bench, 300, &row, effects);
+    let found = Found { epoch: row.epoch, spec: None, ports: Default::default() };
+    let effects = bench.report(310, Report::Found(found));
+    assert!(matches!(effects[..], [Effect::Stop { kill: true, .. }]));
+    bench.report(320, ended(Exit::Stopped));
+    assert_eq!(starts(&bench.grant(400, bench.one, &row)), 0);
     assert_eq!(reverts(&mut bench, 400), Some(old));
+}
+
+#[test]
+fn without_a_saved_state_the_old_version_continues_in_its_folder() {
+    let (mut bench, row, old, _) = stopping();
+    assert_eq!(starts(&bench.report(40, ended(Exit::Stopped))), 0);
+    bench.act(50, |f, ctx, _| f.on_final(ctx, &kv(), None));
+    assert_eq!(reverts(&mut bench, 50), Some(old));
+
+    bench.leads(10_000);
+    let next = bench.judged(60, &row, bench.me, Claimed::Revert(old)).unwrap().unwrap();
+    assert_eq!(next, row.with_order(old));
+    let next = Row { revision: row.revision + 1, ..next };
+    assert_eq!(starts(&bench.learn_table(70, vec![next])), 1);
+    assert!(bench.failover.is_reverted(&kv()));
 }
 
 #[test]
@@ -68,11 +121,11 @@ fn a_version_that_has_served_or_committed_stays() {
     let serves: fn(&mut Fixture) -> _ = |bench| bench.report(150, started());
     for passes in [serves, |bench| bench.act(150, |f, ctx, _| f.before_commit(ctx, &kv()))] {
         let (mut bench, ..) = on_trial();
-        assert!(!is_captured(&mut bench));
         passes(&mut bench);
+        assert!(!is_captured(&mut bench) && bench.failover.is_on_trial(&kv()));
+        sync(&mut bench, 160, Epoch(0));
         assert!(is_captured(&mut bench));
         bench.report(200, crash());
-        sync(&mut bench, 220);
         assert_eq!(reverts(&mut bench, 220), None);
     }
 }
@@ -85,7 +138,6 @@ fn another_order_begins_without_the_writes_of_the_trial() {
     let row = Row { spec, revision: row.revision + 1, ..row };
     bench.learn_table(150, vec![row.clone()]);
     assert_eq!(starts(&bench.report(200, ended(Exit::Stopped))), 0);
-    sync(&mut bench, 220);
     assert_eq!(reverts(&mut bench, 220), Some(spec));
 
     bench.leads(10_000);

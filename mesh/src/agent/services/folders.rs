@@ -1,0 +1,65 @@
+//! Looks after the state folders of the instances whose active is this board.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::Row;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Services;
+use super::states::survives_reboot;
+use crate::agent::Client;
+use crate::board::home::Home;
+use crate::copies::folder::adopt_after_reboot;
+
+/// The time between two inspections. A fault counts when both have seen it: a service that starts may write other
+/// files before its data.
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Services {
+    /// Prepares the capture of a stopped instance, or the last one of a version. No start may have accepted its folder after a reboot.
+    pub(super) fn adopt_stopped_folder(&self, instance: &Instance, node: &Node, is_last: bool) {
+        let row = node.directory().newest().and_then(|it| it.table.row(instance));
+        let stopped =
+            node.ordered(instance).filter(|_| is_last || row.is_some_and(|row| row.retiring));
+        let Some((spec, epoch)) = stopped else { return };
+        if let Some(queue) = self.copies.store_for(instance).ok().filter(|_| survives_reboot(spec))
+        {
+            queue.put(move |it| adopt_after_reboot(it, epoch));
+        }
+    }
+}
+
+impl Client {
+    /// Tells the node which instances have their data outside of their state folders. Ends when the node stops.
+    pub(super) async fn inspect_folders(self) -> Option<()> {
+        let (mut suspected, mut reported) = (BTreeSet::new(), BTreeSet::new());
+        loop {
+            sleep(INSPECTION_INTERVAL).await;
+            let here = self.query(|_, node| running_here(node)).await.ok()?;
+            let home = Home::at(&self.home);
+            let is_faulty = move |it: &Instance| home.fault_of_state(&it.to_string()).is_some();
+            let faulty = spawn_blocking(|| here.into_iter().filter(is_faulty).collect());
+            let faulty: BTreeSet<Instance> = faulty.await.ok()?;
+            let lasting = &faulty & &suspected;
+            suspected = faulty;
+            let mut due = &reported | &lasting;
+            let report = self.query(move |services, _| {
+                due.retain(|it| {
+                    let lasts = lasting.contains(it);
+                    !services.copies.report_data_elsewhere(it.clone(), lasts) || lasts
+                });
+                due
+            });
+            reported = report.await.ok()?;
+        }
+    }
+}
+
+fn running_here(node: &Node) -> Vec<Instance> {
+    let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+    rows.filter(|row| row.active == node.id() && !row.retiring).map(Row::instance).collect()
+}
