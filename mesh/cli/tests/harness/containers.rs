@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use hedgerow_testkit::{
-    Board, Lan, Outcome, Running, TempDir, finish, has_programs, temp_dir, until,
+    Board, Lan, Outcome, Running, TempDir, finish, form_mesh, has_programs, temp_dir, until,
 };
 use serde_json::Value;
 
@@ -36,6 +36,18 @@ impl Home {
     }
 
     pub(crate) fn with_wrapper(preset: &str, programs: &str, wrapper: &[&str]) -> Option<Self> {
+        let options = ["--listen", "/ip4/0.0.0.0/tcp/0"];
+        Self::with_boards(programs, |lan| lan.mesh_through(HEDGEROW, preset, wrapper, &options))
+    }
+
+    /// Like `new`, with only the first board.
+    pub(crate) fn with_one_board(preset: &str) -> Option<Self> {
+        Self::with_boards("", |lan| {
+            form_mesh(HEDGEROW, 1, |board, host| lan.up(board, host, "pi-0", preset))
+        })
+    }
+
+    fn with_boards(programs: &str, start: impl FnOnce(&Lan) -> Vec<Board>) -> Option<Self> {
         let lan = Lan::new(4)?;
         let tools = format!("runc nft docker-registry umoci skopeo busybox curl {programs}");
         has_programs(&Vec::from_iter(tools.split_whitespace())).then_some(())?;
@@ -46,8 +58,7 @@ impl Home {
         let broker = if programs.contains("mosquitto") { "mosquitto" } else { "" };
         let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 {broker}", folder.display());
         lan.shell(0, &make);
-        let boards =
-            lan.mesh_through(HEDGEROW, preset, wrapper, &["--listen", "/ip4/0.0.0.0/tcp/0"]);
+        let boards = start(&lan);
         Some(Self { lan, boards, _registries: registries, dir })
     }
 

@@ -65,6 +65,16 @@ pub(crate) struct Programs {
     postgres: PathBuf,
 }
 
+/// The folder with the programs of PostgreSQL. Skips the test if there is none.
+pub(crate) fn find_postgres() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let found = versions.map(|it| it.path().join("bin")).find(|it| it.join("initdb").exists());
+    if found.is_none() {
+        skip("postgresql is not installed");
+    }
+    found
+}
+
 impl Programs {
     /// Skips the test if a program is missing.
     pub(crate) fn find() -> Option<Self> {
@@ -77,14 +87,7 @@ impl Programs {
             })
         };
         ["runc", "umoci", "busybox"].into_iter().try_for_each(|name| find(name).map(drop))?;
-        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let Some(postgres) =
-            versions.map(|it| it.path().join("bin")).find(|it| it.join("initdb").exists())
-        else {
-            skip("postgresql is not installed");
-            return None;
-        };
-        Some(Self { traefik: find("traefik")?, postgres })
+        Some(Self { traefik: find("traefik")?, postgres: find_postgres()? })
     }
 
     /// Runs these compose files on other boards than the hub.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hedgerow_testkit::{Board, Outcome, finish, temp_dir, until};
+use hedgerow_testkit::{Board, Outcome, TIMEOUT, finish_within, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -166,7 +166,7 @@ volumes:
 "#;
 
 /// Gives the tag a new image, which has the file `/version` if `version` is not empty.
-fn push(home: &Home, version: &str) {
+pub(crate) fn push(home: &Home, version: &str) {
     let folder = home.dir.path().join("site-image");
     let script = format!(
         "set -e; rm -rf {0}; mkdir -p {0}/root/bin; cd {0}; cp /bin/busybox root/bin
@@ -180,11 +180,11 @@ fn push(home: &Home, version: &str) {
 }
 
 /// A command on the first board that reaches the registry.
-fn command(home: &Home, folder: &Path, args: &[&str]) -> Outcome {
+pub(crate) fn command(home: &Home, folder: &Path, args: &[&str]) -> Outcome {
     let mut command = home.lan.enter(0);
     command.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home);
     command.current_dir(folder).args(["-o", "json"]).args(args);
-    finish(command, "")
+    finish_within(command, "", 4 * TIMEOUT)
 }
 
 #[test]
@@ -247,6 +247,7 @@ fn the_trial_of_a_pull_does_not_keep_a_service_from_scaling() {
     fs::write(folder.join("compose.yaml"), file).unwrap();
     push(&home, "one");
     command(&home, &folder, &["run"]).json();
+    home.until(0, "it is protected", |it| it["ready"] == true);
     push(&home, "two");
     command(&home, &folder, &["pull"]).json();
     command(&home, &folder, &["scale", "shop", "2"]).json();
