@@ -29,6 +29,7 @@ mod no_containers;
 mod ownership;
 mod processes;
 mod shims;
+mod standbys;
 mod state;
 pub(crate) mod usage;
 mod versions;
@@ -74,6 +75,7 @@ pub(crate) use self::jobs::reads::Reader;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
 use self::shims::{Shims, ports_of};
+use self::standbys::Standbys;
 use self::state::State;
 use self::usage::Meter;
 use self::versions::Versions;
@@ -101,6 +103,7 @@ pub(crate) struct Workloads {
     workers: Workers,
     checks: Checks,
     versions: Versions,
+    standbys: Standbys,
     pub(super) everywhere: Everywhere,
     drills: Arc<Drills>,
     reader: Option<Reader>,
@@ -183,6 +186,7 @@ impl Workloads {
             workers,
             checks: Checks::default(),
             versions: Versions::default(),
+            standbys: Standbys::default(),
             drills,
             reader: None,
         };
@@ -330,6 +334,7 @@ impl Workloads {
         {
             store.put(|worker| worker.check_newest());
         }
+        let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
         self.checks.spawn((instance.clone(), order), move || {
             let prepare = |backend: &dyn Backend, job: &Job| {
                 let Some(old) = &replaced else { return Ok(()) };
@@ -346,12 +351,17 @@ impl Workloads {
                     let checked =
                         checked.and_then(|()| jobs::check(&job.spec)).and_then(|()| reads_state());
                     let checked = checked.and_then(|()| write_log::check(&job.spec));
-                    checked.and_then(|()| prepare(&**backend, job)).map_err(|why| why.to_string())
+                    checked
+                        .and_then(|()| prepare(&**backend, job))
+                        .map_err(|why| why.to_string())?;
+                    standbys.check_space(job, store)
                 }),
                 Err(why) => Some(Err(why.to_string())),
             };
             let Some(result) = result else { return };
-            if let (Ok(()), Ok((_, job)), None) = (&result, &job, &replaced) {
+            if let (Ok(()), Ok((_, job)), None) = (&result, &job, &replaced)
+                && !standbys.is_stopped(&instance)
+            {
                 drills.on_standby_check(job, order);
             }
             workers.report(&instance, Report::Checked { order, result });

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import * as format from "./format.js";
 import { confirm, consent, orderButton } from "./orders.js";
 import { load } from "./store.js";
-import { callout, copyButton, empty, loaded, muted, prose, section } from "./widgets.js";
+import { bind, callout, copyButton, empty, loaded, muted, prose, section } from "./widgets.js";
 
 /** @import { Service } from "./model.js" */
 /** @import { Revision, RevisionFiles } from "./types.js" */
@@ -119,18 +119,23 @@ function diff({ name }, from, to) {
 
 /** @param {Service} service @param {Revision} revision */
 function askRollback({ name }, { number }) {
-  const form = { setAside: false };
+  const form = { setAside: false, withData: false };
   confirm({
     title: `Roll ${name} back to revision ${number}?`,
     label: "Roll back",
     body: (order) => [
-      h("p", "The service starts again with the file and the images of that revision. Its data stays as it is."),
+      h("p", "The service starts again with the file and the images of that revision."),
+      h(
+        "label.check",
+        h("input", { type: "checkbox", ...bind(form, "withData") }),
+        "Also return to the data of that revision, and set the newer data aside",
+      ),
       consent(order, form),
     ],
     order: () => ({
       title: `Rolling back ${name}`,
       path: url`/v1/services/${name}/rollback`,
-      body: { revision: number, set_aside: form.setAside },
+      body: { revision: number, set_aside: form.setAside, with_data: form.withData },
     }),
   });
 }

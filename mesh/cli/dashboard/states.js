@@ -9,7 +9,7 @@ import { table } from "./table.js";
 import { badge, callout, empty, loaded, muted, options, prose, section } from "./widgets.js";
 
 /** @import { Mesh, Placed, Service } from "./model.js" */
-/** @import { SavedState } from "./types.js" */
+/** @import { SavedState, UndoState } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
 /** A newer copy replaces a state of less than this age before anybody could restore it. */
@@ -62,7 +62,7 @@ function saveButton(instance) {
 function states(instance) {
   return loaded(
     load(url`/v1/states/${instance}`, 10_000),
-    (/** @type {{states: SavedState[], silent: string[]}} */ all) => {
+    (/** @type {{states: SavedState[], silent: string[], before_updates?: UndoState[]}} */ all) => {
       const copies = (/** @type {SavedState} */ { state }) => all.states.filter((it) => it.state === state);
       const isPassing = (/** @type {SavedState} */ it) =>
         !copies(it).some((copy) => copy.pinned) && Math.abs(Date.now() - (it.at ?? 0) * 1000) < PASSING_MS;
@@ -89,14 +89,27 @@ function states(instance) {
         { title: "Restore", kind: "actions", cell: restore },
       ];
       const rows = all.states.filter((it) => copies(it)[0] === it);
+      const kept = all.before_updates ?? [];
       return [
         all.silent.length > 0 && callout("off", `No answer from ${all.silent.join(", ")}: there may be more states.`),
         rows.length
           ? table(`States of ${instance}`, columns, rows, (it) => it.state)
-          : empty("No state is kept", h("p", "The service has no data, or has not saved any yet.")),
+          : !kept.length && empty("No state is kept", h("p", "The service has no data, or has not saved any yet.")),
+        kept.length > 0 && beforeUpdates(kept),
       ];
     },
   );
+}
+
+/** @param {UndoState[]} kept */
+function beforeUpdates(kept) {
+  /** @type {Column<UndoState>[]} */
+  const columns = [
+    { title: "Before an update", cell: (it) => (it.revision ? `Data of revision ${it.revision}` : it.state) },
+    { title: "Saved", kind: "text", cell: ({ at }) => format.moment(at * 1000) },
+    { title: "Kept on", cell: (it) => it.boards.join(", ") },
+  ];
+  return table("States from before updates", columns, kept, (it) => it.state);
 }
 
 /** @param {string} instance @param {SavedState} saved */

@@ -140,6 +140,7 @@
 
 /** @typedef {{kind: string | null, files: {name: string, text: string}[], settings: string}} RevisionFiles */
 /** @typedef {{state: string, at: number | null, board: string, role: string, pinned: boolean}} SavedState */
+/** @typedef {{state: string, at: number, revision: number | null, boards: string[]}} UndoState */
 /** @typedef {{kind: string, text: string, bytes?: number, of?: number}} Step */
 
 /** @typedef {"good" | "warn" | "bad" | "busy" | "off"} Tone */

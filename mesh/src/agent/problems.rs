@@ -27,6 +27,9 @@ pub(super) use self::services::{Record, is_in_transition};
 pub(super) use self::thresholds::{Gauges, LastCopy};
 pub use self::thresholds::{Threshold, Thresholds};
 
+/// The code of the remark with the command that undoes an update. It is no entry of its own.
+pub(super) const UNDO: &str = "undo";
+
 /// A problem or a notice. `code` and `subject` together are its stable identifier.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -111,6 +114,19 @@ impl Remark {
 }
 
 impl Diagnosis {
+    /// Moves each [`UNDO`] remark into the advice for its failing service, which alerts carry too.
+    fn attach_undo(&mut self) {
+        for undo in self.notices.extract_if(.., |it| it.code == UNDO) {
+            let fails =
+                |it: &&mut MeshProblem| it.code == "service-failing" && it.subject == undo.subject;
+            if let Some(problem) =
+                self.problems.iter_mut().find(fails).filter(|it| !it.text.contains(&undo.text))
+            {
+                problem.next = format!("{}; {}", problem.next, undo.text);
+            }
+        }
+    }
+
     /// Adds an entry, or its instances to the entry with the same code and subject.
     fn add(&mut self, is_problem: bool, new: MeshProblem) {
         let list = if is_problem { &mut self.problems } else { &mut self.notices };
@@ -147,6 +163,7 @@ impl Facts<'_> {
         }
         self.survival(&mut diagnosis);
         diagnosis.notices.extend(services.notices);
+        diagnosis.attach_undo();
         if self.status.outdated != Reason::Nothing {
             diagnosis.add(false, self.about_mesh("outdated", &self.status.outdated));
         }

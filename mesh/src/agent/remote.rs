@@ -27,7 +27,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::node::Node;
 pub use hedgerow_core::trust::remote::Access;
-use hedgerow_core::trust::remote::{Challenge, ServiceTask, SignedRequest, Task};
+use hedgerow_core::trust::remote::{Challenge, ServiceTask, SignedRequest, Task, Verb};
 use hedgerow_network::swarm::client::Line;
 use hedgerow_network::swarm::{BulkError, Swarm};
 use hedgerow_sys::clock;
@@ -217,7 +217,9 @@ impl Remote {
         if self.is_gateway && !matches!(task, Task::Status | Task::Control) {
             return Err(Failure::new("refused", "a federation gives no orders to its gateways"));
         }
-        match self.access.allows(&task) {
+        // Boards need this task for orders. For an operator, it would be a way around the setting to read a state.
+        let reads_state = matches!((&request.by, &task), (Principal::Operator(_), Task::Service(it)) if it.verb == Verb::GetUpload);
+        match self.access.allows(&task) && !(reads_state && self.access == Access::Off) {
             true => Ok(task),
             false => {
                 Err(Failure::new("remote-off", "the board's setting `remote` forbids this command"))

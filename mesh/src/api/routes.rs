@@ -207,10 +207,7 @@ async fn states(
     State(board): State<Board>,
     Path(service): Path<String>,
 ) -> Result<Response, Problem> {
-    match ask(&board, Command::States(service_name(&service)?)).await? {
-        Reply::States(view) => answer(&view),
-        _ => Err(Problem::bug()),
-    }
+    answer(&board.node.extended_states(service_name(&service)?).await?)
 }
 
 async fn moves(State(board): State<Board>) -> Result<Response, Problem> {

@@ -45,13 +45,18 @@ struct Seal {
     signature: Signature,
 }
 
-/// The fields of a revision by which a board indexes it.
+/// The fields of a revision that a board reads.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Head {
     service: String,
-    number: u32,
-    digest: Digest16,
+    pub(crate) number: u32,
+    pub(crate) digest: Digest16,
     is_everywhere: bool,
+    pub(crate) previous: Option<u32>,
+    #[serde(default)]
+    pub(crate) cause: String,
+    #[serde(default)]
+    pub(crate) at: u64,
 }
 
 /// The request of `Verb::GetRevisions`.
@@ -127,6 +132,13 @@ impl RevisionStore {
     /// Whether one of these names belongs to the specification with this digest.
     pub(crate) fn has(names: &[String], digest: Digest16) -> bool {
         names.iter().any(|name| name.split('-').nth(1) == Some(&digest.to_string()))
+    }
+
+    /// The number of the last revision of a service with this digest.
+    pub(crate) fn number_of(&self, service: &str, digest: Digest16) -> Option<u32> {
+        let names = self.names(service);
+        let last = names.iter().rfind(|name| Self::has(std::slice::from_ref(name), digest))?;
+        last.split('-').next()?.parse().ok()
     }
 
     /// The revisions of a service, apart from those with the names in `have`. A damaged file is skipped.

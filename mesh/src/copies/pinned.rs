@@ -51,8 +51,11 @@ impl StoreWorker {
         queue: Queue,
     ) -> Result<Option<PinnedState>, StoreWorkerError> {
         let is_wanted = |id: &CheckpointId| wanted.is_none_or(|wanted| wanted == *id);
-        let Some(id) = self.stored_states()?.into_iter().rfind(is_wanted) else { return Ok(None) };
+        let undo = wanted.and_then(|id| self.catalog().find(id).copied());
+        let stored = self.stored_states()?.into_iter().rfind(is_wanted);
+        let Some(id) = stored.or(undo.map(|it| it.id)) else { return Ok(None) };
         let at = self.dates().into_iter().find(|(of, _)| *of == id).map(|(_, at)| at);
+        let at = at.or(undo.map(|it| it.at));
         let manifest = self.read(id, |store| store.manifest(STATES, ckpt(id)))?;
         Ok(Some(PinnedState { manifest, at, queue, _pin: self.pins.add(id) }))
     }

@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::extensions::Extensions;
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
 use hedgerow_core::service::networks::{NETWORKS_MAX, USES_MAX};
 use hedgerow_core::service::spec::{
@@ -39,6 +40,7 @@ use super::amount::{Bytes, DrillEvery, Millis};
 use super::choices::UpdateBy;
 use super::secrets::Secrets;
 use super::syntax::{Mistake, nearest, read_text};
+use crate::copies::undo;
 
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
@@ -198,6 +200,17 @@ struct LimitsTable {
 struct KeepStatesTable {
     hourly: u16,
     daily: u16,
+    update_days: Option<u16>,
+}
+
+impl KeepStatesTable {
+    /// The keys that `KeepStates` lacks.
+    fn extensions(self) -> Extensions {
+        let days = self.update_days.filter(|days| *days != undo::DAYS_DEFAULT);
+        let mut all = Extensions::default();
+        all.set(undo::DAYS_TAG, days.map(|days| days.to_le_bytes().into())).expect("two bytes fit");
+        all
+    }
 }
 
 fn no_bundle<'de, D: Deserializer<'de>>(_: D) -> Result<(), D::Error> {
@@ -404,7 +417,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
             log,
             scaling: None,
             drill_ms: file.drill.map(|every| every.0),
-            extensions: Default::default(),
+            extensions: kept.extensions(),
         },
     })
 }

@@ -8,9 +8,10 @@ use super::backend::{Job, NotRun};
 use super::error::StartError;
 use super::ownership;
 use super::worker::Thread;
-use crate::copies::folder::{self, Begun, links};
+use crate::copies::folder::{Begun, links};
 use crate::copies::snapshots::engine_of;
 use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
+use crate::copies::undo::{self, NextVersion};
 
 /// The state with which a run begins.
 pub(super) enum State {
@@ -26,6 +27,7 @@ pub(super) enum State {
         )]
         taken_over: bool,
         replays_log: bool,
+        version: NextVersion,
     },
     /// The state is in the folder already, and no store knows about the run.
     InPlace,
@@ -79,14 +81,14 @@ impl State {
             }
             return Ok(());
         };
-        let Self::Chosen { epoch, begin, replays_log, .. } = self else {
+        let Self::Chosen { epoch, begin, replays_log, version, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
         let (engine, has_log) = (engine_of(&job.spec), job.spec.later.log.is_some());
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
             (worker.engine, worker.has_begun, worker.replays_log) = (engine, true, replays_log);
-            let begun = folder::begin(worker, &folder, &state, epoch, begin);
+            let begun = undo::begin(worker, (&folder, &state), (epoch, begin), version);
             worker.replays_log = false;
             then();
             match begun? {

@@ -12,7 +12,7 @@ use crate::base::exit::{Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::text::{self, Table};
 use crate::commands::service::show_started;
-use crate::operations::revisions::{Listed, Shown, changes, choose, pulled, rolled_back};
+use crate::operations::revisions::{Hide, Listed, Shown, changes, choose, pulled, roll_back};
 use crate::operations::service::show_stuck;
 use crate::operations::states::local;
 use crate::operations::target;
@@ -52,6 +52,9 @@ pub(crate) struct RollbackArgs {
     /// Continue although that revision drops a volume with data. The data is kept until `prune`.
     #[arg(long)]
     set_aside: bool,
+    /// Also return to the data that the revision had when it was replaced. The newer data is set aside.
+    #[arg(long)]
+    with_data: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -72,7 +75,9 @@ pub(crate) async fn show(context: &Context, args: ShowArgs) -> Outcome {
     if let Some(folder) = &args.to {
         return folder::write(context, revision, folder).await;
     }
-    context.show(&Shown::of(revision, args.secrets), |shown| shown.to_text(args.settings))
+    context.show(&Shown::of(revision, Hide::unless(args.secrets)), |shown| {
+        shown.to_text(args.settings)
+    })
 }
 
 /// Lists the revisions of a service.
@@ -109,9 +114,9 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
 /// As for [`show`], and as for `run`.
 pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
     let (name, number) = service_and_revision(context, args.name, args.revision).await?;
-    let done = context.orders().rollback(&name, number, args.set_aside).await;
-    let (number, started) = show_stuck(context, done)?;
-    context.note(&rolled_back(&name, number));
+    let done = roll_back(context, &name, number, (args.with_data, args.set_aside)).await;
+    let (_, started, sentence) = show_stuck(context, done)?;
+    context.note(&sentence);
     show_started(context, started).await
 }
 

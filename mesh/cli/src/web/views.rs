@@ -15,11 +15,10 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use hedgerow::control::schema::{
-    Detail, EventLine, ExtendedNodeView, ExtendedStatus, ExtendedVersion, InstanceView, MoveView,
-    ResolvedView, RouteView, Telemetry, TelemetryHistory, WhyView,
+    Detail, EventLine, ExtendedNodeView, ExtendedStatesView, ExtendedStatus, ExtendedVersion,
+    InstanceView, MoveView, ResolvedView, RouteView, Telemetry, TelemetryHistory, WhyView,
 };
 use hedgerow::federation::Cluster;
-use hedgerow_core::interface::io::StatesView;
 use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -152,7 +151,10 @@ async fn resolve(State(context): State<Context>, Path(it): Path<Service>) -> Vie
     relay(&context, &format!("/v1/resolve/{}", segment(&it.service))).await
 }
 
-async fn states(State(context): State<Context>, Path(it): Path<Service>) -> View<StatesView> {
+async fn states(
+    State(context): State<Context>,
+    Path(it): Path<Service>,
+) -> View<ExtendedStatesView> {
     relay(&context, &format!("/v1/states/{}", segment(&it.service))).await
 }
 

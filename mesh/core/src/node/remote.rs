@@ -56,8 +56,8 @@ impl Node {
         let is_allowed = match task.verb {
             Verb::GetUpload => table
                 .and_then(|table| table.find(&task.service))
-                .is_some_and(|row| row.active == from && row.base.is_given()),
-            Verb::Describe | Verb::GetTelemetry => true,
+                .is_some_and(|row| row.active == from || row.standby == Some(from)),
+            Verb::Describe | Verb::ListUndo | Verb::GetTelemetry => true,
             Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
             _ => false,
         };

@@ -16,12 +16,13 @@ use hedgerow_core::words::plain::{clean, date};
 use hedgerow_sys::clock::unix_now;
 use tokio::task::spawn_blocking;
 
-use crate::agent::problems::{Diagnosis, Examined, Facts, Remark};
+use crate::agent::problems::{Diagnosis, Examined, Facts, Remark, UNDO};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
 use crate::board::home::{FEDERATION, GATEWAY_FAULT};
 use crate::copies::compression::DeltaView;
+use crate::copies::limit;
 use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.
@@ -212,8 +213,12 @@ impl Client {
         all.extend(self.services.waiting.of(name).map(notice("waits-for-data")));
         all.extend(self.services.name_conflicts.of(name).into_iter().map(problem("name-conflict")));
         all.extend(view.update.as_ref().map(update));
+        let undo = self.services.monitor.undo(view);
+        all.extend(undo.map(|it| it.text(self.terms.hedgerow, view.service())).map(notice(UNDO)));
         all.extend(self.unmet_settings(view).map(notice("other-settings")));
         all.extend(home.fault_of_state(name).map(problem("state-folder")));
+        let large = runs_here.then(|| limit::warning(&home.store_of(name))).flatten();
+        all.extend(large.map(problem("state-large")));
         all.extend(home.emptied_state(name, runs_here).map(problem("state-emptied")));
         all.extend(
             Some(view.address_fault.clone()).filter(|it| !it.is_empty()).map(problem("address")),

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_updates::RolloutState;
 use tokio::time::{sleep, timeout};
@@ -18,6 +19,7 @@ use self::changes::{Changes, Placed};
 use crate::agent::problems::{Examined, Record, is_in_transition};
 use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
+use crate::copies::undo::tasks::{Advice, Question};
 use crate::updates::Request;
 
 /// The least time between two checks. A takeover changes the placement table many times in a row.
@@ -56,6 +58,9 @@ struct InstanceHistory {
     first_starts: Option<u64>,
     /// Whether the instance has ended twice. A single exit followed by a slow start also looks like a long failure.
     has_ended_again: bool,
+    /// How to undo its last update, and when its board was asked for that. Only an instance that fails has them.
+    undo: Option<Advice>,
+    undo_asked_at: Option<Instant>,
 }
 
 impl Monitor {
@@ -64,6 +69,15 @@ impl Monitor {
         let (past, now) = (self.past(), Instant::now());
         let records = past.instances.iter().map(|(name, it)| (name.clone(), it.record(now)));
         (records.collect(), past.halted.clone())
+    }
+
+    /// How to undo the last update of an instance, if the instance fails.
+    pub(super) fn undo(&self, view: &InstanceView) -> Option<Advice> {
+        let past = self.past();
+        let history = past.instances.get(&view.instance)?;
+        let fails = view.failing || history.record(Instant::now()).keeps_failing;
+        // A trial undoes itself.
+        history.undo.filter(|_| fails && view.update.is_none())
     }
 
     fn past(&self) -> MutexGuard<'_, Past> {
@@ -117,7 +131,13 @@ impl Client {
         is_first_start: bool,
     ) -> std::io::Result<()> {
         self.watcher.history().keep_in(&self.home, Arc::downgrade(lock))?;
-        tokio::spawn(self.clone().run_monitor(Changes::new(is_first_start)));
+        let client = self.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                () = client.clone().run_monitor(Changes::new(is_first_start)) => {}
+                _ = client.inspect_folders() => {}
+            }
+        });
         Ok(())
     }
 
@@ -129,6 +149,28 @@ impl Client {
                 return;
             }
         }
+    }
+
+    /// Asks the board of a failing instance how to undo its last update. Only the boards of a service have its revisions.
+    fn refresh_undo(&self, view: &InstanceView, history: &mut InstanceHistory, now: Instant) {
+        let Some(&board) = view.boards.first().filter(|_| history.failed.is_some()) else {
+            (history.undo, history.undo_asked_at) = (None, None);
+            return;
+        };
+        if history.undo_asked_at.is_some_and(|at| now - at < POLL_INTERVAL) {
+            return;
+        }
+        history.undo_asked_at = Some(now);
+        let (client, name) = (self.clone(), view.instance.clone());
+        tokio::spawn(async move {
+            let listing = client.ask_for_undo(board, &name, Question { wants_advice: true }).await;
+            let mut past = client.services.monitor.past();
+            // The instance may have another version by now.
+            let history = past.instances.get_mut(&name).filter(|it| it.undo_asked_at == Some(now));
+            if let Some((history, listing)) = history.zip(listing) {
+                history.undo = listing.advice;
+            }
+        });
     }
 
     async fn poll_changes(&self, changes: &mut Changes) -> Result<(), AskError> {
@@ -145,6 +187,7 @@ impl Client {
             for it in &instances {
                 let mut history = before.remove(&it.view.instance).unwrap_or_default();
                 history.observe(it, now);
+                self.refresh_undo(&it.view, &mut history, now);
                 changes.of_instance(it, history.failed.is_some(), &mut events);
                 past.instances.insert(it.view.instance.clone(), history);
             }
@@ -169,7 +212,6 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow_core::interface::io::InstanceView;
     use hedgerow_core::interface::reason::Reason;
 
     use super::*;

@@ -148,7 +148,8 @@ async fn fetch(
     Err(failure)
 }
 
-async fn download(
+/// Brings a state with a given id into a store. Only the chunks that the store lacks travel.
+pub(super) async fn download(
     queue: &Queue,
     reader: &StateReader,
     id: CheckpointId,

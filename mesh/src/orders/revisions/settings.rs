@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::redact::HIDDEN;
 use super::{Hider, Revision};
+use crate::copies::undo;
 
 /// The settings in which people write passwords.
 const PRIVATE: [&str; 7] = ["env", "command", "entrypoint", "labels", "health", "files", "logins"];
@@ -50,6 +51,14 @@ impl Revision {
             fields.extend(later);
         }
         fields.remove("name");
+        if self.spec.later.extensions.get(undo::DAYS_TAG).is_some() {
+            fields.remove("extensions");
+            // As text, because a number that is 0 counts as not given.
+            fields.insert(
+                "keep_states.update_days".to_owned(),
+                json!(undo::days_of(&self.spec).to_string()),
+            );
+        }
         fields.retain(|name, it| name != "health" || it["check"] != "None");
         let env = self.spec.env.iter().map(|(name, value)| (name.to_string(), json!(value)));
         fields.insert("env".to_owned(), env.collect());

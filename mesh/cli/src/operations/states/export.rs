@@ -137,7 +137,8 @@ async fn from_store(
         let log = home.write_log_behind(&name, ckpt);
         match log.map(|log| WithTail::of(&state, &store.chunks(&instance), &log)) {
             Some(Ok(newer)) => {
-                return write(&newer.state, &newer.chunks(), file, &context.home).map(|()| archived);
+                return write(&newer.state, &newer.chunks(), file, &context.home)
+                    .map(|()| archived);
             }
             Some(Err(error)) => {
                 archived.doubt = Some(format!("its write log cannot be applied: {error}"));
@@ -184,7 +185,8 @@ fn choose(store: &Store, instance: &str, wanted: Option<At>) -> Option<(CkptId, 
     });
     let states = states.flatten();
     match wanted {
-        None => states.last(),
+        // The numbers of epoch 0 are hashes, so only the time orders those states.
+        None => states.max_by_key(|(id, at)| (id.epoch, at.filter(|_| id.epoch == 0))),
         Some(At::State(id)) => {
             let ckpt = CkptId { epoch: id.epoch.0, seq: id.seq };
             states.into_iter().find(|state| state.0 == ckpt)

@@ -72,6 +72,8 @@ struct RollbackOrder {
     revision: Option<u32>,
     /// Continue although that revision drops a volume with data. That data is kept until it is pruned.
     set_aside: bool,
+    /// Also return to the data that the revision had when it was replaced. The newer data is set aside.
+    with_data: bool,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -234,10 +236,11 @@ async fn rollback(
 ) -> Ordered<RolledBack> {
     let name = path.service.to_name();
     let rollback = async move |context: &Context| {
-        let (revision, started) =
-            context.orders().rollback(&name, how.revision, how.set_aside).await?;
+        let (revision, started, sentence) =
+            revisions::roll_back(context, &name, how.revision, (how.with_data, how.set_aside))
+                .await?;
         let value = RolledBack { revision, ran: ran(context, started).value };
-        Ok(OrderResult { value, sentence: revisions::rolled_back(&name, revision) })
+        Ok(OrderResult { value, sentence })
     };
     order.give(rollback).await
 }

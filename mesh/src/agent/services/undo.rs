@@ -1,0 +1,179 @@
+//! Lists the [states from before updates](crate::copies::undo), and finds the command that undoes the last update.
+
+mod replicate;
+#[cfg(feature = "control")]
+pub(crate) mod view;
+
+use std::path::PathBuf;
+
+use hedgerow_core::base::id::{Digest16, NodeId};
+use hedgerow_core::interface::io::ReplyError;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_replication::chunk::ChunkSource as _;
+use hedgerow_sys::clock::unix_now;
+use tokio::time::timeout;
+
+use crate::agent::Client;
+use crate::board::home::Home;
+use crate::board::revisions::{Head, RevisionStore};
+use crate::copies::store_worker::STATES;
+use crate::copies::undo::tasks::{Advice, LIST_TIMEOUT, Listing, Question};
+use crate::copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
+use crate::copies::uploads::Opened;
+use crate::remote::pipe::{NO_STATE, error, failed};
+use crate::remote::states::chunks::distinct;
+use crate::remote::states::on_thread;
+use crate::remote::{Asker, Channel, service_task};
+
+type Result<T> = std::result::Result<T, ReplyError>;
+
+impl Client {
+    /// What this board has of an instance.
+    pub(in crate::agent) async fn undo_listing(
+        &self,
+        name: &Name,
+        question: Question,
+    ) -> Result<Listing> {
+        let (store, name) = (self.store_folder(name).await?, name.clone());
+        let found = self.query(move |_, node| {
+            let instance = node.directory().instance_named(&name);
+            (node.ordered(&instance).map(|(spec, _)| spec.digest()), instance.service, node.root())
+        });
+        let (current, service, root) = found.await.map_err(failed)?;
+        let revisions = RevisionStore::of(&self.home);
+        on_thread(move || {
+            let Catalog { states, fault, .. } = Catalog::read(&store);
+            let advice = current.filter(|_| question.wants_advice).and_then(|current| {
+                let sealed = revisions.read(&service, &[]);
+                let heads: Vec<Head> =
+                    sealed.iter().filter_map(|it| it.open(&root, &service)).collect();
+                advice(&heads, current, &states, unix_now())
+            });
+            Listing { states, fault, advice }
+        })
+        .await
+    }
+
+    /// Opens an undo state of this board. None: there is no such state.
+    pub(in crate::agent) async fn open_undo_state(
+        &self,
+        name: &Name,
+        id: CheckpointId,
+    ) -> Result<Option<Opened>> {
+        let store = self.store_folder(name).await?;
+        on_thread(move || undo::open(&store, id)).await?.map_err(failed)
+    }
+
+    /// Reads all of an undo state. A damaged one leaves the store, so that the copy of another board takes its place.
+    pub(in crate::agent) async fn check_undo_state(
+        &self,
+        name: &Name,
+        id: CheckpointId,
+    ) -> Result<()> {
+        let opened = self.open_undo_state(name, id).await?;
+        let Opened { store, manifest } =
+            opened.ok_or_else(|| error(NO_STATE, "the state is gone"))?;
+        let read = on_thread(move || {
+            let chunks = store.chunks(STATES);
+            distinct(&manifest).iter().try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))
+        });
+        let Err(damage) = read.await? else { return Ok(()) };
+        let name = name.clone();
+        let discard = self.query(move |services, node| {
+            let queue = services.copies.store(&node.directory().instance_named(&name))?;
+            Some(queue.put(move |worker| drop(worker.discard_damaged(id))))
+        });
+        discard.await.map_err(failed)?;
+        Err(failed(damage))
+    }
+
+    /// Asks a board about an instance, as a member. None: it does not answer.
+    pub(super) async fn ask_for_undo(
+        &self,
+        board: NodeId,
+        instance: &str,
+        question: Question,
+    ) -> Option<Listing> {
+        let ask = async {
+            let channel = Channel::new(self.open_remote(board).await.ok()?);
+            let task = service_task(instance, Verb::ListUndo, &question).ok()?;
+            channel.begin(board, Asker::Member, task).await.ok()?;
+            Listing::read(&channel).await
+        };
+        timeout(LIST_TIMEOUT, ask).await.ok()?
+    }
+
+    async fn store_folder(&self, name: &Name) -> Result<PathBuf> {
+        let name = name.clone();
+        let instance = self.query(move |_, node| node.directory().instance_named(&name));
+        Ok(Home::at(&self.home).store(&instance.await.map_err(failed)?))
+    }
+}
+
+/// The rollback that undoes the update to the version `current`. `heads` are the revisions, oldest first.
+fn advice(heads: &[Head], current: Digest16, states: &[UndoState], now: u64) -> Option<Advice> {
+    let numbered = |number: u32| heads.iter().rfind(|it| it.number == number);
+    let before = |it: &&Head| numbered(it.previous.filter(|number| *number < it.number)?);
+    let has_data = |old: &Head| {
+        let mut of_version = states.iter().filter(|it| it.version == old.digest && !it.is_empty);
+        of_version.any(|it| it.revision.is_none_or(|number| number == old.number))
+    };
+    // Later revisions may have changed only the files, or the number of shards.
+    let chain = std::iter::successors(heads.iter().rfind(|it| it.digest == current), before);
+    let update = chain.take_while(|it| it.digest == current).last()?;
+    if let Some(target) = update.cause.strip_prefix("rollback to ") {
+        // The old version may be unable to read what the newer one has written.
+        let target = numbered(target.parse().ok()?).filter(|it| has_data(it))?;
+        return Some(Advice { revision: target.number, with_data: true });
+    }
+    let old = before(&update)?;
+    let is_recent = now.abs_diff(update.at) < u64::from(DAYS_DEFAULT) * DAY_S;
+    (is_recent || has_data(old)).then(|| Advice { revision: old.number, with_data: has_data(old) })
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Epoch;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_advice_names_the_version_before_a_recent_update_and_never_undoes_a_rollback() {
+        let digest = |version| Digest16([version; 16]);
+        let all = [
+            (1, "run"),
+            (2, "pull"),
+            (2, "scale"),
+            (1, "rollback to 1"),
+            (3, "rollback to 1 with data"),
+        ];
+        let head = |(number, (version, cause)): (u32, (u8, &str))| {
+            let head = json!({"service": "db", "number": number, "previous": number - 1, "digest": digest(version),
+                "cause": cause, "is_everywhere": false});
+            serde_json::from_str(&head.to_string()).unwrap()
+        };
+        let heads: Vec<Head> = (1..).zip(all).map(head).collect();
+        let (id, epoch) = (CheckpointId::given(1), Epoch(1));
+        let kept = [UndoState {
+            id,
+            version: digest(1),
+            revision: Some(1),
+            epoch,
+            at: 0,
+            age_s: 0,
+            is_empty: false,
+        }];
+        let after = |count: usize, states: &[UndoState], day: u64| {
+            let found = advice(&heads[..count], heads[count - 1].digest, states, day * DAY_S);
+            found.map(|it| (it.revision, it.with_data))
+        };
+        assert_eq!(after(1, &[], 0), None);
+        assert_eq!((after(2, &[], 6), after(2, &[], 7)), (Some((1, false)), None));
+        assert_eq!(after(3, &kept, 9_000), Some((1, true)), "the clock is wrong");
+        assert_eq!((after(4, &kept, 0), after(4, &[], 0)), (Some((1, true)), None));
+        assert_eq!(after(5, &kept, 0), None);
+    }
+}

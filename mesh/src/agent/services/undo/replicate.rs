@@ -1,0 +1,177 @@
+//! The background task that copies undo states between the active and the standby, and lets them expire.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::specs::SpecHash;
+use hedgerow_core::state::table::{CheckpointId, Row};
+use hedgerow_core::trust::remote::Verb;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::super::states::with_names;
+use super::super::uploads::download;
+use super::Result;
+use crate::agent::Client;
+use crate::agent::error::Gone;
+use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
+use crate::copies::undo::tasks::Question;
+use crate::copies::undo::{UndoState, adopt, days_of};
+use crate::remote::pipe::failed;
+use crate::remote::states::Which;
+use crate::remote::states::chunks::distinct;
+
+/// The least time between two looks at the placement table.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The longest time between two looks, and the first delay after a failure.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The ages are written to the disk, and the boards compare their lists, at this interval.
+const AGE_INTERVAL: Duration = Duration::from_secs(3600);
+/// A copy is made only if the disk has space for it this many times: the present data comes first.
+const SPACE_FACTOR: u64 = 2;
+
+/// What the node knows about an instance with a state. Any change may mean a new undo state.
+#[derive(Clone, PartialEq, Eq)]
+struct Situation {
+    base: CheckpointId,
+    days: u16,
+    /// The ordered version and its epoch, if this board is the active.
+    here: Option<(Digest16, Epoch)>,
+    /// The order that has started last.
+    started: Option<(Epoch, SpecHash)>,
+    /// The other board of the instance, if this board is to copy its undo states.
+    peer: Option<(NodeId, String)>,
+}
+
+/// The schedule of one instance.
+struct Schedule {
+    seen: Option<Situation>,
+    due: Instant,
+    delay: Duration,
+    aged_at: Instant,
+}
+
+impl Situation {
+    fn of(node: &Node, row: &Row) -> Option<Self> {
+        let (instance, me) = (row.instance(), node.id());
+        let (spec, epoch) = node.ordered(&instance).filter(|(spec, _)| spec.state.is_some())?;
+        let peer = match row.active == me {
+            true => row.standby,
+            // A standby gets the present data first.
+            false => (row.standby == Some(me) && row.ready).then_some(row.active),
+        };
+        Some(Self {
+            base: row.base,
+            days: days_of(spec),
+            here: (row.active == me).then(|| (spec.digest(), epoch)),
+            started: node.directory().serving(&instance).map(|it| (it.epoch, it.spec)),
+            peer: with_names(node, peer.into_iter()).pop(),
+        })
+    }
+}
+
+impl Client {
+    /// Runs until the node stops.
+    pub(in crate::agent::services) async fn replicate_undo_states(self) {
+        let (mut moves, mut schedules) = (self.moves(), BTreeMap::new());
+        while self.poll_undo_states(&mut schedules).await.is_ok() {
+            sleep(PAUSE).await;
+            if let Ok(Err(_)) = timeout(POLL_INTERVAL, moves.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn poll_undo_states(
+        &self,
+        schedules: &mut BTreeMap<Instance, Schedule>,
+    ) -> std::result::Result<(), Gone> {
+        let all = self.query(|services, node| {
+            let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+            let is_here = |row: &&Row| {
+                row.active == node.id() || services.copies.store(&row.instance()).is_some()
+            };
+            let rows = rows.filter(|row| !row.removing).filter(is_here);
+            rows.filter_map(|row| Some((row.instance(), Situation::of(node, row)?))).collect()
+        });
+        let all: BTreeMap<Instance, Situation> = all.await?;
+        schedules.retain(|instance, _| all.contains_key(instance));
+        for (instance, situation) in all {
+            let now = Instant::now();
+            let first = Schedule { seen: None, due: now, delay: POLL_INTERVAL, aged_at: now };
+            let it = schedules.entry(instance.clone()).or_insert(first);
+            if it.seen.replace(situation.clone()).as_ref() != Some(&situation) {
+                it.delay = POLL_INTERVAL;
+            } else if now < it.due {
+                continue;
+            }
+            let elapsed =
+                Some(now - it.aged_at).filter(|it| *it >= AGE_INTERVAL).unwrap_or_default();
+            it.aged_at += elapsed;
+            it.due = now + AGE_INTERVAL;
+            if let Err(error) = self.maintain(&instance, situation, elapsed).await {
+                tracing::debug!(%instance, error.message, "its states from before updates are not complete here");
+                (it.due, it.delay) = (now + it.delay, (2 * it.delay).min(AGE_INTERVAL));
+            }
+        }
+        Ok(())
+    }
+
+    async fn maintain(
+        &self,
+        instance: &Instance,
+        situation: Situation,
+        elapsed: Duration,
+    ) -> Result<()> {
+        let (Situation { base, days, here, peer, .. }, of) = (situation, instance.clone());
+        let queue = self.query(move |services, _| services.copies.store_for(&of));
+        let queue = queue.await.map_err(failed)?.map_err(failed)?;
+        let own = queue.run(move |worker| {
+            if let Some(writer) = here {
+                adopt(worker, writer);
+            }
+            worker
+                .expire_undo_states(elapsed.as_secs(), days, Some(base))
+                .map(|()| worker.catalog())
+        });
+        let own = own.await.map_err(failed)?.map_err(failed)?;
+        let Some((board, board_name)) = peer else { return Ok(()) };
+        let name = instance.to_string();
+        let listing = self.ask_for_undo(board, &name, Question::default()).await;
+        let mut result = Ok(());
+        for state in listing.ok_or_else(|| failed("no answer"))?.states.into_iter().rev() {
+            if own.wants(&state, days) {
+                result = result
+                    .and(self.copy_undo_state(&queue, (board, &board_name), &name, state).await);
+            }
+        }
+        result
+    }
+
+    async fn copy_undo_state(
+        &self,
+        queue: &Queue,
+        from: (NodeId, &str),
+        instance: &str,
+        state: UndoState,
+    ) -> Result<()> {
+        let which = Which { state: Some(state.id), ..Which::default() };
+        let reader = self.open_state(from, instance, Verb::GetUpload, &which).await?;
+        let reader = reader.ok_or_else(|| failed("the state is gone"))?;
+        let (manifest, home) = (reader.manifest().clone(), self.home.clone());
+        let fits = queue.run(move |worker| {
+            worker.lacking(distinct(&manifest)).is_ok_and(|chunks| {
+                let bytes: u64 = chunks.iter().map(|(_, length)| u64::from(*length)).sum();
+                !is_nearly_full(&home) && !lacks_space(&home, bytes * SPACE_FACTOR)
+            })
+        });
+        if !fits.await.map_err(failed)? {
+            return Err(failed("the disk has no space for the state"));
+        }
+        let (_pin, _) = download(queue, &reader, state.id).await?;
+        let listed = queue.run(move |worker| worker.change_catalog(|it| it.add(state)));
+        listed.await.map_err(failed)?.map_err(failed)
+    }
+}

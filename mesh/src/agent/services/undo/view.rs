@@ -1,0 +1,82 @@
+//! The states from before updates in the answer of `states`.
+
+use std::ops::Deref;
+
+use futures::future::join_all;
+use hedgerow_core::interface::io::{Command, Reply, StatesView};
+use hedgerow_core::trust::record::Name;
+use serde::{Deserialize, Serialize};
+
+use super::super::states::{row_of, with_names};
+use crate::agent::{AskError, Client};
+use crate::copies::store_worker::ckpt;
+use crate::copies::undo::tasks::Question;
+
+/// The stored states of a service, with the fields that `StatesView` lacks. In JSON, both are one flat object.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+#[cfg_attr(feature = "schema", schemars(rename = "StatesView"))]
+pub struct ExtendedStatesView {
+    /// The released fields.
+    #[serde(flatten)]
+    pub base: StatesView,
+    /// The states that were kept before updates, newest first.
+    #[serde(default)]
+    pub before_updates: Vec<UndoStateView>,
+}
+
+/// The data of a version at the moment when another version replaced it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct UndoStateView {
+    /// Its name: `0.NUMBER`.
+    pub state: String,
+    /// When it was made, in unix seconds by the clock of the board that made it.
+    pub at: u64,
+    /// The revision that has written the data. None: unknown.
+    pub revision: Option<u32>,
+    /// The names of the boards that have it.
+    pub boards: Vec<String>,
+}
+
+impl Deref for ExtendedStatesView {
+    type Target = StatesView;
+
+    fn deref(&self) -> &StatesView {
+        &self.base
+    }
+}
+
+impl Client {
+    /// The states of an instance on all boards.
+    pub(crate) async fn extended_states(&self, name: Name) -> Result<ExtendedStatesView, AskError> {
+        let of = name.clone();
+        let boards = self.query(move |_, node| {
+            let row = row_of(node, &node.directory().instance_named(&of));
+            with_names(
+                node,
+                row.into_iter().flat_map(|row| [Some(row.active), row.standby]).flatten(),
+            )
+        });
+        let boards = boards.await?;
+        let asked = join_all(
+            boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, Question::default())),
+        );
+        let (reply, listings) = tokio::join!(self.answer(Command::States(name.clone())), asked);
+        let Reply::States(base) = reply? else { return Err(AskError::bug()) };
+        let mut copies = Vec::new();
+        for ((_, board), listing) in boards.iter().zip(listings) {
+            copies.extend(listing.unwrap_or_default().states.into_iter().map(|it| (it, board)));
+        }
+        copies.sort_by_key(|(it, _)| (it.order(), it.id));
+        let states = copies.chunk_by(|one, next| one.0.id == next.0.id).map(|same| UndoStateView {
+            state: ckpt(same[0].0.id).to_string(),
+            at: same[0].0.at,
+            revision: same[0].0.revision,
+            boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
+        });
+        Ok(ExtendedStatesView { base, before_updates: states.rev().collect() })
+    }
+}

@@ -1,0 +1,88 @@
+//! The states from before updates.
+
+use hedgerow_core::base::id::Digest16;
+use hedgerow_replication::chunk::ChunkSource as _;
+
+use super::super::store_worker::STATES;
+use super::super::undo::{self, DAY_S, NextVersion, UNDO_STATES_MAX};
+use super::*;
+
+fn version(number: u8) -> NextVersion {
+    NextVersion { digest: Digest16([number; 16]), days: 7, stored: None, continues: true }
+}
+
+/// Starts a version, which then writes `text`.
+async fn run(queue: &Queue, next: NextVersion, (epoch, how): (u64, Begin), text: &'static str) {
+    on(queue, move |worker| {
+        let service = worker.service.clone();
+        fs::create_dir_all(&service).unwrap();
+        let begun = undo::begin(worker, (&service, "state"), (Epoch(epoch), how), next);
+        assert_eq!(begun.unwrap(), Begun::Ready);
+        fs::write(service.join("state/orders"), text).unwrap();
+    })
+    .await;
+}
+
+/// The version and the content of each undo state.
+async fn kept(queue: &Queue) -> Vec<String> {
+    on(queue, |worker| {
+        let line = |state: &undo::UndoState| {
+            let opened = undo::open(worker.folder(), state.id).unwrap().unwrap();
+            let (chunk, _) = opened.manifest.chunks().next().unwrap();
+            let text = opened.store.chunks(STATES).read_chunk(&chunk).unwrap();
+            format!("{} {}", state.version.0[0], String::from_utf8(text).unwrap())
+        };
+        worker.catalog().states.iter().map(line).collect()
+    })
+    .await
+}
+
+#[tokio::test]
+async fn only_a_start_of_another_version_keeps_the_last_writes_of_the_old_one() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    run(&queue, version(1), (3, FRESH), "first").await;
+    captured(&queue, &home.service(), id(3, 1)).await.unwrap();
+    run(&queue, version(1), (3, RESUME), "at the stop").await;
+    run(&queue, version(2), (3, RESUME), "migrated").await;
+    run(&queue, version(2), (3, RESUME), "again").await;
+    for seq in 2..5 {
+        captured(&queue, &home.service(), id(3, seq)).await.unwrap();
+    }
+    on(&queue, |worker| worker.keep(&[id(3, 4)])).await.unwrap();
+    assert_eq!(kept(&queue).await, ["1 at the stop"]);
+    assert_eq!(stored_states(&queue).await, [id(3, 3), id(3, 4)], "the node does not see it");
+
+    // The data to which a failed trial returns is not that of the version on trial.
+    run(&queue, NextVersion { stored: Some(id(3, 4)), ..version(3) }, (3, RESUME), "tried").await;
+    run(&queue, NextVersion { continues: false, ..version(2) }, (4, Begin::From(id(3, 4))), "on")
+        .await;
+    assert_eq!(kept(&queue).await, ["1 at the stop", "2 again"]);
+
+    // A takeover in the middle of an update.
+    captured(&queue, &home.service(), id(4, 1)).await.unwrap();
+    run(&queue, version(4), (5, Begin::From(id(4, 1))), "new").await;
+    assert_eq!(kept(&queue).await[2..], ["2 on"]);
+}
+
+#[tokio::test]
+async fn undo_states_are_limited_in_number_and_in_running_time() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    let expire = async |elapsed_s| {
+        on(&queue, move |worker| worker.expire_undo_states(elapsed_s, 7, None)).await.unwrap();
+        let stored = on(&queue, |worker| worker.store().unwrap().states(STATES).len()).await;
+        assert_eq!(stored, kept(&queue).await.len());
+        stored
+    };
+    run(&queue, version(0), (3, FRESH), "data").await;
+    run(&queue, NextVersion { days: 0, ..version(1) }, (3, RESUME), "data").await;
+    assert_eq!(expire(0).await, 0);
+    for number in 2..25 {
+        run(&queue, version(number), (3, RESUME), "data").await;
+    }
+    assert_eq!(expire(7 * DAY_S - 1).await, UNDO_STATES_MAX);
+    run(&queue, version(25), (3, RESUME), "data").await;
+    expire(1).await;
+    assert_eq!(kept(&queue).await, ["24 data"]);
+}

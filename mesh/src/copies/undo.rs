@@ -1,0 +1,169 @@
+//! Keeps the data of a version before another version starts on it (rule `updates-can-be-undone`).
+//!
+//! Every update ends in a start with another specification, whichever command has ordered it. So [`begin`] is the only
+//! place that makes such an *undo state*. The state is in the store of its instance, and shares its chunks with the others.
+//!
+//! The node does not know an undo state. Its id is that of an [upload](super::uploads): no takeover chooses it, and an
+//! order can name it on any board.
+
+mod catalog;
+pub(crate) mod tasks;
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use hedgerow_core::base::extensions::Tag;
+use hedgerow_core::base::id::{Digest16, Epoch};
+use hedgerow_core::interface::io::Begin;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::SealedManifest;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::clock::unix_now;
+
+pub(crate) use self::catalog::{Catalog, UNDO_STATES_MAX, UndoState, open};
+use super::aside::walk;
+use super::capture::{CaptureFailure, capture_at_rest};
+use super::folder::{self, Begun, EpochMarker, FolderError};
+use super::store_worker::{STATES, StoreWorker, ckpt, lacks_space, to_checkpoint_id};
+use super::uploads::with_upload_id;
+use crate::board::revisions::RevisionStore;
+
+/// The setting `keep_states.update_days` in a specification: a `u16`, little endian.
+pub(crate) const DAYS_TAG: Tag = Tag::optional(7);
+/// How long an undo state is kept without that setting.
+pub(crate) const DAYS_DEFAULT: u16 = 7;
+pub(crate) const DAY_S: u64 = 24 * 3600;
+/// An undo state leaves at least this much of the disk to the new version, bytes.
+const RESERVE_BYTES: u64 = 16 << 20;
+
+/// The version that is about to start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NextVersion {
+    /// The digest of the specification in the order.
+    pub(crate) digest: Digest16,
+    pub(super) days: u16,
+    /// A stored state that equals the folder of this start, so that the folder need not be read.
+    pub(super) stored: Option<CheckpointId>,
+    /// Whether the epoch continues the one before it. That of a restore or of a failed trial does not.
+    pub(super) continues: bool,
+}
+
+impl NextVersion {
+    /// `spec` is as in the order, with encrypted secrets.
+    pub(crate) fn of(node: &Node, instance: &Instance, spec: &ServiceSpec) -> Self {
+        let row = node.directory().newest().and_then(|newest| newest.table.row(instance));
+        Self {
+            digest: spec.digest(),
+            days: days_of(spec),
+            stored: node.trial_base(instance),
+            continues: row.is_some_and(|row| row.previous != Epoch::default()),
+        }
+    }
+}
+
+/// For how many days the undo states of a service are kept.
+pub(crate) fn days_of(spec: &ServiceSpec) -> u16 {
+    let given = spec.later.extensions.get(DAYS_TAG).and_then(<[u8]>::first_chunk);
+    given.map_or(DAYS_DEFAULT, |bytes| u16::from_le_bytes(*bytes))
+}
+
+/// As [`folder::begin`]. If another version has written the data, an undo state is kept first.
+pub(crate) fn begin(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    (epoch, begin): (Epoch, Begin),
+    next: NextVersion,
+) -> Result<Begun, FolderError> {
+    let known = worker.writer();
+    let mut old = known.filter(|(digest, _)| *digest != next.digest && next.days > 0);
+    if let (Some(writer), Some(mark)) = (old, EpochMarker::read(service)?) {
+        let is_replaced = match mark.epoch == epoch {
+            true => mark.state != state,
+            false => matches!(begin, Begin::From(id) if id.is_given()),
+        };
+        if is_replaced && mark.epoch == writer.1 {
+            old = None;
+            // The folder may be set aside already.
+            if folder::is_empty_in_use(service, &mark).is_ok_and(|is_empty| !is_empty) {
+                keep(worker, writer, None);
+                // The start may fail, and is then tried again.
+                worker.record_writer(None);
+            }
+        }
+    }
+    let begun = folder::begin(worker, service, state, epoch, begin)?;
+    if begun != Begun::Ready {
+        return Ok(begun);
+    }
+    let has_written = |(_, under): &(Digest16, Epoch)| {
+        *under == epoch || next.continues && matches!(begin, Begin::From(id) if id.epoch == *under)
+    };
+    if let Some(writer) = old.filter(has_written) {
+        keep(worker, writer, next.stored);
+    }
+    if begin == (Begin::Empty { anew: true }) && known.is_some_and(|(_, under)| under != epoch) {
+        // This board has missed that a service of this name was removed.
+        worker.expire_undo_states(0, 0, None)?;
+    }
+    worker.record_writer(Some((next.digest, epoch)));
+    Ok(begun)
+}
+
+/// Records the version of an instance that an earlier release has started here.
+pub(crate) fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)) {
+    let mark = EpochMarker::read(&worker.service).ok().flatten();
+    let is_known = worker.writer().is_some_and(|(_, under)| under == epoch);
+    if !is_known && mark.is_some_and(|mark| mark.epoch == epoch) {
+        worker.record_writer(Some((digest, epoch)));
+    }
+}
+
+/// A failure is recorded for the operator, and does not keep the service down: its data may be larger than this disk.
+fn keep(worker: &mut StoreWorker, writer: (Digest16, Epoch), stored: Option<CheckpointId>) {
+    let ((version, epoch), instance) = (writer, worker.instance.clone());
+    let home = worker.service.ancestors().nth(2);
+    let revision = home.and_then(|it| RevisionStore::of(it).number_of(&instance.service, version));
+    let kept = store(worker, stored).map(|state| UndoState {
+        id: to_checkpoint_id(state.ckpt),
+        version,
+        revision,
+        epoch,
+        at: unix_now(),
+        age_s: 0,
+        is_empty: state.files().next().is_none(),
+    });
+    let recorded = worker.change_catalog(|catalog| {
+        catalog.fault = kept.as_ref().err().map(ToString::to_string);
+        kept.iter().for_each(|state| catalog.add(*state));
+    });
+    if let Err(error) = kept.and(recorded.map_err(CaptureFailure::from)) {
+        tracing::error!(%instance, %error, "its data from before the update is not kept");
+    }
+}
+
+fn store(
+    worker: &mut StoreWorker,
+    stored: Option<CheckpointId>,
+) -> Result<SealedManifest, CaptureFailure> {
+    let store = worker.store()?;
+    if let Some(state) = stored.and_then(|id| store.manifest(STATES, ckpt(id)).ok()) {
+        let state = with_upload_id(&state)?;
+        let _durable = store.begin(STATES)?.commit(&state)?;
+        return Ok(state);
+    }
+    let stored_bytes = store.used_bytes();
+    let mark = EpochMarker::read(&worker.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
+    let root = folder::in_use(&worker.service, &mark)?;
+    let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
+    if lacks_space(
+        worker.folder(),
+        bytes.saturating_sub(stored_bytes).saturating_add(RESERVE_BYTES),
+    ) {
+        let (path, source) = (worker.folder().to_owned(), ErrorKind::StorageFull.into());
+        return Err(FolderError::Io { path, source }.into());
+    }
+    capture_at_rest(worker, &root, with_upload_id)
+}

@@ -1,0 +1,189 @@
+//! The list of the undo states in one store, and their retention.
+//!
+//! The list is a file that is replaced in one step. Any thread may read it, and only the store's thread writes it.
+
+use std::fs;
+use std::path::Path;
+
+use hedgerow_core::base::id::{Digest16, Epoch};
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::Store;
+use hedgerow_replication::store::StoreError;
+use hedgerow_sys::files::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::DAY_S;
+use crate::board::revisions::REVISIONS_MAX;
+use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full};
+use crate::copies::uploads::Opened;
+
+/// The most undo states of one instance. An older one would have no revision to run with.
+pub(crate) const UNDO_STATES_MAX: usize = REVISIONS_MAX;
+/// The name of the file, beside the states.
+const FILE: &str = "undo-states";
+/// The name of the file with [`StoreWorker::writer`].
+const WRITER: &str = "writer";
+
+/// The data of a version at its end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct UndoState {
+    pub(crate) id: CheckpointId,
+    /// The digest of the specification that has written the data.
+    pub(crate) version: Digest16,
+    /// The last revision with that digest. None: the board had none.
+    pub(crate) revision: Option<u32>,
+    /// The epoch in which that version ended.
+    pub(crate) epoch: Epoch,
+    /// When the state was made, in unix seconds by the clock of the board that made it.
+    pub(crate) at: u64,
+    /// For how long boards have run since then. Retention uses no wall clock, because that can jump by years.
+    pub(crate) age_s: u64,
+    /// Whether the state has no file.
+    pub(crate) is_empty: bool,
+}
+
+/// The content of the file.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Catalog {
+    /// Oldest first.
+    pub(crate) states: Vec<UndoState>,
+    /// Why the last update on this board has no undo state. The text is for users.
+    pub(crate) fault: Option<String>,
+}
+
+impl UndoState {
+    /// Sorts older states first.
+    pub(crate) fn order(&self) -> (Epoch, Option<u32>, u64) {
+        (self.epoch, self.revision, self.at)
+    }
+
+    fn has_expired(&self, days: u16) -> bool {
+        self.age_s >= u64::from(days) * DAY_S
+    }
+}
+
+impl Catalog {
+    /// The catalog of the store in this folder. Blocks.
+    pub(crate) fn read(store: &Path) -> Self {
+        let json = fs::read(store.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    pub(crate) fn find(&self, id: CheckpointId) -> Option<&UndoState> {
+        self.states.iter().find(|it| it.id == id)
+    }
+
+    /// Whether a state of another board is missing here, and would stay.
+    pub(crate) fn wants(&self, state: &UndoState, days: u16) -> bool {
+        let newer = self.states.iter().filter(|it| it.order() >= state.order()).count();
+        self.find(state.id).is_none() && newer < UNDO_STATES_MAX && !state.has_expired(days)
+    }
+
+    pub(crate) fn add(&mut self, state: UndoState) {
+        self.states.push(state);
+        self.states.sort_by_key(UndoState::order);
+    }
+}
+
+/// Opens an undo state without the store's thread, which may be waiting for these very chunks. None: the store in this
+/// folder has no such undo state. Blocks.
+pub(crate) fn open(store: &Path, id: CheckpointId) -> Result<Option<Opened>, StoreError> {
+    if Catalog::read(store).find(id).is_none() {
+        return Ok(None);
+    }
+    let store = Store::open_to_read(store)?;
+    Ok(Some(Opened { manifest: store.manifest(STATES, ckpt(id))?, store }))
+}
+
+impl StoreWorker {
+    pub(crate) fn catalog(&self) -> Catalog {
+        Catalog::read(self.folder())
+    }
+
+    pub(crate) fn has_undo_states(&self) -> bool {
+        self.catalog().states.iter().any(|it| !it.is_empty)
+    }
+
+    /// Removes the catalog of a removed service that has no undo state, and its folder if nothing else is in it.
+    pub(crate) fn remove_catalog(&mut self) {
+        // What stays does no harm: a new service of this name has other epochs.
+        let _ = self.expire_undo_states(0, 0, None);
+        for name in [FILE, WRITER] {
+            let _ = fs::remove_file(self.folder().join(name));
+        }
+        if fs::remove_dir(self.folder()).is_ok() {
+            self.store = None;
+        }
+    }
+
+    /// Changes the catalog durably. Nothing is written if it stays the same.
+    pub(crate) fn change_catalog(
+        &mut self,
+        change: impl FnOnce(&mut Catalog),
+    ) -> Result<(), StoreWorkerError> {
+        let before = self.catalog();
+        let mut catalog = before.clone();
+        change(&mut catalog);
+        if catalog == before {
+            return Ok(());
+        }
+        self.write_json(FILE, &catalog)
+    }
+
+    /// The version that writes the newest data of this board, and its epoch. None: unknown.
+    pub(super) fn writer(&self) -> Option<(Digest16, Epoch)> {
+        serde_json::from_slice(&fs::read(self.folder().join(WRITER)).ok()?).ok()
+    }
+
+    /// Sets [`Self::writer`]. A failure must not keep the service from running.
+    pub(crate) fn record_writer(&mut self, writer: Option<(Digest16, Epoch)>) {
+        if self.writer() != writer
+            && let Err(error) = self.write_json(WRITER, &writer)
+        {
+            tracing::warn!(instance = %self.instance, %error, "cannot record the version of its data");
+            // New data must not count as that of the old version. This works on a full disk.
+            let _ = fs::remove_file(self.folder().join(WRITER));
+        }
+    }
+
+    fn write_json(&mut self, name: &str, value: &impl Serialize) -> Result<(), StoreWorkerError> {
+        self.make()?;
+        let path = self.folder().join(name);
+        let json = serde_json::to_vec(value).map_err(std::io::Error::from);
+        let written = json.and_then(|json| write_durably(&path, &json));
+        written.map_err(|source| StoreWorkerError::Io { path, source })
+    }
+
+    /// Adds `elapsed_s` to the age of each undo state, and removes those that are too old, too many or lost. A disk that is
+    /// nearly full loses one more, but never the newest. `base` is the state that the node may still need.
+    pub(crate) fn expire_undo_states(
+        &mut self,
+        elapsed_s: u64,
+        days: u16,
+        base: Option<CheckpointId>,
+    ) -> Result<(), StoreWorkerError> {
+        let all = self.catalog().states;
+        let most = match is_nearly_full(self.folder()) {
+            true => all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX),
+            false => UNDO_STATES_MAX,
+        };
+        let mut kept = Vec::new();
+        for mut state in all.into_iter().rev() {
+            state.age_s = state.age_s.saturating_add(elapsed_s);
+            if self.store()?.durable(STATES, ckpt(state.id)).is_none() {
+                continue;
+            }
+            let is_read = self.pins.states().any(|id| id == state.id);
+            if is_read || kept.len() < most && !state.has_expired(days) {
+                kept.insert(0, state);
+            } else if Some(state.id) != base {
+                self.store()?.discard(STATES, ckpt(state.id))?;
+            }
+        }
+        self.change_catalog(|catalog| {
+            catalog.states = kept;
+            catalog.fault.take_if(|_| days == 0);
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! The remote tasks about undo states.
+//!
+//! | verb | details | the target |
+//! |---|---|---|
+//! | `ListUndo` | [`Question`] | sends a [`Listing`] |
+//! | `CheckUndo` | the id of a state | reads all of that state, and fails if it is damaged |
+//! | `GetUpload` | [`Which`](crate::remote::states::Which) | offers the state |
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{UNDO_STATES_MAX, UndoState};
+use crate::remote::Channel;
+
+/// How long a board may take for its listing.
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(4);
+const LISTING_BYTES_MAX: usize = 64 << 10;
+
+/// The details of `ListUndo`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Question {
+    /// Whether the board shall read its revisions for [`Listing::advice`].
+    pub(crate) wants_advice: bool,
+}
+
+/// What one board has of one instance.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Listing {
+    /// Oldest first.
+    pub(crate) states: Vec<UndoState>,
+    /// Why the last update on that board has no state. The text is for users.
+    pub(crate) fault: Option<String>,
+    /// None: there was no recent update.
+    pub(crate) advice: Option<Advice>,
+}
+
+/// The rollback that undoes the last update.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Advice {
+    pub(crate) revision: u32,
+    pub(crate) with_data: bool,
+}
+
+impl Listing {
+    /// Reads the answer to `ListUndo`. None: the board is gone, or runs an older release.
+    pub(crate) async fn read(channel: &Channel) -> Option<Self> {
+        let json = channel.output_up_to(LISTING_BYTES_MAX).await.ok()?;
+        let mut listing: Self = serde_json::from_slice(&json).ok()?;
+        listing.states.retain(|it| it.id.is_given());
+        listing.states.drain(..listing.states.len().saturating_sub(UNDO_STATES_MAX));
+        Some(listing)
+    }
+}
+
+impl Advice {
+    /// The advice for the operator of a service that fails.
+    pub(crate) fn text(self, program: &str, service: &str) -> String {
+        let command = format!("{program} rollback {service} {}", self.revision);
+        match self.with_data {
+            true => format!(
+                "if its last update is the cause, `{command} --with-data` undoes it and sets the newer data aside"
+            ),
+            false => format!("if its last update is the cause, `{command}` undoes it"),
+        }
+    }
+}

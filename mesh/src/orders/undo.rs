@@ -1,0 +1,212 @@
+//! `rollback --with-data`, and what other orders say about the [states from before updates](crate::copies::undo).
+
+use futures::future::join_all;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::words::plain::clean;
+use tokio::time::timeout;
+
+use super::trial::writable_local_paths;
+use super::{Error, Orders, Progress, Result, Revision, Run, Started};
+use crate::copies::undo::tasks::{LIST_TIMEOUT, Listing, Question};
+use crate::copies::undo::{UndoState, days_of};
+use crate::remote::pipe::{NO_STATE, Pipe};
+use crate::remote::service_task;
+
+/// What `rollback --with-data` has done.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Undone {
+    /// The revision that runs again, with its data.
+    pub revision: u32,
+    /// The revision with which another such rollback brings the newer data back. None: that data is only set aside.
+    pub newer: Option<u32>,
+    /// The service.
+    pub started: Started,
+}
+
+impl Orders {
+    /// As [`Orders::rollback`], with the data that the revision had when it was replaced. The revision never runs on the newer
+    /// data, which is set aside.
+    ///
+    /// # Errors
+    /// No board has that data in full (code `no-such-state`), and then nothing has changed. Or as for [`Orders::rollback`].
+    pub async fn rollback_with_data(&self, service: &str, number: Option<u32>) -> Result<Undone> {
+        let (history, target) = self.rollback_target(service, number).await?;
+        let (all, revision) = (&history.revisions, target.number);
+        let mut views = self.instances_of(service).await?;
+        views.retain(|it| {
+            it.ordinal < target.spec.later.placement.instances()
+                && it.service_state() != ServiceState::Removing
+        });
+        let states = self.checked_states(&views, all, &target).await?;
+        for path in writable_local_paths(&target.spec) {
+            self.report(Progress::Warning(&format!(
+                "the local path {path} is in no state, so it keeps its present files"
+            )));
+        }
+        let run = Run::of_revision(target, format!("rollback to {revision} with data"));
+        let replaced = history.current().zip(views.first());
+        let newest = async || {
+            let (current, first) = replaced?;
+            Some(self.copies_of(first, all, current).await.first()?.1.id)
+        };
+        let before = newest().await;
+        let started = self.run_with_states(run, states).await?;
+        let is_kept = newest().await.is_some_and(|id| Some(id) != before);
+        let newer = replaced.filter(|_| is_kept).map(|(current, _)| current.number);
+        Ok(Undone { revision, newer, started })
+    }
+
+    /// Completes the result of an update. A version that fails gets the command that undoes it.
+    pub(super) async fn with_undo_advice<T>(
+        &self,
+        spec: &ServiceSpec,
+        mut started: Result<T>,
+    ) -> Result<T> {
+        let name = &spec.name;
+        match &mut started {
+            Err(Error::NotRunning { message, .. }) => {
+                let first = self.find(name).await.ok().flatten().filter(|it| it.update.is_none());
+                let advice = self.ask_active(first.as_ref(), true).await.and_then(|it| it.advice);
+                // The message may quote the status of the instance, which has the advice too.
+                if let Some(advice) =
+                    advice.filter(|_| !message.contains(&format!(" rollback {name} ")))
+                {
+                    *message += &format!("; {}", advice.text(&self.program, name));
+                }
+            }
+            Ok(_) if spec.state.is_some() && days_of(spec) > 0 => {
+                for view in self.instances_of(name).await.unwrap_or_default() {
+                    if let Some(why) =
+                        self.ask_active(Some(&view), false).await.and_then(|it| it.fault)
+                    {
+                        self.report(Progress::Warning(&format!(
+                            "{} could not keep the data of {} from before its last update, so `rollback --with-data` \
+                             cannot undo that update: {}",
+                            view.active,
+                            view.instance,
+                            clean(&why)
+                        )));
+                    }
+                }
+            }
+            _ => {}
+        }
+        started
+    }
+
+    /// Tells the operator of a plain rollback that the data could go back too.
+    pub(super) async fn mention_data(&self, all: &[Revision], target: &Revision) {
+        let (Revision { service, number, .. }, program) = (target, &self.program);
+        let Ok(Some(first)) = self.find(service).await else { return };
+        if self.copies_of(&first, all, target).await.iter().any(|(_, it)| !it.is_empty) {
+            self.report(Progress::Note(&format!(
+                "Revision {number} gets the data as the newer version has left it. To return to its own data, use \
+                 `{program} rollback {service} {number} --with-data`."
+            )));
+        }
+    }
+
+    /// The state of `target` for each of these instances that has run another version since. A board has read all of it.
+    async fn checked_states(
+        &self,
+        views: &[InstanceView],
+        all: &[Revision],
+        target: &Revision,
+    ) -> Result<Vec<(u16, CheckpointId)>> {
+        let (Revision { service, number, .. }, program) = (target, &self.program);
+        let refused = |name: &str, why: &str| {
+            let message = format!(
+                "the data of {name} from revision {number} {why}, so nothing was changed. `{program} states {name}` lists \
+                 what is kept. Without `--with-data`, the revision runs on the present data"
+            );
+            Error::refused(NO_STATE, message)
+        };
+        let missing = "is on no board that answers";
+        let _step = self.step(Progress::Began(&format!("checking the data of revision {number}")));
+        let (mut states, mut unchanged) = (Vec::new(), Vec::new());
+        for view in views {
+            let name = &*view.instance;
+            let copies = self.copies_of(view, all, target).await;
+            // A rolling update may have halted before this instance.
+            if copies.is_empty() && view.spec.map_or(!view.current, |it| it == target.digest) {
+                unchanged.push(name);
+                continue;
+            }
+            let mut found = Err(refused(name, missing));
+            for (board, state) in copies {
+                let checked = self.check_copy(board, name, state.id).await;
+                found = checked
+                    .map(|()| state.id)
+                    .map_err(|why| refused(name, &format!("cannot be read ({why})")));
+                if found.is_ok() {
+                    break;
+                }
+            }
+            states.push((view.ordinal, found?));
+        }
+        if states.is_empty() {
+            return Err(refused(service, missing));
+        }
+        for name in unchanged {
+            self.report(Progress::Note(&format!(
+                "{name} has that version already, and keeps its data."
+            )));
+        }
+        Ok(states)
+    }
+
+    /// The copies of the last state of a revision, that of the active first.
+    async fn copies_of(
+        &self,
+        view: &InstanceView,
+        all: &[Revision],
+        target: &Revision,
+    ) -> Vec<(NodeId, UndoState)> {
+        if target.spec.state.is_none() {
+            return Vec::new();
+        }
+        let asked =
+            join_all(view.boards.iter().map(|board| self.listing(*board, &view.instance, false)));
+        let mut copies = Vec::new();
+        for (board, listing) in view.boards.iter().zip(asked.await) {
+            copies.extend(listing.unwrap_or_default().states.into_iter().map(|it| (*board, it)));
+        }
+        copies.retain(|(_, state)| is_of(state, all, target));
+        let last = copies.iter().map(|(_, it)| *it).max_by_key(UndoState::order);
+        copies.retain(|(_, state)| last.is_some_and(|last| last.id == state.id));
+        copies
+    }
+
+    async fn check_copy(&self, board: NodeId, instance: &str, id: CheckpointId) -> Result<()> {
+        let task = service_task(instance, Verb::CheckUndo, &id).map_err(Error::Refused)?;
+        let channel = self.begin(board, task).await?;
+        Pipe::of_asker(&channel).expect_json().await.map_err(Error::Refused)
+    }
+
+    async fn ask_active(&self, view: Option<&InstanceView>, wants_advice: bool) -> Option<Listing> {
+        self.listing(*view?.boards.first()?, &view?.instance, wants_advice).await
+    }
+
+    async fn listing(&self, board: NodeId, instance: &str, wants_advice: bool) -> Option<Listing> {
+        let task = service_task(instance, Verb::ListUndo, &Question { wants_advice }).ok()?;
+        let ask = async { Listing::read(&self.begin(board, task).await.ok()?).await };
+        timeout(LIST_TIMEOUT, ask).await.ok()?
+    }
+}
+
+/// Whether a state is from the end of `target`. The same version may have run again later, on newer data.
+fn is_of(state: &UndoState, all: &[Revision], target: &Revision) -> bool {
+    let before = |it: &&Revision| Revision::numbered(all, it.previous.filter(|n| *n < it.number)?);
+    state.version == target.digest
+        && state.revision.is_none_or(|last| {
+            std::iter::successors(Revision::numbered(all, last), before)
+                .take_while(|it| it.digest == target.digest)
+                .any(|it| it.number == target.number)
+        })
+}
