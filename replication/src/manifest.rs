@@ -215,7 +215,7 @@ impl Manifest {
 
 impl SealedManifest {
     /// Decodes and checks bytes from a peer or a disk. Never panics, whatever they are; allocates
-    /// at most about 16 times their length.
+    /// at most about 24 times their length.
     pub fn open(bytes: impl Into<Arc<[u8]>>) -> Result<Self, ManifestError> {
         let bytes = bytes.into();
         let manifest: Manifest = wire::decode::<MANIFEST_BYTES_MAX, _>(MAGIC, &bytes)?;

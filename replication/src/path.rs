@@ -152,7 +152,7 @@ impl<'de> Deserialize<'de> for Blob {
             }
         }
 
-        from.deserialize_byte_buf(Bytes)
+        from.deserialize_bytes(Bytes)
     }
 }
 

@@ -2,9 +2,12 @@
 //!
 //! Each structure on the wire or on disk is four bytes of magic (three letters and a format version), and
 //! then bincode in its standard configuration through serde. So the codec can be replaced, and no public type
-//! has a bincode trait. This file guards two weak points of bincode. Its limit works for decoding, but not
-//! for encoding, so the length is checked on both sides. It also ignores trailing bytes, so `consumed == len`
-//! is checked. The limits of collections are at their fields, see [`bounded`].
+//! has a bincode trait. This file guards two weak points of bincode. Its limit counts numbers at their full width, so
+//! it refuses records that were encoded within that limit: the length is checked here instead, on both sides. It also
+//! ignores trailing bytes, so `consumed == len` is checked.
+//!
+//! A false length must not allocate memory. So records have no `String`, byte strings are read from the input
+//! (`Blob`), and the limits of collections are at their fields, see [`bounded`].
 
 use core::{fmt, marker::PhantomData};
 
@@ -75,8 +78,8 @@ pub(crate) fn decode<const LIMIT: usize, T: DeserializeOwned>(
         found.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
         return Err(WireError::Format { found, known: magic });
     };
-    let config = bincode::config::standard().with_limit::<LIMIT>();
-    let (value, consumed) = bincode::serde::decode_from_slice(body, config)
+    let config = bincode::config::standard();
+    let (value, consumed) = bincode::serde::borrow_decode_from_slice(body, config)
         .map_err(|error| WireError::Malformed { why: error.to_string() })?;
     match body.len() - consumed {
         0 => Ok(value),
@@ -148,6 +151,20 @@ mod tests {
     fn one_element_too_many_is_refused() {
         let bytes = encode::<64, _>(MAGIC, &Few { all: vec![1, 2, 3, 4] }).unwrap();
         assert!(matches!(decode::<64, Few>(MAGIC, &bytes), Err(WireError::Malformed { .. })));
+    }
+
+    #[test]
+    fn whatever_is_encoded_can_be_decoded() {
+        let small_numbers = vec![1_u64; 59];
+        let bytes = encode::<64, _>(MAGIC, &small_numbers).unwrap();
+        assert_eq!(decode::<64, Vec<u64>>(MAGIC, &bytes), Ok(small_numbers));
+    }
+
+    #[test]
+    fn a_false_length_allocates_nothing() {
+        let bytes = encode::<64, _>(MAGIC, &(u64::MAX >> 2)).unwrap();
+        let decoded = decode::<64, crate::path::Blob>(MAGIC, &bytes);
+        assert!(matches!(decoded, Err(WireError::Malformed { .. })));
     }
 
     #[test]

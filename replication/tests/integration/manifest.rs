@@ -31,6 +31,14 @@ fn error_text(result: Result<SealedManifest, ManifestError>) -> String {
 }
 
 #[test]
+fn a_manifest_near_its_limit_can_be_read_again() {
+    let file = |number| entry(&format!("{number:0120}"), Kind::File(FileBody::default()));
+    let state = sealed((0..250_000).map(file).collect()).unwrap();
+    assert!(state.bytes().len() > 30 << 20);
+    assert_eq!(SealedManifest::open(state.bytes()).unwrap().hash(), state.hash());
+}
+
+#[test]
 fn nothing_may_lie_below_anything_but_a_folder() {
     let link = |text: &str| Kind::Symlink(Blob(text.into()));
     let file = || Kind::File(FileBody::default());
