@@ -6,6 +6,7 @@ pub(crate) mod growth;
 pub mod paths;
 pub mod placement;
 pub(crate) mod power;
+pub(crate) mod protection;
 pub(crate) mod rebalance;
 pub mod scaling;
 pub mod weights;

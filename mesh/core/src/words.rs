@@ -12,7 +12,7 @@ mod mesh;
 pub mod plain;
 mod power;
 pub(crate) mod scaling;
-mod service;
+pub(crate) mod service;
 pub mod shell;
 mod terms;
 

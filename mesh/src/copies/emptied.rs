@@ -12,6 +12,8 @@ use hedgerow_replication::SealedManifest;
 use hedgerow_sys::files::write_durably;
 use serde::{Deserialize, Serialize};
 
+use super::limit;
+use super::space::Space;
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 
 /// The name of the file that records the protected state, beside the states of the service.
@@ -27,6 +29,10 @@ const LOSS_BYTES_MIN: u64 = 4096;
 pub(crate) struct StateSize {
     files: u64,
     bytes: u64,
+    #[serde(skip)]
+    pub(super) space: Space,
+    #[serde(skip)]
+    is_near_limit: bool,
 }
 
 /// A full state, and what was left after it.
@@ -39,12 +45,12 @@ pub(crate) struct FullState {
 
 impl StateSize {
     pub(super) fn of(state: &SealedManifest) -> Self {
-        let add = |Self { files, bytes }, size| Self { files: files + 1, bytes: bytes + size };
-        state.files().map(|(_, body)| body.size).fold(Self { files: 0, bytes: 0 }, add)
-    }
-
-    pub(super) fn bytes(self) -> u64 {
-        self.bytes
+        Self {
+            files: state.files().count() as u64,
+            bytes: state.files().map(|(_, body)| body.size).sum(),
+            space: Space::of(state),
+            is_near_limit: limit::is_near(state),
+        }
     }
 
     /// Whether a state holds about as much as another one, or more.
@@ -63,6 +69,7 @@ impl StateSize {
 impl StoreWorker {
     /// A new state is complete. If most of the state before it is gone, that one is kept.
     pub(super) fn check_for_loss(&mut self, id: CheckpointId, now: StateSize) {
+        limit::record(self.folder(), now.is_near_limit);
         if let Err(error) = self.compare(id, now) {
             tracing::warn!(%error, "cannot tell whether a service has lost most of its files");
         }
@@ -94,6 +101,16 @@ impl StoreWorker {
         Ok(())
     }
 
+    /// The newest state, and its size. After a restart, the store is read once.
+    pub(super) fn newest_size(&mut self) -> Option<(CheckpointId, StateSize)> {
+        if self.size.is_none() && self.store.is_some() {
+            let id = self.stored_states().ok()?.pop()?;
+            let state = self.store().ok()?.manifest(STATES, ckpt(id)).ok()?;
+            self.size = Some((id, StateSize::of(&state)));
+        }
+        self.size
+    }
+
     /// The newest state in the store that is older than `id`, after a restart.
     fn size_before(
         &mut self,
@@ -119,7 +136,7 @@ fn read(store: &Path) -> Option<FullState> {
 pub(crate) fn describe(store: &Path, service: &str, runs_here: bool) -> Option<String> {
     let FullState { id, had, left } = read(store)?;
     let amount =
-        |StateSize { files, bytes }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
+        |StateSize { files, bytes, .. }| format!("{files} files with {} KiB", bytes.div_ceil(1024));
     let state = format!("{}.{}", id.epoch.0, id.seq);
     let back = match runs_here {
         true => format!("`hedgerow restore {service} --at {state}` brings them back"),

@@ -273,6 +273,8 @@ async fn store_state(
         worker.without_ancestor = false;
         let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
         worker.check_for_loss(to_checkpoint_id(ckpt), StateSize::of(&manifest));
+        // The files of the new state may need more space than those of the last one.
+        worker.check_free_space();
         Ok(state_bytes(&manifest))
     });
     stored.await?

@@ -22,6 +22,7 @@ use hedgerow_sys::beneath::Folder;
 use super::capture::state_bytes;
 use super::folder::restore_options;
 use super::snapshots::{UntilStopped, is_large, is_own_folder, is_own_link};
+use super::space::Space;
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.
@@ -33,6 +34,15 @@ pub(super) struct Mirror {
     stop: Arc<AtomicBool>,
     /// Returns the state that the folder holds.
     thread: JoinHandle<Result<SealedManifest, MirrorError>>,
+    space: Space,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl Mirror {
+    /// The space of the files that a start need not write. The mirror is begun only if they fit.
+    pub(super) fn space(&self) -> Space {
+        if self.has_failed.load(Ordering::Acquire) { Space::default() } else { self.space }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -70,21 +80,23 @@ impl StoreWorker {
             return Ok(());
         }
         let (stop, store) = (Arc::new(AtomicBool::new(false)), self.folder().to_owned());
-        let stopped = stop.clone();
+        let (space, has_failed) = (Space::of(&to), Arc::new(AtomicBool::new(false)));
+        let (stopped, failed) = (stop.clone(), has_failed.clone());
         let write = move || {
             // The store continues changing meanwhile.
             let packs = Store::open_to_read(&store)?;
             let chunks = UntilStopped(&packs.chunks(STATES), &stopped);
             write(from.as_ref(), &to, &chunks, &store.join(NAME)).map(|()| to)
         };
+        let write = move || write().inspect_err(|_| failed.store(true, Ordering::Release));
         let thread = std::thread::Builder::new().name("hedgerow-mirror".to_owned()).spawn(write)?;
-        self.mirror = Some(Mirror { stop, thread });
+        self.mirror = Some(Mirror { stop, thread, space, has_failed });
         Ok(())
     }
 
     /// Waits for the thread, and returns the state that the mirror holds.
     fn mirrored(&mut self) -> Option<SealedManifest> {
-        let Mirror { stop, thread } = self.mirror.take()?;
+        let Mirror { stop, thread, .. } = self.mirror.take()?;
         // The panic hook has already printed the panic.
         let written = thread.join().ok()?;
         let failed = |error: &MirrorError| {

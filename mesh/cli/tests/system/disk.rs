@@ -147,6 +147,9 @@ fn all_boards_tell_that_the_state_of_a_service_cannot_be_copied() {
     };
     until("both tell it, once", || warnings(&founder) == 1 && warnings(&guest) == 1);
     assert!(founder.text(&["status"]).prose().contains("cannot copy its state"));
+    assert!([&founder, &guest].iter().all(|board| board.ps()[0]["ready"] == false));
+    let refused = founder.try_json(&["failover", "a"]).failure(1, "not-carried-out");
+    assert!(refused.contains("its state cannot be copied"), "{refused}");
     fs::remove_file(&store).unwrap();
     fs::rename(&away, &store).unwrap();
     until("both see that it is over", || warnings(&founder) + warnings(&guest) == 0);

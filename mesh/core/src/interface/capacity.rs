@@ -59,6 +59,12 @@ impl Survival {
         !self.shortages.is_empty()
     }
 
+    /// Whether an instance wants a standby, and none is up.
+    #[doc(hidden)]
+    pub fn lacks_standby(&self, instance: &str) -> bool {
+        self.without_standby.iter().any(|it| it == instance)
+    }
+
     /// Whether all services would run again after the failure of any one board.
     pub(crate) fn holds(&self) -> bool {
         let are_protected = self.without_standby.is_empty() && self.not_ready.is_empty();

@@ -173,6 +173,13 @@ pub enum Input {
     },
     /// The Git commit from which this program was built. Given at the start, if it is known.
     BuildCommit(String),
+    /// An instance that runs on this board has its data outside of its state folder. Repeated while that lasts.
+    DataElsewhere {
+        /// The instance.
+        instance: Instance,
+        /// False: the fault is over.
+        is_elsewhere: bool,
+    },
 }
 
 /// Something that the driver must do.

@@ -183,9 +183,10 @@ pub struct InstanceView<W = String> {
     pub starts: Option<u64>,
     /// The milliseconds until the lease ends. Only the active board reports this.
     pub lease_ms: Option<u64>,
-    /// Whether the standby could take over: it is up, and it has a state and the program.
+    /// Whether the instance is protected: its standby could continue now. The standby is up, and has the data, the disk
+    /// space, the program and a fitting processor.
     pub ready: bool,
-    /// Whether the standby reported that it does not have the program.
+    /// Whether the standby reported that it lacks the program or the disk space to start.
     #[serde(default)]
     pub unable: bool,
     /// The name of the future standby, which is receiving its first copy of the state.

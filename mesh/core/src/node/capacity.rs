@@ -92,13 +92,20 @@ impl Node {
         Some(BoardUse { capacity, other_mib, own, kept, spare: loads.spare(), instances })
     }
 
-    /// Whether all services would run again after the failure of any board. None if no service is to run.
+    /// Whether all services would run again after the failure of any board. Stopped services count, too. None if
+    /// there is no service.
     pub(super) fn survival(&self) -> Option<Survival> {
-        let placer = self.placer().filter(|placer| placer.rows().next().is_some())?;
-        let voters = &self.directory.newest()?.table.voters;
+        let (placer, table) = (self.placer()?, &self.directory.newest()?.table);
+        let with_need = |row: &Row| placer.need(&row.instance(), self.specs.get(&row.spec));
+        let rows = table.rows.iter().filter(|row| !row.removing);
+        let rows: Vec<(&Row, Need)> = rows.map(|row| (row, with_need(row))).collect();
+        if rows.is_empty() {
+            return None;
+        }
+        let voters = &table.voters;
         let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.is_up(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
-        let is_at_risk = |(row, need): &&(Row, Need)| {
+        let is_at_risk = |(row, need): &&(&Row, Need)| {
             // Only its siblings may have reported that an instance is a shard.
             let serves_elsewhere = |other: &Row| {
                 let is_up = other.active != row.active && self.members.is_up(&other.active);
@@ -106,15 +113,16 @@ impl Node {
             };
             let has_replica =
                 !need.is_sharded && placer.rows_of(&row.service).any(serves_elsewhere);
-            let is_protected = self.is_ready(row) && self.members.is_up(&row.active);
-            need.spare != Some(0) && !is_protected && !has_replica
+            let has_pair =
+                self.is_protected(row) && self.protection().is_available(row, &row.active);
+            need.spare != Some(0) && !has_pair && !has_replica
         };
-        let at_risk = placer.rows().filter(is_at_risk);
+        let at_risk = rows.iter().filter(is_at_risk);
         let has_standby_up =
             |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| self.members.is_up(&it));
-        let (waiting, lacking): (Vec<_>, Vec<_>) =
-            at_risk.partition(|(row, _)| has_standby_up(row));
-        let names = |rows: &[&(Row, Need)]| {
+        let (waiting, lacking): (Vec<_>, Vec<_>) = at_risk
+            .partition(|(row, _)| has_standby_up(row) && !self.members.has_left(&row.active));
+        let names = |rows: &[&(&Row, Need)]| {
             rows.iter().map(|(row, _)| row.instance().to_string()).collect()
         };
         Some(Survival {
@@ -136,7 +144,7 @@ impl Node {
                 let load = placer.loads().own(node) + placer.loads().kept(node, None);
                 Capacity::of(&it.record).lacks(load).is_none()
             }),
-            unwanted: placer.rows().filter(|(_, need)| need.spare == Some(0)).count(),
+            unwanted: rows.iter().filter(|(_, need)| need.spare == Some(0)).count(),
         })
     }
 

@@ -55,6 +55,6 @@ impl Node {
         let is_stale = reported == Some(FsyncStatus::Waiting) && !is_up;
         let reported = if is_stale { Some(FsyncStatus::ByTheRow) } else { reported };
         let status = here.and_then(Assignment::fsync_status).or(reported).or_else(from_spec);
-        status.map_or("", |status| status.state(row.ready).name())
+        status.map_or("", |status| status.state(self.is_protected(row)).name())
     }
 }

@@ -10,6 +10,7 @@ use crate::interface::effects::Effects;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
 use crate::policy::placement::meets_conditions;
+use crate::policy::protection::Protection;
 use crate::service::order::Instance;
 use crate::state::directory::Directory;
 use crate::state::holdings::Holdings;
@@ -89,6 +90,11 @@ impl CallContext<'_> {
             && !is_excluded(&row.active)
             && self.members.below(WIRE_PLACES).next().is_none();
         self.wants_standby(row) && !must_go
+    }
+
+    /// Decides which instances are protected.
+    pub(crate) fn protection(&self) -> Protection<'_> {
+        Protection { members: self.members, specs: self.specs, directory: self.directory }
     }
 
     /// Whether the board in this field of a placement table row was removed with `forget`.

@@ -15,6 +15,7 @@ pub(crate) use self::fitness::meets_conditions;
 use self::refusals::{Refusal, Refusals};
 use super::capacity::{Capacity, Load, Loads};
 use super::paths::{is_metered, is_relayed};
+use super::protection::{Protection, formats_fit};
 use crate::base::id::NodeId;
 use crate::service::order::Instance;
 use crate::service::placement::Need;
@@ -149,6 +150,10 @@ impl<'a> Placer<'a> {
         self.rows.range(instance(0)..=instance(u16::MAX)).map(|(_, (row, _))| row)
     }
 
+    pub(super) fn protection(&self) -> Protection<'a> {
+        Protection { members: self.members, specs: self.specs, directory: self.directory }
+    }
+
     pub(crate) fn loads(&self) -> &Loads {
         &self.loads
     }
@@ -205,6 +210,7 @@ impl<'a> Placer<'a> {
             let rank = choice.rank(node, member, self.loads.after_death(node, &row.active));
             let is_master = *node == self.master;
             let path = (
+                spec.state.is_some() && !self.protection().reads_data(row, node),
                 rank.is_metered,
                 is_master && avoids_master,
                 is_relayed(self.members, [&row.active, node]),
@@ -361,11 +367,16 @@ impl<'a> Choice<'a> {
         self.spec.ports.iter().any(|port| port.port != 0)
     }
 
-    /// Whether no other board could restore the captured process memory of the service.
+    /// Whether no other board could read the data of the service, or restore its captured process memory.
     fn has_no_partner(&self, node: &NodeId, member: &Member) -> bool {
         let beside = self.requirements.of_partner(&member.record.board);
         let mut others = self.placer.members.up().filter(|(other, _)| *other != node);
-        self.requirements.keeps_memory && others.all(|(_, other)| beside.unfit(other).is_some())
+        if self.requirements.keeps_memory {
+            return others.all(|(_, other)| beside.unfit(other).is_some());
+        }
+        let arch = &member.record.board.arch;
+        self.spec.state.is_some()
+            && !others.any(|(_, other)| formats_fit(arch, &other.record.board.arch))
     }
 
     fn rank(&self, node: &NodeId, member: &Member, load: Load) -> Rank {

@@ -128,6 +128,8 @@ fn better_board(placer: &mut Placer<'_>, row: &Row, excluded: Excluded<'_>) -> O
     let (spec, instance) = (placer.specs.get(&row.spec)?, row.instance());
     let mut without = excluded(row)?;
     without.insert(row.active);
+    let up = placer.members.up().map(|(node, _)| *node);
+    without.extend(up.filter(|node| !placer.protection().reads_data(row, node)));
     let must_go = breaks_rule(placer, row).filter(|why| *why != Why::Siblings);
     placer.without(&instance, |placer| {
         best_other(placer, (&instance, spec), (row.active, &without), must_go)

@@ -3,7 +3,19 @@
 use core::fmt;
 
 use super::{Explain, Terms};
+use crate::base::id::NodeId;
 use crate::interface::reason::{CommitBlocker, ServiceReason};
+use crate::policy::protection::Protection;
+use crate::state::table::Row;
+
+/// Why a board may be unable to read the data of an instance.
+pub(crate) fn other_format(protection: Protection<'_>, row: &Row, node: &NodeId) -> String {
+    let board = protection.members.get(node).map_or("its standby", |it| &*it.record.name);
+    let (from, to) = (protection.arch(&row.active), protection.arch(node));
+    format!(
+        "{board} has another kind of processor, {to}, and no drill has shown that it can read data from {from}"
+    )
+}
 
 impl Explain for ServiceReason {
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
@@ -123,7 +135,7 @@ impl Explain for ServiceReason {
             Self::StandbyReplaced => f.write_str("its standby is being replaced"),
             Self::StandbyUnable { standby, service } => write!(
                 f,
-                "its standby {standby} could not start it. Usually a program, a mounted path or a \
+                "its standby {standby} could not start it. Usually disk space, a program, a mounted path or a \
                  device is missing on {standby}. For details, use {why_of}{service}` on {standby}"
             ),
             Self::CopiedSeldom(seconds) => write!(

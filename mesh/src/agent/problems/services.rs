@@ -76,7 +76,7 @@ impl Facts<'_> {
         diagnosis: &mut Diagnosis,
         impacts: &mut Impacts,
     ) {
-        let (view, assessment) = (&it.view, assess(it));
+        let (view, assessment) = (&it.view, self.assess_stopped(it).unwrap_or_else(|| assess(it)));
         let name = view.instance.clone();
         let is_starting = view.service_state() == ServiceState::Starting && !view.is_everywhere();
         match assessment {
@@ -113,6 +113,19 @@ impl Facts<'_> {
             let also = Examined { view, reason: (**also).clone().into(), remarks: Vec::new() };
             self.instance(&also, has_master, diagnosis, impacts);
         }
+    }
+
+    /// Assesses a stopped instance whose data is on one board only. Its reason does not say whether that is wanted.
+    fn assess_stopped(&self, it: &Examined) -> Option<Assessment<'static>> {
+        let (Reason::Service(ServiceReason::Stopped { only_on: Some(_) }), Reason::Survival(mesh)) =
+            (&it.reason, &self.status.survives_why)
+        else {
+            return None;
+        };
+        if mesh.lacks_standby(&it.view.instance) {
+            return Some(Assessment::Unprotected);
+        }
+        it.view.standby.is_some().then_some(Assessment::Notice("under-way"))
     }
 
     /// Adds the entry for a fault that no board and no master explains.

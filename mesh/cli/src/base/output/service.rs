@@ -111,12 +111,14 @@ pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
     let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));
     Some(match instance.fsync_state()? {
         _ if instance.service_state() != ServiceState::Running => return None,
-        FsyncState::Protected if instance.unable && !instance.ready => {
-            "its data is copied, but a death of its board stops it".to_owned()
-        }
-        FsyncState::Protected => "a death loses nothing that was synced".to_owned(),
-        FsyncState::Unprotected => "unprotected: fsyncs reach only its own board".to_owned(),
         FsyncState::Waiting => "fsyncs wait for a standby".to_owned(),
+        _ if instance.unable => "unprotected: a death of its board stops it".to_owned(),
+        FsyncState::Protected if instance.ready => {
+            "a death loses nothing that was synced".to_owned()
+        }
+        FsyncState::Protected | FsyncState::Unprotected => {
+            "unprotected: a death may lose what was synced".to_owned()
+        }
         FsyncState::Local => {
             format!("a death loses {}", behind("what the standby has not got yet"))
         }

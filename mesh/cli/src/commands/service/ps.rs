@@ -185,7 +185,7 @@ fn detailed(
         last.extend(of_process.and_then(|it| Some(up(it.uptime_ms?) + &restarts(it.restarts))));
         last.extend(job::lines(instance));
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
-        if !(is_brief && is_protected(instance)) {
+        if !(is_brief && has_plain_copy(instance)) {
             last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
             last.extend(loss(instance));
         }
@@ -219,8 +219,8 @@ fn is_published(instance: &InstanceView, endpoint: &str) -> bool {
     ports.any(|port| port.split('=').next() == endpoint.split('=').next())
 }
 
-/// Whether the standby of the instance is ready, and nothing about its copy needs attention.
-fn is_protected(it: &InstanceView) -> bool {
+/// Whether the instance is protected, and its copy has no details worth a line.
+fn has_plain_copy(it: &InstanceView) -> bool {
     it.ready
         && it.fill.is_none()
         && it.drill.as_ref().is_none_or(|drill| drill.fault.is_empty())

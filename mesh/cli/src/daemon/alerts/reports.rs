@@ -15,7 +15,7 @@ use super::message::cut;
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
-const LOCAL: [&str; 24] = [
+const LOCAL: [&str; 25] = [
     "not-joined",
     "refused",
     "duplicate-key",
@@ -40,6 +40,7 @@ const LOCAL: [&str; 24] = [
     "locked-out",
     "state-folder",
     "state-emptied",
+    "state-large",
 ];
 /// The largest size of the faults in a report, as JSON. A whole report must fit into one publication.
 const FAULTS_BYTES_MAX: usize = 9 << 10;

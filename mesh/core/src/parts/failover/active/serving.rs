@@ -2,18 +2,21 @@
 
 use core::time::Duration;
 
-use super::Run;
+use super::{Assignment, Run};
 use crate::base::bounded::{List, Text};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
+use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{Failover, Notice};
+use crate::policy::protection::{DATA_ELSEWHERE, LAST_COPY_FAILS};
 use crate::service::drill::Drill;
 use crate::service::exit::Exit;
 use crate::service::networks::Offer;
 use crate::service::order::{Condition, Endpoint, Instance, Reach, Serving, ServingLater};
 use crate::service::spec::PORTS_MAX;
+use crate::state::table::Row;
 use crate::trust::record::Name;
 use crate::trust::ticket::host_in;
 use crate::wire::failover::Drilled;
@@ -25,9 +28,22 @@ impl Failover {
     /// Announces why the state of a local instance is not copied. An empty reason clears the fault.
     pub(crate) fn on_copy_fault(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
-            assignment.data.captures_fail = !why.is_empty();
+            why.clone_into(&mut assignment.data.capture_fault);
         }
         self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(why));
+    }
+
+    /// Announces whether a local instance has its data outside of its state folder, unless it has another fault.
+    pub(crate) fn on_data_elsewhere(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        is_elsewhere: bool,
+    ) {
+        let (old, new) = if is_elsewhere { ("", DATA_ELSEWHERE) } else { (DATA_ELSEWHERE, "") };
+        if ctx.directory.serving(instance).is_some_and(|it| *it.why == *old) {
+            self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(new));
+        }
     }
 
     /// Announces why a floating address does not lead to a local instance. An empty reason clears the fault.
@@ -142,27 +158,7 @@ impl Failover {
             node: ctx.me.id(),
             runs: assignment.run == Run::Running || assignment.is_prepared_job(),
             spec: assignment.workload.started_by,
-            why: match &assignment.last_exit {
-                _ if assignment.workload.finishes_clients || assignment.is_prepared_job() => {
-                    Text::default()
-                }
-                Some(Exit::Stopped) if assignment.is_moving() => Text::default(),
-                // An operator has stopped or restarted the instance. If a reason were reported, the next start would
-                // look like a failure.
-                Some(Exit::Stopped)
-                    if matches!(assignment.run, Run::Idle | Run::Starting)
-                        && (assignment.should_run() || assignment.row.retiring)
-                        && !self.is_closed =>
-                {
-                    Text::default()
-                }
-                Some(exit) if assignment.run != Run::Running => Text::capped(&exit.to_string()),
-                // An unhealthy instance may run for a while, and be killed again.
-                Some(exit @ Exit::Unhealthy { .. }) if !assignment.workload.serves => {
-                    Text::capped(&exit.to_string())
-                }
-                _ => Text::default(),
-            },
+            why: Text::capped(&assignment.reported_fault(self.is_closed)),
             endpoints: List::capped(endpoints),
             later: ServingLater {
                 reach,
@@ -181,6 +177,48 @@ impl Failover {
         };
         if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));
+        }
+    }
+}
+
+impl Assignment {
+    /// How the instance has ended, or why its state is not copied. `is_closed`: the computer shuts down.
+    fn reported_fault(&self, is_closed: bool) -> String {
+        match &self.last_exit {
+            _ if self.last_copy.keeps_failing() => LAST_COPY_FAILS.to_owned(),
+            _ if self.workload.finishes_clients || self.is_prepared_job() => String::new(),
+            Some(Exit::Stopped) if self.is_moving() => String::new(),
+            // An operator has stopped or restarted the instance. If a reason were reported, the next start would
+            // look like a failure.
+            Some(Exit::Stopped)
+                if matches!(self.run, Run::Idle | Run::Starting)
+                    && (self.should_run() || self.row.retiring)
+                    && !is_closed =>
+            {
+                String::new()
+            }
+            Some(exit) if self.run != Run::Running => exit.to_string(),
+            // An unhealthy instance may run for a while, and be killed again.
+            Some(exit @ Exit::Unhealthy { .. }) if !self.workload.serves => exit.to_string(),
+            _ if self.run == Run::Running => self.data.capture_fault.clone(),
+            _ => String::new(),
+        }
+    }
+
+    /// Emits an event if a new row has no ready standby any more, or notes that it has another one.
+    pub(super) fn follow_protection(&mut self, ctx: &mut CallContext<'_>, before: Option<&Row>) {
+        let filled = |row: &Row| (row.standby.filter(|_| row.ready), row.epoch);
+        self.is_protection_new |= before.map(filled) != Some(filled(&self.row));
+        self.report_protection(ctx);
+    }
+
+    /// Emits the event that is due. A standby with a copy is reported only once it could continue.
+    pub(in crate::parts::failover) fn report_protection(&mut self, ctx: &mut CallContext<'_>) {
+        let (row, standby) = (&self.row, self.row.standby.filter(|_| self.row.ready));
+        if self.is_protection_new && standby == ctx.protection().of(row).ok() {
+            self.is_protection_new = false;
+            let (instance, epoch) = (row.instance().to_string(), row.epoch.0);
+            ctx.event(Event::Protected { instance, epoch, standby });
         }
     }
 }

@@ -5,6 +5,7 @@ use super::orders::{Done, Forwarded};
 use crate::base::id::NodeId;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
+use crate::policy::protection::Gap;
 use crate::service::order::{Action, Instance};
 use crate::service::routing::Steering;
 use crate::state::change::{ChangeOf, RowChange};
@@ -12,6 +13,7 @@ use crate::state::jobs::JobStep;
 use crate::state::routes::ROUTES_MAX;
 use crate::state::table::{DRAINED_MAX, Row, Table};
 use crate::trust::record::Name;
+use crate::words::service::other_format;
 
 /// The change, or the reason why there is none.
 pub(super) type Decided = Result<ChangeOf, CommandError>;
@@ -114,19 +116,8 @@ pub(super) fn executor_of(
     if matches!(action, Action::Checkpoint(_)) && !runs {
         return Err(CommandError::NotRunningNow(service.to_string()));
     }
-    let moves = matches!(action, Action::Move(_) | Action::Run(_));
-    let ready = row.standby.is_some() && row.ready && row.fill.is_none();
-    if moves && row.standby.is_none() && !ctx.wants_standby(row) {
-        return Err(CommandError::NoStandbyWanted(service.to_string()));
-    }
-    if moves && !ready {
-        return Err(CommandError::NotReady(service.to_string()));
-    }
-    if let Some(standby) = row.standby.filter(|_| row.able == Some(false))
-        && moves
-    {
-        let standby = ctx.name_of(&standby);
-        return Err(CommandError::StandbyUnable(standby, service.to_string()));
+    if matches!(action, Action::Move(_) | Action::Run(_)) {
+        check_move(ctx, row, service)?;
     }
     let (by, done) = match action {
         Action::Recover { from, .. } => (*from, Done::Recovered),
@@ -135,6 +126,25 @@ pub(super) fn executor_of(
         _ => (row.active, Done::Moved),
     };
     Ok(Forwarded { instance, epoch: row.epoch, by, done })
+}
+
+/// Refuses a move to a standby that could not continue.
+fn check_move(ctx: &CallContext<'_>, row: &Row, service: &Name) -> Result<(), CommandError> {
+    let name = service.to_string();
+    let stays = |why| {
+        let board = row.standby.map(|it| ctx.name_of(&it)).unwrap_or_default();
+        CommandError::NotMovedThere(service.to_string(), board, why)
+    };
+    Err(match ctx.protection().of(row) {
+        Err(Gap::NoStandby) if !ctx.wants_standby(row) => CommandError::NoStandbyWanted(name),
+        _ if row.fill.is_some() => CommandError::NotReady(name),
+        Err(Gap::NoStandby | Gap::Filling | Gap::Away) => CommandError::NotReady(name),
+        Err(Gap::Unable(standby)) => CommandError::StandbyUnable(ctx.name_of(&standby), name),
+        Err(Gap::NotCaptured(why)) => stays(format!("its state cannot be copied: {why}")),
+        Err(Gap::OtherFormat(standby)) => stays(other_format(ctx.protection(), row, &standby)),
+        // The active waits for the images. A new version may correct the state folder.
+        Ok(_) | Err(Gap::Fetching | Gap::DataElsewhere) => return Ok(()),
+    })
 }
 
 pub(super) fn decide_job_run(ctx: &CallContext<'_>, name: &Name) -> Decided {

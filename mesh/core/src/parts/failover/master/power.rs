@@ -267,7 +267,7 @@ impl Round<'_> {
     /// Whether a board may begin to go to sleep now.
     fn is_calm(&self) -> bool {
         let is_busy = self.table.power.iter().any(|it| it.is_falling_asleep() || it.is_waking());
-        !is_busy && self.snapshot.changing.is_empty() && self.is_protected()
+        !is_busy && self.snapshot.changing.is_empty() && self.is_stable()
     }
 
     /// Whether a board runs no instance, nobody waits for it, and its last sleep has not failed.
@@ -282,7 +282,7 @@ impl Round<'_> {
     }
 
     /// Whether the mesh is stable: three voters are up, and no standby is being replaced or checked.
-    fn is_protected(&self) -> bool {
+    fn is_stable(&self) -> bool {
         let is_settled = |row: &Row| {
             let is_checked = |it: NodeId| row.able.is_some() || !self.ctx.members.is_up(&it);
             row.retiring || row.fill.is_none() && row.standby.is_none_or(is_checked)

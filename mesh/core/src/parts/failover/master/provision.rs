@@ -197,8 +197,7 @@ impl Subject {
 
     /// Whether all instances but the last one serve, and are protected if the last one is.
     fn can_spare_last(&self, ctx: &CallContext<'_>) -> bool {
-        let is_protected =
-            |row: &Row| row.ready && row.standby.is_some_and(|it| ctx.members.is_up(&it));
+        let is_protected = |row: &Row| ctx.protection().of(row).is_ok();
         let needs_standby = self.spec.later.placement.is_sharded && is_protected(self.last());
         self.live.iter().rev().skip(1).all(|row| {
             let is_up = ctx.members.is_up(&row.active) && serves(ctx, row).is_some();

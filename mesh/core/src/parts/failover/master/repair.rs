@@ -17,11 +17,13 @@ use crate::base::machine::Time;
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover, SkipReason};
+use crate::policy::protection::Gap;
 use crate::policy::rebalance::{self, Move};
 use crate::service::order::Pace;
 use crate::state::table::Row;
 use crate::wire::WIRE_PLACES;
 use crate::wire::failover::Shift;
+use crate::words::service::other_format;
 
 /// The interval between scans for a violated rule.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,6 +78,13 @@ impl Failover {
         }
         if row.standby == Some(to) && row.able == Some(false) {
             return Err(CommandError::StandbyUnable(board, instance.to_string()));
+        }
+        if let Err(Gap::NotCaptured(why)) = ctx.protection().of(row) {
+            return Err(cannot(&format!("its state cannot be copied: {why}")));
+        }
+        // Checked only once: the report of a drill ends when the service stops.
+        if !*was_named && !ctx.protection().reads_data(row, &to) {
+            return Err(cannot(&other_format(ctx.protection(), row, &to)));
         }
         *was_named |= names(row, to);
         let is_standby = row.standby == Some(to);

@@ -9,7 +9,9 @@ use crate::parts::failover::{
     AuthoritySnapshot, Failover, FutureStandby, Notice, SkipReason, SkippedBoard,
 };
 use crate::policy::placement::{Placer, voters_support};
+use crate::policy::protection::Gap;
 use crate::state::table::Row;
+use crate::wire::WIRE_COPIES_STOPPED;
 
 /// How long a board that was unusable as a standby is tried last.
 pub(in crate::parts::failover) const SKIPPED_FOR: Duration = Duration::from_secs(300);
@@ -147,7 +149,7 @@ impl Failover {
         }
     }
 
-    /// As master: replaces standbys that cannot start their instance. It also replaces this board itself as a standby, unless the
+    /// As master: replaces standbys that cannot start their instance, or may not read its data. It also replaces this board itself as a standby, unless the
     /// voters could extend the lease after its death.
     pub(super) fn find_better_standbys(
         &mut self,
@@ -158,10 +160,12 @@ impl Failover {
         let badly_placed = |row: &&Row| {
             let here = row.standby == Some(ctx.me.id())
                 && row.ready
+                && !row.retiring
                 && !voters_support(ctx.members, table, &row.active)
                 // If the active is about to hand over, the handover comes first.
                 && !table.is_draining_or_leaving(&row.active);
-            !row.lost && (here || row.able == Some(false))
+            let gap = ctx.protection().of(row).err();
+            !row.lost && (here || matches!(gap, Some(Gap::Unable(_) | Gap::OtherFormat(_))))
         };
         for row in free_rows(ctx, snapshot).filter(badly_placed) {
             // A board that has just come back may go again. It is not worth moving a standby there only to
@@ -170,7 +174,9 @@ impl Failover {
                 let member = ctx.members.get(node);
                 member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
             };
-            let fit = |node: &NodeId| row.able == Some(false) || steady(node);
+            let fit = |node: &NodeId| {
+                row.able == Some(false) || steady(node) && ctx.protection().reads_data(row, node)
+            };
             if let Some(node) = self.choose_untried(ctx, snapshot, row, fit) {
                 self.name_standby(ctx, row, node);
             }
@@ -192,10 +198,13 @@ impl Failover {
             let (Some(standby), Some(spec)) = (row.standby, ctx.specs.get(&row.spec)) else {
                 continue;
             };
-            if placer.is_fit(spec, &standby) && !placer.overbooks(row, &standby) {
+            let is_fit = placer.is_fit(spec, &standby);
+            if is_fit && (row.retiring || !placer.overbooks(row, &standby)) {
                 continue;
             }
-            let without = self.to_skip(ctx, snapshot, row, &fit);
+            let is_better =
+                |node: &NodeId| fit(node) && (!is_fit || ctx.protection().reads_data(row, node));
+            let without = self.to_skip(ctx, snapshot, row, is_better);
             let chosen =
                 without.and_then(|without| choose_without(ctx, &mut placer, &without, row));
             // A board that was only a last resort lacks capacity, and would be replaced again.
@@ -283,7 +292,7 @@ pub(in crate::parts::failover) fn placer<'a>(
     Some(placer)
 }
 
-/// The rows of instances that are to run, and for which no change of the row or of the standby is in progress.
+/// The rows whose active can fill a standby, and for which no change of the row or of the standby is in progress.
 fn free_rows<'a>(
     ctx: &'a CallContext<'_>,
     snapshot: &'a AuthoritySnapshot,
@@ -292,7 +301,14 @@ fn free_rows<'a>(
     let is_changing = |row: &Row| {
         !snapshot.changing.is_empty() && snapshot.changing.contains_key(&row.instance())
     };
-    rows.filter(move |row| !row.retiring && row.fill.is_none() && !is_changing(row))
+    let can_fill = |row: &Row| {
+        let is_awake = || {
+            let rests = ctx.directory.newest().is_some_and(|it| it.table.is_resting(&row.active));
+            ctx.members.is_up(&row.active) && !rests
+        };
+        !row.retiring || !row.removing && is_awake() && ctx.speaks(&row.active, WIRE_COPIES_STOPPED)
+    };
+    rows.filter(move |row| can_fill(row) && row.fill.is_none() && !is_changing(row))
 }
 
 fn choose_without(

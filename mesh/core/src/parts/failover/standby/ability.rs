@@ -48,7 +48,7 @@ impl Ability {
 }
 
 fn concerns(row: &Row, me: &NodeId) -> bool {
-    [row.standby, row.fill].contains(&Some(*me)) && !row.retiring
+    [row.standby, row.fill].contains(&Some(*me)) && !row.removing
 }
 
 impl Failover {
@@ -73,6 +73,12 @@ impl Failover {
             }
             ability.poll_at = now;
         }
+    }
+
+    /// The disk may lack the space for a start now.
+    pub(crate) fn check_abilities_soon(&mut self, now: Time) {
+        let staying = self.abilities.values_mut().filter(|it| !it.wants_replacement);
+        staying.for_each(|it| it.check_soon(now));
     }
 
     /// Runs the checks that are due, and reports to the master each result that the row does not show yet.

@@ -344,7 +344,7 @@ fn a_service_that_is_made_again_starts_after_its_former_shim_has_ended() {
 #[test]
 fn a_new_epoch_is_reported_and_failures_under_another_order_are_forgotten() {
     let mut bench = Fixture::new();
-    let row = row("kv", bench.me, Some(bench.one));
+    let row = Row { able: Some(true), ..row("kv", bench.me, Some(bench.one)) };
     let names = |effects: &[Effect]| {
         let appointed = |e: &Effect| matches!(e, Effect::Event(Event::Appointed { .. }));
         let protected = |e: &Effect| matches!(e, Effect::Event(Event::Protected { .. }));

@@ -254,7 +254,8 @@ fn a_future_standby_checks_its_ability_and_an_uninvolved_board_does_not() {
     assert_eq!(polls(|row, me| row.fill = Some(me)), 1);
     assert_eq!(polls(|row, me| row.standby = Some(me)), 1);
     assert_eq!(polls(|_, _| ()), 0);
-    assert_eq!(polls(|row, me| (row.fill, row.retiring) = (Some(me), true)), 0);
+    assert_eq!(polls(|row, me| (row.fill, row.retiring) = (Some(me), true)), 1);
+    assert_eq!(polls(|row, me| (row.fill, row.removing) = (Some(me), true)), 0);
 }
 
 #[test]

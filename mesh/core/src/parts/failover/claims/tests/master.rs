@@ -394,7 +394,7 @@ fn a_row_without_a_standby_gets_one_which_is_ready_if_there_is_no_state() {
     }
     let MasterFixture { mut bench, .. } =
         master(true, |row, _| (row.standby, row.retiring) = (None, true));
-    assert_eq!(polls(&mut bench, 10), []);
+    assert_eq!(polls(&mut bench, 10).len(), 1, "a stopped service gets one, too");
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn a_standby_that_is_the_master_or_is_unable_is_replaced() {
     assert_eq!(better(30_000, |_, _| ()), 0);
     for not in [
         (|row: &mut Row, _: &Fixture| row.lost = true) as fn(&mut Row, &Fixture),
-        |row, _| row.retiring = true,
+        |row, _| (row.retiring, row.removing) = (true, true),
         |row, bench| row.fill = Some(bench.me),
     ] {
         let mut m = master(true, |row, bench| {

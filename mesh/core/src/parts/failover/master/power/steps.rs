@@ -70,7 +70,7 @@ impl Round<'_> {
             return Some(stay_awake(member, record, &why.to_string()));
         }
         let is_named = self.snapshot.pending.iter().any(|row| row.needs(&node));
-        if self.table.is_clear(&node) && !is_named && self.is_protected() {
+        if self.table.is_clear(&node) && !is_named && self.is_stable() {
             let by = Some((node, member.incarnation()));
             return Some(PowerRecord { by, ..enter(member, record, PowerPhase::Suspending) });
         }

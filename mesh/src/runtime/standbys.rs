@@ -1,0 +1,106 @@
+//! The instances for which this board stands by, and whether their files would fit on its disks.
+//!
+//! When a board dies, all its instances start here at once. So they share the free space.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+
+use super::Workloads;
+use super::backend::Job;
+use super::workers::locked;
+use crate::copies::space::{Disk, Space};
+use crate::copies::store_worker::{Queue, StoreWorker};
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Standbys(Arc<Mutex<BTreeMap<Instance, Standby>>>);
+
+#[derive(Debug)]
+struct Standby {
+    active: NodeId,
+    is_stopped: bool,
+    /// The device on which the last check has found space for a start, and that space.
+    reserved: Option<(u64, Space)>,
+}
+
+impl Workloads {
+    /// Reads the roles of this board from the placement table. Call it before a check.
+    pub(crate) fn follow_standbys(&self, node: &Node) {
+        let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+        let mut all = locked(&self.standbys.0);
+        let before = std::mem::take(&mut *all);
+        for row in rows.filter(|row| [row.standby, row.fill].contains(&Some(node.id()))) {
+            let reserved = before.get(&row.instance()).and_then(|it| it.reserved);
+            let standby = Standby { active: row.active, is_stopped: row.retiring, reserved };
+            all.insert(row.instance(), standby);
+        }
+    }
+}
+
+impl Standbys {
+    /// Whether this board stands by for an instance that an operator has stopped.
+    pub(super) fn is_stopped(&self, instance: &Instance) -> bool {
+        locked(&self.0).get(instance).is_some_and(|it| it.is_stopped)
+    }
+
+    /// Checks that a takeover would have the disk space for the files in `store`. Blocks.
+    pub(super) fn check_space(&self, job: &Job, store: Option<Queue>) -> Result<(), String> {
+        let stands_by = locked(&self.0).contains_key(&job.instance);
+        let (Some(state), Some(store), true) = (&job.spec.state, store, stands_by) else {
+            return Ok(());
+        };
+        let needed = store.wait(StoreWorker::space_to_start).map_err(|why| why.to_string())?;
+        let disk = Disk::of(&job.folder.join(&**state));
+        disk.map_or(Ok(()), |disk| self.reserve(&job.instance, needed, disk))
+    }
+
+    fn reserve(&self, instance: &Instance, needed: Space, disk: Disk) -> Result<(), String> {
+        let mut all = locked(&self.0);
+        let Some(mut own) = all.remove(instance) else { return Ok(()) };
+        let others = all.values().filter(|it| it.active == own.active).filter_map(|it| it.reserved);
+        let others = others.filter(|(device, _)| *device == disk.device);
+        let total = others.fold(needed, |sum, (_, space)| sum + space);
+        let lacks = if total.bytes > disk.free.bytes {
+            Some(format!("{} MiB", total.bytes.div_ceil(1 << 20)))
+        } else {
+            (total.inodes > disk.free.inodes).then(|| format!("{} inodes", total.inodes))
+        };
+        own.reserved = lacks.is_none().then_some((disk.device, needed));
+        all.insert(instance.clone(), own);
+        lacks.map_or(Ok(()), |amount| {
+            Err(format!(
+                "its files do not fit beside its copy: a takeover needs {amount} of free disk space"
+            ))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::PublicKey;
+    use hedgerow_core::trust::record::Name;
+
+    use super::*;
+
+    #[test]
+    fn the_instances_of_one_board_share_the_free_space() {
+        let standbys = Standbys::default();
+        let [first, second, of_another] = [("a", 1), ("b", 1), ("c", 2)].map(|(name, board)| {
+            let instance = Instance { service: Name::capped(name), ordinal: 0 };
+            let standby =
+                Standby { active: PublicKey([board; 32]), is_stopped: false, reserved: None };
+            locked(&standbys.0).insert(instance.clone(), standby);
+            instance
+        });
+        let disk = Disk { device: 1, free: Space { bytes: 100, inodes: 10 } };
+        let fits = |it, bytes, inodes| standbys.reserve(it, Space { bytes, inodes }, disk).is_ok();
+        assert!(fits(&first, 60, 1) && fits(&of_another, 60, 1));
+        assert!(!fits(&second, 60, 1) && !fits(&second, 1, 10));
+        assert!(fits(&first, 60, 1), "an instance that does not fit reserves nothing");
+        assert!(fits(&second, 40, 9));
+    }
+}
