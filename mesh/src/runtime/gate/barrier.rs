@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::Digest16;
@@ -83,7 +83,8 @@ impl Barrier {
         let element =
             |(protocol, port): &Port| format!("{protocol} . {port} timeout {LIFETIME_S}s");
         let elements = ports.iter().map(element).collect::<Vec<_>>().join(", ");
-        let own = self.own_address().map(|ip| format!("ip saddr {ip} accept")).unwrap_or_default();
+        let own =
+            own_address(&self.folder).map(|ip| format!("ip saddr {ip} accept")).unwrap_or_default();
         format!(
             "{} {{
                 set closed {{ type inet_proto . inet_service; flags timeout; elements = {{ {elements} }}; }}
@@ -104,14 +105,6 @@ impl Barrier {
         format!("table inet hedgerow_trial_{}", Digest16::of(folder))
     }
 
-    /// The address from which the service's other containers reach the board.
-    fn own_address(&self) -> Option<Ipv4Addr> {
-        #[cfg(feature = "containers")]
-        return hedgerow_containers::reports::Reports::of(&self.folder).address();
-        #[cfg(not(feature = "containers"))]
-        None
-    }
-
     fn replace(&mut self, rules: &str) {
         // Only a table that exists can be deleted.
         let script = format!("add {0}\ndelete {0}\n{rules}", self.table());
@@ -122,6 +115,17 @@ impl Barrier {
             tracing::warn!("clients can reach the version on trial in {folder}: {why}");
         }
     }
+}
+
+/// The address from which the service's other containers reach the board.
+#[cfg(feature = "containers")]
+fn own_address(service: &Path) -> Option<Ipv4Addr> {
+    hedgerow_containers::reports::Reports::of(service).address()
+}
+
+#[cfg(not(feature = "containers"))]
+fn own_address(_: &Path) -> Option<Ipv4Addr> {
+    None
 }
 
 #[cfg(feature = "containers")]
