@@ -28,7 +28,7 @@ fn each_shard_continues_with_its_data_if_the_operator_wants_that() {
     // The next start appends this word to a file that is named like its shard.
     let next = |word: &str| {
         let command =
-            format!("['sh', '-c', 'printf {word} >> state/${{PWD##*/}}; exec sleep 600']");
+            format!("['sh', '-c', 'printf {word} >> state/$(basename $PWD); exec sleep 600']");
         fs::write(
             &file,
             format!("name = 'notes'\nstate = 'state'\nshards = 2\ncommand = {command}"),
