@@ -128,7 +128,7 @@ impl Orders {
         let needs_run =
             is_stopped(&view) && self.instances_of_service(view.service()).await?.len() == 1;
         let mut orders = self.clone();
-        if (needs_run || !is_on_active) && !at.is_given() {
+        if !is_on_active || needs_run && !at.is_given() {
             let reader = self.read_state(&view.instance, StateAt::Named(at)).await?;
             let reader =
                 reader.ok_or_else(|| refused(NO_STATE, format!("{instance} has no state")))?;
