@@ -31,9 +31,9 @@ fn until_protected_by(board: &Board, standby: &str) {
 
 #[test]
 fn a_standby_without_space_to_start_is_reported_and_replaced() {
-    let Some(disk) = SmallDisk::tmpfs(8 << 10) else { return };
+    let Some(disk) = SmallDisk::ext4(16) else { return };
     // The store keeps equal chunks once, so the copy is small.
-    let founder = founder_with("yes | head -c 12000000 >state/data");
+    let founder = founder_with("yes | head -c 20000000 >state/data");
     let mut small = disk.board(HEDGEROW);
     small.init_or_join(Some(&founder));
     small.up("small");
