@@ -285,13 +285,11 @@ impl Services {
                 self.copies.inboxes.close(&instance);
                 let version = NextVersion::of(node, &instance, &spec);
                 let spec = node.decrypt(&instance, &spec);
-                let on_trial = node.is_on_trial(&instance);
-                let taken_over = node.was_taken_over(&instance);
                 let start = Start {
                     turn: node.job_turn(&instance),
-                    on_trial,
+                    on_trial: node.is_on_trial(&instance),
                     replaces: node.tried_against(&instance).cloned(),
-                    taken_over,
+                    taken_over: node.was_taken_over(&instance),
                     replays_log: node.replays_log(&instance),
                     instance,
                     epoch,
