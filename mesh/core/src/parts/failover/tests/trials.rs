@@ -41,9 +41,15 @@ fn sync(bench: &mut Fixture, ms: u64, epoch: Epoch) -> Vec<Effect> {
 
 /// The returned order has run here, and was asked to end for a trial in place. Also returns the effects of the new row.
 fn stopping() -> (Fixture, Row, SpecHash, Vec<Effect>) {
+    stopping_for(true)
+}
+
+fn stopping_for(keeps_state: bool) -> (Fixture, Row, SpecHash, Vec<Effect>) {
     let mut bench = Fixture::new();
     let (me, one, old) = (bench.me, bench.one, bench.runs(true));
-    let new = order(2, Action::Run(Box::new(bench.test_board.specs.get(&old).unwrap().clone())));
+    let mut new = bench.test_board.specs.get(&old).unwrap().clone();
+    new.state = new.state.filter(|_| keeps_state);
+    let new = order(2, Action::Run(Box::new(new)));
     let new = new.with_trial_in_place(bench.test_board.ctx(0).me.keypair()).unwrap();
     let spec = bench.test_board.specs.put(new).unwrap();
     bench.snapshot.master = Some(bench.two);
@@ -114,6 +120,13 @@ fn without_a_saved_state_the_old_version_continues_in_its_folder() {
     let next = Row { revision: row.revision + 1, ..next };
     assert_eq!(starts(&bench.learn_table(70, vec![next])), 1);
     assert!(bench.failover.is_reverted(&kv()));
+}
+
+#[test]
+fn a_version_that_drops_the_state_has_no_trial_in_place() {
+    let (mut bench, ..) = stopping_for(false);
+    assert_eq!(starts(&bench.report(40, ended(Exit::Stopped))), 1);
+    assert!(!bench.failover.is_on_trial(&kv()));
 }
 
 #[test]

@@ -30,7 +30,10 @@ impl Assignment {
             return;
         };
         let is_possible = self.row.ordinal == 0 && spec.later.job.is_none() && !spec.is_hosted();
-        if is_possible && is_in_place(ctx, &self.row.spec) {
+        // If only one version has a state, none is saved, and a failed trial would return to an outdated base.
+        let can_return =
+            ctx.specs.get(&old).is_none_or(|old| old.state.is_some() == spec.state.is_some());
+        if is_possible && can_return && is_in_place(ctx, &self.row.spec) {
             ctx.persist(self.trial_record(NO_EPOCH, old), Purpose::Memory);
         } else {
             self.trial = Trial::None;
