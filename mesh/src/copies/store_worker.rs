@@ -392,7 +392,7 @@ impl StoreWorker {
     pub(super) fn keep(&mut self, states: &[CheckpointId]) -> Result<(), StoreWorkerError> {
         if !states.is_empty() {
             let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
-            let kept = kept.chain(self.catalog().states.into_iter().map(|it| it.id));
+            let kept = kept.chain(self.undo_ids()?);
             let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
             self.store()?.save_space(full);

@@ -66,6 +66,29 @@ async fn only_a_start_of_another_version_keeps_the_last_writes_of_the_old_one() 
 }
 
 #[tokio::test]
+async fn a_failed_read_of_the_catalog_loses_no_undo_state() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    run(&queue, version(1), (3, FRESH), "old").await;
+    run(&queue, version(2), (3, RESUME), "new").await;
+    for seq in 1..4 {
+        captured(&queue, &home.service(), id(3, seq)).await.unwrap();
+    }
+    on(&queue, |worker| {
+        let file = worker.folder().join("undo-states");
+        let json = fs::read(&file).unwrap();
+        fs::remove_file(&file).unwrap();
+        fs::create_dir(&file).unwrap();
+        worker.keep(&[id(3, 3)]).unwrap();
+        assert!(worker.expire_undo_states(0, 7, None).is_err());
+        fs::remove_dir(&file).unwrap();
+        fs::write(&file, json).unwrap();
+    })
+    .await;
+    assert_eq!(kept(&queue).await, ["1 old"]);
+}
+
+#[tokio::test]
 async fn undo_states_are_limited_in_number_and_in_running_time() {
     let home = Home::new();
     let (_stores, queue) = stores(&home);

@@ -3,6 +3,7 @@
 //! The list is a file that is replaced in one step. Any thread may read it, and only the store's thread writes it.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 
 use hedgerow_core::base::id::{Digest16, Epoch};
@@ -14,7 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::DAY_S;
 use crate::board::revisions::REVISIONS_MAX;
-use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full};
+use crate::copies::store_worker::{
+    STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full, to_checkpoint_id,
+};
 use crate::copies::uploads::Opened;
 
 /// The most undo states of one instance. An older one would have no revision to run with.
@@ -66,8 +69,17 @@ impl UndoState {
 impl Catalog {
     /// The catalog of the store in this folder. Blocks.
     pub(crate) fn read(store: &Path) -> Self {
-        let json = fs::read(store.join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&json).unwrap_or_default()
+        Self::try_read(store).unwrap_or_default()
+    }
+
+    /// As [`Self::read`], for callers that remove what is not listed. A read error may be temporary.
+    fn try_read(store: &Path) -> Result<Self, StoreWorkerError> {
+        let path = store.join(FILE);
+        match fs::read(&path) {
+            Ok(json) => Ok(serde_json::from_slice(&json).unwrap_or_default()),
+            Err(source) if source.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(source) => Err(StoreWorkerError::Io { path, source }),
+        }
     }
 
     pub(crate) fn find(&self, id: CheckpointId) -> Option<&UndoState> {
@@ -101,6 +113,15 @@ impl StoreWorker {
         Catalog::read(self.folder())
     }
 
+    /// The ids of the undo states. If the catalog cannot be read, any state with a given id may be one.
+    pub(crate) fn undo_ids(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
+        if let Ok(catalog) = Catalog::try_read(self.folder()) {
+            return Ok(catalog.states.iter().map(|it| it.id).collect());
+        }
+        let all = self.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt));
+        Ok(all.filter(|id| id.is_given()).collect())
+    }
+
     pub(crate) fn has_undo_states(&self) -> bool {
         self.catalog().states.iter().any(|it| !it.is_empty)
     }
@@ -122,7 +143,7 @@ impl StoreWorker {
         &mut self,
         change: impl FnOnce(&mut Catalog),
     ) -> Result<(), StoreWorkerError> {
-        let before = self.catalog();
+        let before = Catalog::try_read(self.folder())?;
         let mut catalog = before.clone();
         change(&mut catalog);
         if catalog == before {
@@ -163,7 +184,7 @@ impl StoreWorker {
         days: u16,
         base: Option<CheckpointId>,
     ) -> Result<(), StoreWorkerError> {
-        let all = self.catalog().states;
+        let all = Catalog::try_read(self.folder())?.states;
         let most = match is_nearly_full(self.folder()) {
             true => all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX),
             false => UNDO_STATES_MAX,
