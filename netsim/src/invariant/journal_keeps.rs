@@ -162,8 +162,11 @@ impl Summary {
             Record::LastTableActedOn(version) => self.acted_on = self.acted_on.max(*version),
             Record::Grants { lease_ms } => self.grants_ms = self.grants_ms.max(*lease_ms),
             Record::Voters(known) => self.voters = (**known).clone(),
-            // No simulated service has secrets, or is updated by a move.
-            Record::Key(..) | Record::TrialFailed(..) | Record::Forgotten(_) => {}
+            Record::TrialFailed(instance, trial) => {
+                self.update(instance, |entry| entry.failed_trial = Some(*trial));
+            }
+            // No simulated service has secrets.
+            Record::Key(..) | Record::Forgotten(_) => {}
         }
     }
 }
