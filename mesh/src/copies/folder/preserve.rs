@@ -145,7 +145,7 @@ impl StoreWorker {
         }
         let newest = self.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
-            Some(id) => self.unpack(id, Superseded::Restored.why()),
+            Some(id) => self.unpack(id, Superseded::Restored.why(), false),
             None => Ok(()),
         }
     }
@@ -253,7 +253,7 @@ impl StoreWorker {
         let full = self.full_state().filter(|id| all.contains(id));
         let why =
             Why::new("removed", "a copy of the removed service, which may lack the last writes");
-        newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone()))
+        newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone(), true))
     }
 
     /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.
@@ -271,8 +271,14 @@ impl StoreWorker {
     }
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
-    /// that this board has received after it: those writes were acknowledged.
-    fn unpack(&mut self, id: CheckpointId, mut why: Why) -> Result<(), FolderError> {
+    /// that this board has received after it: those writes were acknowledged. With `needs_log`, a log that cannot be
+    /// applied is an error, so that the caller can keep the store with the log in it.
+    fn unpack(
+        &mut self,
+        id: CheckpointId,
+        mut why: Why,
+        needs_log: bool,
+    ) -> Result<(), FolderError> {
         why.about += &format!(", state {}", ckpt(id));
         why.origin = Some(Origin::of_copy(id));
         let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
@@ -290,6 +296,11 @@ impl StoreWorker {
         let write = |to: &Path| {
             restore_to(self, id, to).map_err(io::Error::other)?;
             if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
+                if needs_log {
+                    return Err(io::Error::other(format!(
+                        "its write log cannot be applied: {error}"
+                    )));
+                }
                 tracing::warn!(instance = %self.instance, %error, "its last copy lacks the newest writes");
             }
             io::Result::Ok(())
