@@ -13,6 +13,8 @@ use crate::remote::pipe::{Pipe, error};
 
 /// The first wire version with `Verb::Confirm`.
 const WIRE_CONFIRMS: u16 = 5;
+/// The major and minor number of the first release with that wire version.
+const RELEASE_CONFIRMS: (u32, u32) = (0, 4);
 
 /// The first answer of an active.
 enum Asked {
@@ -73,12 +75,9 @@ impl Orders {
         match first {
             Ok((Report::Waiting(_), channel)) => Ok(Asked::Works(channel)),
             Ok((Report::Done(confirmed), _)) => Ok(Asked::Done(confirmed)),
-            Err(_) if status.wire < WIRE_CONFIRMS => {
-                self.report(Progress::Note(&format!(
-                    "{} has not confirmed the data of {}. Boards of earlier releases cannot do that.",
-                    view.active, view.instance
-                )));
-                Ok(Asked::Done(Confirmed::default()))
+            Err(_) if is_before_wire_5(status.wire, &active.version) => {
+                let doubt = Some(format!("its board {} runs an older release", view.active));
+                Ok(Asked::Done(Confirmed { doubt, ..Confirmed::default() }))
             }
             Err(why) => Err(not_confirmed(view, &why)),
         }
@@ -116,6 +115,14 @@ impl Orders {
     }
 }
 
+/// Whether a board of this release lacks the tasks of wire version 5. The wire version of the mesh only says that some
+/// board does.
+pub(super) fn is_before_wire_5(mesh_wire: u16, release: &str) -> bool {
+    let mut numbers = release.split('.').map_while(|it| it.parse::<u32>().ok());
+    let release = numbers.next().zip(numbers.next());
+    mesh_wire < WIRE_CONFIRMS && release.is_some_and(|it| it < RELEASE_CONFIRMS)
+}
+
 fn not_confirmed(view: &InstanceView, why: &ReplyError) -> Error {
     let InstanceView { instance, active, .. } = view;
     let message = format!(
@@ -123,4 +130,18 @@ fn not_confirmed(view: &InstanceView, why: &ReplyError) -> Error {
         why.message
     );
     Error::Refused(error(NOT_COPIED, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_before_wire_5;
+
+    #[test]
+    fn a_new_board_in_a_mixed_mesh_does_not_count_as_old() {
+        assert!(is_before_wire_5(4, "0.3.1"));
+        assert!(!is_before_wire_5(5, "0.3.1"));
+        for release in ["0.4.0", "0.10.0", "1.0.0", ""] {
+            assert!(!is_before_wire_5(4, release), "{release}");
+        }
+    }
 }
