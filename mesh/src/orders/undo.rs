@@ -1,21 +1,27 @@
 //! `rollback --with-data`, and what other orders say about the [states from before updates](crate::copies::undo).
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::InstanceView;
-use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 use tokio::time::timeout;
 
+use super::confirm::is_before_wire_5;
 use super::trial::writable_local_paths;
 use super::{Error, Orders, Progress, Result, Revision, Run, Started};
 use crate::copies::undo::tasks::{LIST_TIMEOUT, Listing, Question};
 use crate::copies::undo::{UndoState, days_of};
 use crate::remote::pipe::{NO_STATE, Pipe};
 use crate::remote::service_task;
+
+/// How long a board may take for a listing on which a rollback depends.
+const REQUIRED_LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What `rollback --with-data` has done.
 #[derive(Debug)]
@@ -132,9 +138,13 @@ impl Orders {
         let (mut states, mut unchanged) = (Vec::new(), Vec::new());
         for view in views {
             let name = &*view.instance;
-            let copies = self.copies_of(view, all, target).await;
+            let (listed, is_complete) = self.required_listings(view).await?;
+            let copies = last_copies(listed, all, target);
             // A rolling update may have halted before this instance.
-            if copies.is_empty() && view.spec.map_or(!view.current, |it| it == target.digest) {
+            if is_complete
+                && copies.is_empty()
+                && view.spec.map_or(!view.current, |it| it == target.digest)
+            {
                 unchanged.push(name);
                 continue;
             }
@@ -161,7 +171,47 @@ impl Orders {
         Ok(states)
     }
 
-    /// The copies of the last state of a revision, that of the active first.
+    /// The undo states of an instance, those of the active first, and whether all its boards were asked. Each board must
+    /// answer, except for a standby that is down and a board whose release keeps no such states.
+    async fn required_listings(
+        &self,
+        view: &InstanceView,
+    ) -> Result<(Vec<(NodeId, UndoState)>, bool)> {
+        let (status, name) = (self.board.status().await?, &view.instance);
+        let (mut copies, mut is_complete) = (Vec::new(), true);
+        for (index, board) in view.boards.iter().enumerate() {
+            let node = status.nodes.iter().find(|it| it.node == *board);
+            if node.is_some_and(|it| is_before_wire_5(status.wire, &it.version)) {
+                continue;
+            }
+            let board_name = node.map_or("a board", |it| it.name.as_str());
+            let is_up = node
+                .is_some_and(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
+            if index > 0 && !is_up {
+                self.report(Progress::Warning(&format!(
+                    "{board_name} is not up, and may have a later state of {name}"
+                )));
+                is_complete = false;
+                continue;
+            }
+            let asked = timeout(REQUIRED_LIST_TIMEOUT, self.read_listing(*board, name, false));
+            let why = match asked.await.ok().flatten() {
+                Some(listing) if listing.is_unreadable => clean(&listing.fault.unwrap_or_default()),
+                Some(listing) => {
+                    copies.extend(listing.states.into_iter().map(|it| (*board, it)));
+                    continue;
+                }
+                None => "it does not answer. Try again".to_owned(),
+            };
+            let message = format!(
+                "{board_name} has not listed the states of {name}, so nothing was changed: {why}"
+            );
+            return Err(Error::refused(NO_STATE, message));
+        }
+        Ok((copies, is_complete))
+    }
+
+    /// The copies of the last state of a revision, that of the active first. Only for hints: a slow board is left out.
     async fn copies_of(
         &self,
         view: &InstanceView,
@@ -177,10 +227,7 @@ impl Orders {
         for (board, listing) in view.boards.iter().zip(asked.await) {
             copies.extend(listing.unwrap_or_default().states.into_iter().map(|it| (*board, it)));
         }
-        copies.retain(|(_, state)| is_of(state, all, target));
-        let last = copies.iter().map(|(_, it)| *it).max_by_key(UndoState::order);
-        copies.retain(|(_, state)| last.is_some_and(|last| last.id == state.id));
-        copies
+        last_copies(copies, all, target)
     }
 
     async fn check_copy(&self, board: NodeId, instance: &str, id: CheckpointId) -> Result<()> {
@@ -194,10 +241,31 @@ impl Orders {
     }
 
     async fn listing(&self, board: NodeId, instance: &str, wants_advice: bool) -> Option<Listing> {
-        let task = service_task(instance, Verb::ListUndo, &Question { wants_advice }).ok()?;
-        let ask = async { Listing::read(&self.begin(board, task).await.ok()?).await };
-        timeout(LIST_TIMEOUT, ask).await.ok()?
+        timeout(LIST_TIMEOUT, self.read_listing(board, instance, wants_advice)).await.ok()?
     }
+
+    /// The caller limits the time.
+    async fn read_listing(
+        &self,
+        board: NodeId,
+        instance: &str,
+        wants_advice: bool,
+    ) -> Option<Listing> {
+        let task = service_task(instance, Verb::ListUndo, &Question { wants_advice }).ok()?;
+        Listing::read(&self.begin(board, task).await.ok()?).await
+    }
+}
+
+/// Those of `copies` that hold the last state of `target`.
+fn last_copies(
+    mut copies: Vec<(NodeId, UndoState)>,
+    all: &[Revision],
+    target: &Revision,
+) -> Vec<(NodeId, UndoState)> {
+    copies.retain(|(_, state)| is_of(state, all, target));
+    let last = copies.iter().map(|(_, it)| *it).max_by_key(UndoState::order);
+    copies.retain(|(_, state)| last.is_some_and(|last| last.id == state.id));
+    copies
 }
 
 /// Whether a state is from the end of `target`. The same version may have run again later, on newer data.

@@ -44,14 +44,17 @@ impl Client {
         let (current, service, root) = found.await.map_err(failed)?;
         let revisions = RevisionStore::of(&self.home);
         on_thread(move || {
-            let Catalog { states, fault, .. } = Catalog::read(&store);
+            let (states, fault, is_unreadable) = match Catalog::try_read(&store) {
+                Ok(catalog) => (catalog.states, catalog.fault, false),
+                Err(why) => (Vec::new(), Some(why.to_string()), true),
+            };
             let advice = current.filter(|_| question.wants_advice).and_then(|current| {
                 let sealed = revisions.read(&service, &[]);
                 let heads: Vec<Head> =
                     sealed.iter().filter_map(|it| it.open(&root, &service)).collect();
                 advice(&heads, current, &states, unix_now())
             });
-            Listing { states, fault, advice }
+            Listing { states, fault, advice, is_unreadable }
         })
         .await
     }

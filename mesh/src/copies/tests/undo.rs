@@ -81,7 +81,12 @@ async fn a_failed_read_of_the_catalog_loses_no_undo_state() {
         fs::create_dir(&file).unwrap();
         worker.keep(&[id(3, 3)]).unwrap();
         assert!(worker.expire_undo_states(0, 7, None).is_err());
+        assert!(worker.has_undo_states());
         fs::remove_dir(&file).unwrap();
+        fs::write(&file, "{damaged").unwrap();
+        worker.keep(&[id(3, 3)]).unwrap();
+        assert!(worker.expire_undo_states(0, 7, None).is_err());
+        assert!(worker.has_undo_states());
         fs::write(&file, json).unwrap();
     })
     .await;

@@ -72,11 +72,12 @@ impl Catalog {
         Self::try_read(store).unwrap_or_default()
     }
 
-    /// As [`Self::read`], for callers that remove what is not listed. A read error may be temporary.
-    fn try_read(store: &Path) -> Result<Self, StoreWorkerError> {
+    /// As [`Self::read`], for callers that act on what is not listed. A damaged file is an error too.
+    pub(crate) fn try_read(store: &Path) -> Result<Self, StoreWorkerError> {
         let path = store.join(FILE);
         match fs::read(&path) {
-            Ok(json) => Ok(serde_json::from_slice(&json).unwrap_or_default()),
+            Ok(json) => serde_json::from_slice(&json)
+                .map_err(|error| StoreWorkerError::Io { path, source: error.into() }),
             Err(source) if source.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(source) => Err(StoreWorkerError::Io { path, source }),
         }
@@ -122,8 +123,9 @@ impl StoreWorker {
         Ok(all.filter(|id| id.is_given()).collect())
     }
 
+    /// True also if the catalog cannot be read.
     pub(crate) fn has_undo_states(&self) -> bool {
-        self.catalog().states.iter().any(|it| !it.is_empty)
+        !Catalog::try_read(self.folder()).is_ok_and(|all| all.states.iter().all(|it| it.is_empty))
     }
 
     /// Removes the catalog of a removed service that has no undo state, and its folder if nothing else is in it.

@@ -35,6 +35,8 @@ pub(crate) struct Listing {
     pub(crate) fault: Option<String>,
     /// None: there was no recent update.
     pub(crate) advice: Option<Advice>,
+    /// Whether the board cannot read its list of states. Then `fault` says why.
+    pub(crate) is_unreadable: bool,
 }
 
 /// The rollback that undoes the last update.
