@@ -40,6 +40,15 @@ struct Series<'a> {
     restored: Option<&'a Backup>,
 }
 
+/// The container images that a copy needs to count in a series.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Images {
+    None,
+    /// Those that no registry has.
+    Local,
+    All,
+}
+
 const DAY: u64 = 86_400;
 
 impl Keep {
@@ -54,7 +63,7 @@ impl Keep {
         backups: &'a [Backup],
         is_intact: impl Fn(&Item) -> bool,
     ) -> BTreeSet<&'a str> {
-        // The key is the mesh, the service, and whether only copies with container images count.
+        // The key is the mesh, the service, and the images that a copy needs.
         let mut series: BTreeMap<_, Series<'_>> = BTreeMap::new();
         for backup in backups.iter().rev() {
             let mut record = |name: &'a str, with_images, service: Option<&Service>, is_intact| {
@@ -69,13 +78,16 @@ impl Keep {
             };
             for service in backup.services.iter().filter(|it| !it.items.is_empty()) {
                 let is_intact = service.items.iter().all(&is_intact);
-                record(&service.name, false, Some(service), is_intact);
+                record(&service.name, Images::None, Some(service), is_intact);
+                if !service.lacks_local_image {
+                    record(&service.name, Images::Local, Some(service), is_intact);
+                }
                 if service.has_images {
-                    record(&service.name, true, Some(service), is_intact);
+                    record(&service.name, Images::All, Some(service), is_intact);
                 }
             }
             if let Some(keys) = &backup.keys {
-                record(KEYS, false, None, is_intact(keys));
+                record(KEYS, Images::None, None, is_intact(keys));
             }
         }
         // `restore` takes the list of services from the newest backup of the whole mesh.
@@ -134,7 +146,8 @@ mod tests {
     /// 2026-01-01, a Thursday.
     const NEW_YEAR: u64 = 1_767_225_600;
 
-    /// The indexes of the backups that stay. Suffixes of a service: `!` failed, `?` damaged, `~` possibly outdated.
+    /// The indexes of the backups that stay. Suffixes of a service: `!` failed, `?` damaged, `~` possibly outdated,
+    /// `-` without its local image.
     fn kept(keep: Keep, backups: &[(u64, &str)]) -> Vec<usize> {
         let service = |text: &str| {
             let (name, pack_set) = (text.to_owned(), String::new());
@@ -150,8 +163,9 @@ mod tests {
             Service {
                 failure,
                 doubt: text.ends_with('~').then(String::new),
+                lacks_local_image: text.ends_with('-'),
                 items: vec![item],
-                ..Service::new(text.trim_end_matches(['!', '?', '~']))
+                ..Service::new(text.trim_end_matches(['!', '?', '~', '-']))
             }
         };
         let backups = backups.iter().enumerate().map(|(index, (time, services))| Backup {
@@ -193,5 +207,7 @@ mod tests {
         assert_eq!(kept(keep, &none_is_good.map(|it| (0, it))), [0, 1, 3]);
         let in_doubt = ["db", "db", "db~", "db~", "db!"];
         assert_eq!(kept(keep, &in_doubt.map(|it| (0, it))), [1, 3, 4]);
+        let without_image = ["db", "db", "db-", "db-"];
+        assert_eq!(kept(keep, &without_image.map(|it| (0, it))), [1, 3]);
     }
 }

@@ -39,6 +39,9 @@ pub struct Service {
     pub doubt: Option<String>,
     /// Whether the items include the container images.
     pub has_images: bool,
+    /// Whether an image that no registry has could not be saved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_local_image: bool,
     /// The stored data.
     pub items: Vec<Item>,
 }

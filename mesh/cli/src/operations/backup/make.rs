@@ -427,6 +427,7 @@ impl Maker<'_> {
                 Err(error) => Err(error.into()),
             };
             service.has_images &= saved.is_ok();
+            service.lacks_local_image |= is_local && saved.is_err();
             let image = format!("the image {name} of {}", service.name);
             match saved {
                 Err(SaveError::Service(why)) => {

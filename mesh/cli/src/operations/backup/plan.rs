@@ -140,10 +140,15 @@ impl Plan {
         }
         let mut copy = copy.clone();
         // Images may be saved less often than states. A blob is named by its content, so a wrong one is never used.
-        if let Some((_, older)) = copies
-            .filter(|_| !copy.has_images)
-            .find(|(_, it)| it.has_images && it.failure.is_none())
-        {
+        let (mut needs_all, mut needs_local) = (!copy.has_images, copy.lacks_local_image);
+        for (_, older) in copies.filter(|(_, it)| it.failure.is_none()) {
+            let is_useful =
+                needs_all && older.has_images || needs_local && !older.lacks_local_image;
+            if !is_useful {
+                continue;
+            }
+            needs_all &= !older.has_images;
+            needs_local = false;
             let more = older
                 .items
                 .iter()
