@@ -255,6 +255,7 @@ impl Services {
                     && !id.is_given()
                 {
                     self.workloads.on_fetched(instance, id.epoch, swarm);
+                    self.sweeper.on_fetched(instance, id.epoch);
                 }
                 self.copies.before(&input);
                 (Some(input), false)

@@ -33,6 +33,8 @@ pub(super) struct Sweeper {
     seen: Option<(Version, Vec<Instance>)>,
     /// The instances that have had checkpoints here. The node forgets these before it deletes their store.
     with_checkpoints: BTreeSet<Instance>,
+    /// The epoch of the last state that was fetched, for each instance.
+    fetched: BTreeMap<Instance, Epoch>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
@@ -58,6 +60,7 @@ impl Sweeper {
             workers,
             seen: None,
             with_checkpoints: BTreeSet::new(),
+            fetched: BTreeMap::new(),
             is_due: Arc::default(),
         }
     }
@@ -73,10 +76,18 @@ impl Sweeper {
         if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
             return;
         }
+        self.fetched.retain(|instance, _| table.row(instance).is_some());
         let services = table.rows.iter().map(|row| row.instance()).collect();
         let before = self.seen.replace((table.version, services));
         if before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none())) {
             self.start(node);
+        }
+    }
+
+    /// Schedules a sweep for the first state of each epoch, which may show that the folder here was replaced.
+    pub(super) fn on_fetched(&mut self, instance: &Instance, epoch: Epoch) {
+        if self.fetched.insert(instance.clone(), epoch) != Some(epoch) {
+            self.schedule_sweep();
         }
     }
 
@@ -170,11 +181,14 @@ impl Sweep {
         for instance in self.folders() {
             let folder = self.folder(&instance);
             let (epoch, last) = (self.epochs.get(&instance).copied(), self.last);
+            let last_run = EpochMarker::read(&folder).ok().flatten().map(|mark| mark.epoch);
             let is_due = match epoch {
-                Some(epoch) => Superseded::is_due(&folder, epoch),
-                None => {
-                    EpochMarker::read(&folder).is_ok_and(|it| it.is_some_and(|it| it.epoch <= last))
+                Some(epoch) => {
+                    let may_be_replaced = last_run.is_some_and(|it| it < epoch)
+                        && self.stores.known(&instance).is_some();
+                    may_be_replaced || Superseded::is_due(&folder, epoch)
                 }
+                None => last_run.is_some_and(|it| it <= last),
             };
             adopt_earlier(&folder);
             if let Ok(stores) = &stores {
@@ -197,7 +211,9 @@ impl Sweep {
                 return false;
             }
             let done = match epoch {
-                Some(epoch) => worker.set_superseded_aside(epoch),
+                Some(epoch) => {
+                    worker.set_superseded_aside(epoch).and_then(|()| worker.set_replaced_aside())
+                }
                 None => worker.retire(last),
             };
             done.inspect_err(|error| tracing::debug!(instance = %of, %error, "its files stay"))

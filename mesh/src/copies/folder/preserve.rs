@@ -17,7 +17,7 @@ use std::path::{Component, Path};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::STATES_KEPT_MAX;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::place;
+use hedgerow_replication::{SealedManifest, place};
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
@@ -35,6 +35,8 @@ use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, l
 /// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
 /// of such a state.
 const SINCE: &str = "user.hedgerow.since";
+/// Describes a folder of an epoch before [`SINCE`].
+const BEFORE_SINCE: &str = "the files that the service had here before it was removed or recovered";
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
 /// A state is unpacked only if the disk has this much extra free space, bytes.
@@ -161,6 +163,27 @@ impl StoreWorker {
                 set_aside(self, &service, &mark.state, kind.why())?;
             }
             forget(&service, kind.file())?;
+        }
+        Ok(())
+    }
+
+    /// Sets the folder aside if the newest stored state shows that it was replaced while this board was off. The service
+    /// must not run.
+    pub(crate) fn set_replaced_aside(&mut self) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
+        // Reading a missing store would create it.
+        if Folder::open(self.folder()).is_err() {
+            return Ok(());
+        }
+        let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > mark.epoch) else {
+            return Ok(());
+        };
+        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
+        if mark.epoch < read_since(&state) {
+            // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
+            let _ = self.snapshots();
+            set_aside(self, &service, &mark.state, Why::new("replaced", BEFORE_SINCE))?;
         }
         Ok(())
     }
@@ -318,18 +341,16 @@ pub(super) fn before_replacing(
 ) -> Result<(), FolderError> {
     // If the state cannot be read, the start fails and replaces nothing.
     let Ok(stored) = worker.store()?.manifest(STATES, ckpt(id)) else { return Ok(()) };
-    let since = stored.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
-    let since = since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok());
     // No folder of this mesh is an older version of a state that an operator has uploaded.
-    let since = if id.is_given() { Some(epoch.0) } else { since };
+    let since = if id.is_given() { epoch } else { read_since(&stored) };
     if mark.is_some_and(|mark| Superseded::Trial.recorded_epoch(service) == Some(mark.epoch)) {
         set_aside(worker, service, state, Superseded::Trial.why())?;
         Superseded::Trial.withdraw(service);
         return Ok(());
     }
     let why = match mark.filter(|mark| mark.state == state) {
-        Some(mark) if (Epoch(since.unwrap_or(0))..=epoch).contains(&mark.epoch) => return Ok(()),
-        Some(_) => "the files that the service had here before it was removed or recovered",
+        Some(mark) if (since..=epoch).contains(&mark.epoch) => return Ok(()),
+        Some(_) => BEFORE_SINCE,
         None => "the files that were in the state folder when the service moved here",
     };
     set_aside(worker, service, state, Why::new("replaced", why)).map(drop)
@@ -344,6 +365,12 @@ pub(super) fn change_folder(
     let about = format!("the state folder `{old}`, which the service file does not name");
     set_aside(worker, service, old, Why::new("state-folder", about))?;
     forget_disk(service).map_err(failed(service))
+}
+
+/// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
+fn read_since(state: &SealedManifest) -> Epoch {
+    let since = state.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
+    Epoch(since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok()).unwrap_or(0))
 }
 
 /// Records in the state that folders of earlier epochs are not older versions of it.

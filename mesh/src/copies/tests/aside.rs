@@ -56,6 +56,24 @@ async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_
 }
 
 #[tokio::test]
+async fn a_returning_active_sets_its_folder_aside_after_a_recovery_but_not_after_a_failover() {
+    for (since, kept) in [(Some(Epoch(4)), vec!["newer"]), (None, vec![])] {
+        let (home, other) = (Home::new(), Home::new());
+        let (_stores, queue) = with_newer_folder(&home).await;
+        on(&queue, move |worker| worker.since = since).await;
+        assert_eq!(begin(&queue, &other.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
+        fs::write(other.state().join("orders"), "of the new active").unwrap();
+        captured(&queue, &other.service(), id(4, 1)).await.unwrap();
+        for _ in 0..2 {
+            on(&queue, StoreWorker::set_replaced_aside).await.unwrap();
+            assert_eq!(set_aside(&home, "replaced"), kept);
+        }
+        assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(4, 1))).await, Begun::Ready);
+        assert_eq!(set_aside(&home, "replaced"), kept);
+    }
+}
+
+#[tokio::test]
 async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     let linked = Home::new();
     let Some(disk) = Disk::behind_a_link(&linked) else { return };
