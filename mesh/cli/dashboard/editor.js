@@ -94,19 +94,9 @@ function editor(draft, isNew, host) {
   const send = (/** @type {boolean} */ isCheck) => {
     if (order?.tone === "busy" || href) return;
     if (isNew && /^name *= *["']/m.test(draft.file) && !/^(services|include):/m.test(draft.file)) draft.kind = "service";
-    const { name, kind, file, env, setAside, replaces } = draft;
-    const isCompose = kind === "compose";
-    const body = {
-      name: (isCompose && name) || undefined,
-      kind,
-      file,
-      env: isCompose ? env : undefined,
-      options: draft.options.split(/\n|\s+(?=--)/).flatMap((it) => it.trim() || []),
-      replaces,
-      dry_run: isCheck,
-      set_aside: setAside,
-      data: isAsked() ? (removed.resume ? "resume" : "fresh") : "ask",
-    };
+    const { name } = draft;
+    const data = isAsked() ? (removed.resume ? "resume" : "fresh") : "ask";
+    const body = { ...bodyOf(draft), dry_run: isCheck, data };
     sent = subject();
     preview = undefined;
     const then = (/** @type {{service?: string, preview?: Preview}} */ answer) => {
@@ -149,6 +139,21 @@ function editor(draft, isNew, host) {
     submit: () => send(false),
   };
   return dialog;
+}
+
+/** The fields of a request that come from the draft. @param {Draft} draft */
+function bodyOf(draft) {
+  const { name, kind, file, env, setAside, replaces } = draft;
+  const isCompose = kind === "compose";
+  return {
+    name: (isCompose && name) || undefined,
+    kind,
+    file,
+    env: isCompose ? env : undefined,
+    options: draft.options.split(/\n|\s+(?=--)/).flatMap((it) => it.trim() || []),
+    replaces,
+    set_aside: setAside,
+  };
 }
 
 /** The name that the draft gives, if a service has it. @param {Draft} draft */
