@@ -22,7 +22,8 @@ const PAGES: [&str; 10] = [
 ];
 
 /// Rules that no change of one place in the core can break, and why.
-const WITHOUT_MUTANT: [(&str, &str); 11] = [
+const WITHOUT_MUTANT: [(&str, &str); 12] = [
+    ("updates-can-be-undone", "the driver keeps the state; mesh/src/copies/undo.rs is tested"),
     ("success-is-confirmed", "the driver waits; mesh/cli/tests/system/set_aside/cp.rs tests it"),
     (
         "bans-need-own-offence",
