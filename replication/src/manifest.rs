@@ -19,7 +19,7 @@ mod extents;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 
 pub use self::build::ManifestBuilder;
@@ -37,6 +37,9 @@ pub const MANIFEST_BYTES_MAX: usize = 32 << 20;
 pub const ENTRIES_MAX: usize = 1 << 19;
 /// The maximum number of extended attributes of an entry that are replicated.
 pub const XATTRS_MAX: usize = 32;
+/// The maximum number of extended attributes of all entries together. Each takes 48 bytes of memory, but as few as two
+/// in a manifest.
+const XATTRS_TOTAL_MAX: usize = 1 << 21;
 /// Longest value of an extended attribute, in bytes: Linux's limit.
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
 
@@ -89,8 +92,16 @@ pub struct Manifest {
     /// Metadata of the folder itself.
     pub root: Meta,
     /// Everything in it, strictly ascending by path. At most [`ENTRIES_MAX`].
-    #[serde(deserialize_with = "bounded::<_, _, ENTRIES_MAX>")]
+    #[serde(deserialize_with = "bounded_entries")]
     pub entries: Vec<Entry>,
+}
+
+fn bounded_entries<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Entry>, D::Error> {
+    wire::bounded_with_parts::<D, Entry, ENTRIES_MAX>(
+        from,
+        |it| it.meta.xattrs.len(),
+        XATTRS_TOTAL_MAX,
+    )
 }
 
 /// One file, folder, link or whiteout.
@@ -214,8 +225,8 @@ impl Manifest {
 }
 
 impl SealedManifest {
-    /// Decodes and checks bytes from a peer or a disk. Never panics, whatever they are; allocates
-    /// at most about 24 times their length.
+    /// Decodes and checks bytes from a peer or a disk. Never panics, whatever they are. The limits on
+    /// their length, on entries and on extended attributes bound the memory while they are decoded.
     pub fn open(bytes: impl Into<Arc<[u8]>>) -> Result<Self, ManifestError> {
         let bytes = bytes.into();
         let manifest: Manifest = wire::decode::<MANIFEST_BYTES_MAX, _>(MAGIC, &bytes)?;

@@ -9,7 +9,7 @@
 //! A false length must not allocate memory. So records have no `String`, byte strings are read from the input
 //! (`Blob`), and the limits of collections are at their fields, see [`bounded`].
 
-use core::{fmt, marker::PhantomData};
+use core::fmt;
 
 use serde::de::{self, DeserializeOwned, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -94,7 +94,23 @@ where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    struct Bounded<T, const MAX: usize>(PhantomData<T>);
+    bounded_with_parts::<D, T, MAX>(from, |_| 0, 0)
+}
+
+/// As [`bounded`], for elements that hold collections. All elements together may have `parts_max` parts.
+pub(crate) fn bounded_with_parts<'de, D, T, const MAX: usize>(
+    from: D,
+    parts_of: fn(&T) -> usize,
+    parts_max: usize,
+) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
+    struct Bounded<T, const MAX: usize> {
+        parts_of: fn(&T) -> usize,
+        parts_max: usize,
+    }
 
     impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Bounded<T, MAX> {
         type Value = Vec<T>;
@@ -104,10 +120,15 @@ where
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Vec<T>, A::Error> {
-            let mut all = Vec::new();
-            while let Some(element) = seq.next_element()? {
+            let (mut all, mut parts) = (Vec::new(), 0_usize);
+            while let Some(element) = seq.next_element::<T>()? {
                 if all.len() == MAX {
                     return Err(de::Error::invalid_length(MAX + 1, &self));
+                }
+                parts += (self.parts_of)(&element);
+                if parts > self.parts_max {
+                    let why = format!("more than {} nested elements", self.parts_max);
+                    return Err(de::Error::custom(why));
                 }
                 all.push(element);
             }
@@ -115,7 +136,7 @@ where
         }
     }
 
-    from.deserialize_seq(Bounded::<T, MAX>(PhantomData))
+    from.deserialize_seq(Bounded::<T, MAX> { parts_of, parts_max })
 }
 
 fn check_length<const LIMIT: usize>(bytes: &[u8]) -> Result<(), WireError> {
@@ -151,6 +172,24 @@ mod tests {
     fn one_element_too_many_is_refused() {
         let bytes = encode::<64, _>(MAGIC, &Few { all: vec![1, 2, 3, 4] }).unwrap();
         assert!(matches!(decode::<64, Few>(MAGIC, &bytes), Err(WireError::Malformed { .. })));
+    }
+
+    #[test]
+    fn nested_elements_share_one_limit() {
+        fn four_in_all<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Few>, D::Error> {
+            bounded_with_parts::<D, Few, 3>(from, |few| few.all.len(), 4)
+        }
+        #[derive(Deserialize)]
+        struct Nested {
+            #[serde(deserialize_with = "four_in_all")]
+            all: Vec<Few>,
+        }
+        let decoded = |last: usize| {
+            let all = vec![Few { all: vec![1; 3] }, Few { all: vec![1; last] }];
+            decode::<64, Nested>(MAGIC, &encode::<64, _>(MAGIC, &all).unwrap())
+        };
+        assert_eq!(decoded(1).unwrap().all.len(), 2);
+        assert!(matches!(decoded(2), Err(WireError::Malformed { .. })));
     }
 
     #[test]

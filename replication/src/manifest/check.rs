@@ -25,6 +25,10 @@ pub(super) fn check(manifest: &Manifest) -> Result<(), ManifestError> {
     if manifest.entries.len() > super::ENTRIES_MAX {
         return header("too many entries");
     }
+    let xattrs: usize = manifest.entries.iter().map(|it| it.meta.xattrs.len()).sum();
+    if xattrs > super::XATTRS_TOTAL_MAX {
+        return header("too many extended attributes");
+    }
     if let Some(why) = meta_defect(&manifest.root) {
         return header(why);
     }
