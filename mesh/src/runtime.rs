@@ -84,7 +84,7 @@ pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
 use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorkers;
-use crate::copies::undo::NextVersion;
+use crate::copies::undo::{NextVersion, days_of, lacks_space_to_keep};
 
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// Reports that wait for the driver.
@@ -344,7 +344,17 @@ impl Workloads {
                         || old.later.publish.iter().any(|it| it.port == port)
                         || shim.is_some_and(|shim| shims::listens(shim, port))
                 })?;
-                backend.prepare(job, old)
+                backend.prepare(job, old)?;
+                // This comes last, because new images take space too.
+                let keeps = old.digest() != job.spec.digest()
+                    && old.state.is_some()
+                    && job.spec.state.is_some()
+                    && days_of(&job.spec) > 0;
+                let own = store.clone().filter(|_| keeps && !standbys.has(&instance));
+                match own.map(|it| it.wait(lacks_space_to_keep)) {
+                    Some(Ok(true)) => Err(StartError::NoSpaceToUndo),
+                    _ => Ok(()),
+                }
             };
             let result = match &job {
                 Ok((backend, job)) => backend.check(job).map(|checked| {
@@ -354,7 +364,7 @@ impl Workloads {
                     checked
                         .and_then(|()| prepare(&**backend, job))
                         .map_err(|why| why.to_string())?;
-                    standbys.check_space(job, store)
+                    standbys.check_space(job, store.clone())
                 }),
                 Err(why) => Some(Err(why.to_string())),
             };

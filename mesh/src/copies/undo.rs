@@ -10,7 +10,7 @@ mod catalog;
 pub(crate) mod tasks;
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::extensions::Tag;
 use hedgerow_core::base::id::{Digest16, Epoch};
@@ -154,16 +154,23 @@ fn store(
         let _durable = store.begin(STATES)?.commit(&state)?;
         return Ok(state);
     }
-    let stored_bytes = store.used_bytes();
+    let root = folder_that_fits(worker)?.ok_or_else(|| FolderError::Io {
+        path: worker.folder().to_owned(),
+        source: ErrorKind::StorageFull.into(),
+    })?;
+    capture_at_rest(worker, &root, with_upload_id)
+}
+
+/// Whether it is known that an undo state of the present data would not fit on the disk.
+pub(crate) fn lacks_space_to_keep(worker: &mut StoreWorker) -> bool {
+    worker.writer().is_some() && matches!(folder_that_fits(worker), Ok(None))
+}
+
+/// The state folder. None: the store has no space for its files.
+fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
     let mark = EpochMarker::read(&worker.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
     let root = folder::in_use(&worker.service, &mark)?;
     let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
-    if lacks_space(
-        worker.folder(),
-        bytes.saturating_sub(stored_bytes).saturating_add(RESERVE_BYTES),
-    ) {
-        let (path, source) = (worker.folder().to_owned(), ErrorKind::StorageFull.into());
-        return Err(FolderError::Io { path, source }.into());
-    }
-    capture_at_rest(worker, &root, with_upload_id)
+    let needed = bytes.saturating_sub(worker.store()?.used_bytes()).saturating_add(RESERVE_BYTES);
+    Ok((!lacks_space(worker.folder(), needed)).then_some(root))
 }

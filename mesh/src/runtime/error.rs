@@ -42,6 +42,11 @@ pub(super) enum StartError {
     Calendar(#[from] CalendarError),
     #[error("this run has no store")]
     NoStore,
+    #[error(
+        "no disk space to keep its data from before the update: free some, or set `keep_states.update_days = 0`, \
+         which also removes the states of earlier updates"
+    )]
+    NoSpaceToUndo,
     #[error("`fsync = \"strict\"` needs the write log, and this board cannot write it: {0}")]
     NoLog(String),
     #[error("the note that names its state folder cannot be read: check the disk")]

@@ -47,9 +47,14 @@ impl Standbys {
         locked(&self.0).get(instance).is_some_and(|it| it.is_stopped)
     }
 
+    /// Whether this board is the present or the future standby of an instance.
+    pub(super) fn has(&self, instance: &Instance) -> bool {
+        locked(&self.0).contains_key(instance)
+    }
+
     /// Checks that a takeover would have the disk space for the files in `store`. Blocks.
     pub(super) fn check_space(&self, job: &Job, store: Option<Queue>) -> Result<(), String> {
-        let stands_by = locked(&self.0).contains_key(&job.instance);
+        let stands_by = self.has(&job.instance);
         let (Some(state), Some(store), true) = (&job.spec.state, store, stands_by) else {
             return Ok(());
         };

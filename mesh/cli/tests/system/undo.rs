@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::Path;
 
-use hedgerow_testkit::{Board, Outcome, temp_dir, until};
+use hedgerow_testkit::{Board, Outcome, SmallDisk, temp_dir, until};
 use serde_json::Value;
 
 use crate::harness::loopback::mesh_of;
+use crate::harness::program::HEDGEROW;
 use crate::health::service;
 
 /// Runs a version that appends to its data at its start and at its stop. Each start also writes the data that it finds to
@@ -104,4 +105,23 @@ fn a_late_failure_names_the_rollback_whose_data_outlives_its_board() {
     }
     let (_, start) = start_after(&boards[0], dir, &["rollback", "db", "1", "--with-data"], "v1");
     assert_eq!(start, "v1: v1 v1-stop");
+}
+
+#[test]
+fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
+    let Some(disk) = SmallDisk::ext4(128) else { return };
+    let (mut board, dir) = (disk.board(HEDGEROW), temp_dir());
+    board.json(&["init", "home"]);
+    board.up("founder");
+    until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
+    let (dir, engine) = (dir.path(), "replicate.engine = 'folder'");
+    run(&board, dir, "v1", engine).json();
+    fs::write(board.home.join("services/db/state/large"), vec![1_u8; 64 << 20]).unwrap();
+
+    let before = service(&board);
+    let refused = run(&board, dir, "v2", engine);
+    let said = format!("{}{}", refused.out, refused.err);
+    assert!(refused.code != Some(0) && said.contains("keep_states.update_days"), "{said}");
+    assert!(["spec", "starts"].iter().all(|key| service(&board)[key] == before[key]));
+    run(&board, dir, "v2", &format!("{engine}\nkeep_states.update_days = 0")).json();
 }
