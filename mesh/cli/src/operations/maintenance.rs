@@ -21,18 +21,35 @@ pub(crate) async fn drain(
     drained: bool,
 ) -> Outcome<OrderResult<Done>> {
     let board = board_lookup::board(context, object).await?;
+    // Read before the order, because a move leaves a service without a ready standby for a moment.
+    let status: Option<Status> = context.client().get("/v1/status").await.ok();
     context.orders().order(Action::Drain { node: board.node, drained }).await?;
     let done = if drained { "drained" } else { "undrained" };
     let done = Done { done: done.to_owned(), object: board.name };
     let sentence = match drained {
         true => format!(
-            "{} is being drained: its services move to other boards, and it gets no new ones.{}",
+            "{} is being drained: its services move to other boards, and it gets no new ones.{}{}",
             done.object,
-            context.hint(" `{}` shows when that is done.", "status")
+            context.hint(" `{}` shows when that is done.", "status"),
+            status.map(|it| staying(&it, board.node)).unwrap_or_default()
         ),
         false => format!("{} may run services and vote again.", done.object),
     };
     Ok(OrderResult { value: done, sentence })
+}
+
+/// A line for each instance on this board that has no ready standby to move to.
+fn staying(status: &Status, board: NodeId) -> String {
+    let mut lines = String::new();
+    for it in status.workloads.iter().filter(|it| it.boards.first() == Some(&board)) {
+        if !it.ready && !it.is_everywhere() {
+            let why = if it.why.is_empty() { "it has none now" } else { it.why.as_str() };
+            let line =
+                format!("\n{} may stay there until it has a ready standby: {why}", it.instance);
+            lines.push_str(&line);
+        }
+    }
+    lines
 }
 
 /// Takes a board that is gone permanently out of the mesh.

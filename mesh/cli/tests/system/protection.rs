@@ -81,3 +81,16 @@ fn data_beside_an_empty_state_is_not_protected() {
         row["ready"] == false && why.contains("its data is not in its state folder")
     });
 }
+
+#[test]
+fn drain_names_a_service_that_cannot_move() {
+    let Some(disk) = SmallDisk::ext4(16) else { return };
+    let founder = founder_with("yes | head -c 20000000 >state/data");
+    let mut small = disk.board(HEDGEROW);
+    small.init_or_join(Some(&founder));
+    small.up("small");
+    until("the standby lacks space", || has_problem(&founder, "standby-unable"));
+    let drained = founder.text(&["drain", "founder"]);
+    let said = format!("{}{}", drained.out, drained.err);
+    assert!(drained.code == Some(0) && said.contains("a may stay there"), "{said}");
+}
