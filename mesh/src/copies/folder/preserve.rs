@@ -17,6 +17,7 @@ use std::path::{Component, Path};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::STATES_KEPT_MAX;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::log::segments;
 use hedgerow_replication::{SealedManifest, place};
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
@@ -295,7 +296,8 @@ impl StoreWorker {
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
     /// that this board has received after it: those writes were acknowledged. With `needs_log`, a log that cannot be
-    /// applied is an error, so that the caller can keep the store with the log in it.
+    /// applied is an error, so that the caller can keep the store with the log in it. Otherwise such a log is set
+    /// aside too.
     fn unpack(
         &mut self,
         id: CheckpointId,
@@ -316,6 +318,7 @@ impl StoreWorker {
         if lacks_space(&place, state_bytes(&state) + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
+        let mut lacks_log = false;
         let write = |to: &Path| {
             restore_to(self, id, to).map_err(io::Error::other)?;
             if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
@@ -325,10 +328,35 @@ impl StoreWorker {
                     )));
                 }
                 tracing::warn!(instance = %self.instance, %error, "its last copy lacks the newest writes");
+                lacks_log = true;
             }
             io::Result::Ok(())
         };
-        aside.write("", why, write).map_err(failed(&place))
+        aside.write("", why, write).map_err(failed(&place))?;
+        if lacks_log {
+            self.set_log_aside(id).map_err(failed(&place))?;
+        }
+        Ok(())
+    }
+
+    /// Sets aside what can be read of the write log after the state `id`. It is copied, because the next epoch may
+    /// already use its folder.
+    fn set_log_aside(&self, id: CheckpointId) -> io::Result<()> {
+        let (inbox, first) = (self.log_folder().inbox(), ckpt(id));
+        let (from, all) = (Folder::open(&inbox)?, segments(&inbox)?);
+        let about = format!("the write log after state {first}, which could not be applied to it");
+        Aside::of(&self.service).write("log", Why::new("write-log", about), |to| {
+            let into = open_parent(to)?.make_folders("log", 0o700)?;
+            for name in all.iter().filter(|it| it.0 >= first).map(|it| it.0.to_string()) {
+                let mut copy = into.create(name.as_str(), 0o600)?;
+                let copied = from.file(name.as_str()).and_then(|mut it| io::copy(&mut it, &mut copy));
+                if let Err(error) = copied {
+                    tracing::warn!(instance = %self.instance, %error, "a part of its write log cannot be set aside");
+                }
+                copy.sync_all()?;
+            }
+            into.sync()
+        })
     }
 }
 

@@ -42,6 +42,21 @@ async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state(
 }
 
 #[tokio::test]
+async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
+    let home = Home::new();
+    let (_stores, queue) = with_newer_folder(&home).await;
+    fs::remove_dir_all(home.service()).unwrap();
+    let inbox = on(&queue, |worker| worker.log_folder().inbox()).await;
+    // A folder cannot be opened as a segment.
+    fs::create_dir_all(inbox.join("3.1")).unwrap();
+    fs::write(inbox.join("3.2"), "synced").unwrap();
+    on(&queue, |worker| worker.before_restore(Epoch(4), id(2, 1))).await.unwrap();
+    assert_eq!(set_aside(&home, "restored"), ["old"]);
+    let kept = entries(&home.0).into_iter().find(|it| it.note.why.reason == "write-log").unwrap();
+    assert_eq!(fs::read_to_string(kept.path().join("3.2")).unwrap(), "synced");
+}
+
+#[tokio::test]
 async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_comes() {
     let (home, other) = (Home::new(), Home::new());
     let (_stores, queue) = with_newer_folder(&home).await;
