@@ -43,7 +43,9 @@ fn a_standby_without_space_to_start_is_reported_and_replaced() {
     }
     assert!(small.text(&["why", "a"]).prose().contains("of free disk space"));
     founder.try_json(&["failover", "a"]).failure(1, "standby-unable");
-    let _large = Board::joined(&founder, "large");
+    let mut large = Board::new(HEDGEROW);
+    large.init_or_join(Some(&founder));
+    large.up("large");
     until_protected_by(&founder, "large");
 }
 
