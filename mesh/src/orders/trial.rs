@@ -162,6 +162,47 @@ async fn await_result(
     Ok(())
 }
 
+/// Brings the old version and its data back, if a version runs on trial. Otherwise a stop or a removal would leave half a
+/// migration as the data of the service.
+///
+/// # Errors
+/// The trial continues.
+pub(super) async fn cancel(orders: &Orders, name: &str) -> Result<()> {
+    let Some(tried) = on_trial(orders, name).await? else { return Ok(()) };
+    let target = orders.rollback_target(tried.service(), None).await;
+    // If the trial has ended meanwhile, the target may be a still older version.
+    if on_trial(orders, name).await?.is_none() {
+        return Ok(());
+    }
+    orders.report(Progress::Note(&format!(
+        "{name} is on trial, so its old version and data come back first."
+    )));
+    let result = match target {
+        Ok((_, old)) => {
+            let cause = format!("rollback to {}", old.number);
+            let run = Run { set_aside: true, ..Run::of_revision(old, cause) };
+            Box::pin(orders.run(&run)).await.map(drop)
+        }
+        Err(error) => Err(error),
+    };
+    match (result, on_trial(orders, name).await?) {
+        (Err(error), Some(_)) => Err(Error::refused(
+            "on-trial",
+            format!(
+                "the trial of {name} cannot be cancelled: {error}. Try again when the trial has ended"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+async fn on_trial(orders: &Orders, name: &str) -> Result<Option<InstanceView>> {
+    Ok(orders.instances_of(name).await?.into_iter().find(|it| {
+        it.update == Some(Update::OnTrial)
+            && matches!(it.service_state(), ServiceState::Starting | ServiceState::Running)
+    }))
+}
+
 fn is_movable(instance: &InstanceView) -> bool {
     instance.ready && instance.fill.is_none()
 }

@@ -125,3 +125,30 @@ fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
     assert!(["spec", "starts"].iter().all(|key| service(&board)[key] == before[key]));
     run(&board, dir, "v2", &format!("{engine}\nkeep_states.update_days = 0")).json();
 }
+
+#[test]
+fn a_backup_or_a_removal_during_a_trial_keeps_the_old_version_and_data() {
+    let (boards, dir) = (mesh_of(1), temp_dir());
+    let (board, dir) = (&boards[0], dir.path());
+    let path = |name: &str| dir.join(name).to_str().unwrap().to_owned();
+    let passphrase = format!("--passphrase-file={}", path("passphrase"));
+    fs::write(path("passphrase"), "tulip and aster").unwrap();
+    run(board, dir, "v1", "").json();
+    fs::copy(path("db.toml"), path("v1.toml")).unwrap();
+    std::thread::scope(|scope| {
+        let hangs = "update = 'move'\nhealth = { command = ['false'], grace = '5m' }";
+        let update = scope.spawn(|| run(board, dir, "v2", hangs));
+        until("the trial has written", || {
+            fs::read_to_string(path("starts")).unwrap().contains("v2:")
+        });
+        board.try_json(&["backup", &path("usb"), &passphrase]);
+        board.json(&["rm", "db"]);
+        assert_ne!(update.join().unwrap().code, Some(0));
+    });
+    let resume = ["run", &path("v1.toml"), "--resume"];
+    let restore = ["restore", "--from", &path("usb"), "db", "--yes", &passphrase];
+    for args in [&resume[..], &restore] {
+        let (_, start) = start_after(board, dir, args, "v");
+        assert!(start.starts_with("v1: v1 v1-stop") && !start.contains("v2"), "{start}");
+    }
+}

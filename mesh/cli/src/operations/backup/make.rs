@@ -11,6 +11,7 @@ use hedgerow_backup::{
 };
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::containers::Source;
+use hedgerow_core::service::order::Update;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -298,6 +299,17 @@ async fn write(
     })
 }
 
+/// During a trial, the stored state is that of the old version. So that version counts as the present one.
+fn before_trial(mut all: Vec<Revision>, views: &[InstanceView]) -> Vec<Revision> {
+    let is_on_trial = views.iter().any(|it| it.update == Some(Update::OnTrial));
+    let previous = all.iter().find(|it| it.is_present && is_on_trial).and_then(|it| it.previous);
+    if let Some(old) = all.iter().rposition(|it| Some(it.number) == previous) {
+        all.truncate(old + 1);
+        all[old].is_present = true;
+    }
+    all
+}
+
 fn record_failure(service: &mut Service, saved: Result<(), SaveError>) -> Result<(), Error> {
     match saved {
         Ok(()) => {}
@@ -315,7 +327,8 @@ impl Maker<'_> {
         if views.iter().any(|it| it.service_state() == ServiceState::Unknown) {
             service.doubt = Some("no master has told where it runs".to_owned());
         }
-        let description = describe(self.orders.revisions(&name).await?, &views)?;
+        let description =
+            describe(before_trial(self.orders.revisions(&name).await?, &views), &views)?;
         if let Some(why) = description.distrust {
             self.warn(format!(
                 "{name} will be restored only with --trust, because {why}. Run its file again."
