@@ -161,9 +161,12 @@ fn store(
     capture_at_rest(worker, &root, with_upload_id)
 }
 
-/// Whether it is known that an undo state of the present data would not fit on the disk.
+/// Whether it is known that an undo state of the present data would not fit on the disk. Beside an earlier undo state,
+/// the update may be a rollback, which must work on a full disk.
 pub(crate) fn lacks_space_to_keep(worker: &mut StoreWorker) -> bool {
-    worker.writer().is_some() && matches!(folder_that_fits(worker), Ok(None))
+    worker.writer().is_some()
+        && !worker.has_undo_states()
+        && matches!(folder_that_fits(worker), Ok(None))
 }
 
 /// The state folder. None: the store has no space for its files.

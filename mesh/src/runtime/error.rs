@@ -43,8 +43,7 @@ pub(super) enum StartError {
     #[error("this run has no store")]
     NoStore,
     #[error(
-        "no disk space to keep its data from before the update: free some, or set `keep_states.update_days = 0`, \
-         which also removes the states of earlier updates"
+        "no disk space to keep its data from before the update: free some, or set `keep_states.update_days = 0`"
     )]
     NoSpaceToUndo,
     #[error("`fsync = \"strict\"` needs the write log, and this board cannot write it: {0}")]
