@@ -78,8 +78,9 @@ impl Orders {
         let new = self.new_with_data(spec, run.resume).await?;
         if new.is_empty() {
             let why = format!(
-                "this order adds no instance with data to {}, so nothing is resumed",
-                spec.name
+                "this order adds no instance with data to {0}, so nothing is resumed. To replace the data of a \
+                 service that exists, remove it with `{1} rm {0}`, and give `--resume=EPOCH` with an epoch from `{1} prune --dry-run`",
+                spec.name, self.program
             );
             return self.without_data(run.resume, why);
         }

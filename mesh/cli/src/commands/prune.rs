@@ -66,7 +66,8 @@ fn to_text(found: &Pruned) -> String {
         false => format!("Together {}.", HumanBytes(found.bytes)),
     });
     if found.items.iter().any(|it| it.left.at.is_some()) {
-        let back = "To get files back, run `hedgerow cp -a PATH/. SERVICE:FOLDER` on their board.";
+        let back = "To get files back, run `hedgerow cp -a PATH/. SERVICE:FOLDER` on their board. For a \
+                    volume, add the name of its folder to PATH. Unpack a .tar file first.";
         lines.push(text::wrap(back, 2));
     }
     if !found.further.is_empty() {
