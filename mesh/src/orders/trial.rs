@@ -129,8 +129,10 @@ async fn await_result(
     version: Digest16,
 ) -> Result<()> {
     let (mut polls, mut has_changed, mut tried_at) = (0, false, Instant::now());
+    let mut was_tried = false;
     while let Some(it) = orders.find(&name).await? {
         let (state, is_on_trial) = (it.service_state(), it.update == Some(Update::OnTrial));
+        was_tried |= is_on_trial && it.spec == Some(version);
         has_changed |= !it.current || it.epoch != before.epoch || it.update != before.update;
         // This board may learn of the new version a moment later.
         polls = if !is_on_trial && (it.current || it.failing) { polls + 1 } else { 0 };
@@ -147,6 +149,7 @@ async fn await_result(
                 {
                     Err(Error::Reverted { name, why: why.to_string() })
                 }
+                _ if was_tried && it.spec.is_some_and(|runs| runs != version) => break,
                 _ if is_stuck => {
                     let message = format!(
                         "the trial of {name} has no result yet: `{} ps` shows its state",
@@ -159,7 +162,8 @@ async fn await_result(
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+    let message = format!("another command has ended the trial of {name}");
+    Err(Error::NotRunning { message, instance: None })
 }
 
 /// Brings the old version and its data back, if a version runs on trial. Otherwise a stop or a removal would leave half a
