@@ -129,9 +129,10 @@ fn partitions_heal_and_hosts_move() {
     lab.partition(&[car.site()]);
     assert_eq!(mapped_address(&socket(&car, 1), &to), None);
     lab.heal();
-    let before = mapped_address(&socket(&car, 2), &to).unwrap();
+    let before = first_mapped_address(&socket(&car, 2), &to);
     car.move_to(&lab.site(Nat::Double, Link::default()).unwrap()).unwrap();
-    assert_ne!(mapped_address(&socket(&car, 3), &to).unwrap().ip(), before.ip());
+    // The packet from the time of the partition may still arrive at `to`.
+    assert_ne!(first_mapped_address(&socket(&car, 3), &socket(&hub, 2)).ip(), before.ip());
 }
 
 #[test]
