@@ -90,7 +90,8 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.boards.iter().for_each(|board| eprintln!("{}", board.log()));
+            // CI may keep only the end of the output, and shows the error output with the reason last.
+            self.boards.iter().for_each(|board| println!("{}", board.log()));
         }
         (0..3).for_each(|host| self.lan.kill_all(host));
     }

@@ -173,7 +173,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for board in &self.boards {
-                eprintln!("{}\n{}", board.status().unwrap_or_default()["workloads"], board.log());
+                println!("{}\n{}", board.status().unwrap_or_default()["workloads"], board.log());
             }
         }
     }

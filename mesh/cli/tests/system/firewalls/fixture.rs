@@ -180,8 +180,8 @@ impl Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.boards.iter().for_each(|board| eprintln!("{}", board.log()));
-            eprintln!("{}", text(self.lan.output(0, "ip route; nft list ruleset")));
+            self.boards.iter().for_each(|board| println!("{}", board.log()));
+            println!("{}", text(self.lan.output(0, "ip route; nft list ruleset")));
         }
         (0..self.hosts).for_each(|host| self.lan.kill_all(host));
     }
