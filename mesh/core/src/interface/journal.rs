@@ -140,7 +140,8 @@ pub enum Record {
     /// After a restart, this board never starts the instance under the epoch of the trial (rule `failed-trial-ends`). A
     /// record with epoch 0 takes that back.
     TrialFailed(Instance, FailedTrial),
-    /// The order by which a member counts as left, until the next [`Record::Member`] of that board.
+    /// The order by which a member counts as left, until the next [`Record::Member`] of that board. It is an
+    /// operator's order, or a wrapper around the member's own signed leave.
     Forgotten(Box<SignedOrder>),
     /// This board, as the active, may report its standby as ready to the master. So every fsync needs the confirmation
     /// of the standby until the row has changed (rule `vouched-before-claimed`).
@@ -203,7 +204,7 @@ pub struct Durable {
     pub voters: KnownVoters,
     /// The keys for the secrets of instances.
     pub keys: BTreeMap<Instance, KeptKeys>,
-    /// The members that an operator has forgotten, each with the order.
+    /// The members that have left or were forgotten, each with the order of its [`Record::Forgotten`].
     pub forgotten: BTreeMap<NodeId, SignedOrder>,
     /// The epochs with which an operator recovers instances from this board.
     pub recoveries: BTreeMap<Instance, Epoch>,

@@ -166,7 +166,7 @@ impl Node {
             membership.reload(&mut ctx, joined);
         }
         for order in forgotten {
-            membership.forget(&mut ctx, &order);
+            membership.reload_departure(&mut ctx, &order);
         }
     }
 

@@ -12,6 +12,7 @@
 //! - `digest`: boards compare hashes to find what a push missed, with neighbours and occasionally with a
 //!   random member. A member that is down is dialled occasionally, so that two halves of a split mesh find
 //!   each other.
+//! - `left`: a member says that it leaves.
 //! - `forgotten`: an operator says that a member is gone permanently.
 //! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
 //!
@@ -25,6 +26,7 @@ mod digest;
 pub mod duplicate_key;
 mod facts;
 mod forgotten;
+mod left;
 pub mod outbox;
 mod refute;
 pub mod rings;
@@ -128,7 +130,8 @@ pub enum Notice {
     Chosen,
     /// Two boards use this peer's key.
     DuplicateKey(NodeId),
-    /// Write this order to the journal, and stop counting on the board that it forgets.
+    /// Write this order to the journal, and stop counting on the board that it forgets. The order may be a
+    /// wrapped leave (module `left`).
     Forgotten(Box<SignedOrder>),
 }
 

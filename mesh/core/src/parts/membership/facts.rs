@@ -17,7 +17,7 @@ use crate::state::members::Member;
 use crate::state::table::{Row, Table, Version};
 use crate::state::voters::SignedTable;
 use crate::trust::admission;
-use crate::trust::record::{Leave, NodeRecord, Reachability};
+use crate::trust::record::{NodeRecord, Reachability};
 use crate::trust::ticket::{Revocation, Revoked};
 use crate::wire::gossip::{Fact, Facts, Joined, Liveness};
 
@@ -239,7 +239,7 @@ impl Membership {
             return self.send_revocation(ctx, from, &joined);
         }
         let known = before.is_some();
-        let was_forgotten = ctx.members.is_forgotten(&node);
+        let had_left = ctx.members.has_left(&node);
         let was_up = before.is_some_and(|member| member.standing == Liveness::Up);
         let (power, known_power) = (record.power(), before.map(|it| it.record.power()));
         let moved = before.is_none_or(|Member { record: old, .. }| {
@@ -280,7 +280,7 @@ impl Membership {
             self.leaves.remove(&node);
             ctx.event(Event::MemberUp { node, name, incarnation });
         }
-        if moved || was_forgotten {
+        if moved || had_left {
             self.notices.push(Notice::Remember(Box::new(joined)));
         }
         self.flood(ctx, &fact, from);
@@ -314,26 +314,6 @@ impl Membership {
             ctx.misbehaved(node, "the member list is full: it is not taken in");
         }
         fits
-    }
-
-    fn on_left(&mut self, ctx: &mut CallContext<'_>, from: NodeId, signed: &Signed<Leave>) {
-        let Ok(claimed) = signed.peek() else {
-            return ctx.misbehaved(from, "a leave that cannot be read");
-        };
-        let Some(member) = ctx.members.get(&claimed.node) else { return };
-        if member.standing == Liveness::Left || member.incarnation() != claimed.incarnation {
-            return;
-        }
-        if signed.open(&claimed.node).is_err() {
-            return ctx.misbehaved(from, format!("forged a leave of {}", claimed.node.short()));
-        }
-        let name = ctx.name_of(&claimed.node);
-        ctx.members.set_standing(&claimed.node, Liveness::Left, ctx.now);
-        self.suspicions.clear(&claimed.node);
-        self.leaves.insert(claimed.node, signed.clone());
-        self.rings_stale = true;
-        ctx.event(Event::MemberLeft { node: claimed.node, name });
-        self.flood(ctx, &Fact::Left(Box::new(signed.clone())), Some(from));
     }
 
     /// Takes a revocation from a peer or from this node's operator.

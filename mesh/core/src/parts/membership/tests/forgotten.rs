@@ -1,8 +1,8 @@
-//! Members that an operator has declared permanently gone, with `forget`.
+//! Members that an operator has declared permanently gone, with `forget`, and departures in the journal.
 
 use super::*;
 use crate::base::id::Keypair;
-use crate::interface::journal::{Durable, Record};
+use crate::interface::journal::{Durable, Record, scan, snapshot};
 use crate::service::order::Action;
 use crate::service::order::samples::{order, order_of, ticket};
 use crate::trust::ticket::{Revoked, Role};
@@ -18,6 +18,57 @@ fn after_the_order() -> (Fixture, NodeId, NodeId) {
     bench.facts(2_000, two, forget(one, FIRST));
     assert!(bench.test_board.members.is_forgotten(&one));
     (bench, one, two)
+}
+
+/// Writes what the board wants to remember, compacts the journal, and reads it back.
+fn write_journal(bench: &mut Fixture, durable: &mut Durable) {
+    for notice in bench.membership.take_notices() {
+        match notice {
+            Notice::Remember(joined) => durable.apply(Record::Member(joined)),
+            Notice::Forgotten(order) => durable.apply(Record::Forgotten(order)),
+            _ => {}
+        }
+    }
+    *durable = scan(&snapshot(durable).unwrap()).unwrap().durable;
+}
+
+/// The same board after a restart.
+fn restart(mut bench: Fixture, durable: &mut Durable) -> Fixture {
+    write_journal(&mut bench, durable);
+    let mut restarted = Fixture::new(0);
+    for joined in durable.members.values() {
+        restarted.act(2_000, |m, ctx| m.reload(ctx, joined.clone()));
+    }
+    for order in durable.forgotten.values() {
+        restarted.act(2_000, |m, ctx| m.reload_departure(ctx, order));
+    }
+    restarted
+}
+
+#[test]
+fn a_forgotten_board_stays_forgotten_after_a_restart() {
+    let (bench, one, _) = after_the_order();
+    assert!(restart(bench, &mut Durable::default()).test_board.members.is_forgotten(&one));
+}
+
+#[test]
+fn a_leave_survives_restarts_until_the_board_returns() {
+    let (mut bench, mut durable) = (Fixture::new(2), Durable::default());
+    let [one, two] = bench.peers[..] else { panic!() };
+    let alive = |n| Fact::Alive(Box::new(with_incarnation(1, n).signed().clone()));
+    let leave = Fact::Left(Box::new(with_incarnation(1, 2).leave()));
+    bench.facts(2_000, two, alive(2));
+    bench.facts(2_001, two, leave.clone());
+
+    let mut bench = restart(bench, &mut durable);
+    assert_eq!(bench.standing(one), Liveness::Left);
+    let reported = bench.membership.facts_about(&bench.test_board.ctx(2_001), &one, true);
+    assert_eq!(reported, [leave], "a member that missed the leave gets it");
+    let as_order = bench.test_board.ctx(2_001).authorised(&durable.forgotten[&one]);
+    assert!(as_order.is_err(), "an older release ignores the record");
+
+    bench.facts(2_002, two, alive(3));
+    assert_eq!(restart(bench, &mut durable).standing(one), Liveness::Up);
 }
 
 #[test]
@@ -51,16 +102,8 @@ fn the_journal_keeps_the_order_until_the_board_returns() {
     let (mut bench, one, two) = after_the_order();
     let mut durable = Durable::default();
     let mut is_kept = |bench: &mut Fixture| {
-        for notice in bench.membership.take_notices() {
-            match notice {
-                Notice::Remember(joined) => durable.apply(Record::Member(joined)),
-                Notice::Forgotten(order) => durable.apply(Record::Forgotten(order)),
-                _ => {}
-            }
-        }
-        let mut compacted = Durable::default();
-        durable.records().into_iter().for_each(|record| compacted.apply(record));
-        compacted.forgotten.contains_key(&one)
+        write_journal(bench, &mut durable);
+        durable.forgotten.contains_key(&one)
     };
     assert!(is_kept(&mut bench));
     bench.facts(2_001, two, Fact::Alive(Box::new(with_incarnation(1, 2).signed().clone())));
