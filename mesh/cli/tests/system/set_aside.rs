@@ -68,7 +68,9 @@ impl Site {
     fn settle(&self) {
         until("the service is protected", || {
             let it = self.service();
-            it["state"] == "running" && it["ready"] == true && it["fill"].is_null()
+            // Only `current` says that the containers have started.
+            let runs = it["state"] == "running" && it["current"] == true;
+            runs && it["ready"] == true && it["fill"].is_null()
         });
     }
 

@@ -85,7 +85,11 @@ fn a_stack_continues_with_its_newest_data_and_shows_its_present_files() {
         write("compose.yaml", &format!("name: shop\nservices:\n  shop: {{ {shop} }}"));
         operator.try_json(&["run", &site.file(), option])
     };
-    let inside = |script: &str| operator.text(&["exec", "shop", "--", "sh", "-c", script]).out;
+    let inside = |script: &str| {
+        let outcome = operator.text(&["exec", "shop", "--", "sh", "-c", script]);
+        assert_eq!(outcome.code, Some(0), "{script}: {outcome:?}");
+        outcome.out
+    };
     site.lan.shell(
         0,
         &format!("umoci config --image {}/image:x --config.volume /db", folder.display()),
