@@ -35,6 +35,7 @@ use hedgerow_sys::beneath::Folder;
 use self::priority::PriorityGuard;
 use super::emptied::StateSize;
 use super::folder::{EpochMarker, FolderError, in_use, links};
+use super::progress::{Meter, Phase};
 use super::snapshots::{NoSnapshot, is_in_snapshot_folder};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use crate::hosted::Fault;
@@ -67,7 +68,7 @@ pub(crate) trait Frozen {
 /// Why a service keeps running although a capture needs it frozen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FreezeError {
-    /// This is not a fault: the next capture follows soon.
+    /// This is not a fault: the next capture follows soon. The node knows this text.
     #[error("it is being started")]
     BeingStarted,
     #[error("it is busy with other orders")]
@@ -172,6 +173,7 @@ pub(crate) fn capture_as(
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
+    let _meter = Meter::start(service, Phase::Capture);
     let mark = mark_of(service, id.epoch)?;
     // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
     // that it lacks.

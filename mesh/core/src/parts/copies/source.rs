@@ -37,10 +37,10 @@ const BACKOFF_EXPONENT_MAX: u32 = 4;
 /// While nothing changes, a board is asked again whether it holds the newest state: it may have lost its copies
 /// since it confirmed them.
 const QUERY_INTERVAL: Duration = Duration::from_secs(30);
-/// After this many failed captures in a row, the reason is announced to all members.
+/// After this many failed captures in a row, even a failure that is usually harmless is announced to all members.
 const REPORT_AFTER_FAILURES: u32 = 3;
-/// The announcement is repeated after this many further failures, since the reason may have changed.
-const REPORT_EVERY_FAILURES: u32 = 60;
+/// How the driver's reason ends if a capture has come before the service could be frozen.
+const TOO_EARLY: &str = "it is being started";
 /// How long the next capture waits until the successor of a ready standby holds the last state.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two such waits.
@@ -91,6 +91,8 @@ pub struct Source {
     confirmed_at: Option<Time>,
     /// How many captures have failed in a row since the service started.
     failed: u32,
+    /// Whether a failure was announced, and no capture has succeeded since.
+    is_fault_announced: bool,
     /// The capture interval, if it was raised above that of the service file to limit the pauses of the service.
     stretched: Option<Duration>,
     logged: Logged,
@@ -139,6 +141,7 @@ impl Source {
             captured_at: BTreeMap::new(),
             confirmed_at: None,
             failed: 0,
+            is_fault_announced: false,
             stretched: None,
             logged: Logged::default(),
         }
@@ -307,6 +310,12 @@ impl Source {
         }
         self.failed += 1;
         self.logged.on_no_state();
+    }
+
+    /// Whether all members must learn of a failed capture, so that the protection ends and no move begins.
+    fn must_announce(&self, why: &str) -> bool {
+        let is_copied = self.hosting.runs && !self.hosting.targets.is_empty();
+        is_copied && !why.ends_with(TOO_EARLY) || self.failed >= REPORT_AFTER_FAILURES
     }
 
     /// Applies an update of the same epoch.
@@ -570,7 +579,8 @@ impl Copies {
                         targets.any(|node| ctx.holdings.confirmed(instance, node) >= Some(id));
                     source.on_unchanged(captured, id, confirmed);
                 }
-                if std::mem::take(&mut source.failed) >= REPORT_AFTER_FAILURES {
+                source.failed = 0;
+                if std::mem::take(&mut source.is_fault_announced) {
                     self.notices.push(Notice::Trouble(instance.clone(), String::new()));
                 }
                 if capturing.is_manual {
@@ -579,7 +589,8 @@ impl Copies {
             }
             Err(why) => {
                 source.schedule_retry(&capturing, ctx.now);
-                if source.failed % REPORT_EVERY_FAILURES == REPORT_AFTER_FAILURES {
+                if source.must_announce(&why) {
+                    source.is_fault_announced = true;
                     self.notices.push(Notice::Trouble(instance.clone(), why.clone()));
                 }
                 ctx.event(Event::CopyFailed { instance: instance.to_string(), why });

@@ -73,6 +73,24 @@ fn kv() -> Instance {
 }
 
 #[test]
+fn the_first_failed_capture_is_announced_unless_it_came_too_early() {
+    for (why, expected) in [("too large", vec!["too large", ""]), ("it is being started", vec![])] {
+        let (mut board, mut copies) = (TestBoard::new(), Copies::default());
+        let (_, hosting) = runs(&mut board);
+        copies.on_hosting(&mut board.ctx(0), kv(), hosting);
+        for (ms, result) in [(10, Err(why.to_owned())), (60_000, Ok(Capture::default()))] {
+            copies.handle_timeout(&mut board.ctx(ms));
+            let id = captures_and_offers(&mut board).0[0];
+            copies.on_captured(&mut board.ctx(ms), &kv(), id, result);
+        }
+        let notices = copies.take_notices().into_iter();
+        let announced = notices
+            .filter_map(|it| if let Notice::Trouble(_, why) = it { Some(why) } else { None });
+        assert_eq!(announced.collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn a_rotten_state_is_no_longer_offered_and_the_next_capture_replaces_it() {
     let mut board = TestBoard::new();
     let (mut copies, instance, standby, states) = active(&mut board);
