@@ -3,7 +3,7 @@
 //! The order contains this decision, because all boards of a service must agree. Such an order has the log and the
 //! engine `Auto`. A file that asks for the log gives the engine `Folder`.
 
-use hedgerow_core::service::spec::{Commit, Engine, Fsync, OnIsolation, ServiceSpec};
+use hedgerow_core::service::spec::{Fsync, ServiceSpec};
 use hedgerow_core::wire::WIRE_LOG;
 
 use super::revisions::History;
@@ -19,8 +19,8 @@ impl Orders {
     ) -> Result<()> {
         let had_log = history.current().is_some_and(|it| it.spec.later.log.is_some());
         // An image that only other boards have changes nothing.
-        if !(gains_from_log(spec) && self.has_data(spec).await.unwrap_or(had_log)) {
-            let is_lost = had_log && leaves_engine_open(spec);
+        if !(spec.gains_from_log() && self.has_data(spec).await.unwrap_or(had_log)) {
+            let is_lost = had_log && spec.leaves_engine_open();
             if is_lost && spec.later.placement.spare == Some(0) {
                 self.report(Progress::Note(&format!(
                     "Without a standby, {} needs no write log. If you give it a standby again, set `replicate.engine` to \"log\".",
@@ -64,33 +64,15 @@ impl Orders {
     }
 }
 
-fn leaves_engine_open(spec: &ServiceSpec) -> bool {
-    spec.later.engine == Engine::Auto && spec.later.log.is_none()
-}
-
-/// Whether the file chooses no engine, and a standby could keep the fsyncs of this service, if it has data.
-fn gains_from_log(spec: &ServiceSpec) -> bool {
-    let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
-    let can_wait = spec.on_isolation == OnIsolation::Fence && spec.later.placement.spare != Some(0);
-    // A program that uses commits already has this guarantee.
-    let commits = spec.is_hosted() || spec.replicate.commit == Commit::Standby;
-    let placement = &spec.later.placement;
-    let has_replicas =
-        !placement.is_sharded && (placement.instances() > 1 || spec.later.scaling.is_some());
-    let may_have_data = !spec.may_lack_data() || spec.state.is_some() && !has_replicas;
-    leaves_engine_open(spec) && can_wait && may_have_data && !keeps_more && !commits
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::orders::ServiceFile;
 
     #[test]
     fn only_services_whose_fsyncs_a_standby_can_keep_get_the_log() {
         let gains = |keys: &str| {
             let file = ServiceFile::of_text(String::new(), &format!("name = 'a'\n{keys}"));
-            gains_from_log(&file.unwrap().spec)
+            file.unwrap().spec.gains_from_log()
         };
         let (process, container) =
             ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['v:/v']");

@@ -131,8 +131,12 @@ impl Drills {
         let drill = Drill { node, at: unix_now(), took_ms, fault };
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
-            (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
             entry.needs_verification = !drill.fault.is_empty();
+            // A drill that could not be held must not hide a failure.
+            let was_held = drill.fault.is_empty() || drill.has_failed();
+            let drill =
+                entry.last.take().filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
+            (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
             self.workers.report(instance, Report::Drilled(drill));
         }
     }

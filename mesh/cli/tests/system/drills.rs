@@ -47,5 +47,15 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
     until("a drill fails", || {
         service(active)["why"].as_str().unwrap().contains("in a drill: it ended with exit code 7")
     });
+    until("it is unprotected", || [active, standby].iter().all(|it| service(it)["ready"] == false));
+    let refused = founder.try_json(&["failover", "picky"]).failure(1, "not-carried-out");
+    assert!(refused.contains("`--drill off`"), "{refused}");
     assert_eq!(service(active)["starts"], 1, "the service itself runs on");
+
+    fs::remove_file(active.home.join("services/picky/state/bad")).unwrap();
+    founder.json(&["run", &file(&founder, &text), "--drill", "off"]);
+    until("it is protected without a drill", || {
+        let it = service(active);
+        it["ready"] == true && it["drill"].is_null()
+    });
 }

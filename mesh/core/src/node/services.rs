@@ -15,12 +15,12 @@ use crate::parts::failover::active::{Assignment, Run};
 use crate::policy::protection::{Gap, LAST_COPY_FAILS, Protection};
 use crate::service::exit::ExitKind;
 use crate::service::networks::Offer;
-use crate::service::order::{Instance, Serving};
+use crate::service::order::{Instance, Serving, Update};
 use crate::service::spec::ServiceSpec;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
 use crate::trust::judge::is_revoked;
-use crate::words::service::other_format;
+use crate::words::service::unreadable;
 
 /// A commit that waits for longer than this is reported.
 const COMMITS_WAIT_SECONDS: u64 = 1;
@@ -101,7 +101,7 @@ impl Node {
         let runs_here = here.is_some_and(|it| it.run == Run::Running);
         let has_table = self.directory.newest().is_some();
         let state = if has_table || runs_here {
-            self.state_of(row, serves || runs_here)
+            self.state_of(row, serves || runs_here || is_cancelling_trial(row, serving))
         } else {
             ServiceState::Unknown
         };
@@ -217,7 +217,11 @@ impl Node {
     fn takes_over(&self, row: &Row) -> bool {
         matches!(
             self.protection().of(row),
-            Ok(_) | Err(Gap::NotCaptured(_) | Gap::OtherFormat(_) | Gap::DataElsewhere)
+            Ok(_)
+                | Err(Gap::NotCaptured(_)
+                    | Gap::DrillFailed(_)
+                    | Gap::OtherFormat(_)
+                    | Gap::DataElsewhere)
         )
     }
 
@@ -279,7 +283,11 @@ impl Node {
             Ok(standby) => self.members.has_left(&row.active).then_some(standby),
             Err(Gap::Fetching) => None,
             Err(Gap::NoStandby | Gap::Filling | Gap::Away) => Some(row.active),
-            Err(gap) => return self.gap_reason(row, gap),
+            Err(gap) => {
+                return self
+                    .gap_reason(row, gap)
+                    .unwrap_or(ServiceReason::Stopped { only_on: None });
+            }
         };
         let stateful = self.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some());
         ServiceReason::Stopped { only_on: only_on.filter(|_| stateful).map(|it| self.name_of(&it)) }
@@ -422,15 +430,17 @@ impl Node {
             return Some(ServiceReason::StandbyStuck { standby, reasons });
         }
         if let Some(gap) = gap {
-            return Some(self.gap_reason(row, gap));
+            return self.gap_reason(row, gap);
         }
         let interval = self.copies.source(&row.instance())?.stretched()?;
         Some(interval.as_secs()).filter(|seconds| *seconds > 0).map(ServiceReason::CopiedSeldom)
     }
 
-    fn gap_reason(&self, row: &Row, gap: Gap<'_>) -> ServiceReason {
+    fn gap_reason(&self, row: &Row, gap: Gap<'_>) -> Option<ServiceReason> {
         use ServiceReason as R;
-        match gap {
+        Some(match gap {
+            // The view has the drill, and the agent explains it.
+            Gap::DrillFailed(_) => return None,
             Gap::NoStandby => self.why_no_standby(row).map_or(R::NoStandby, R::NoRoomForStandby),
             Gap::Unable(standby) => {
                 let (standby, service) = (self.name_of(&standby), row.instance().to_string());
@@ -440,10 +450,10 @@ impl Node {
             Gap::Away => self.why_no_standby(row).map_or(R::StandbyAway, R::StandbyAwayNoRoom),
             Gap::NotCaptured(_) | Gap::DataElsewhere => self.not_copied(row),
             Gap::OtherFormat(standby) => {
-                R::NoRoomForStandby(other_format(self.protection(), row, &standby))
+                R::NoRoomForStandby(unreadable(self.protection(), row, &standby))
             }
             Gap::Fetching => R::StandbyFetching,
-        }
+        })
     }
 
     fn not_copied(&self, row: &Row) -> ServiceReason {
@@ -464,9 +474,24 @@ impl Node {
         self.specs.get(&row.spec)
     }
 
+    /// If a `Check` of this instance is about a new version: the instances here on whose present data it would start.
+    pub fn updated_here(&self, instance: &Instance) -> &[Instance] {
+        self.failover.updated_here(instance)
+    }
+
     /// Whether a `Start` of this instance is the trial of an update. The trial ends when the runtime reports `Started`.
     pub fn is_on_trial(&self, instance: &Instance) -> bool {
         self.failover.is_on_trial(instance)
+    }
+
+    /// Whether a `Check` is about a new version that is to be tried in place.
+    pub fn prepares_trial(&self, instance: &Instance, order: &SpecHash) -> bool {
+        self.failover.prepares_trial(instance, order)
+    }
+
+    /// The instances of this board, with their epochs, in which each trial that has begun has durably passed.
+    pub fn outside_trials(&self) -> impl Iterator<Item = (&Instance, Epoch)> {
+        self.failover.outside_trials()
     }
 
     /// During a trial: the specification that continues if the trial fails.
@@ -586,7 +611,9 @@ fn standby_finding(
     let finding = match (gap, &view.fill) {
         (Some(Gap::Unable(_)), _) if !row.ready => StandbyFinding::NotFilled,
         (Some(Gap::Unable(_)), _) if state == ServiceState::Down => StandbyFinding::Unable,
-        (Some(Gap::Unable(_) | Gap::OtherFormat(_)), _) => StandbyFinding::WouldBeUnable(active),
+        (Some(Gap::Unable(_) | Gap::DrillFailed(_) | Gap::OtherFormat(_)), _) => {
+            StandbyFinding::WouldBeUnable(active)
+        }
         (Some(Gap::Fetching), _) => StandbyFinding::Fetching,
         (Some(Gap::Away), _) => StandbyFinding::Away,
         (Some(Gap::NoStandby | Gap::Filling | Gap::NotCaptured(_) | Gap::DataElsewhere), _) => {
@@ -597,6 +624,12 @@ fn standby_finding(
         (None, Some(next_standby)) => StandbyFinding::Replaced(next_standby.clone()),
     };
     Some(Finding::Standby(standby.clone(), finding))
+}
+
+/// A stop during a trial is complete only when the row has the old version and its state again.
+fn is_cancelling_trial(row: &Row, serving: Option<&Serving>) -> bool {
+    let is_on_trial = |it: &Serving| it.later.update == Some(Update::OnTrial);
+    row.retiring && serving.is_some_and(|it| it.epoch == row.epoch && is_on_trial(it))
 }
 
 #[cfg(test)]

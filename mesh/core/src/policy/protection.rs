@@ -4,6 +4,7 @@
 //! every member gets. A takeover does not ask it: after a death, a doubtful standby is better than none.
 
 use crate::base::id::NodeId;
+use crate::service::drill::Drill;
 use crate::service::exit::ExitKind;
 use crate::state::directory::Directory;
 use crate::state::members::Members;
@@ -31,6 +32,8 @@ pub(crate) enum Gap<'a> {
     Away,
     /// The active cannot capture the state, for this reason.
     NotCaptured(&'a str),
+    /// The copy did not work in the last drill of the standby.
+    DrillFailed(NodeId),
     /// The standby has another kind of processor, and may be unable to read the data.
     OtherFormat(NodeId),
     /// The standby has not reported yet that it has the images and the key for the secrets.
@@ -56,6 +59,7 @@ impl<'a> Protection<'a> {
             _ if !row.ready => Gap::Filling,
             _ if !self.is_available(row, &standby) => Gap::Away,
             Some(why) if why != DATA_ELSEWHERE => Gap::NotCaptured(why),
+            _ if self.has_failed_drill(row, &standby) => Gap::DrillFailed(standby),
             _ if !self.reads_data(row, &standby) => Gap::OtherFormat(standby),
             _ if row.able.is_none() && self.must_fetch(row) => Gap::Fetching,
             Some(_) => Gap::DataElsewhere,
@@ -84,18 +88,34 @@ impl<'a> Protection<'a> {
     /// Whether a board can read what the instance has written on its active. For example, the 32-bit and the 64-bit
     /// build of PostgreSQL refuse each other's data.
     pub(crate) fn reads_data(self, row: &Row, node: &NodeId) -> bool {
-        let (from, to) = (self.arch(&row.active), self.arch(node));
-        if formats_fit(from, to) {
+        if self.has_failed_drill(row, node) {
+            return false;
+        }
+        if self.has_same_format(row, node) {
             return true;
         }
         // A hosted service serializes its state itself.
         let is_portable =
             self.specs.get(&row.spec).is_some_and(|it| it.state.is_none() || it.is_hosted());
         let reported = self.directory.serving(&row.instance()).map(|it| &it.later);
-        let drill = reported.and_then(|it| it.drill.as_ref());
         is_portable
             || reported.is_some_and(|it| it.without_data)
-            || drill.is_some_and(|it| it.node == *node && it.fault.is_empty())
+            || self.drill(row, node).is_some_and(|it| it.fault.is_empty())
+    }
+
+    /// Whether the copy on the standby `node` did not work in its last drill. A former standby holds no more drills, so
+    /// its failure could never end.
+    pub(crate) fn has_failed_drill(self, row: &Row, node: &NodeId) -> bool {
+        row.standby == Some(*node) && self.drill(row, node).is_some_and(Drill::has_failed)
+    }
+
+    fn drill(self, row: &Row, node: &NodeId) -> Option<&'a Drill> {
+        self.directory.serving(&row.instance())?.later.drill.as_ref().filter(|it| it.node == *node)
+    }
+
+    /// Whether programs write the same binary data on this board as on the active.
+    pub(crate) fn has_same_format(self, row: &Row, node: &NodeId) -> bool {
+        formats_fit(self.arch(&row.active), self.arch(node))
     }
 
     /// The kind of processor of a board. Empty if it is unknown.

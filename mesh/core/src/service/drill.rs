@@ -16,6 +16,9 @@ pub const FAULT_BYTES_MAX: usize = 400;
 const EVERY: Duration = Duration::from_secs(24 * 3600);
 /// Folders of a board with settings such as the time zone, and without sockets.
 const HARMLESS: [&str; 2] = ["/etc/", "/usr/"];
+/// How the fault of a drill begins that its board could not hold. A fault has no code, so these texts are part of the
+/// wire format.
+const NOT_HELD: [&str; 2] = ["a drill needs ", "the standby has too little free memory"];
 
 /// The result of a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,6 +32,13 @@ pub struct Drill {
     pub took_ms: u32,
     /// Why the copy did not work, for people. Empty: it worked.
     pub fault: Text<FAULT_BYTES_MAX>,
+}
+
+impl Drill {
+    /// Whether the copy was tried and did not work. A drill that lacked rights, space or memory says nothing about it.
+    pub fn has_failed(&self) -> bool {
+        !self.fault.is_empty() && !NOT_HELD.iter().any(|it| self.fault.starts_with(it))
+    }
 }
 
 impl ServiceSpec {

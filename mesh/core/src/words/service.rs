@@ -9,11 +9,23 @@ use crate::policy::protection::Protection;
 use crate::state::table::Row;
 
 /// Why a board may be unable to read the data of an instance.
-pub(crate) fn other_format(protection: Protection<'_>, row: &Row, node: &NodeId) -> String {
+pub(crate) fn unreadable(protection: Protection<'_>, row: &Row, node: &NodeId) -> String {
     let board = protection.members.get(node).map_or("its standby", |it| &*it.record.name);
+    if protection.has_failed_drill(row, node) {
+        return format!(
+            "its copy on {board} has failed its drill. If it needs its network to start or to pass its check, \
+             repeat its `run` with `--drill off`"
+        );
+    }
+    let advice = match protection.specs.get(&row.spec) {
+        Some(spec) if spec.later.job.is_some() => "A job has no drills",
+        _ if row.standby != Some(*node) => "Only the standby holds drills",
+        Some(spec) if spec.drill_every().is_some() => "The first drill begins after a minute",
+        _ => "To turn drills on, repeat its `run` with `--drill 24h`",
+    };
     let (from, to) = (protection.arch(&row.active), protection.arch(node));
     format!(
-        "{board} has another kind of processor, {to}, and no drill has shown that it can read data from {from}"
+        "{board} has another kind of processor, {to}, and no drill has shown that it can read data from {from}. {advice}"
     )
 }
 

@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::interface::views::{BoardState, FsyncState, ServiceState};
+use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
 use hedgerow_core::state::members::MEMBERS_MAX;
@@ -63,8 +64,17 @@ impl Client {
     pub(in crate::agent) async fn examined(&self) -> Result<Vec<Examined>, AskError> {
         let mut all = self.coded_instances().await?;
         let locked_out = self.locked_out_with_timeout().await;
+        let without_log = self.query(|_, node| image_volumes_without_log(node)).await?;
         for Examined { view, remarks, .. } in &mut all {
             *remarks = self.local_remarks(view, &locked_out);
+            if without_log.contains(&view.instance) {
+                let text = format!(
+                    "it has no write log, so a takeover can lose what it has synced to the volumes of its image. \
+                     Set `replicate.engine` to \"log\" in its file, and use `{} run FILE`",
+                    self.terms.hedgerow
+                );
+                remarks.push(Remark::notice("no-write-log", text));
+            }
             let known = Some(&*view.why).filter(|why| !why.is_empty());
             let all: Vec<&str> =
                 known.into_iter().chain(remarks.iter().map(|it| &*it.text)).collect();
@@ -242,6 +252,19 @@ impl Client {
     }
 }
 
+/// The running instances whose only volumes are those of their images, and that would get the write log if they were new.
+fn image_volumes_without_log(node: &Node) -> BTreeSet<String> {
+    let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+    let lacking = rows.filter(|row| row.standby.is_some()).filter(|row| {
+        let serving = node.directory().serving(&row.instance());
+        serving.is_some_and(|it| it.runs && it.spec == row.spec && !it.later.without_data)
+            && node.ordered(&row.instance()).is_some_and(|(spec, _)| {
+                spec.leaves_engine_open() && spec.may_lack_data() && spec.gains_from_log()
+            })
+    });
+    lacking.map(|row| row.instance().to_string()).collect()
+}
+
 /// The paths of the board in which these containers can leave data.
 fn written_paths(containers: &str) -> BTreeSet<String> {
     let containers = Containers::parse(containers).unwrap_or_default().containers;
@@ -271,12 +294,17 @@ fn stable_addresses(view: &InstanceView) -> Vec<String> {
 
 /// Why the standby could not start its copy when it tried that last.
 fn failed_drill(view: &InstanceView) -> Option<String> {
-    let fault = &view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?.fault;
+    let drill = view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?;
+    let fault = clean(&drill.fault);
     let (name, standby) = (&view.instance, view.standby.as_ref()?);
+    if !drill.has_failed() {
+        return Some(format!("its copy on {standby} is not tested: {fault}"));
+    }
     let end = if view.ordinal == 0 { ".0" } else { "" };
     Some(format!(
-        "its copy on {standby} did not work in a drill: {}. The output is in run/drill/{name}{end} in the data folder there",
-        clean(fault)
+        "unprotected: its copy on {standby} did not work in a drill: {fault}. The output is in run/drill/{name}{end} in the \
+         data folder there. A drill has no network. If the service or its check needs one, the copy may be good: repeat \
+         its `run` with `--drill off`"
     ))
 }
 

@@ -37,6 +37,7 @@ const MEMORY_RESERVE_PART: u64 = 10;
 pub(super) enum DrillError {
     #[error("it was cancelled")]
     Cancelled,
+    /// `Drill::has_failed` knows this text.
     #[error("the standby has too little free memory for it")]
     NoMemory,
     #[error(transparent)]

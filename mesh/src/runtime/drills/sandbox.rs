@@ -31,6 +31,8 @@ pub(super) struct Sandbox(PathBuf);
 
 impl Sandbox {
     /// Moves this thread permanently into a sandbox with the newest copy of the service. None: there is no copy yet.
+    ///
+    /// An error that begins with "a drill needs" does not count against the copy, see `Drill::has_failed`.
     pub(super) fn enter(home: &Path, job: &Job) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;

@@ -13,6 +13,7 @@ use crate::service::order::{Action, Serving, ServingLater};
 use crate::service::spec::ServiceSpec;
 use crate::state::table::Table;
 use crate::state::table::samples::row;
+use crate::words::service::unreadable;
 
 fn with_state() -> ServiceSpec {
     ServiceSpec { state: Some(Text::capped("state")), ..spec() }
@@ -71,10 +72,26 @@ fn a_fault_of_the_copy_ends_the_protection_but_a_failed_health_check_does_not() 
 fn another_kind_of_processor_protects_only_after_a_drill() {
     let (mut board, row, node) = pair("arm");
     assert_eq!(board.ctx(0).protection().of(&row), Err(Gap::OtherFormat(node)));
-    for (fault, expected) in [("wrong format", Err(Gap::OtherFormat(node))), ("", Ok(node))] {
+    assert!(unreadable(board.ctx(0).protection(), &row, &node).contains("`--drill 24h`"));
+    for (fault, expected) in [("wrong format", Err(Gap::DrillFailed(node))), ("", Ok(node))] {
         let drill = Drill { node, at: 1, took_ms: 1, fault: Text::capped(fault) };
         report(&mut board, &row, "", Some(drill));
         assert_eq!(board.ctx(0).protection().of(&row), expected);
+    }
+}
+
+#[test]
+fn a_failed_drill_ends_the_protection_unless_the_standby_could_not_hold_it() {
+    let (mut board, row, standby) = pair("aarch64");
+    let former = member(&mut board, 3, "aarch64");
+    for (node, fault, expected) in [
+        (standby, "it ended with exit code 7", Err(Gap::DrillFailed(standby))),
+        (standby, "a drill needs 300 MiB of free disk", Ok(standby)),
+        (former, "it ended with exit code 7", Ok(standby)),
+    ] {
+        let drill = Drill { node, at: 1, took_ms: 1, fault: Text::capped(fault) };
+        report(&mut board, &row, "", Some(drill));
+        assert_eq!(board.ctx(0).protection().of(&row), expected, "{fault}");
     }
 }
 

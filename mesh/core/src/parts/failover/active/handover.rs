@@ -143,7 +143,9 @@ impl Failover {
         };
         let to = assignment.successor()?;
         let gap = ctx.protection().of(&assignment.row).err();
-        if assignment.has_shim() && matches!(gap, Some(Gap::NotCaptured(_) | Gap::OtherFormat(_))) {
+        if assignment.has_shim()
+            && matches!(gap, Some(Gap::NotCaptured(_) | Gap::DrillFailed(_) | Gap::OtherFormat(_)))
+        {
             return Err("its state cannot be captured, or its standby may not read it");
         }
         let spec = ctx.specs.get(&assignment.row.spec);

@@ -30,7 +30,13 @@ impl Failover {
         if let Some(assignment) = self.assignments.get_mut(instance) {
             why.clone_into(&mut assignment.data.capture_fault);
         }
-        self.amend_serving(ctx, instance, |serving| serving.why = Text::capped(why));
+        let why = Text::capped(why);
+        if let Some(reported) = ctx.directory.serving(instance).filter(|it| it.why != why) {
+            // A capture also fails when the service ends. The report of that end may follow in the same millisecond.
+            let stamp =
+                ctx.now.0.saturating_sub(1).max(reported.stamp.saturating_add(1)).min(ctx.now.0);
+            self.amend_serving(ctx, instance, |it| (it.why, it.stamp) = (why, stamp));
+        }
     }
 
     /// Announces whether a local instance has its data outside of its state folder, unless it has another fault.
@@ -91,7 +97,11 @@ impl Failover {
     /// As active: tells all members about the last drill of the standby.
     pub(crate) fn on_drilled(&mut self, ctx: &CallContext<'_>, from: NodeId, drilled: Drilled) {
         let Drilled { instance, drill } = drilled;
-        let standby = self.assignments.get(&instance).and_then(|it| it.row.standby);
+        // A late result of the former version would stay for ever if this version has no drills.
+        let has_drills =
+            |row: &&Row| ctx.specs.get(&row.spec).is_some_and(|it| it.drill_every().is_some());
+        let row = self.assignments.get(&instance).map(|it| &it.row);
+        let standby = row.filter(has_drills).and_then(|row| row.standby);
         let reported =
             ctx.directory.serving(&instance).filter(|reported| reported.later.drill.is_some());
         let is_due =
@@ -150,6 +160,9 @@ impl Failover {
             // One address can be on one board only.
             reach.addresses = List::new();
         }
+        // A stop or a restart does not change what a drill has shown.
+        let run = (assignment.row.epoch, assignment.workload.started_by);
+        let before = ctx.directory.serving(instance).filter(|it| (it.epoch, it.spec) == run);
         let serving = Serving {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
@@ -162,7 +175,7 @@ impl Failover {
             endpoints: List::capped(endpoints),
             later: ServingLater {
                 reach,
-                drill: None,
+                drill: before.and_then(|it| it.later.drill.clone()),
                 update: assignment.trial.reported(),
                 without_data: assignment.data.without_data == Some(assignment.workload.started_by),
                 containers: assignment.workload.containers.clone(),

@@ -13,7 +13,7 @@ use crate::state::jobs::JobStep;
 use crate::state::routes::ROUTES_MAX;
 use crate::state::table::{DRAINED_MAX, Row, Table};
 use crate::trust::record::Name;
-use crate::words::service::other_format;
+use crate::words::service::unreadable;
 
 /// The change, or the reason why there is none.
 pub(super) type Decided = Result<ChangeOf, CommandError>;
@@ -117,7 +117,7 @@ pub(super) fn executor_of(
         return Err(CommandError::NotRunningNow(service.to_string()));
     }
     if matches!(action, Action::Move(_) | Action::Run(_)) {
-        check_move(ctx, row, service)?;
+        check_move(ctx, row, service, action)?;
     }
     let (by, done) = match action {
         Action::Recover { from, .. } => (*from, Done::Recovered),
@@ -129,9 +129,17 @@ pub(super) fn executor_of(
 }
 
 /// Refuses a move to a standby that could not continue.
-fn check_move(ctx: &CallContext<'_>, row: &Row, service: &Name) -> Result<(), CommandError> {
+fn check_move(
+    ctx: &CallContext<'_>,
+    row: &Row,
+    service: &Name,
+    action: &Action,
+) -> Result<(), CommandError> {
     let name = service.to_string();
-    let stays = |why| {
+    let stays = |mut why: String| {
+        if matches!(action, Action::Run(_)) {
+            why += ". To update it without a move, add `--update restart`";
+        }
         let board = row.standby.map(|it| ctx.name_of(&it)).unwrap_or_default();
         CommandError::NotMovedThere(service.to_string(), board, why)
     };
@@ -141,7 +149,9 @@ fn check_move(ctx: &CallContext<'_>, row: &Row, service: &Name) -> Result<(), Co
         Err(Gap::NoStandby | Gap::Filling | Gap::Away) => CommandError::NotReady(name),
         Err(Gap::Unable(standby)) => CommandError::StandbyUnable(ctx.name_of(&standby), name),
         Err(Gap::NotCaptured(why)) => stays(format!("its state cannot be copied: {why}")),
-        Err(Gap::OtherFormat(standby)) => stays(other_format(ctx.protection(), row, &standby)),
+        Err(Gap::DrillFailed(standby) | Gap::OtherFormat(standby)) => {
+            stays(unreadable(ctx.protection(), row, &standby))
+        }
         // The active waits for the images. A new version may correct the state folder.
         Ok(_) | Err(Gap::Fetching | Gap::DataElsewhere) => return Ok(()),
     })

@@ -23,7 +23,7 @@ use crate::service::order::Pace;
 use crate::state::table::Row;
 use crate::wire::WIRE_PLACES;
 use crate::wire::failover::Shift;
-use crate::words::service::other_format;
+use crate::words::service::unreadable;
 
 /// The interval between scans for a violated rule.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -82,9 +82,9 @@ impl Failover {
         if let Err(Gap::NotCaptured(why)) = ctx.protection().of(row) {
             return Err(cannot(&format!("its state cannot be copied: {why}")));
         }
-        // Checked only once: the report of a drill ends when the service stops.
+        // Checked only once: the report of a drill ends with the epoch.
         if !*was_named && !ctx.protection().reads_data(row, &to) {
-            return Err(cannot(&other_format(ctx.protection(), row, &to)));
+            return Err(cannot(&unreadable(ctx.protection(), row, &to)));
         }
         *was_named |= names(row, to);
         let is_standby = row.standby == Some(to);

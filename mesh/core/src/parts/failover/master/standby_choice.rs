@@ -165,7 +165,12 @@ impl Failover {
                 // If the active is about to hand over, the handover comes first.
                 && !table.is_draining_or_leaving(&row.active);
             let gap = ctx.protection().of(row).err();
-            !row.lost && (here || matches!(gap, Some(Gap::Unable(_) | Gap::OtherFormat(_))))
+            // A drill that fails on a fitting processor would probably fail on each board in turn.
+            let is_unfit = match gap {
+                Some(Gap::DrillFailed(standby)) => !ctx.protection().has_same_format(row, &standby),
+                gap => matches!(gap, Some(Gap::Unable(_) | Gap::OtherFormat(_))),
+            };
+            !row.lost && (here || is_unfit)
         };
         for row in free_rows(ctx, snapshot).filter(badly_placed) {
             // A board that has just come back may go again. It is not worth moving a standby there only to
