@@ -26,7 +26,8 @@ impl Orders {
     /// Waits until the present data of a service, or of an instance such as `web.2`, is synced on its board and confirmed
     /// by its standby. The service may run or be stopped. There is no time limit while a copy is in progress.
     ///
-    /// A board that is down is not awaited. That is reported as a warning, and as [`Confirmed::doubt`].
+    /// A board that is down is not awaited. That is a warning and no error, so that an operator can still stop and
+    /// repair services. If the instance may continue without the data, [`Confirmed::doubt`] says so too.
     ///
     /// # Errors
     /// The data cannot be synced or captured, or its copy makes no progress (code `not-copied`).
@@ -76,8 +77,12 @@ impl Orders {
             Ok((Report::Waiting(_), channel)) => Ok(Asked::Works(channel)),
             Ok((Report::Done(confirmed), _)) => Ok(Asked::Done(confirmed)),
             Err(_) if is_before_wire_5(status.wire, &active.version) => {
-                let doubt = Some(format!("its board {} runs an older release", view.active));
-                Ok(Asked::Done(Confirmed { doubt, ..Confirmed::default() }))
+                // That board copies the data as usual. A doubt would fail each `cp` until it is updated.
+                self.warn_unconfirmed(
+                    view,
+                    &format!("its board {} runs an older release", view.active),
+                );
+                Ok(Asked::Done(Confirmed::default()))
             }
             Err(why) => Err(not_confirmed(view, &why)),
         }
@@ -101,17 +106,35 @@ impl Orders {
             },
         };
         drop(step);
+        // The active names no epoch for an instance without a state folder.
+        let has_data = confirmed.epoch != 0;
         let Confirmed { instance, epoch, standby, checkpoint, doubt } = &mut confirmed;
         (*instance, *epoch) = (view.instance.clone(), view.epoch.max(*epoch));
         for text in [standby, checkpoint, &mut *doubt].into_iter().flatten() {
             *text = clean(text);
         }
-        if let Some(doubt) = doubt {
-            self.report(Progress::Warning(&format!(
-                "the newest data of {instance} is not confirmed: {doubt}"
-            )));
+        let warning = match doubt.clone() {
+            None if has_data && confirmed.standby.is_none() => self.absent_standby(view).await,
+            doubt => doubt,
+        };
+        if let Some(why) = warning {
+            self.warn_unconfirmed(view, &why);
         }
         Ok(confirmed)
+    }
+
+    fn warn_unconfirmed(&self, view: &InstanceView, why: &str) {
+        let text = format!("the newest data of {} is not confirmed: {why}", view.instance);
+        self.report(Progress::Warning(&text));
+    }
+
+    /// Says that the standby is not up. The active has no doubt about such a standby once it may no longer take over.
+    async fn absent_standby(&self, view: &InstanceView) -> Option<String> {
+        let standby = view.standby.as_ref()?;
+        let nodes = self.board.status().await.ok()?.nodes;
+        let is_up =
+            nodes.iter().any(|it| it.name == *standby && it.board_state() == BoardState::Up);
+        (!is_up).then(|| format!("its standby {standby} is not up"))
     }
 }
 
