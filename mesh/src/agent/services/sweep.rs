@@ -13,7 +13,7 @@ use hedgerow_core::interface::io::Effect;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::is_service_name;
-use hedgerow_core::state::table::{Table, Version};
+use hedgerow_core::state::table::{Row, Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
 
@@ -22,6 +22,7 @@ use crate::copies::aside::Aside;
 use crate::copies::folder::preserve::{Superseded, adopt_earlier};
 use crate::copies::folder::{EpochMarker, FolderError};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
+use crate::copies::trial;
 use crate::runtime::Workers;
 
 /// Decides when a sweep is due.
@@ -31,10 +32,14 @@ pub(super) struct Sweeper {
     workers: Workers,
     /// The last table that was checked, and its services.
     seen: Option<(Version, Vec<Instance>)>,
+    /// The result of [`rewound`] for that table, with the epochs.
+    rewound: Vec<(Instance, Epoch)>,
     /// The instances that have had checkpoints here. The node forgets these before it deletes their store.
     with_checkpoints: BTreeSet<Instance>,
     /// The epoch of the last state that was fetched, for each instance.
     fetched: BTreeMap<Instance, Epoch>,
+    /// The instances whose stores were told that no trial is open.
+    accepted: BTreeSet<Instance>,
     /// Whether a folder waits for its service to end, or for its disk.
     is_due: Arc<AtomicBool>,
 }
@@ -48,6 +53,8 @@ pub(super) struct Sweep {
     pub(super) epochs: BTreeMap<Instance, Epoch>,
     /// The instances that begin here with a given state. Their start sets the folder aside, after it has kept an undo state.
     starting: Vec<Instance>,
+    /// See [`rewound`].
+    rewound: BTreeMap<Instance, Row>,
     last: Epoch,
     is_due: Arc<AtomicBool>,
 }
@@ -59,14 +66,17 @@ impl Sweeper {
             stores,
             workers,
             seen: None,
+            rewound: Vec::new(),
             with_checkpoints: BTreeSet::new(),
             fetched: BTreeMap::new(),
+            accepted: BTreeSet::new(),
             is_due: Arc::default(),
         }
     }
 
-    /// Sweeps at the first table, and when an instance was removed.
+    /// Sweeps at the first table, and when an instance was removed or recovered.
     pub(super) fn watch(&mut self, node: &Node) {
+        self.accept_passed_trials(node);
         for instance in node.instances_with_checkpoints() {
             if !self.with_checkpoints.contains(instance) {
                 self.with_checkpoints.insert(instance.clone());
@@ -79,9 +89,29 @@ impl Sweeper {
         self.fetched.retain(|instance, _| table.row(instance).is_some());
         let services = table.rows.iter().map(|row| row.instance()).collect();
         let before = self.seen.replace((table.version, services));
-        if before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none())) {
+        let rewound: Vec<_> = rewound(node).map(|row| (row.instance(), row.epoch)).collect();
+        let has_rewound = rewound.iter().any(|it| !self.rewound.contains(it));
+        self.rewound = rewound;
+        if has_rewound
+            || before.is_none_or(|(_, before)| before.iter().any(|it| table.row(it).is_none()))
+        {
             self.start(node);
         }
+    }
+
+    /// Also covers a trial that has passed just before a restart of this agent.
+    fn accept_passed_trials(&mut self, node: &Node) {
+        if node.outside_trials().map(|(instance, _)| instance).eq(&self.accepted) {
+            return;
+        }
+        let tell = |instance: &Instance, epoch| {
+            let store = self.stores.known(instance);
+            store.is_none_or(|queue| queue.put(move |worker| trial::accept(worker, epoch)))
+        };
+        let told = node
+            .outside_trials()
+            .filter(|&(it, epoch)| self.accepted.contains(it) || tell(it, epoch));
+        self.accepted = told.map(|(instance, _)| instance.clone()).collect();
     }
 
     /// Schedules a sweep for the first state of each epoch, which may show that the folder here was replaced.
@@ -143,6 +173,7 @@ impl Sweeper {
                 .filter(|row| row.active == node.id() && row.base.is_given() && !row.retiring)
                 .map(|row| row.instance())
                 .collect(),
+            rewound: rewound(node).map(|row| (row.instance(), row.clone())).collect(),
             // An upper bound: each new epoch needs a new table, and a new service begins above the number of its table.
             last: Epoch(table.version.generation.first_epoch().0 + table.version.number),
             is_due: self.is_due.clone(),
@@ -182,11 +213,13 @@ impl Sweep {
             let folder = self.folder(&instance);
             let (epoch, last) = (self.epochs.get(&instance).copied(), self.last);
             let last_run = EpochMarker::read(&folder).ok().flatten().map(|mark| mark.epoch);
+            let row = self.rewound.get(&instance);
+            let abandoned = last_run.filter(|it| row.is_some_and(|row| abandons(row, *it)));
             let is_due = match epoch {
                 Some(epoch) => {
                     let may_be_replaced = last_run.is_some_and(|it| it < epoch)
                         && self.stores.known(&instance).is_some();
-                    may_be_replaced || Superseded::is_due(&folder, epoch)
+                    abandoned.is_some() || may_be_replaced || Superseded::is_due(&folder, epoch)
                 }
                 None => last_run.is_some_and(|it| it <= last),
             };
@@ -196,14 +229,22 @@ impl Sweep {
                     let _ = Aside::of(&folder).adopt(stores, &format!("{service}.{ordinal}~"));
                 }
             }
-            if is_due && (self.starting.contains(&instance) || !self.set_aside(&instance, epoch)) {
+            if is_due
+                && (self.starting.contains(&instance)
+                    || !self.set_aside(&instance, epoch, abandoned))
+            {
                 self.is_due.store(true, Ordering::Relaxed);
             }
         }
     }
 
     /// Returns false if it must be tried again.
-    fn set_aside(&self, instance: &Instance, epoch: Option<Epoch>) -> bool {
+    fn set_aside(
+        &self,
+        instance: &Instance,
+        epoch: Option<Epoch>,
+        abandoned: Option<Epoch>,
+    ) -> bool {
         let (workers, of, last) = (self.workers.clone(), instance.clone(), self.last);
         // A start prepares its folder on the same thread.
         let job = move |worker: &mut StoreWorker| {
@@ -211,9 +252,9 @@ impl Sweep {
                 return false;
             }
             let done = match epoch {
-                Some(epoch) => {
-                    worker.set_superseded_aside(epoch).and_then(|()| worker.set_replaced_aside())
-                }
+                Some(epoch) => worker
+                    .set_superseded_aside(epoch)
+                    .and_then(|()| worker.set_replaced_aside(abandoned)),
                 None => worker.retire(last),
             };
             done.inspect_err(|error| tracing::debug!(instance = %of, %error, "its files stay"))
@@ -253,6 +294,19 @@ fn shown_as(name: &str) -> impl Iterator<Item = Instance> + use<> {
     let service = Name::try_from(name).ok().filter(|name| is_service_name(name));
     let further = further_instance(name).filter(|_| service.is_some());
     further.into_iter().chain(service.map(|service| Instance { service, ordinal: 0 }))
+}
+
+/// The rows whose epoch began on another board with a chosen state, and continues no earlier epoch.
+fn rewound(node: &Node) -> impl Iterator<Item = &Row> {
+    let (me, rows) = (node.id(), table_of(node).into_iter().flat_map(|table| &table.rows));
+    rows.filter(move |row| row.active != me && row.previous == Epoch::default() && !row.is_first())
+}
+
+/// Whether such a row directly follows the last run on this board. That is a recovery: a restore and a failed trial
+/// stay on their board.
+fn abandons(row: &Row, last_run: Epoch) -> bool {
+    let next = Row { epoch: last_run, ..row.clone() }.next_epoch(row.generation);
+    next == row.epoch && last_run >= row.base.epoch
 }
 
 fn table_of(node: &Node) -> Option<&Table> {

@@ -7,7 +7,7 @@
 //! | its service was removed | the table, see [`StoreWorker::retire`] |
 //! | an operator has chosen an older state, or it was written in isolation | a note beside the folder, see [`Superseded`] |
 //! | the service file names another folder, or no service has begun in it | the marker |
-//! | one of these happened while the board was off | the attribute [`SINCE`] of the state |
+//! | one of these happened while the board was off | the table during the epoch of a recovery, or the attribute [`SINCE`] of the state |
 
 #![warn(clippy::disallowed_methods)]
 
@@ -28,9 +28,11 @@ use crate::board::home::COPIES;
 use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::log;
+use crate::copies::progress::Phase;
 use crate::copies::removed::Origin;
 use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
+use crate::copies::trial::is_unpassed;
 
 /// An extended attribute of the state folder, which is replicated with its states: the epoch in which the service began
 /// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
@@ -52,6 +54,8 @@ pub(crate) enum Superseded {
     Restored,
     /// They were made in a trial that clients could reach. The folder is set aside only if a start replaces it.
     Trial,
+    /// They were made in a trial that has not passed, see [`trial`](crate::copies::trial).
+    Unpassed,
 }
 
 /// A state folder, from which parts can be set aside.
@@ -78,7 +82,7 @@ impl Superseded {
     }
 
     /// The epoch in the note, if there is one.
-    fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
+    pub(crate) fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
         let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
         Some(Epoch(text.trim().parse().unwrap_or(0)))
     }
@@ -93,6 +97,7 @@ impl Superseded {
             Self::Split => ".hedgerow-split",
             Self::Restored => ".hedgerow-restored",
             Self::Trial => ".hedgerow-trial",
+            Self::Unpassed => ".hedgerow-unpassed",
         }
     }
 
@@ -103,6 +108,9 @@ impl Superseded {
                 "trial",
                 "the files of a version that failed its trial, which clients may have reached",
             ),
+            Self::Unpassed => {
+                Why::new("trial", "the files of a version that has not passed its trial")
+            }
             Self::Restored => Why::new("restored", "the files that an older state has replaced"),
         }
     }
@@ -168,25 +176,32 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Sets the folder aside if the newest stored state shows that it was replaced while this board was off. The service
-    /// must not run.
-    pub(crate) fn set_replaced_aside(&mut self) -> Result<(), FolderError> {
+    /// Sets the folder aside if it was replaced while this board was off: it is of the epoch `abandoned`, or the newest
+    /// stored state does not continue it. The service must not run.
+    pub(crate) fn set_replaced_aside(
+        &mut self,
+        abandoned: Option<Epoch>,
+    ) -> Result<(), FolderError> {
         let service = self.service.clone();
         let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
-        // Reading a missing store would create it.
-        if Folder::open(self.folder()).is_err() {
-            return Ok(());
-        }
-        let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > mark.epoch) else {
-            return Ok(());
-        };
-        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
-        if mark.epoch < read_since(&state) {
+        if abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)? {
             // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
             let _ = self.snapshots();
             set_aside(self, &service, &mark.state, Why::new("replaced", BEFORE_SINCE))?;
         }
         Ok(())
+    }
+
+    fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
+        // Reading a missing store would create it.
+        if Folder::open(self.folder()).is_err() {
+            return Ok(false);
+        }
+        let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
+            return Ok(false);
+        };
+        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
+        Ok(epoch < read_since(&state))
     }
 
     /// Sets the folder of a removed service aside. `last` is the highest epoch that the service can have had: a later one
@@ -203,8 +218,9 @@ impl StoreWorker {
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
             mark.epoch.0
         );
-        if set_aside(self, &service, &mark.state, Why::removed_folder(&mark, about))? {
-            self.retired = Some(mark.epoch).filter(|_| !mark.lost_power());
+        if set_aside(self, &service, &mark.state, why_removed(&service, &mark, &about))? {
+            let is_complete = !mark.lost_power() && !is_unpassed(&service, mark.epoch);
+            self.retired = is_complete.then_some(mark.epoch);
         }
         // The node retires a store only if it knows a state in it.
         if Folder::open(self.folder()).is_ok() && self.stored_states()?.is_empty() {
@@ -215,7 +231,11 @@ impl StoreWorker {
         }
         // While the marker exists, a listing waits until the data has reached its final path.
         self.empty_image();
-        for file in Superseded::ALL.map(Superseded::file).into_iter().chain([MARK]) {
+        for file in Superseded::ALL
+            .map(Superseded::file)
+            .into_iter()
+            .chain([MARK, Superseded::Unpassed.file()])
+        {
             forget(&service, file)?;
         }
         self.free_snapshots();
@@ -269,8 +289,10 @@ impl StoreWorker {
 
     /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
     fn unpack_last_copies(&mut self) -> Result<(), FolderError> {
-        let has_state =
-            |mark: &EpochMarker| has_files(&self.service.join(&mark.state)).unwrap_or(false);
+        let has_state = |mark: &EpochMarker| {
+            !is_unpassed(&self.service, mark.epoch)
+                && has_files(&self.service.join(&mark.state)).unwrap_or(false)
+        };
         let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
         let (last_run, all) = (last_run.max(self.retired), self.stored_states()?);
         let newest = all.last().copied().filter(|id| Some(id.epoch) > last_run);
@@ -318,6 +340,7 @@ impl StoreWorker {
         if lacks_space(&place, state_bytes(&state) + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
+        let _meter = self.meter(Phase::SetAside);
         let mut lacks_log = false;
         let write = |to: &Path| {
             restore_to(self, id, to).map_err(io::Error::other)?;
@@ -382,6 +405,14 @@ pub(super) fn before_replacing(
         None => "the files that were in the state folder when the service moved here",
     };
     set_aside(worker, service, state, Why::new("replaced", why)).map(drop)
+}
+
+/// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
+pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
+    match is_unpassed(service, mark.epoch) {
+        true => Superseded::Unpassed.why(),
+        false => Why::removed_folder(mark, about),
+    }
 }
 
 /// Sets the folder `old` aside, because the service file names another one.
@@ -493,7 +524,7 @@ fn open_parent(folder: &Path) -> io::Result<Folder> {
     Folder::open(folder.parent().unwrap_or(folder))
 }
 
-fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
+pub(super) fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
     let folder = Folder::open(service).map_err(failed(service))?;
     if !folder.has(file) {
         return Ok(());

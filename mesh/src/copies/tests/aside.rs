@@ -42,6 +42,21 @@ async fn the_store_of_a_removed_service_is_kept_only_if_no_folder_has_its_state(
 }
 
 #[tokio::test]
+async fn the_writes_of_a_trial_are_the_data_of_a_removed_service_only_if_it_has_passed() {
+    use crate::copies::trial;
+    // A failed trial is followed by another epoch.
+    for (accepted, data, dropped) in [(3, "newer", vec![]), (4, "old", vec!["newer"])] {
+        let home = Home::new();
+        let (_stores, queue) = with_newer_folder(&home).await;
+        trial::before_start(&home.service(), Epoch(3), true).unwrap();
+        on(&queue, move |worker| trial::accept(worker, Epoch(accepted))).await;
+        removed(&queue).await;
+        assert_eq!(set_aside(&home, "removed"), [data]);
+        assert_eq!(set_aside(&home, "trial"), dropped);
+    }
+}
+
+#[tokio::test]
 async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
@@ -71,6 +86,16 @@ async fn a_board_that_has_missed_a_removal_keeps_the_files_when_the_new_service_
 }
 
 #[tokio::test]
+async fn the_folder_of_an_abandoned_epoch_is_set_aside_without_a_new_state() {
+    let home = Home::new();
+    let (_stores, queue) = with_newer_folder(&home).await;
+    for (epoch, kept) in [(2, vec![]), (3, vec!["newer"]), (3, vec!["newer"])] {
+        on(&queue, move |worker| worker.set_replaced_aside(Some(Epoch(epoch)))).await.unwrap();
+        assert_eq!(set_aside(&home, "replaced"), kept);
+    }
+}
+
+#[tokio::test]
 async fn a_returning_active_sets_its_folder_aside_after_a_recovery_but_not_after_a_failover() {
     for (since, kept) in [(Some(Epoch(4)), vec!["newer"]), (None, vec![])] {
         let (home, other) = (Home::new(), Home::new());
@@ -80,7 +105,7 @@ async fn a_returning_active_sets_its_folder_aside_after_a_recovery_but_not_after
         fs::write(other.state().join("orders"), "of the new active").unwrap();
         captured(&queue, &other.service(), id(4, 1)).await.unwrap();
         for _ in 0..2 {
-            on(&queue, StoreWorker::set_replaced_aside).await.unwrap();
+            on(&queue, |worker| worker.set_replaced_aside(None)).await.unwrap();
             assert_eq!(set_aside(&home, "replaced"), kept);
         }
         assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(4, 1))).await, Begun::Ready);
