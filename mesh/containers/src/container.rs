@@ -23,7 +23,7 @@ use super::failures::Failures;
 use super::plan::{Plan, Planned};
 use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
-use super::signs::{Signs, is_one_shot};
+use super::signs::{Signs, is_crash};
 
 /// If the only container of a service exits within this time at its first start, the service fails.
 const EARLY_EXIT: Duration = Duration::from_secs(1);
@@ -304,7 +304,8 @@ impl Container {
             was_unhealthy = is_unhealthy;
             let (name, reason) = (&self.runc.name, end.text());
             self.group.signs.record_crash(name, reason.clone());
-            eprintln!("hedgerow: container {name} has ended ({reason}), and is started again");
+            let next = if self.group.signs.is_judged() { "" } else { ", and is started again" };
+            eprintln!("hedgerow: container {name} has ended ({reason}){next}");
             // A run that never passes its health check takes minutes, so one such run is enough.
             let never_passed = matches!(end, End::Unhealthy { has_passed: false, .. });
             let is_broken = failures.keeps_failing() || never_passed;
@@ -411,8 +412,7 @@ impl Container {
     fn end_permanently(&self, code: u8, end: &End) {
         let (name, reason) = (&self.runc.name, end.text());
         let text = format!("container {name} has failed ({reason}), and has `restart: \"no\"`");
-        // The container that waits for a one-shot container ends the service, and names both.
-        if code != 0 && !is_one_shot(&self.group, name) {
+        if is_crash(&self.group, name, code) {
             self.group.signs.record_crash(name, reason);
         }
         self.report_failing((code != 0).then_some(text));

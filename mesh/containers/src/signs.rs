@@ -79,6 +79,11 @@ impl Signs {
         Self { request: request.unwrap_or_default(), parts, checked: watch::Sender::default() }
     }
 
+    /// Whether a trial or a drill is still undecided. A crash then ends the whole service.
+    pub(super) fn is_judged(&self) -> bool {
+        self.request.is_judged && !self.parts.borrow().is_empty()
+    }
+
     pub(super) fn record_crash(&self, container: &str, how: String) {
         self.checked.send_if_modified(|checked| checked.remove(container));
         self.parts.send_modify(|parts| {
@@ -180,9 +185,7 @@ fn sign(group: &Group, planned: &Planned, is_first: bool) -> Sign {
 }
 
 fn sign_of_ports(group: &Group, planned: &Planned) -> Sign {
-    let (container, options) = (&planned.container, planned.container.options());
-    let published: Vec<u16> =
-        container.ports.iter().chain(&options.bound_ports).map(|it| it.number).collect();
+    let (container, published) = (&planned.container, published_ports(planned));
     let exposed: Vec<u16> = description::ports(planned).into_iter().map(|it| it.0).collect();
     let process = Runc::new(&group.service, &container.name).pid();
     let mut open = match container.host_network || published.is_empty() {
@@ -195,8 +198,21 @@ fn sign_of_ports(group: &Group, planned: &Planned) -> Sign {
     Sign::of_ports(&published, &exposed, &open)
 }
 
+fn published_ports(Planned { container, .. }: &Planned) -> Vec<u16> {
+    let options = container.options();
+    container.ports.iter().chain(&options.bound_ports).map(|it| it.number).collect()
+}
+
+/// Whether the end of a container that is not restarted fails the service. One with a published port must keep running:
+/// many start scripts end with code 0 after an error.
+pub(super) fn is_crash(group: &Group, name: &str, code: u8) -> bool {
+    let serves = |it: &Planned| it.container.name == name && !published_ports(it).is_empty();
+    // The container that waits for a one-shot container ends the service, and names both.
+    (code != 0 || group.plan.containers.iter().any(serves)) && !is_one_shot(group, name)
+}
+
 /// Whether another container waits for the end of this one.
-pub(super) fn is_one_shot(group: &Group, name: &str) -> bool {
+fn is_one_shot(group: &Group, name: &str) -> bool {
     let mut all = group.plan.containers.iter().flat_map(|it| &it.container.after);
     all.any(|it| it.container == name && it.until == Until::Done)
 }
