@@ -22,6 +22,9 @@ use super::contents::{
 use super::job;
 use crate::base::exit::{self, Exit, Failure, Outcome};
 
+/// How often a service is read, if its version changes each time.
+const READS_MAX: usize = 3;
+
 type KeyBytes = Zeroizing<Vec<u8>>;
 
 /// What to save, and where.
@@ -301,13 +304,20 @@ async fn write(
 
 /// During a trial, the stored state is that of the old version. So that version counts as the present one.
 fn before_trial(mut all: Vec<Revision>, views: &[InstanceView]) -> Vec<Revision> {
-    let is_on_trial = views.iter().any(|it| it.update == Some(Update::OnTrial));
-    let previous = all.iter().find(|it| it.is_present && is_on_trial).and_then(|it| it.previous);
+    let previous =
+        all.iter().find(|it| it.is_present && is_on_trial(views)).and_then(|it| it.previous);
     if let Some(old) = all.iter().rposition(|it| Some(it.number) == previous) {
         all.truncate(old + 1);
         all[old].is_present = true;
     }
     all
+}
+
+/// After a version on trial has ended, the old one may be the present one again.
+fn is_on_trial(views: &[InstanceView]) -> bool {
+    views
+        .iter()
+        .any(|it| it.update == Some(Update::OnTrial) && it.service_state() == ServiceState::Running)
 }
 
 fn record_failure(service: &mut Service, saved: Result<(), SaveError>) -> Result<(), Error> {
@@ -320,26 +330,56 @@ fn record_failure(service: &mut Service, saved: Result<(), SaveError>) -> Result
 }
 
 impl Maker<'_> {
+    /// Saves a version together with its own data. An update between the two reads would pair it with other data.
     async fn service(&mut self, service: &mut Service) -> Result<(), SaveError> {
         let name = service.name.clone();
-        (self.progress)(Progress::Began(&format!("reading {name}")));
-        let views = self.orders.instances_of(&name).await?;
+        for _ in 0..READS_MAX {
+            (self.progress)(Progress::Began(&format!("reading {name}")));
+            *service = Service::new(&name);
+            let (description, views) = self.version(&name).await?;
+            self.description_and_states(service, &description, &views).await?;
+            // A board has no fresh state during a trial. It may send one before this board learns of the pass.
+            let has_passed = is_on_trial(&views)
+                && service.doubt.is_none()
+                && contents::states(service).any(|(ordinal, _)| ordinal == 0);
+            if !has_passed
+                && self.version(&name).await?.0.present.spec.digest()
+                    == description.present.spec.digest()
+            {
+                return self.parts_of(service, &description.present).await;
+            }
+        }
+        Err(SaveError::Service("its version has changed while it was read: try again".to_owned()))
+    }
+
+    /// The version to which the stored data of a service belongs, and its instances.
+    async fn version(&self, name: &str) -> Result<(Description, Vec<InstanceView>), SaveError> {
+        let views = self.orders.instances_of(name).await?;
+        let revisions = before_trial(self.orders.revisions(name).await?, &views);
+        Ok((describe(revisions, &views)?, views))
+    }
+
+    async fn description_and_states(
+        &mut self,
+        service: &mut Service,
+        description: &Description,
+        views: &[InstanceView],
+    ) -> Result<(), SaveError> {
+        let name = service.name.clone();
         if views.iter().any(|it| it.service_state() == ServiceState::Unknown) {
             service.doubt = Some("no master has told where it runs".to_owned());
         }
-        let description =
-            describe(before_trial(self.orders.revisions(&name).await?, &views), &views)?;
         if let Some(why) = description.distrust {
             self.warn(format!(
                 "{name} will be restored only with --trust, because {why}. Run its file again."
             ));
         }
         let json = Zeroizing::new(
-            serde_json::to_vec(&description).map_err(|it| SaveError::Service(it.to_string()))?,
+            serde_json::to_vec(description).map_err(|it| SaveError::Service(it.to_string()))?,
         );
         service.items.push(self.small_item(&format!("service {name}"), DESCRIPTION, &json)?);
         let Revision { spec, is_everywhere, .. } = &description.present;
-        left_out(&description).into_iter().for_each(|warning| self.warn(warning));
+        left_out(description).into_iter().for_each(|warning| self.warn(warning));
         // Replicas have no data of their own.
         let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
         for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
@@ -347,7 +387,7 @@ impl Maker<'_> {
             let saved = saved.map(|item| service.items.extend(item));
             record_failure(service, saved)?;
         }
-        self.parts_of(service, &description.present).await
+        Ok(())
     }
 
     fn small_item(&mut self, packs: &str, name: &str, content: &[u8]) -> Result<Item, Error> {
