@@ -22,10 +22,12 @@ pub(crate) mod limit;
 pub(crate) mod log;
 pub(crate) mod pinned;
 pub(crate) mod previous;
+pub(crate) mod progress;
 pub(crate) mod removed;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod store_worker;
+pub(crate) mod trial;
 pub(crate) mod undo;
 pub(crate) mod uploads;
 

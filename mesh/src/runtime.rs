@@ -84,7 +84,9 @@ pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
 use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorkers;
-use crate::copies::undo::{NextVersion, days_of, lacks_space_to_keep};
+use crate::copies::trial;
+use crate::copies::undo::NextVersion;
+use crate::copies::undo::preflight::{self, PlannedUpdate};
 
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// Reports that wait for the driver.
@@ -316,14 +318,14 @@ impl Workloads {
     }
 
     /// Checks whether an instance could be started here, and reports the result. There is no report if this
-    /// program has just started and may still register the service. `replaced` is the version that runs now, if this
-    /// is a new one.
+    /// program has just started and may still register the service. `update` is given if this is a new version.
     pub(crate) fn check(
         &self,
         instance: Instance,
         order: SpecHash,
         spec: Option<ServiceSpec>,
-        replaced: Option<ServiceSpec>,
+        update: Option<PlannedUpdate>,
+        is_trial: bool,
         swarm: &Swarm,
     ) {
         let reads_state = self.version_check(&instance, order, spec.as_ref());
@@ -335,9 +337,13 @@ impl Workloads {
             store.put(|worker| worker.check_newest());
         }
         let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
+        let updated = update.iter().flat_map(|it| &it.instances);
+        let updated: Vec<_> = updated.filter_map(|it| self.store_workers.known(it)).collect();
         self.checks.spawn((instance.clone(), order), move || {
             let prepare = |backend: &dyn Backend, job: &Job| {
-                let Some(old) = &replaced else { return Ok(()) };
+                let Some(PlannedUpdate { replaced: old, next, .. }) = &update else {
+                    return Ok(());
+                };
                 shims::refuse_taken_ports(&job.spec, |port| {
                     let shim = workers.shim(&instance);
                     old.ports.iter().any(|it| it.port == port)
@@ -345,16 +351,12 @@ impl Workloads {
                         || shim.is_some_and(|shim| shims::listens(shim, port))
                 })?;
                 backend.prepare(job, old)?;
-                // This comes last, because new images take space too.
-                let keeps = old.digest() != job.spec.digest()
-                    && old.state.is_some()
-                    && job.spec.state.is_some()
-                    && days_of(&job.spec) > 0;
-                let own = store.clone().filter(|_| keeps && !standbys.has(&instance));
-                match own.map(|it| it.wait(lacks_space_to_keep)) {
-                    Some(Ok(true)) => Err(StartError::NoSpaceToUndo),
-                    _ => Ok(()),
+                let tried = store.as_ref().filter(|_| is_trial);
+                if let Some(Ok(Some(bytes))) = tried.map(|it| it.wait(trial::lacking_bytes)) {
+                    return Err(StartError::NoSpaceForTrial { mib: (bytes >> 20) + 1 });
                 }
+                // This comes last, because new images take space too.
+                preflight::check(&updated, *next).map_err(|why| StartError::Folder(why.into()))
             };
             let result = match &job {
                 Ok((backend, job)) => backend.check(job).map(|checked| {
@@ -369,7 +371,7 @@ impl Workloads {
                 Err(why) => Some(Err(why.to_string())),
             };
             let Some(result) = result else { return };
-            if let (Ok(()), Ok((_, job)), None) = (&result, &job, &replaced)
+            if let (Ok(()), Ok((_, job)), None) = (&result, &job, &update)
                 && !standbys.is_stopped(&instance)
             {
                 drills.on_standby_check(job, order);

@@ -60,6 +60,7 @@ use crate::copies::Copies;
 use crate::copies::log::{self, Session};
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::copies::undo::NextVersion;
+use crate::copies::undo::preflight::PlannedUpdate;
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
 use crate::runtime::{Reported, Start, Workloads};
@@ -303,10 +304,11 @@ impl Services {
                 self.workloads.start(start, swarm);
             }
             Effect::Check { instance, order, spec } => {
+                let update = PlannedUpdate::of(node, &instance, &order, &spec);
                 let spec = node.decrypt(&instance, &spec);
-                let replaced = node.replaced_by(&instance, &order).cloned();
                 self.workloads.follow_standbys(node);
-                self.workloads.check(instance, order, spec, replaced, swarm);
+                let is_trial = node.prepares_trial(&instance, &order);
+                self.workloads.check(instance, order, spec, update, is_trial, swarm);
             }
             Effect::Calendar { instance, question } => {
                 self.workloads.report_due_times(instance, question)
@@ -381,8 +383,10 @@ impl Services {
         }
     }
 
-    /// Sets the data of removed services aside, and fetches revisions and uploaded states. Called after each round of inputs.
+    /// Opens the gates of trials, sets the data of removed services aside, and fetches revisions and uploaded states.
+    /// Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
+        self.workloads.workers().follow_trials(node);
         self.sweeper.watch(node);
         self.assignments.watch(node);
         self.upload_fetcher.watch(node);

@@ -34,7 +34,6 @@ use hedgerow_sys::clock;
 pub(crate) use self::diagnosis::{can_hold, fault};
 pub(crate) use self::identity::forget_disk;
 use self::identity::{FolderMatch, StateFolder, is_empty};
-use super::aside::Why;
 use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
@@ -79,6 +78,9 @@ pub(crate) enum FolderError {
     /// The folder is not the one in which the service ran.
     #[error("{0}")]
     Missing(String),
+    /// The data of the old version could not be kept.
+    #[error(transparent)]
+    NotUndoable(#[from] super::undo::NotUndoable),
     /// A link in the path to the folder is not followed.
     #[error(transparent)]
     Link(#[from] links::LinkError),
@@ -121,7 +123,7 @@ pub(crate) fn begin(
     begin: Begin,
 ) -> Result<Begun, FolderError> {
     let link = service.join(state);
-    let mark = EpochMarker::read(service)?;
+    let mark = marker_for(service, epoch, begin)?;
     let begun = mark.as_ref().filter(|mark| mark.epoch == epoch);
     if let Some(why) = make_reachable(worker, service, state, begin, begun.is_some())? {
         return Ok(Begun::Missing(why));
@@ -157,7 +159,7 @@ pub(crate) fn begin(
     let folder = found.path();
     let lost_power = begun.is_some_and(EpochMarker::lost_power);
     match (begin, begun.is_some(), found.device.is_some()) {
-        (Begin::GoOn { after_power_cut: Some(id) } | Begin::From(id), true, _) if lost_power => {
+        (Begin::GoOn { after_power_cut: Some(id) }, true, _) if lost_power => {
             put_in_place(worker, id, &link, folder)?;
         }
         (Begin::GoOn { .. }, true, true) if lost_power => {}
@@ -183,7 +185,7 @@ pub(crate) fn begin(
         (Begin::Empty { anew: is_fresh }, begun, _) => {
             if let Some(mark) = mark.as_ref().filter(|_| is_fresh && !begun && !is_empty(folder)) {
                 // This board has missed that a service of this name was removed.
-                let why = Why::removed_folder(mark, "the files of a removed service");
+                let why = preserve::why_removed(service, mark, "the files of a removed service");
                 preserve::set_aside(worker, service, state, why)?;
             }
             make_empty(worker, service, state)?;
@@ -194,6 +196,21 @@ pub(crate) fn begin(
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
     finish(service, state, epoch)
+}
+
+/// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by
+/// then. That marker is removed, so that the folder is set aside.
+fn marker_for(
+    service: &Path,
+    epoch: Epoch,
+    begin: Begin,
+) -> Result<Option<EpochMarker>, FolderError> {
+    match (EpochMarker::read(service)?, begin) {
+        (Some(mark), Begin::From(_)) if mark.epoch == epoch && mark.lost_power() => {
+            preserve::forget(service, MARK).map(|()| None)
+        }
+        (mark, _) => Ok(mark),
+    }
 }
 
 /// Accepts the folder of a stopped service after a reboot, as its next start would. Then the folder can be captured.

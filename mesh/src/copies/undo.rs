@@ -7,6 +7,7 @@
 //! order can name it on any board.
 
 mod catalog;
+pub(crate) mod preflight;
 pub(crate) mod tasks;
 
 use std::io::ErrorKind;
@@ -49,7 +50,14 @@ pub(crate) struct NextVersion {
     pub(super) stored: Option<CheckpointId>,
     /// Whether the epoch continues the one before it. That of a restore or of a failed trial does not.
     pub(super) continues: bool,
+    /// Whether the version is a part of the host program. Then no older version could run in its place.
+    pub(super) is_hosted: bool,
 }
+
+/// Why a new version may not start. The advice comes first, because a long text is cut off.
+#[derive(Debug, thiserror::Error)]
+#[error("its old data cannot be kept (`keep_states.update_days = 0` skips that): {0}")]
+pub(crate) struct NotUndoable(String);
 
 impl NextVersion {
     /// `spec` is as in the order, with encrypted secrets.
@@ -60,7 +68,17 @@ impl NextVersion {
             days: days_of(spec),
             stored: node.trial_base(instance),
             continues: row.is_some_and(|row| row.previous != Epoch::default()),
+            is_hosted: spec.is_hosted(),
         }
+    }
+
+    /// Whether this version may not start on the present data without an undo state. A return to a version that has run
+    /// before the present one may: it must work on a full disk.
+    fn needs_undo_state(&self, worker: &StoreWorker) -> bool {
+        let Some((present, _)) = worker.writer() else { return false };
+        let mut versions = worker.catalog().states.into_iter().map(|it| it.version);
+        let older = versions.find(|it| [present, self.digest].contains(it)).unwrap_or(present);
+        older != self.digest && self.days > 0 && !self.is_hosted
     }
 }
 
@@ -88,7 +106,7 @@ pub(crate) fn begin(
             old = None;
             // The folder may be set aside already.
             if folder::is_empty_in_use(service, &mark).is_ok_and(|is_empty| !is_empty) {
-                keep(worker, writer, None);
+                keep(worker, writer, None).unwrap_or_else(|why| record_fault(worker, &why));
                 // The start may fail, and is then tried again.
                 worker.record_writer(None);
             }
@@ -101,14 +119,21 @@ pub(crate) fn begin(
     let has_written = |(_, under): &(Digest16, Epoch)| {
         *under == epoch || next.continues && matches!(begin, Begin::From(id) if id.epoch == *under)
     };
-    if let Some(writer) = old.filter(has_written) {
-        keep(worker, writer, next.stored);
+    if let Some(writer) = old.filter(has_written)
+        && let Err(why) = keep(worker, writer, next.stored)
+    {
+        // A takeover has another epoch, and must bring the service back in any case.
+        if writer.1 == epoch && next.needs_undo_state(worker) {
+            return Err(NotUndoable(why.to_string()).into());
+        }
+        record_fault(worker, &why);
     }
     if begin == (Begin::Empty { anew: true }) && known.is_some_and(|(_, under)| under != epoch) {
         // This board has missed that a service of this name was removed.
         worker.expire_undo_states(0, 0, None)?;
     }
     worker.record_writer(Some((next.digest, epoch)));
+    super::trial::before_start(service, epoch, next.stored.is_some())?;
     Ok(begun)
 }
 
@@ -121,8 +146,13 @@ pub(crate) fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)
     }
 }
 
-/// A failure is recorded for the operator, and does not keep the service down: its data may be larger than this disk.
-fn keep(worker: &mut StoreWorker, writer: (Digest16, Epoch), stored: Option<CheckpointId>) {
+fn keep(
+    worker: &mut StoreWorker,
+    writer: (Digest16, Epoch),
+    stored: Option<CheckpointId>,
+) -> Result<(), CaptureFailure> {
+    // A state that cannot be listed would only take space.
+    worker.repaired_catalog()?;
     let ((version, epoch), instance) = (writer, worker.instance.clone());
     let home = worker.service.ancestors().nth(2);
     let revision = home.and_then(|it| RevisionStore::of(it).number_of(&instance.service, version));
@@ -134,14 +164,18 @@ fn keep(worker: &mut StoreWorker, writer: (Digest16, Epoch), stored: Option<Chec
         at: unix_now(),
         age_s: 0,
         is_empty: state.files().next().is_none(),
-    });
-    let recorded = worker.change_catalog(|catalog| {
-        catalog.fault = kept.as_ref().err().map(ToString::to_string);
-        kept.iter().for_each(|state| catalog.add(*state));
-    });
-    if let Err(error) = kept.and(recorded.map_err(CaptureFailure::from)) {
-        tracing::error!(%instance, %error, "its data from before the update is not kept");
-    }
+    })?;
+    Ok(worker.change_catalog(|catalog| {
+        catalog.fault = None;
+        catalog.add(kept);
+    })?)
+}
+
+/// Tells the operator that a version starts without an undo state.
+fn record_fault(worker: &mut StoreWorker, error: &CaptureFailure) {
+    tracing::error!(instance = %worker.instance, %error, "its data from before the update is not kept");
+    // On a full disk, only the log has it.
+    let _ = worker.change_catalog(|catalog| catalog.fault = Some(error.to_string()));
 }
 
 fn store(
@@ -161,18 +195,14 @@ fn store(
     capture_at_rest(worker, &root, with_upload_id)
 }
 
-/// Whether it is known that an undo state of the present data would not fit on the disk. Beside an earlier undo state,
-/// the update may be a rollback, which must work on a full disk.
-pub(crate) fn lacks_space_to_keep(worker: &mut StoreWorker) -> bool {
-    worker.writer().is_some()
-        && !worker.has_undo_states()
-        && matches!(folder_that_fits(worker), Ok(None))
+fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {
+    let mark = EpochMarker::read(&worker.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
+    Ok(folder::in_use(&worker.service, &mark)?)
 }
 
-/// The state folder. None: the store has no space for its files.
+/// The state folder. None: its files do not fit, even if they share all chunks of the store.
 fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
-    let mark = EpochMarker::read(&worker.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
-    let root = folder::in_use(&worker.service, &mark)?;
+    let root = state_folder(worker)?;
     let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
     let needed = bytes.saturating_sub(worker.store()?.used_bytes()).saturating_add(RESERVE_BYTES);
     Ok((!lacks_space(worker.folder(), needed)).then_some(root))

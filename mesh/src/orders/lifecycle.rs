@@ -12,7 +12,7 @@ use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
 use tokio::time::sleep;
 
 use super::follow::Goal;
-use super::{Error, Orders, POLL_INTERVAL, Progress, Result, everywhere, placing, trial};
+use super::{Error, Orders, POLL_INTERVAL, Progress, Result, everywhere, placing};
 
 /// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
@@ -93,7 +93,6 @@ impl Orders {
         if everywhere::stop(self, name).await? {
             return Ok(Stopped::Everywhere);
         }
-        trial::cancel(self, name).await?;
         self.order(Action::Stop(name.clone())).await?;
         let _step = self.step(Progress::Began(&format!("{name} ends")));
         let begun = Instant::now();
@@ -117,9 +116,6 @@ impl Orders {
     pub async fn remove(&self, name: &Name, force: bool) -> Result<Stopped> {
         if everywhere::stop(self, name).await? {
             return Ok(Stopped::Everywhere);
-        }
-        if !force {
-            trial::cancel(self, name).await?;
         }
         self.order(Action::Remove { service: name.clone(), force }).await?;
         self.await_end(name, |_| true).await.map(|()| Stopped::Done)

@@ -36,6 +36,8 @@ pub(super) enum Trial {
     None,
     OnStandby,
     InPlace,
+    /// For a rollback, which must also work on a full disk.
+    InPlaceIfItFits,
 }
 
 /// Chooses the trial of a plain specification, and tells the user about tags that have moved.
@@ -59,18 +61,21 @@ pub(super) async fn choose(
     let Some(present) = found else { return Ok(Trial::None) };
     let runs = present.service_state() == ServiceState::Running;
     let can_move = by_move && runs && present.standby.is_some();
+    let changes_state =
+        draft.history.current().is_some_and(|old| old.spec.state.is_some() != spec.state.is_some());
     let trial = if moved.is_empty() && (can_move || !runs) || can_move && is_movable(&present) {
         // The master gives a service that does not run its new version without a trial.
         Trial::OnStandby
-    } else if orders.board.status().await?.wire >= WIRE_TRIES_IN_PLACE {
-        Trial::InPlace
+    } else if !changes_state && orders.board.status().await?.wire >= WIRE_TRIES_IN_PLACE {
+        if draft.cause.starts_with("rollback") { Trial::InPlaceIfItFits } else { Trial::InPlace }
     } else if can_move {
         Trial::OnStandby
     } else {
-        orders.report(Progress::Warning(&format!(
-            "{name} gets no trial, because a board has an older version of Hedgerow. If the update fails, `{} rollback {name}` goes back",
-            orders.program
-        )));
+        let why = match changes_state {
+            true => "only one of its two versions has a state",
+            false => "a board has an older version of Hedgerow",
+        };
+        warn_of_no_trial(orders, name, why);
         return Ok(Trial::None);
     };
     for path in writable_local_paths(spec) {
@@ -107,9 +112,16 @@ pub(super) async fn order(
     let (name, version) = (spec.name.to_string(), spec.digest());
     let action = Action::Run(Box::new(spec));
     let before = if trial == Trial::None { None } else { orders.find(&name).await? };
-    let signer = Orders { tries_in_place: trial == Trial::InPlace, ..orders.clone() };
+    let tries_in_place = matches!(trial, Trial::InPlace | Trial::InPlaceIfItFits);
+    let signer = Orders { tries_in_place, ..orders.clone() };
     let begun = Instant::now();
     while let Err(error) = signer.order(action.clone()).await {
+        if trial == Trial::InPlaceIfItFits && error.code() == "not-prepared" {
+            // Any cause but the space for the trial refuses this order too.
+            Orders { tries_in_place: false, ..orders.clone() }.order(action.clone()).await?;
+            warn_of_no_trial(orders, &name, "its disk has no space for one");
+            break;
+        }
         if before.is_none() || error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
             return Err(error);
         }
@@ -117,7 +129,7 @@ pub(super) async fn order(
     }
     accepted.await;
     match before {
-        Some(before) => await_result(orders, name, &before, version).await,
+        Some(before) => await_result(orders, name, &before, version, trial).await,
         None => Ok(()),
     }
 }
@@ -127,12 +139,13 @@ async fn await_result(
     name: String,
     before: &InstanceView,
     version: Digest16,
+    trial: Trial,
 ) -> Result<()> {
     let (mut polls, mut has_changed, mut tried_at) = (0, false, Instant::now());
     let mut was_tried = false;
     while let Some(it) = orders.find(&name).await? {
         let (state, is_on_trial) = (it.service_state(), it.update == Some(Update::OnTrial));
-        was_tried |= is_on_trial && it.spec == Some(version);
+        was_tried |= is_on_trial && it.spec.is_none_or(|runs| runs == version);
         has_changed |= !it.current || it.epoch != before.epoch || it.update != before.update;
         // This board may learn of the new version a moment later.
         polls = if !is_on_trial && (it.current || it.failing) { polls + 1 } else { 0 };
@@ -157,7 +170,10 @@ async fn await_result(
                     );
                     Err(Error::NotRunning { message, instance: Some(Box::new(it)) })
                 }
-                _ => Ok(()),
+                _ => {
+                    warn_if_skipped(orders, trial, before, &it, was_tried);
+                    Ok(())
+                }
             };
         }
         sleep(POLL_INTERVAL).await;
@@ -166,45 +182,37 @@ async fn await_result(
     Err(Error::NotRunning { message, instance: None })
 }
 
-/// Brings the old version and its data back, if a version runs on trial. Otherwise a stop or a removal would leave half a
-/// migration as the data of the service.
-///
-/// # Errors
-/// The trial continues.
-pub(super) async fn cancel(orders: &Orders, name: &str) -> Result<()> {
-    let Some(tried) = on_trial(orders, name).await? else { return Ok(()) };
-    let target = orders.rollback_target(tried.service(), None).await;
-    // If the trial has ended meanwhile, the target may be a still older version.
-    if on_trial(orders, name).await?.is_none() {
-        return Ok(());
-    }
-    orders.report(Progress::Note(&format!(
-        "{name} is on trial, so its old version and data come back first."
-    )));
-    let result = match target {
-        Ok((_, old)) => {
-            let cause = format!("rollback to {}", old.number);
-            let run = Run { set_aside: true, ..Run::of_revision(old, cause) };
-            Box::pin(orders.run(&run)).await.map(drop)
-        }
-        Err(error) => Err(error),
+/// Tells the user if a version runs without the trial that was chosen for it. The boards skip a trial if they have no
+/// state to which the old version could return.
+fn warn_if_skipped(
+    orders: &Orders,
+    trial: Trial,
+    before: &InstanceView,
+    after: &InstanceView,
+    saw_trial: bool,
+) {
+    let why = if before.spec.is_some() && before.spec == after.spec {
+        return;
+    } else if trial == Trial::OnStandby && after.epoch > before.epoch + 1
+        || trial != Trial::OnStandby && after.epoch > before.epoch && !saw_trial
+    {
+        "another board has taken over"
+    } else if before.service_state() != ServiceState::Running && !saw_trial {
+        "its old version was not running"
+    } else {
+        return;
     };
-    match (result, on_trial(orders, name).await?) {
-        (Err(error), Some(_)) => Err(Error::refused(
-            "on-trial",
-            format!(
-                "the trial of {name} cannot be cancelled: {error}. Try again when the trial has ended"
-            ),
-        )),
-        _ => Ok(()),
-    }
+    let (name, program) = (after.service(), &orders.program);
+    orders.report(Progress::Warning(&format!(
+        "{name} may have had no trial, because {why}. If the update fails, `{program} rollback {name} --with-data` goes back"
+    )));
 }
 
-async fn on_trial(orders: &Orders, name: &str) -> Result<Option<InstanceView>> {
-    Ok(orders.instances_of(name).await?.into_iter().find(|it| {
-        it.update == Some(Update::OnTrial)
-            && matches!(it.service_state(), ServiceState::Starting | ServiceState::Running)
-    }))
+fn warn_of_no_trial(orders: &Orders, name: &str, why: &str) {
+    orders.report(Progress::Warning(&format!(
+        "{name} gets no trial, because {why}. If the update fails, `{} rollback {name}` goes back",
+        orders.program
+    )));
 }
 
 fn is_movable(instance: &InstanceView) -> bool {

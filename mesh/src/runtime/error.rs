@@ -43,9 +43,9 @@ pub(super) enum StartError {
     #[error("this run has no store")]
     NoStore,
     #[error(
-        "no disk space to keep its data from before the update: free some, or set `keep_states.update_days = 0`"
+        "no disk space to go back if its trial fails: free {mib} MiB, or update without a trial: `run --update restart`"
     )]
-    NoSpaceToUndo,
+    NoSpaceForTrial { mib: u64 },
     #[error("`fsync = \"strict\"` needs the write log, and this board cannot write it: {0}")]
     NoLog(String),
     #[error("the note that names its state folder cannot be read: check the disk")]

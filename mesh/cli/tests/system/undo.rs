@@ -1,6 +1,7 @@
 //! The state from before each update, `rollback --with-data`, and the report of a version that fails.
 
 use std::fs;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use hedgerow_testkit::{Board, Outcome, SmallDisk, temp_dir, until};
@@ -116,14 +117,42 @@ fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
     until("a master is elected", || board.status().unwrap()["master"]["reigns"] == true);
     let (dir, engine) = (dir.path(), "replicate.engine = 'folder'");
     run(&board, dir, "v1", engine).json();
-    fs::write(board.home.join("services/db/state/large"), vec![1_u8; 64 << 20]).unwrap();
+    run(&board, dir, "v2", engine).json();
+    let mut large = fs::File::create(board.home.join("services/db/state/large")).unwrap();
+    io::copy(&mut fs::File::open("/dev/urandom").unwrap().take(64 << 20), &mut large).unwrap();
+    drop(large);
 
     let before = service(&board);
-    let refused = run(&board, dir, "v2", engine);
+    let tried = run(&board, dir, "v3", &format!("{engine}\nupdate = 'move'"));
+    let said = format!("{}{}", tried.out, tried.err);
+    assert!(tried.code != Some(0) && said.contains("if its trial fails"), "{said}");
+    let refused = run(&board, dir, "v3", engine);
     let said = format!("{}{}", refused.out, refused.err);
     assert!(refused.code != Some(0) && said.contains("keep_states.update_days"), "{said}");
     assert!(["spec", "starts"].iter().all(|key| service(&board)[key] == before[key]));
-    run(&board, dir, "v2", &format!("{engine}\nkeep_states.update_days = 0")).json();
+    let (said, _) = start_after(&board, dir, &["rollback", "db"], "v1");
+    assert!(said.contains("could not keep"), "{said}");
+    run(&board, dir, "v3", &format!("{engine}\nkeep_states.update_days = 0")).json();
+}
+
+#[test]
+fn each_shard_returns_to_its_own_data() {
+    let (boards, dir) = (mesh_of(1), temp_dir());
+    let (board, dir) = (&boards[0], dir.path());
+    let has_started = |line: &str| {
+        until(line, || fs::read_to_string(dir.join("starts")).is_ok_and(|it| it.contains(line)));
+    };
+    for version in ["a", "b"] {
+        run(board, dir, &format!("{version}$HEDGEROW_ORDINAL"), "shards = 3").json();
+        has_started(&format!("{version}2:"));
+    }
+    board.json(&["scale", "db", "2"]);
+    let (said, start) = start_after(board, dir, &["rollback", "db", "--with-data"], "a0");
+    assert_eq!(start, "a0: a0 a0-stop");
+    has_started("a1: a1 a1-stop\n");
+    assert!(said.contains("db.2 is scaled away") && said.contains("db 3 --with-data"), "{said}");
+    let (_, start) = start_after(board, dir, &["rollback", "db", "3", "--with-data"], "b1");
+    assert!(start.starts_with("b1: a1 a1-stop b1"), "{start}");
 }
 
 #[test]
@@ -135,19 +164,30 @@ fn a_backup_or_a_removal_during_a_trial_keeps_the_old_version_and_data() {
     fs::write(path("passphrase"), "tulip and aster").unwrap();
     run(board, dir, "v1", "").json();
     fs::copy(path("db.toml"), path("v1.toml")).unwrap();
-    std::thread::scope(|scope| {
-        let hangs = "update = 'move'\nhealth = { command = ['false'], grace = '5m' }";
-        let update = scope.spawn(|| run(board, dir, "v2", hangs));
-        until("the trial has written", || {
-            fs::read_to_string(path("starts")).unwrap().contains("v2:")
+    let (v1, usb) = (path("v1.toml"), path("usb"));
+    let during_trial = |end: &[&str]| {
+        std::thread::scope(|scope| {
+            let hangs = "update = 'move'\nhealth = { command = ['false'], grace = '5m' }";
+            let update = scope.spawn(|| run(board, dir, "v2", hangs));
+            until("the trial has written", || {
+                fs::read_to_string(path("starts")).unwrap().contains("v2:")
+                    && service(board)["update"] == "on-trial"
+            });
+            if end[0] == "stop" {
+                let backup = board.text(&["backup", &usb, &passphrase]);
+                assert_eq!(backup.code, Some(11), "it names the stored state: {}", backup.err);
+            }
+            board.json(end);
+            assert_ne!(update.join().unwrap().code, Some(0));
         });
-        board.try_json(&["backup", &path("usb"), &passphrase]);
-        board.json(&["rm", "db"]);
-        assert_ne!(update.join().unwrap().code, Some(0));
-    });
-    let resume = ["run", &path("v1.toml"), "--resume"];
-    let restore = ["restore", "--from", &path("usb"), "db", "--yes", &passphrase];
-    for args in [&resume[..], &restore] {
+    };
+    let steps: [(&[&str], &[&str]); 3] = [
+        (&["stop", "db"], &["start", "db"]),
+        (&["rm", "db", "--force"], &["run", &v1, "--resume"]),
+        (&["rm", "db"], &["restore", "--from", &usb, "db", "--yes", &passphrase]),
+    ];
+    for (end, args) in steps {
+        during_trial(end);
         let (_, start) = start_after(board, dir, args, "v");
         assert!(start.starts_with("v1: v1 v1-stop") && !start.contains("v2"), "{start}");
     }

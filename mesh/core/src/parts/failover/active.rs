@@ -171,6 +171,9 @@ impl Failover {
         } else if changed {
             assignment.replace_trial(ctx, row.spec);
         }
+        if row.retiring {
+            assignment.fail_trial(&Exit::Stopped);
+        }
         if changed {
             assignment.forget_failures();
         }

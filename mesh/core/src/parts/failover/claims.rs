@@ -85,6 +85,12 @@ impl Failover {
         if !has_switched && is_understood && assignment.gives_standby_up(ctx, &self.preset) {
             return Some(Claimed::Unready);
         }
+        // A stopped instance goes back too, once it has ended.
+        if let Some(order) = assignment.trial.goes_back_to(row)
+            && !(row.removing || row.retiring && assignment.run == Run::Stopping)
+        {
+            return Some(Claimed::Revert(order));
+        }
         if row.retiring && !row.removing && assignment.names_forgotten {
             return match row.fill {
                 Some(_) => Some(Claimed::AbortFill),
@@ -112,9 +118,6 @@ impl Failover {
             // would not know.
             let is_done = assignment.handover.is_none() && !assignment.job.is_busy();
             return is_done.then_some(Claimed::Release { to, last });
-        }
-        if let Some(order) = assignment.trial.goes_back_to(row) {
-            return Some(Claimed::Revert(order));
         }
         if let Some((at, _)) = assignment.data.restoring.filter(|(_, until)| ctx.now < *until) {
             return Some(Claimed::Restore(at));

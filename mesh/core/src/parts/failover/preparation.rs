@@ -40,6 +40,9 @@ const WHY_BYTES_MAX: usize = 320;
 pub(super) struct Preparation {
     order: SpecHash,
     spec: ServiceSpec,
+    has_trial_in_place: bool,
+    /// The instances on this board that would continue with their data.
+    updated: Vec<Instance>,
     /// The master, and its number for the order.
     asked_by: (NodeId, u64),
     since: Time,
@@ -79,6 +82,20 @@ impl Failover {
         let me = ctx.me.id();
         let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&spec.name));
         let mut rows = rows.into_iter().flatten();
+        let given = signed.uploaded_states();
+        let keeps_data = |row: &&Row| {
+            let stays =
+                row.ordinal < spec.later.placement.instances() || spec.later.scaling.is_some();
+            stays
+                && spec.state.is_some()
+                && given.iter().all(|(ordinal, _)| *ordinal != row.ordinal)
+        };
+        let updated = rows
+            .clone()
+            .filter(|row| row.active == me)
+            .filter(keeps_data)
+            .map(Row::instance)
+            .collect();
         let runs = rows.clone().find(|row| row.active == me);
         let Some(instance) =
             runs.or_else(|| rows.find(|row| row.standby == Some(me))).map(Row::instance)
@@ -88,7 +105,17 @@ impl Failover {
         let (order, now) = (signed.hash(), ctx.now);
         let known = self.preparations.remove(&instance).filter(|it| it.order == order);
         let (since, result) = known.map_or((now, None), |it| (it.since, it.result));
-        let preparation = Preparation { order, spec, asked_by, since, asked: now, result };
+        let has_trial_in_place = signed.has_trial_in_place();
+        let preparation = Preparation {
+            order,
+            spec,
+            has_trial_in_place,
+            updated,
+            asked_by,
+            since,
+            asked: now,
+            result,
+        };
         self.preparations.insert(instance.clone(), preparation);
         self.check_new_version(ctx, &instance);
         self.report_preparation(ctx, &instance);
@@ -103,6 +130,13 @@ impl Failover {
             let (instance, spec) = (instance.clone(), Box::new(it.spec.clone()));
             ctx.out.push(Effect::Check { instance, order: it.order, spec });
         }
+    }
+
+    /// Whether this board prepares `order` for a trial in place.
+    pub(crate) fn prepares_trial(&self, instance: &Instance, order: &SpecHash) -> bool {
+        self.preparations
+            .get(instance)
+            .is_some_and(|it| it.order == *order && it.has_trial_in_place)
     }
 
     /// Handles the result of a check, if it is about a new version.
@@ -156,6 +190,11 @@ impl Failover {
     /// The order and the specification of the new version that this board gets ready for.
     pub(crate) fn new_version(&self, instance: &Instance) -> Option<(SpecHash, &ServiceSpec)> {
         self.preparations.get(instance).map(|it| (it.order, &it.spec))
+    }
+
+    /// The instances on this board whose data that new version would get.
+    pub(crate) fn updated_here(&self, instance: &Instance) -> &[Instance] {
+        self.preparations.get(instance).map_or(&[], |it| &it.updated)
     }
 
     /// The specifications of all new versions that this board gets ready for.

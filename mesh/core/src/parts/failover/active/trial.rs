@@ -1,5 +1,5 @@
-//! The trial of a new version. If it ends before it serves, the old version continues from its last state, which is the
-//! base of the row.
+//! The trial of a new version. If it ends or is stopped before it serves, the old version continues from its last state,
+//! which is the base of the row.
 //!
 //! ```text
 //! by a move: handover ─▶ epoch + 1 ─┐                       ┌─▶ passing ─▶ serves
@@ -226,6 +226,7 @@ impl Failover {
                 let ports = ports.filter(|_| it.workload.serves).unwrap_or_default();
                 self.announce_serving(ctx, instance, &ports);
                 self.notify_copies(instance);
+                self.copy_what_was_saved(instance);
             }
             _ => {}
         }
@@ -236,6 +237,12 @@ impl Failover {
     pub(crate) fn is_on_trial(&self, instance: &Instance) -> bool {
         let trial = self.assignments.get(instance).map(|it| &it.trial);
         matches!(trial, Some(Trial::Open(_) | Trial::Passing { .. }))
+    }
+
+    /// The instances of this board whose epoch has no writes that a trial may still drop.
+    pub(crate) fn outside_trials(&self) -> impl Iterator<Item = (&Instance, Epoch)> {
+        let settled = self.assignments.iter().filter(|(_, it)| !it.trial.is_pending());
+        settled.map(|(instance, it)| (instance, it.row.epoch))
     }
 
     /// The order that continues if the open trial of this instance fails.

@@ -144,6 +144,22 @@ fn a_version_that_has_served_or_committed_stays() {
 }
 
 #[test]
+fn a_stop_fails_the_trial_also_if_the_version_comes_up_meanwhile() {
+    let (mut bench, row, old) = on_trial();
+    let row = Row { retiring: true, revision: row.revision + 1, ..row };
+    bench.learn_table(150, vec![row.clone()]);
+    bench.report(160, started());
+    sync(&mut bench, 170, Epoch(0));
+    bench.report(200, ended(Exit::Stopped));
+    assert_eq!(bench.failover.outside_trials().count(), 0);
+    assert_eq!(reverts(&mut bench, 220), Some(old));
+
+    bench.leads(10_000);
+    let next = bench.judged(230, &row, bench.me, Claimed::Revert(old)).unwrap().unwrap();
+    assert_eq!((next.spec, next.base, next.retiring), (old, row.base, true));
+}
+
+#[test]
 fn another_order_begins_without_the_writes_of_the_trial() {
     let (mut bench, row, old) = on_trial();
     let again = Action::Run(Box::new(bench.test_board.specs.get(&old).unwrap().clone()));
