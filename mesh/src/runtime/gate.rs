@@ -2,15 +2,18 @@
 //!
 //! The gate holds back the report `Started`. Until the node gets it, no board routes a client to the instance, see
 //! [`Node::bars_clients`](hedgerow_core::node::Node::bars_clients). The [`barrier`] stops the clients that need no route.
+//! It opens when the routes do: after the node has made the pass durable.
 
 mod barrier;
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
+use hedgerow_core::node::Node;
 use hedgerow_shim::judge::Judge;
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,8 +26,6 @@ use super::workers::{Order, Shared, Workers};
 use crate::copies::folder::preserve::Superseded;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The node makes a pass durable within this time. Until then, a power cut still fails the trial.
-const DURABLE_WITHIN: Duration = Duration::from_secs(10);
 
 struct Gate<'a> {
     backend: &'a dyn Backend,
@@ -71,6 +72,17 @@ pub(super) fn on_trial(
     if gate.keeps_files { ended.map(mention_files) } else { ended }
 }
 
+impl Workers {
+    /// Tells the gates which versions may have clients. Call it after each round of inputs.
+    pub(crate) fn follow_trials(&self, node: &Node) {
+        self.admit_clients(|instance, epoch| {
+            // A trial also ends when the instance gets another epoch, and its process may still run then.
+            let serving = node.directory().serving(instance);
+            serving.is_some_and(|it| it.runs && it.epoch == epoch) && !node.bars_clients(instance)
+        });
+    }
+}
+
 /// Adds to the failure of a trial where the writes of its clients are.
 fn mention_files(exit: Exit) -> Exit {
     let add =
@@ -89,11 +101,7 @@ impl Gate<'_> {
     fn watch(&mut self, ended: &Receiver<()>) {
         let (mut judge, mut started, job) = (Judge::default(), None, self.job);
         while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            self.barrier.renew(self.shared.shim());
-            if self.barrier.was_reachable && job.spec.state.is_some() && !self.keeps_files {
-                // The folder may not exist yet.
-                self.keeps_files = Superseded::Trial.note(&job.folder, self.epoch).is_ok();
-            }
+            self.keep_closed();
             started = started.or_else(|| self.started.try_recv().ok());
             let parts = observe(self.backend, job, self.shared, started.is_some());
             match judge.decide(Instant::now(), &parts) {
@@ -108,13 +116,58 @@ impl Gate<'_> {
         }
     }
 
+    fn keep_closed(&mut self) {
+        self.barrier.renew(self.shared.shim());
+        if self.barrier.was_reachable && self.job.spec.state.is_some() && !self.keeps_files {
+            // The folder may not exist yet.
+            self.keeps_files = Superseded::Trial.note(&self.job.folder, self.epoch).is_ok();
+        }
+    }
+
     fn pass(&mut self, started: Report, ended: &Receiver<()>) {
         // An error means that the driver is gone.
         let _ = self.reports.blocking_send((self.job.instance.clone(), started));
-        self.barrier.open();
+        let shared = self.shared;
+        if wait_for_node(shared, ended, || self.keep_closed()) {
+            self.barrier.open();
+            Superseded::Trial.withdraw(&self.job.folder);
+        }
         self.keeps_files = false;
         self.backend.end_observation(&self.job.folder);
-        let _ = ended.recv_timeout(DURABLE_WITHIN);
-        Superseded::Trial.withdraw(&self.job.folder);
+    }
+}
+
+/// Waits until the node admits clients. Before that, a power cut or another order still fails the trial. Returns false
+/// if the service ends first.
+fn wait_for_node(shared: &Shared, ended: &Receiver<()>, mut keep_closed: impl FnMut()) -> bool {
+    loop {
+        let runs = ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout);
+        let admits_clients = shared.admits_clients.load(Ordering::Acquire);
+        if admits_clients || !runs {
+            return admits_clients;
+        }
+        keep_closed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_barrier_stays_closed_until_the_pass_is_durable() {
+        let (shared, (_running, ended), mut renewals) = (Shared::default(), sync_channel(0), 0);
+        let opens = wait_for_node(&shared, &ended, || {
+            renewals += 1;
+            shared.admits_clients.store(renewals == 3, Ordering::Release);
+        });
+        assert_eq!((opens, renewals), (true, 3));
+    }
+
+    #[test]
+    fn a_version_that_ends_before_its_pass_is_durable_has_not_passed() {
+        let (running, ended) = sync_channel(0);
+        let mut running = Some(running);
+        assert!(!wait_for_node(&Shared::default(), &ended, || drop(running.take())));
     }
 }

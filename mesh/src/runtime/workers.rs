@@ -57,6 +57,8 @@ pub(super) struct Shared {
     pub(super) until: AtomicU64,
     /// Whether the service may be running: from then on it can be frozen.
     pub(super) launched: AtomicBool,
+    /// Whether the node lets clients reach this run, see [`super::gate`].
+    pub(super) admits_clients: AtomicBool,
     /// Set if the runtime freezes the service itself.
     pub(super) pause: OnceLock<Arc<dyn Pause>>,
     /// True while the service is frozen, for its health checks.
@@ -170,6 +172,15 @@ impl Workers {
         if let Some(worker) = self.all().get(instance) {
             worker.shared.until.fetch_max(until.0, Ordering::Relaxed);
             worker.wake();
+        }
+    }
+
+    /// Marks the runs that may have clients from now on.
+    pub(super) fn admit_clients(&self, may: impl Fn(&Instance, Epoch) -> bool) {
+        for (instance, Worker { epoch, shared, .. }) in self.all().iter() {
+            if !shared.admits_clients.load(Ordering::Acquire) && may(instance, *epoch) {
+                shared.admits_clients.store(true, Ordering::Release);
+            }
         }
     }
 

@@ -78,7 +78,8 @@ impl Barrier {
         }
     }
 
-    /// A client of TCP repeats a packet that is dropped, so it waits as it does at a published port.
+    /// A client of TCP repeats a packet that is dropped, so it waits as it does at a published port. Multicast passes,
+    /// because the board and other programs share those ports, such as that of mDNS.
     fn rules(&self, ports: &BTreeSet<Port>) -> String {
         let element =
             |(protocol, port): &Port| format!("{protocol} . {port} timeout {LIFETIME_S}s");
@@ -92,7 +93,7 @@ impl Barrier {
                     type filter hook input priority 0
                     iif lo accept
                     {own}
-                    meta pkttype host ct direction original meta l4proto . th dport @closed drop
+                    meta pkttype != multicast ct direction original meta l4proto . th dport @closed drop
                 }}
             }}",
             self.table()
