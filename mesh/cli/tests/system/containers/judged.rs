@@ -38,11 +38,13 @@ fn a_trial_needs_a_sign_from_each_container_and_all_its_volumes() {
     home.run("compose.yaml", &file("one", serve, ""), &[]);
     let migrate = "echo broken > /data/db; sleep 5; exit 3";
     let side = "side: { image: ./one.tar, command: [sh, -c, 'sleep 5; exit 4'] }";
+    let server = "side: { image: ./one.tar, command: [sh, -c, 'exit 0'], restart: 'no', ports: ['8090:90'] }";
     let crash = "container web has crashed (exit code 3)";
     for (text, cause) in [
         (file("one", &format!("httpd -p 127.0.0.1:80; {migrate}"), ""), crash),
         (file("two", &format!("httpd; {migrate}"), ""), crash),
         (file("one", serve, side), "container side has crashed (exit code 4)"),
+        (file("one", serve, server), "container side has crashed (exit code 0)"),
         (file("moved", "exec httpd -f", ""), "no longer uses the VOLUME /data"),
     ] {
         let message = home.try_run("compose.yaml", &text, TRIAL).failure(1, "reverted");
@@ -120,7 +122,7 @@ fn answers(home: &Home) -> Vec<String> {
 
 #[test]
 fn no_entrance_leads_to_a_version_on_trial() {
-    let Some(home) = Home::new("sd", "") else { return };
+    let Some(home) = Home::new("sd", "python3") else { return };
     home.run("store.yaml", &STORE.replace("VERSION", "old"), &[]);
     home.run("user.yaml", NEIGHBOUR, &[]);
     for (end, version) in [("fail", "old\n"), ("pass", "new\n")] {
@@ -145,4 +147,93 @@ fn no_entrance_leads_to_a_version_on_trial() {
     }
     let kept = home.boards[0].text(&["prune", "--dry-run"]).prose();
     assert!(kept.contains("failed its trial"), "{kept}");
+    no_entrance_leads_to_a_program(&home);
+}
+
+/// A program that serves its version over TCP and UDP. The test ends its trial with a file.
+const TILL: &str = r#"
+name = "till"
+command = ["sh", "-c", """
+printf VERSION > state/index.html
+busybox httpd -f -p 9100 -h state &
+exec python3 -c "import socket
+it = socket.socket(type=socket.SOCK_DGRAM)
+it.bind(('', 9100))
+while True: it.sendto(b'VERSION', it.recvfrom(9)[1])"
+"""]
+state = "state"
+address = "192.0.2.51/24"
+port = [{ name = "all", port = 9100, publish = 8100 }]
+health = { command = ["sh", "-c", "test VERSION = old || test -e state/pass"], every = "1s", grace = "5m" }
+"#;
+
+const AUDIT: &str = r#"
+name = "till-audit"
+command = ["sh", "-c", "echo port=$(curl -sf -m 2 192.0.2.1:8100) copy=$(cat reads/till/index.html)"]
+schedule = "once"
+time_zone = "UTC"
+reads = { till = "till" }
+"#;
+
+const TCP_CLIENT: &str = "curl -sf -m 2";
+const UDP_CLIENT: &str = "python3 -c 'import socket, sys
+it = socket.socket(type=socket.SOCK_DGRAM)
+it.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+it.settimeout(2)
+host, port = sys.argv[1].split(\":\")
+it.sendto(bytes(1), (host, int(port)))
+sys.stdout.buffer.write(it.recv(9))'";
+
+fn ask(home: &Home, from: usize, client: &str, address: &str) -> String {
+    String::from_utf8(home.lan.output(from, &format!("{client} {address}")).stdout).unwrap()
+}
+
+/// The answer through each entrance of [`TILL`]. It is empty if there is none.
+fn answers_of_program(home: &Home, active: usize) -> Vec<String> {
+    let (own, other, floating, broadcast) = (active + 1, (active + 1) % 3 + 1, 51, 255);
+    let places = [(own, 9100), (floating, 9100), (own, 8100), (other, 8100)];
+    let both = places.into_iter().flat_map(|place| [(TCP_CLIENT, place), (UDP_CLIENT, place)]);
+    thread::scope(|scope| {
+        let asked = both.chain([(UDP_CLIENT, (broadcast, 9100))]).map(|(client, (host, port))| {
+            scope.spawn(move || ask(home, PHONE, client, &format!("192.0.2.{host}:{port}")))
+        });
+        Vec::from_iter(asked).into_iter().map(|it| it.join().unwrap()).collect()
+    })
+}
+
+fn no_entrance_leads_to_a_program(home: &Home) {
+    home.try_run("till.toml", &TILL.replace("VERSION", "old"), &[]).json();
+    // Loopback stays open during a trial.
+    let board_with = |version: &str| {
+        let serves = |board: &usize| {
+            [TCP_CLIENT, UDP_CLIENT]
+                .iter()
+                .all(|it| ask(home, *board, it, "127.0.0.1:9100") == version)
+        };
+        let mut found = None;
+        until(&format!("the {version} program listens"), || {
+            found = (0..3).find(serves);
+            found.is_some()
+        });
+        found.unwrap()
+    };
+    board_with("old");
+    until("the program is protected", || {
+        let all = home.boards[0].ps();
+        all.as_array().unwrap().iter().any(|it| it["instance"] == "till" && it["ready"] == true)
+    });
+    thread::scope(|scope| {
+        let run = scope.spawn(|| home.try_run("till.toml", &TILL.replace("VERSION", "new"), TRIAL));
+        let active = board_with("new");
+        home.try_run("audit.toml", AUDIT, &[]).json();
+        let during = answers_of_program(home, active);
+        fs::write(home.boards[active].home.join("services/till/state/pass"), "").unwrap();
+        run.join().unwrap().json();
+        assert!(during.iter().all(String::is_empty), "{during:?}");
+        let audit = home.boards[0].text(&["logs", "till-audit"]).out;
+        assert!(audit.contains("port= copy=old"), "{audit}");
+        until("each entrance is open", || {
+            answers_of_program(home, active).iter().all(|it| it == "new")
+        });
+    });
 }
