@@ -348,7 +348,13 @@ fn a_read_token_sees_no_value_of_the_environment() {
     let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
     let file = |value| service(&format!("{}env = {{ SMTP = \"{value}\" }}", notes("$SMTP")));
     api.ok("POST /v1/services", file("aster-1"));
+    has_logged(&api, "notes", "aster-1 <b></b>");
+    let follow = format!("GET {NOTES}/logs?follow=true");
+    let texts = reader.events(&follow, NONE).map(|(_, it)| it["text"].clone());
+    let mut greetings = texts.filter(|it| it.to_string().contains("<b>"));
+    assert_eq!(greetings.next().unwrap(), "<hidden> <b></b>");
     api.ok(&format!("PUT {NOTES}"), file("aster-2"));
+    assert_eq!(greetings.next().unwrap(), "<hidden> <b></b>");
     has_logged(&api, "notes", "aster-2 <b></b>");
     for end in ["revisions/1", "revisions/2", "diff", "logs"] {
         let [all, seen] = [&api, &reader].map(|it| it.get(&format!("{NOTES}/{end}")).to_string());
@@ -359,4 +365,12 @@ fn a_read_token_sees_no_value_of_the_environment() {
     let (_, refusal) = api.ask("POST /v1/services", service(one_word));
     let seen = format!("{refusal} {}", reader.get("/v1/instances"));
     assert!(seen.contains("cannot run serve") && !seen.contains("aster-"), "{seen}");
+
+    // Without an operator's key, the server cannot know the values.
+    for key in ["root.key", "operator.key"] {
+        fs::remove_file(founder.home.join(key)).unwrap();
+    }
+    assert!(reader.refused(&format!("GET {NOTES}/logs"), NONE, 409).contains("cannot be hidden"));
+    assert!(reader.events(&follow, NONE).all(|(name, _)| name != "line"));
+    has_logged(&api, "notes", "aster-2 <b></b>");
 }

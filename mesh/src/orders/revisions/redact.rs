@@ -36,6 +36,8 @@ const ENDS: [&str; 3] = ["key", "pass", "pw"];
 const LOCATIONS: [&str; 3] = ["file", "path", "dir"];
 /// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
 const VALUE_CHARS_MIN: usize = 4;
+/// In output, a value of this length is hidden also inside a word or a path, such as a token in a URL.
+const DISTINCT_CHARS_MIN: usize = 8;
 /// A word of this many letters and digits counts as a key.
 const RANDOM_CHARS_MIN: usize = 20;
 
@@ -188,7 +190,10 @@ impl Hider {
 
     /// One line of the output of the service. Only known secrets are hidden, because ids in a log look like keys.
     pub fn output(&self, line: &str) -> String {
-        self.values.iter().fold(line.to_owned(), |line, value| without_word(&line, value))
+        self.values.iter().fold(line.to_owned(), |line, value| match value.len() {
+            DISTINCT_CHARS_MIN.. => line.replace(value, HIDDEN),
+            _ => without_word(&line, value),
+        })
     }
 
     /// Hides what follows a secret name. In a table such as `{ A = "…", B = "…" }`, the other entries stay.
@@ -374,6 +379,14 @@ mod tests {
         let shown = hider.file(&WrittenFile { path: "f".into(), kind, text: text.to_owned() });
         assert_eq!(shown.lines().count(), text.lines().count(), "{shown}");
         shown
+    }
+
+    #[test]
+    fn output_hides_a_long_value_inside_a_url() {
+        let values = vec!["12:aster".to_owned(), "info".to_owned()];
+        let shown =
+            Hider { values, ..Hider::default() }.output("info GET /bot12:aster/information");
+        assert_eq!(shown, "<hidden> GET /bot<hidden>/information");
     }
 
     #[test]

@@ -1,16 +1,20 @@
 //! The output of a service: its last lines, or a stream that follows it from board to board.
 
+mod environment;
+
 use aide::axum::ApiRouter;
 use aide::axum::routing::get_with;
 use axum::Extension;
 use axum::extract::State;
-use futures::{StreamExt as _, stream};
-use hedgerow::orders::{Hider, Progress};
+use axum::response::sse::Event;
+use futures::{Stream, StreamExt as _, stream};
+use hedgerow::orders::Progress;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::{Semaphore, mpsc};
 
+use self::environment::Environment;
 use super::work::{EVENTS_MAX, Reply, ask, each, event, on_own_thread};
 use super::{Service, about};
 use crate::base::context::Context;
@@ -47,6 +51,12 @@ struct WhichLines {
     board: Option<ShortName>,
 }
 
+/// An item of a log that is followed.
+enum Item {
+    Line(Sent),
+    Other(Event),
+}
+
 pub(super) fn routes() -> ApiRouter<Context> {
     let route = get_with(read, about("logs", "Read or follow the output of a service"));
     ApiRouter::new().api_route("/v1/services/{service}/logs", route)
@@ -67,9 +77,9 @@ async fn read(
     (args.since, args.until) = (time(which.since)?, time(which.until)?);
     args.tail = Some(which.tail.unwrap_or(TAIL).min(TAIL_MAX).into());
     args.board = which.board.map(|it| it.to_string());
-    let hiders = if role == Role::Read { hiders(&context, service).await? } else { Vec::new() };
+    let mut hidden = (role == Role::Read).then(|| Environment::new(&context, service));
     if which.follow {
-        return follow(&context, args, hiders).await;
+        return follow(&context, args, hidden).await;
     }
     let all = ask(&context, async |context| {
         let (reader, lines) = mpsc::channel(EVENTS_MAX);
@@ -78,33 +88,17 @@ async fn read(
         // If one board is down, the lines of the other instances are still returned.
         if lines.is_empty() { read.map(|()| lines) } else { Ok(lines) }
     });
-    Ok(Reply::Single(all.await?.into_iter().map(|line| hide(&hiders, line)).collect()))
-}
-
-/// The values of the environment that a service may have printed. They are unknown without an operator's key.
-async fn hiders(context: &Context, name: ShortName) -> Result<Vec<Hider>, Problem> {
-    ask(context, async move |context| {
-        let (name, mut all) = (name.to_name(), Vec::new());
-        // The name may be that of an instance, such as `web.2`.
-        for service in [&*name].into_iter().chain(name.rsplit_once('.').map(|it| it.0)) {
-            all.extend(context.orders().revisions(service).await.unwrap_or_default());
-        }
-        let mut hiders: Vec<Hider> = all.iter().map(Hider::strict).collect();
-        hiders.dedup_by(|a, b| a.secrets() == b.secrets());
-        Ok(hiders)
-    })
-    .await
-}
-
-fn hide(hiders: &[Hider], mut line: Sent) -> Sent {
-    line.text = hiders.iter().fold(line.text, |text, hider| hider.output(&text));
-    line
+    let mut lines = all.await?;
+    if let Some(environment) = &mut hidden {
+        environment.hide(lines.iter_mut().collect()).await?;
+    }
+    Ok(Reply::Single(lines))
 }
 
 async fn follow(
     context: &Context,
     args: LogsArgs,
-    hiders: Vec<Hider>,
+    hidden: Option<Environment>,
 ) -> Result<Reply<Vec<Sent>>, Problem> {
     let permit = FOLLOWED
         .try_acquire()
@@ -113,7 +107,7 @@ async fn follow(
         (mpsc::channel(EVENTS_MAX), mpsc::channel(EVENTS_MAX));
     let context = context.for_caller(move |progress| {
         if let Progress::Note(text) = progress {
-            let _ = remarks.try_send(event("note", &json!({ "text": text })));
+            let _ = remarks.try_send(Item::Other(event("note", &json!({ "text": text }))));
         }
     });
     if args.board.is_none() {
@@ -125,10 +119,39 @@ async fn follow(
             () = reader.closed() => Ok(()),
         }
     });
-    let lines = each(lines).map(move |line| event("line", &hide(&hiders, line)));
+    let lines = each(lines).map(Item::Line);
     // A note such as "is stopped" must follow the lines that were sent before it.
     let both =
         stream::select_with_strategy(lines, each(notes), |(): &mut ()| stream::PollNext::Left);
     let end = stream::once(result).filter_map(async |done| Some(event("error", &done.err()?)));
-    Ok(Reply::events(both.chain(end)))
+    Ok(Reply::events(events(both.chain(end.map(Item::Other)), hidden)))
+}
+
+/// The events end with an error if the values that must be hidden are unknown.
+fn events(
+    items: impl Stream<Item = Item> + Send + 'static,
+    hidden: Option<Environment>,
+) -> impl Stream<Item = Event> + Send {
+    let start = Some((Box::pin(items.ready_chunks(EVENTS_MAX)), hidden));
+    let batches = stream::unfold(start, |state| async move {
+        let (mut batches, mut hidden) = state?;
+        let mut batch = batches.next().await?;
+        let lines = batch.iter_mut().filter_map(Item::line).collect();
+        if let Some(environment) = &mut hidden
+            && let Err(problem) = environment.hide(lines).await
+        {
+            return Some((vec![Item::Other(event("error", &problem))], None));
+        }
+        Some((batch, Some((batches, hidden))))
+    });
+    batches.flat_map(stream::iter).map(|item| match item {
+        Item::Line(line) => event("line", &line),
+        Item::Other(other) => other,
+    })
+}
+
+impl Item {
+    fn line(&mut self) -> Option<&mut Sent> {
+        if let Self::Line(line) = self { Some(line) } else { None }
+    }
 }
