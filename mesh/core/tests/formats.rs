@@ -101,6 +101,9 @@ fn extensions_keep_their_bytes() {
     let credential = ticket().bind_operator(&key(2).public());
     let stop = SignedOrder::seal(&order(json!({"Stop": "kv"})), &key(2), credential).unwrap();
     golden.add("order", &stop.with_extensions(&list, &key(2)).unwrap());
+    spec.later.extensions = Extensions::default();
+    spec.later.extensions.set(Tag::optional(7), Some(vec![30, 0])).unwrap();
+    golden.add("update_days", &spec);
     golden.compare("extensions.txt");
 }
 

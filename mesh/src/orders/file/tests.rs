@@ -255,3 +255,11 @@ fn either_key_turns_the_write_log_on() {
         Some(Fsync::Local)
     );
 }
+
+#[test]
+fn update_days_has_the_bytes_of_its_golden_sample() {
+    let spec = parse(&FULL_EXAMPLE.replace("daily = 7", "update_days = 30")).unwrap().spec;
+    let bytes = hedgerow_core::base::codec::encode(&spec).unwrap();
+    assert!(bytes.ends_with(&[1, 7, 0, 2, 30, 0]), "{bytes:?}");
+    assert_eq!(undo::days_of(&spec), 30);
+}

@@ -84,6 +84,8 @@ pub struct Options {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bound_ports: Vec<ContainerPort>,
     /// A `healthcheck` without a command. Its values other than 0 replace those of the image's check.
+    ///
+    /// It raises no wire version: boards of version 4 accept such a file and ignore these values, so it must keep running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_health: Option<ContainerHealth>,
 }
