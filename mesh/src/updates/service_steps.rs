@@ -29,7 +29,18 @@ impl Job<'_> {
 
     /// Does what `hedgerow run --update move --set-aside FILE` does. Several instances get the release one by one.
     pub(super) fn run_service(&self, file: PathBuf) -> Result<(), StepError> {
+        let goes_back = !file.starts_with(self.slots.path(self.new.slot));
+        let name = self.new.release.name.clone();
         self.order("hedgerow run", async move |orders| {
+            // A release that fails must not bring back the one that an operator has undone.
+            if goes_back
+                && orders
+                    .present_revision(&name)
+                    .await
+                    .is_ok_and(|it| it.cause.starts_with("rollback to "))
+            {
+                return Ok(());
+            }
             let mut run = Run::of_release(&file)?;
             (run.choices.update, run.set_aside) = (Some(UpdateBy::Move), true);
             orders.run(&run).await.map(drop)

@@ -75,7 +75,7 @@ pub(super) struct Job<'a> {
     pub(super) board: &'a Board,
     program: &'a Program,
     programs: Programs,
-    slots: Slots,
+    pub(super) slots: Slots,
     pub(super) new: Installed,
     pub(super) old: Option<Installed>,
     pub(super) is_overtaken: bool,

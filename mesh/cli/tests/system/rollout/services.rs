@@ -93,9 +93,13 @@ fn a_release_of_a_stateful_service_keeps_its_state_also_if_it_fails() {
     add("two", true);
     publisher.push_ok();
     until_data("one\ntwo\n");
+    publisher.board.json(&["rollback", "job", "--with-data"]);
+    until_data("one\none\n");
+    let chosen = publisher.board.ps()[0]["spec"].clone();
     add("bad", false);
     publisher.push_halts("hedgerow run");
-    until_data("one\ntwo\ntwo\n");
+    until_data("one\none\none\n");
+    assert_eq!(publisher.board.ps()[0]["spec"], chosen, "the undone release stays undone");
     stop_all(&publisher, &[&publisher.board, &guest]);
 }
 
