@@ -45,26 +45,37 @@ impl Orders {
         let (history, target) = self.rollback_target(service, number).await?;
         let (all, revision) = (&history.revisions, target.number);
         let mut views = self.instances_of(service).await?;
-        views.retain(|it| {
-            it.ordinal < target.spec.later.placement.instances()
-                && it.service_state() != ServiceState::Removing
-        });
+        views.retain(|it| it.service_state() != ServiceState::Removing);
+        let count = target.spec.later.placement.instances();
+        let (views, surplus): (Vec<_>, Vec<_>) =
+            views.into_iter().partition(|it| it.ordinal < count);
         let states = self.checked_states(&views, all, &target).await?;
+        for InstanceView { instance, .. } in surplus {
+            self.report(Progress::Warning(&format!(
+                "{instance} is scaled away, so it keeps its present data. `{} states {instance}` lists its older states",
+                self.program
+            )));
+        }
         for path in writable_local_paths(&target.spec) {
             self.report(Progress::Warning(&format!(
                 "the local path {path} is in no state, so it keeps its present files"
             )));
         }
         let run = Run::of_revision(target, format!("rollback to {revision} with data"));
-        let replaced = history.current().zip(views.first());
-        let newest = async || {
-            let (current, first) = replaced?;
-            Some(self.copies_of(first, all, current).await.first()?.1.id)
+        let newest = async |index: usize| {
+            Some(self.copies_of(&views[index], all, history.current()?).await.first()?.1.id)
         };
-        let before = newest().await;
+        let mut before = Vec::new();
+        for index in 0..views.len() {
+            before.push(newest(index).await);
+        }
         let started = self.run_with_states(run, states).await?;
-        let is_kept = newest().await.is_some_and(|id| Some(id) != before);
-        let newer = replaced.filter(|_| is_kept).map(|(current, _)| current.number);
+        // The way back needs a state of each shard.
+        let mut is_kept = true;
+        for (index, before) in before.into_iter().enumerate() {
+            is_kept &= newest(index).await.is_some_and(|id| Some(id) != before);
+        }
+        let newer = history.current().filter(|_| is_kept).map(|it| it.number);
         Ok(Undone { revision, newer, started })
     }
 
@@ -233,7 +244,8 @@ impl Orders {
     async fn check_copy(&self, board: NodeId, instance: &str, id: CheckpointId) -> Result<()> {
         let task = service_task(instance, Verb::CheckUndo, &id).map_err(Error::Refused)?;
         let channel = self.begin(board, task).await?;
-        Pipe::of_asker(&channel).expect_json().await.map_err(Error::Refused)
+        let answer = Pipe::of_asker(&channel).without_work_limit().expect_json();
+        self.showing_progress(board, instance, answer).await.map_err(Error::Refused)
     }
 
     async fn ask_active(&self, view: Option<&InstanceView>, wants_advice: bool) -> Option<Listing> {
