@@ -7,8 +7,16 @@ use super::super::store_worker::STATES;
 use super::super::undo::{self, DAY_S, NextVersion, UNDO_STATES_MAX};
 use super::*;
 
+const CATALOG_FILES: [&str; 2] = ["undo-states", "undo-states-spare"];
+
 fn version(number: u8) -> NextVersion {
-    NextVersion { digest: Digest16([number; 16]), days: 7, stored: None, continues: true }
+    NextVersion {
+        digest: Digest16([number; 16]),
+        days: 7,
+        stored: None,
+        continues: true,
+        is_hosted: false,
+    }
 }
 
 /// Starts a version, which then writes `text`.
@@ -66,7 +74,7 @@ async fn only_a_start_of_another_version_keeps_the_last_writes_of_the_old_one() 
 }
 
 #[tokio::test]
-async fn a_failed_read_of_the_catalog_loses_no_undo_state() {
+async fn a_damaged_catalog_is_repaired_and_loses_no_undo_state() {
     let home = Home::new();
     let (_stores, queue) = stores(&home);
     run(&queue, version(1), (3, FRESH), "old").await;
@@ -75,22 +83,70 @@ async fn a_failed_read_of_the_catalog_loses_no_undo_state() {
         captured(&queue, &home.service(), id(3, seq)).await.unwrap();
     }
     on(&queue, |worker| {
-        let file = worker.folder().join("undo-states");
-        let json = fs::read(&file).unwrap();
-        fs::remove_file(&file).unwrap();
-        fs::create_dir(&file).unwrap();
+        let files = CATALOG_FILES.map(|name| worker.folder().join(name));
+        let (json, state) = (fs::read(&files[0]).unwrap(), worker.catalog().states[0]);
+        for file in &files {
+            fs::write(file, "{damaged").unwrap();
+            assert_eq!(worker.catalog().states, [state]);
+            worker.expire_undo_states(0, 7, None).unwrap();
+            assert_eq!(fs::read(file).unwrap(), json);
+        }
+        for file in &files {
+            fs::remove_file(file).unwrap();
+            fs::create_dir(file).unwrap();
+        }
         worker.keep(&[id(3, 3)]).unwrap();
-        assert!(worker.expire_undo_states(0, 7, None).is_err());
-        assert!(worker.has_undo_states());
-        fs::remove_dir(&file).unwrap();
-        fs::write(&file, "{damaged").unwrap();
-        worker.keep(&[id(3, 3)]).unwrap();
-        assert!(worker.expire_undo_states(0, 7, None).is_err());
-        assert!(worker.has_undo_states());
-        fs::write(&file, json).unwrap();
+        assert!(worker.expire_undo_states(0, 7, None).is_err() && worker.has_undo_states());
+        for file in &files {
+            fs::remove_dir(file).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        worker.expire_undo_states(0, 7, None).unwrap();
+        assert!(undo::open(worker.folder(), state.id).unwrap().is_some());
+        assert!(worker.catalog().wants(&state, 7), "another board knows its version");
+        worker.change_catalog(|it| it.add(state)).unwrap();
     })
     .await;
     assert_eq!(kept(&queue).await, ["1 old"]);
+}
+
+#[tokio::test]
+async fn a_new_version_does_not_start_on_data_that_cannot_be_kept() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    run(&queue, version(1), (3, FRESH), "old").await;
+    on(&queue, |worker| {
+        for name in CATALOG_FILES {
+            fs::create_dir(worker.folder().join(name)).unwrap();
+        }
+        let service = worker.service.clone();
+        for _ in 0..2 {
+            let begun = undo::begin(worker, (&service, "state"), (Epoch(3), RESUME), version(2));
+            assert!(begun.unwrap_err().to_string().contains("update_days = 0"));
+        }
+    })
+    .await;
+    run(&queue, version(1), (3, RESUME), "old").await;
+    run(&queue, NextVersion { days: 0, ..version(2) }, (3, RESUME), "new").await;
+}
+
+#[tokio::test]
+async fn an_update_needs_space_for_what_each_store_lacks() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    let fits = async |shards: usize, free: u64| {
+        let (queue, root) = (queue.clone(), home.service().join("state").canonicalize().unwrap());
+        let check = move || {
+            undo::preflight::check_folders(&vec![(&queue, root); shards], |bytes| bytes <= free)
+                .is_ok()
+        };
+        tokio::task::spawn_blocking(check).await.unwrap()
+    };
+    run(&queue, version(1), (3, FRESH), "old").await;
+    run(&queue, version(2), (3, RESUME), "old").await;
+    assert!(fits(2, 0).await);
+    run(&queue, version(2), (3, RESUME), "new").await;
+    assert_eq!([fits(1, 2).await, fits(1, 3).await, fits(2, 5).await], [false, true, false]);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The list of the undo states in one store, and their retention.
 //!
 //! The list is a file that is replaced in one step. Any thread may read it, and only the store's thread writes it.
+//! The file exists twice, because nothing else on a single board says which version has written a state.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,6 +25,10 @@ use crate::copies::uploads::Opened;
 pub(crate) const UNDO_STATES_MAX: usize = REVISIONS_MAX;
 /// The name of the file, beside the states.
 const FILE: &str = "undo-states";
+/// The name of its copy.
+const SPARE: &str = "undo-states-spare";
+/// The version of a state whose entry was lost.
+const UNKNOWN: Digest16 = Digest16([0; 16]);
 /// The name of the file with [`StoreWorker::writer`].
 const WRITER: &str = "writer";
 
@@ -72,13 +77,23 @@ impl Catalog {
         Self::try_read(store).unwrap_or_default()
     }
 
-    /// As [`Self::read`], for callers that act on what is not listed. A damaged file is an error too.
+    /// As [`Self::read`], for callers that act on what is not listed. It fails if no copy can be read.
     pub(crate) fn try_read(store: &Path) -> Result<Self, StoreWorkerError> {
-        let path = store.join(FILE);
-        match fs::read(&path) {
-            Ok(json) => serde_json::from_slice(&json)
-                .map_err(|error| StoreWorkerError::Io { path, source: error.into() }),
-            Err(source) if source.kind() == ErrorKind::NotFound => Ok(Self::default()),
+        match Self::read_copy(store, FILE) {
+            Ok(Some(catalog)) => Ok(catalog),
+            first => {
+                Self::read_copy(store, SPARE)?.map_or(first.map(Option::unwrap_or_default), Ok)
+            }
+        }
+    }
+
+    /// None: there is no such file. Damage is an error of the kind `InvalidData`.
+    fn read_copy(store: &Path, name: &str) -> Result<Option<Self>, StoreWorkerError> {
+        let path = store.join(name);
+        let damaged = |error| std::io::Error::new(ErrorKind::InvalidData, error);
+        match fs::read(&path).and_then(|json| serde_json::from_slice(&json).map_err(damaged)) {
+            Ok(catalog) => Ok(Some(catalog)),
+            Err(source) if source.kind() == ErrorKind::NotFound => Ok(None),
             Err(source) => Err(StoreWorkerError::Io { path, source }),
         }
     }
@@ -87,13 +102,17 @@ impl Catalog {
         self.states.iter().find(|it| it.id == id)
     }
 
-    /// Whether a state of another board is missing here, and would stay.
+    /// Whether a state of another board or its version is missing here, and would stay.
     pub(crate) fn wants(&self, state: &UndoState, days: u16) -> bool {
         let newer = self.states.iter().filter(|it| it.order() >= state.order()).count();
-        self.find(state.id).is_none() && newer < UNDO_STATES_MAX && !state.has_expired(days)
+        let is_missing = self
+            .find(state.id)
+            .is_none_or(|own| own.version == UNKNOWN && state.version != UNKNOWN);
+        is_missing && newer < UNDO_STATES_MAX && !state.has_expired(days)
     }
 
     pub(crate) fn add(&mut self, state: UndoState) {
+        self.states.retain(|it| it.id != state.id);
         self.states.push(state);
         self.states.sort_by_key(UndoState::order);
     }
@@ -132,7 +151,7 @@ impl StoreWorker {
     pub(crate) fn remove_catalog(&mut self) {
         // What stays does no harm: a new service of this name has other epochs.
         let _ = self.expire_undo_states(0, 0, None);
-        for name in [FILE, WRITER] {
+        for name in [SPARE, FILE, WRITER] {
             let _ = fs::remove_file(self.folder().join(name));
         }
         if fs::remove_dir(self.folder()).is_ok() {
@@ -145,13 +164,52 @@ impl StoreWorker {
         &mut self,
         change: impl FnOnce(&mut Catalog),
     ) -> Result<(), StoreWorkerError> {
-        let before = Catalog::try_read(self.folder())?;
+        let before = self.repaired_catalog()?;
         let mut catalog = before.clone();
         change(&mut catalog);
         if catalog == before {
             return Ok(());
         }
-        self.write_json(FILE, &catalog)
+        [SPARE, FILE].into_iter().try_for_each(|name| self.write_json(name, &catalog))
+    }
+
+    /// Reads the catalog, and writes each copy again that is damaged or differs.
+    pub(super) fn repaired_catalog(&mut self) -> Result<Catalog, StoreWorkerError> {
+        let catalog = match Catalog::try_read(self.folder()) {
+            Err(StoreWorkerError::Io { source, .. }) if source.kind() == ErrorKind::InvalidData => {
+                self.rebuild_catalog()?
+            }
+            read => read?,
+        };
+        for name in [SPARE, FILE] {
+            if !Catalog::read_copy(self.folder(), name)
+                .is_ok_and(|it| it.unwrap_or_default() == catalog)
+            {
+                // On a full disk, the caller may be about to free the space for this.
+                let result = self.write_json(name, &catalog);
+                tracing::warn!(instance = %self.instance, ?result, "repairing its file {name}");
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// Lists each state that may be an undo state. The other board of the instance may still know their versions.
+    fn rebuild_catalog(&mut self) -> Result<Catalog, StoreWorkerError> {
+        let (mut catalog, dates) = (Catalog::default(), self.dates());
+        for id in self.undo_ids()? {
+            let at = dates.iter().find(|(of, _)| *of == id).map_or(0, |(_, at)| *at);
+            let (version, epoch) = (UNKNOWN, Epoch::default());
+            catalog.add(UndoState {
+                id,
+                version,
+                revision: None,
+                epoch,
+                at,
+                age_s: 0,
+                is_empty: false,
+            });
+        }
+        Ok(catalog)
     }
 
     /// The version that writes the newest data of this board, and its epoch. None: unknown.
@@ -186,7 +244,7 @@ impl StoreWorker {
         days: u16,
         base: Option<CheckpointId>,
     ) -> Result<(), StoreWorkerError> {
-        let all = Catalog::try_read(self.folder())?.states;
+        let all = self.repaired_catalog()?.states;
         let most = match is_nearly_full(self.folder()) {
             true => all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX),
             false => UNDO_STATES_MAX,
