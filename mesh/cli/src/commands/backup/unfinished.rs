@@ -12,7 +12,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 
 /// The file in the data folder.
 const FILE: &str = "restoring.json";
-/// After this time, the same command is a new restore and skips nothing, seconds.
+/// After this time, the same command may also mean a new restore, seconds.
 const RESUME_S_MAX: u64 = 86_400;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ impl Unfinished {
     ///
     /// # Errors
     /// The same command was left unfinished with another backup. Only the user knows which one is right: the newer one
-    /// may be of the half-restored mesh.
+    /// may be of the half-restored mesh. Or it was left unfinished long ago, so that both skipping and replacing may be wrong.
     pub(super) fn load(home: &Path, asked: Asked, backup: &str, now: u64) -> Outcome<Self> {
         let file = home.join(FILE);
         let stored = serde_json::from_slice::<Self>(&fs::read(&file).unwrap_or_default()).ok();
@@ -54,6 +54,15 @@ impl Unfinished {
         match stored.filter(|it| is_same(&it.asked)) {
             Some(it) if it.backup == backup && now.abs_diff(it.at) < RESUME_S_MAX => {
                 Ok(Self { file, ..it })
+            }
+            Some(it) if it.backup == backup && !it.done.is_empty() => {
+                let message = format!(
+                    "an unfinished run of this command restored {} more than a day ago, so there may be newer data. \
+                     Nothing was changed. Name only the services to restore, or remove {} to restore all of them again",
+                    Vec::from_iter(it.done).join(", "),
+                    file.display()
+                );
+                Err(Failure::new(Exit::Usage, "unfinished-restore", message))
             }
             Some(it) if it.backup != backup && it.asked.at == asked.at => {
                 let message = format!(
@@ -94,12 +103,10 @@ mod tests {
         first.done.insert("db".to_owned());
         first.store();
         assert_eq!(load(None, "new", 9).unwrap_err().code, "unfinished-restore");
-        for (at, backup, now, skipped) in [
-            (None, "old", 9, 1),
-            (Some("old"), "old", 9, 1),
-            (Some("new"), "new", 9, 0),
-            (None, "old", RESUME_S_MAX, 0),
-        ] {
+        assert_eq!(load(None, "old", RESUME_S_MAX).unwrap_err().code, "unfinished-restore");
+        for (at, backup, now, skipped) in
+            [(None, "old", 9, 1), (Some("old"), "old", 9, 1), (Some("new"), "new", 9, 0)]
+        {
             assert_eq!(load(at, backup, now).unwrap().done.len(), skipped, "{at:?} at {now}");
         }
     }
