@@ -178,6 +178,13 @@ async fn after_a_power_cut_a_service_that_commits_continues_from_the_store() {
     fs::write(home.state().join("orders"), "newest").unwrap();
     assert_eq!(begin(&queue, &home.service(), 3, committed).await, Begun::Ready);
     assert_eq!(orders(&home), "newest", "the service has gone on since");
+
+    // The journal has missed the start.
+    power_cut();
+    assert_eq!(begin(&queue, &home.service(), 3, Begin::From(id(3, 1))).await, Begun::Ready);
+    assert_eq!(orders(&home), "old");
+    let kept = crate::copies::aside::Aside::of(&home.service()).entries().pop().unwrap();
+    assert_eq!(fs::read_to_string(kept.path().join("orders")).unwrap(), "newest");
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Lists each place on a board that deletes a tree of files. The data of a service must go through
+//! Lists each place on a board that deletes or replaces files. The data of a service must go through
 //! [`Aside`](crate::copies::aside::Aside) first, so a new place needs a reason here.
 
 use std::collections::BTreeMap;
@@ -39,10 +39,63 @@ const ALLOWED: &[(&str, usize, &str)] = &[
     ("src/runtime/processes.rs", 1, "files of containers that are not kept"),
 ];
 
+/// The code that works in the folders and stores of services.
+const DATA_FOLDERS: [&str; 6] = [
+    "src/agent/remote",
+    "src/agent/services",
+    "src/copies",
+    "src/hosted",
+    "src/runtime",
+    "containers/src",
+];
+/// These remove or replace a file, a state folder, or stored states.
+const REPLACING_CALLS: [&str; 7] =
+    ["remove_file", "rename(", "set_len(0)", "place.put()", "restore_to(", "put_in_place(", ".gc("];
+const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
+    ("containers/src/exec.rs", 1, "a work file"),
+    ("containers/src/memory.rs", 1, "a marker"),
+    ("containers/src/mounts/targets.rs", 1, "a file where the kernel needs a folder"),
+    ("containers/src/pages.rs", 1, "outdated memory"),
+    ("containers/src/plan.rs", 1, "work files"),
+    ("containers/src/reports.rs", 7, "reports"),
+    ("containers/src/root.rs", 2, "files that docker also replaces"),
+    ("containers/src/runc.rs", 3, "work files of runc"),
+    ("containers/src/signs.rs", 1, "a marker"),
+    ("containers/src/texts.rs", 3, "texts of the order; edited ones are set aside"),
+    ("containers/src/volumes.rs", 1, "a new volume gets its name"),
+    ("src/copies/emptied.rs", 1, "a marker"),
+    ("src/copies/folder.rs", 6, "after `before_replacing`; writes that were not committed"),
+    ("src/copies/folder/fallback.rs", 1, "kept memory: loses what a takeover would lose"),
+    ("src/copies/folder/links.rs", 1, "a marker"),
+    ("src/copies/folder/preserve.rs", 3, "moves into `Aside`; a link"),
+    ("src/copies/limit.rs", 1, "a marker"),
+    ("src/copies/mirror.rs", 2, "after `before_replacing`"),
+    ("src/copies/snapshots.rs", 1, "after `before_replacing`"),
+    ("src/copies/snapshots/worker.rs", 1, "a link"),
+    ("src/copies/spool.rs", 1, "a temporary file"),
+    ("src/copies/store_worker.rs", 3, "retention; a damaged store gets a new name"),
+    ("src/copies/undo/catalog.rs", 2, "records of kept states"),
+    ("src/hosted/state.rs", 1, "the service has written its next state"),
+    ("src/runtime/containers/blobs/fetch.rs", 1, "a part of a download"),
+    ("src/runtime/containers/fallback.rs", 1, "a marker"),
+    ("src/runtime/containers/images/seeds.rs", 1, "after `Volumes::set_aside`"),
+    ("src/runtime/containers/preserve.rs", 1, "after `Aside::write`"),
+];
+
 #[test]
 fn no_new_code_deletes_a_tree_without_setting_it_aside() {
+    assert_listed(&FOLDERS, &CALLS, ALLOWED);
+}
+
+#[test]
+fn no_new_code_replaces_a_file_or_a_state_without_setting_it_aside() {
+    assert_listed(&DATA_FOLDERS, &REPLACING_CALLS, ALLOWED_TO_REPLACE);
+}
+
+fn assert_listed(folders: &[&str], calls: &[&str], allowed: &[(&str, usize, &str)]) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (mut waiting, mut found) = (FOLDERS.map(|it| root.join(it)).to_vec(), BTreeMap::new());
+    let (mut waiting, mut found) =
+        (Vec::from_iter(folders.iter().map(|it| root.join(it))), BTreeMap::new());
     while let Some(path) = waiting.pop() {
         if path.file_stem().unwrap() == "tests" || path.ends_with(GATE) {
             continue;
@@ -52,12 +105,12 @@ fn no_new_code_deletes_a_tree_without_setting_it_aside() {
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = fs::read_to_string(&path).unwrap();
             let code = text.split("\nmod tests {").next().unwrap();
-            let count: usize = CALLS.iter().map(|call| code.matches(call).count()).sum();
+            let count: usize = calls.iter().map(|call| code.matches(call).count()).sum();
             found.insert(path.strip_prefix(root).unwrap().display().to_string(), count);
         }
     }
     found.retain(|file, count| {
-        *count != ALLOWED.iter().find(|it| it.0 == file).map_or(0, |it| it.1)
+        *count != allowed.iter().find(|it| it.0 == file).map_or(0, |it| it.1)
     });
-    assert!(found.is_empty(), "use `Aside`, or give the reason in `ALLOWED`: {found:?}");
+    assert!(found.is_empty(), "use `Aside`, or give the reason in this file: {found:?}");
 }
