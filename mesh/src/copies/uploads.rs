@@ -17,27 +17,38 @@ use hedgerow_replication::manifest::{Manifest, ManifestError};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
+use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::files::sync_folder;
+use rustix::fs::statvfs;
 
+use super::aside::walk;
 use super::pinned::Pin;
+use super::progress::Phase;
+use super::space::Space;
 use super::store_worker::{
     STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
 };
+use crate::board::home::further_instance;
 
 /// The folder in the data folder. Its name hides it from services.
 const FOLDER: &str = ".hedgerow-uploads";
 /// An upload that no row names is removed after this time.
 const KEPT_FOR: Duration = Duration::from_secs(6 * 3600);
-/// The disk must have space for a state this many times: as an upload, in the store of its service, and as files.
-const SPACE_FACTOR: u64 = 3;
+/// The free space that a state needs, in percent of its files. It is on the disk twice: in the store of its service, and
+/// first as an upload, then as files. The rest is for manifests and indexes.
+const SPACE_PERCENT: u64 = 210;
+/// A stored upload stays only if the disk has this much free space beside that for the files, bytes.
+const RESERVE_BYTES: u64 = 128 << 20;
 
 /// Why an uploaded state is not stored.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UploadError {
     #[error("the name of the state does not fit its content")]
     Misnamed,
-    #[error("the disk has less than {0} MB free, which the state needs on its way")]
-    NoSpace(u64),
+    #[error(
+        "the data needs {needed_mb} MB of free disk space, and the disk has {free_mb} MB: free more space"
+    )]
+    NoSpace { needed_mb: u64, free_mb: u64 },
     #[error("{}: {source}; check the disk", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -115,11 +126,36 @@ impl Uploads {
         let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));
         let new = NewUpload(Some(path.clone()));
         made.map_err(|source| UploadError::Io { path, source })?;
-        let bytes = state.chunks().map(|(_, length)| u64::from(length)).sum::<u64>() * SPACE_FACTOR;
-        match lacks_space(&self.0, bytes) {
-            true => Err(UploadError::NoSpace(bytes.div_ceil(1_000_000))),
-            false => Ok(new),
+        require_space(&self.0, self.space_needed(instance, state)).map(|()| new)
+    }
+
+    /// The uploads of the other shards of the service still need space for their second copies.
+    fn space_needed(&self, instance: &str, state: &SealedManifest) -> u64 {
+        Space::of(state).bytes * SPACE_PERCENT / 100 + self.bytes_of_service(instance)
+    }
+
+    /// Frees the space for the files of a state that is in the store of its instance. Otherwise the upload stays until the
+    /// service runs, so that another board can still get it.
+    pub(crate) fn remove_if_space_is_low(&self, instance: &str, id: CheckpointId) {
+        let Ok(Some(files)) =
+            self.open(instance, id).map(|it| it.map(|it| Space::of(&it.manifest)))
+        else {
+            return;
+        };
+        let others = self.bytes_of_service(instance) * SPACE_PERCENT / 100;
+        if lacks_space(&self.0, files.bytes + others + RESERVE_BYTES) {
+            drop(NewUpload(Some(self.path(instance, id))));
         }
+    }
+
+    /// The size of the uploads for all instances of the service of this one.
+    fn bytes_of_service(&self, instance: &str) -> u64 {
+        let service = |name: &str| {
+            further_instance(name).map_or_else(|| name.to_owned(), |it| it.service.to_string())
+        };
+        let Ok(all) = Folder::open(&self.0) else { return 0 };
+        let own = self.list().into_iter().filter(|it| service(&it.instance) == service(instance));
+        own.map(|it| walk::bytes(&all, Path::new(&folder_name(&it.instance, it.id)))).sum()
     }
 
     /// None: there is no such upload.
@@ -154,7 +190,7 @@ impl Uploads {
     }
 
     fn path(&self, instance: &str, id: CheckpointId) -> PathBuf {
-        self.0.join(format!("{instance}~{}", id.seq))
+        self.0.join(folder_name(instance, id))
     }
 }
 
@@ -184,13 +220,15 @@ impl Drop for NewUpload {
 }
 
 impl StoreWorker {
-    /// Those of these chunks that the store lacks.
+    /// Those of these chunks that the store lacks. Fails if they do not fit on the disk.
     pub(crate) fn lacking(
         &mut self,
         mut chunks: Vec<(ChunkId, u32)>,
     ) -> Result<Vec<(ChunkId, u32)>, UploadError> {
         let draft = self.store()?.begin(STATES)?;
         chunks.retain(|(id, _)| !draft.holds(id));
+        drop(draft);
+        require_space(self.folder(), chunks.iter().map(|(_, length)| u64::from(*length)).sum())?;
         Ok(chunks)
     }
 
@@ -200,9 +238,20 @@ impl StoreWorker {
         state: &SealedManifest,
         chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
     ) -> Result<Pin, UploadError> {
+        let _meter = self.meter(Phase::Store);
         put(self.store()?, state, chunks)?;
         Ok(self.pins.add(to_checkpoint_id(state.ckpt)))
     }
+}
+
+fn folder_name(instance: &str, id: CheckpointId) -> String {
+    format!("{instance}~{}", id.seq)
+}
+
+fn require_space(folder: &Path, bytes: u64) -> Result<(), UploadError> {
+    let free = statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail * disk.f_frsize);
+    let (needed_mb, free_mb) = (bytes.div_ceil(1_000_000), free / 1_000_000);
+    (free >= bytes).then_some(()).ok_or(UploadError::NoSpace { needed_mb, free_mb })
 }
 
 fn put(
@@ -245,5 +294,11 @@ mod tests {
         uploads.begin("web", &state, None).unwrap().store(&state, chunks).unwrap();
         let opened = uploads.open("web", to_checkpoint_id(state.ckpt)).unwrap().unwrap();
         assert_eq!(opened.manifest.hash(), state.hash());
+
+        let twice = uploads.space_needed("other", &state);
+        assert!((2 * 4096..3 * 4096).contains(&twice), "the file takes one block: {twice}");
+        assert!(uploads.space_needed("web.1", &state) > twice, "the first shard needs space, too");
+        let refusal = require_space(home.path(), 10_u64.pow(18)).unwrap_err().to_string();
+        assert!(refusal.contains("needs 1000000000000 MB"), "{refusal}");
     }
 }

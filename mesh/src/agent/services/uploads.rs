@@ -2,6 +2,7 @@
 //! their use.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use tokio::time::sleep;
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::agent::error::Gone;
+use crate::board::home::SERVICES;
 use crate::copies::pinned::Pin;
+use crate::copies::progress::{self, Report};
 use crate::copies::store_worker::Queue;
 use crate::copies::uploads::{Upload, Uploads, check_name};
 use crate::remote::pipe::{NO_STATE, failed};
@@ -67,6 +70,18 @@ impl UploadFetcher {
                 })
             });
         }
+    }
+}
+
+impl Client {
+    /// Serves `Verb::GetProgress`. It does not touch the disk, which may be busy.
+    pub(in crate::agent) fn progress_of(&self, instance: &str) -> Report {
+        let work = progress::of(&self.service_folder(instance));
+        Report { work, fault: self.services.waiting.of(instance) }
+    }
+
+    pub(super) fn service_folder(&self, instance: &str) -> PathBuf {
+        self.home.join(SERVICES).join(instance)
     }
 }
 
@@ -138,6 +153,8 @@ async fn fetch(
         };
         match result {
             Ok((pin, cost)) => {
+                let (uploads, name) = (Uploads::at(&client.home), name.clone());
+                on_thread(move || uploads.remove_if_space_is_low(&name, id)).await?;
                 let instance = instance.clone();
                 let fetched = Input::Fetched { instance, id, from, result: Ok(cost) };
                 return inputs.send(fetched).await.map(|()| (queue, pin)).map_err(failed);
