@@ -36,6 +36,7 @@ mod pasted;
 mod paths;
 mod placing;
 mod preview;
+mod progress;
 mod released;
 mod resume;
 mod revisions;

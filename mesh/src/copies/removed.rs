@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
 use super::folder::EpochMarker;
 use super::previous::LocalCopy;
+use super::progress::{Meter, Phase};
 use super::store_worker::to_checkpoint_id;
 use super::uploads::{Uploads, with_upload_id};
-use crate::board::home::further_instance;
+use crate::board::home::{SERVICES, further_instance};
 
 /// The reason in the note of such data.
 const REASON: &str = "removed";
@@ -112,8 +113,12 @@ pub(crate) fn upload(
             path.display()
         ))
     })?;
+    let service = home.join(SERVICES).join(&instance);
+    let reading = Meter::start(&service, Phase::Read);
     let (files, state) = LocalCopy::capture(folder.proc_path()).map_err(io::Error::other)?;
     let state = with_upload_id(&state).map_err(io::Error::other)?;
+    drop(reading);
+    let _meter = Meter::start(&service, Phase::Store);
     let upload = Uploads::at(home).begin(&instance, &state, in_use);
     upload.and_then(|it| it.store(&state, files.chunks())).map_err(io::Error::other)?;
     Ok(to_checkpoint_id(state.ckpt))

@@ -10,6 +10,7 @@ use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
+use super::progress::Preparation;
 use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
 
 /// How long `run` waits until the service runs. After that it says what the mesh waits for.
@@ -181,7 +182,7 @@ impl Orders {
     pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
         let begun = Instant::now();
         let (mut reached, mut reached_at, mut polls, mut noted_at) = (0, begun, 0, begun);
-        let mut trouble = Trouble::default();
+        let (mut trouble, mut preparation) = (Trouble::default(), Preparation::new());
         let (mut is_update, mut explains) =
             (false, goal.version.is_some() && goal.timeout == IMAGES_WAIT);
         loop {
@@ -204,12 +205,15 @@ impl Orders {
                     self.report(Progress::Note(&note));
                 }
                 (reached, reached_at, trouble) = (next, Instant::now(), Trouble::default());
+                preparation = Preparation::new();
             }
             let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
+            let mut is_overdue = polls == 0 && reached_at.elapsed() > timeout;
             if let Some(it) = awaited {
                 self.report(Progress::Instance(it));
-                if goal.may_be_keeping_data(it) && begun.elapsed() < IMAGES_WAIT {
-                    reached_at = Instant::now();
+                let advances = polls == 0 && preparation.advances(self, it, is_overdue).await;
+                if advances || goal.may_be_keeping_data(it) && begun.elapsed() < IMAGES_WAIT {
+                    (reached_at, is_overdue) = (Instant::now(), false);
                 }
                 let is_slow = begun.elapsed() > SLOW_START
                     && it.service_state() == ServiceState::Starting
@@ -230,15 +234,16 @@ impl Orders {
                 is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
             }
             let has_failed = awaited.is_some_and(|it| trouble.lasts(goal, it));
-            if has_failed || polls == 0 && reached_at.elapsed() > timeout {
-                let Some(stuck) = awaited else { return Ok(Vec::new()) };
-                return Err(self.not_running(goal, (&all, stuck), begun, is_update));
+            if has_failed || is_overdue {
+                let Some(mut stuck) = awaited.cloned() else { return Ok(Vec::new()) };
+                stuck.why = preparation.fault.filter(|_| !has_failed).unwrap_or(stuck.why);
+                return Err(self.not_running(goal, (&all, &stuck), begun, is_update));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The extra time for uploaded states, which may have to come from another board.
+    /// The extra time for uploaded states, which may have to come from another board. Older boards report no progress.
     fn time_for_states(&self) -> Duration {
         let fetch = if self.initial_states.is_empty() { Duration::ZERO } else { IMAGES_WAIT };
         fetch + Duration::from_secs(self.restored_bytes / RESTORED_BYTES_PER_S)

@@ -126,7 +126,8 @@ impl Orders {
             let (instance, name) = (instance(spec, *ordinal), &board.name);
             let step = self.step(Progress::Began(&format!("{name} reads the data of {instance}")));
             let which = (*ordinal, data.id.clone());
-            let state = self.call(board.node, spec, Verb::UploadRemoved, which).await.map_err(|why| {
+            let upload = self.call(board.node, spec, Verb::UploadRemoved, which);
+            let state = self.showing_progress(board.node, &instance, upload).await.map_err(|why| {
                 Error::Failed(format!("{name} cannot prepare the data of {instance}, so nothing was changed: {why}"))
             })?;
             orders.initial_states.push((*ordinal, state));
@@ -237,7 +238,7 @@ impl Orders {
         let task = service_task(&spec.name, verb, &details).map_err(Error::Refused)?;
         let begun = timeout(BEGIN_TIMEOUT, self.begin(board, task)).await;
         let channel = begun.map_err(|_| Error::Failed("it does not answer".to_owned()))??;
-        Pipe::of_asker(&channel).expect_json().await.map_err(Error::Refused)
+        Pipe::of_asker(&channel).without_work_limit().expect_json().await.map_err(Error::Refused)
     }
 
     fn not_found(&self, spec: &ServiceSpec, resume: Resume, search: &Search) -> Result<Resumed> {

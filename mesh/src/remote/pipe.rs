@@ -35,16 +35,23 @@ pub(crate) type Result<T> = std::result::Result<T, ReplyError>;
 pub(crate) struct Pipe<'a> {
     channel: &'a Channel,
     is_target: bool,
+    /// How long the work for one message may take.
+    work_max: Duration,
 }
 
 impl<'a> Pipe<'a> {
     /// The end that has given the task.
     pub(crate) fn of_asker(channel: &'a Channel) -> Self {
-        Self { channel, is_target: false }
+        Self { channel, is_target: false, work_max: WORK_MAX }
     }
 
     pub(crate) fn of_target(channel: &'a Channel) -> Self {
-        Self { channel, is_target: true }
+        Self { channel, is_target: true, work_max: WORK_MAX }
+    }
+
+    /// For work that the target ends when it stalls. Silence still ends the wait.
+    pub(crate) fn without_work_limit(self) -> Self {
+        Self { work_max: Duration::MAX, ..self }
     }
 
     /// Sends a message. The other side must continue taking its frames.
@@ -103,7 +110,7 @@ impl<'a> Pipe<'a> {
             }
         };
         tokio::select! {
-            done = timeout(WORK_MAX, work) => done.map_err(|_| failed("the disk does not answer")),
+            done = timeout(self.work_max, work) => done.map_err(|_| failed("the disk does not answer")),
             never = keepalives => never,
         }
     }
@@ -117,8 +124,8 @@ impl<'a> Pipe<'a> {
     /// The next frame with bytes.
     async fn piece(self) -> Result<Option<Blob<CHUNK_BYTES_MAX>>> {
         let time_limit = if self.is_target { IDLE_MAX } else { SILENCE_TIMEOUT };
-        let until = Instant::now() + WORK_MAX + time_limit;
-        while Instant::now() < until {
+        let begun = Instant::now();
+        while begun.elapsed() < self.work_max.saturating_add(time_limit) {
             match timeout(time_limit, self.channel.receive()).await.map_err(|_| silent())? {
                 Ok(Frame::Input(bytes) | Frame::Output(bytes)) if bytes.is_empty() => {}
                 Ok(Frame::Input(bytes) | Frame::Output(bytes)) => return Ok(Some(bytes)),

@@ -7,6 +7,7 @@
 //! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an upload |
 //! | `FindRemoved` | lists the data of a removed service that it has set aside |
 //! | `UploadRemoved` | copies such data into an upload, and sends the name of that state |
+//! | `GetProgress` | sends how far its work on the data of the instance is |
 //! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or an undo state |
 
 pub(crate) mod chunks;

@@ -9,6 +9,7 @@ use super::error::StartError;
 use super::ownership;
 use super::worker::Thread;
 use crate::copies::folder::{Begun, links};
+use crate::copies::progress::Phase;
 use crate::copies::snapshots::engine_of;
 use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
 use crate::copies::undo::{self, NextVersion};
@@ -87,6 +88,7 @@ impl State {
         let (engine, has_log) = (engine_of(&job.spec), job.spec.later.log.is_some());
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
+            let _meter = worker.meter(Phase::Prepare);
             (worker.engine, worker.has_begun, worker.replays_log) = (engine, true, replays_log);
             let begun = undo::begin(worker, (&folder, &state), (epoch, begin), version);
             worker.replays_log = false;

@@ -1,5 +1,7 @@
 //! `cp`: copies files between a service and this computer, as a [tar stream](hedgerow_images::copy).
 
+mod progress;
+
 use std::io::{self, BufReader, BufWriter, IsTerminal as _};
 use std::os::fd::OwnedFd;
 
@@ -14,6 +16,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 
+use self::progress::Copied;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
@@ -81,17 +84,24 @@ pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
         service_task(&instance, verb, &details).map_err(|_| usage("the path is too long"))?;
     let epoch = context.orders().find(&instance).await?.map(|it| it.epoch);
     let channel = remote::begin(context, &board, task).await?;
-    match (is_get, is_stream) {
-        (true, true) => receive(&channel, &board, tokio::io::stdout()).await,
-        (true, false) => get(&channel, &board, (absolute(local)?, name), args.archive).await,
-        (false, true) => {
-            put(context, &channel, &board, remote::send_input(&channel, Some(io::stdin()))).await
+    let copied = &Copied::default();
+    let transfer = async {
+        match (is_get, is_stream) {
+            (true, true) => receive(&channel, &board, tokio::io::stdout(), copied).await,
+            (true, false) => {
+                get(&channel, &board, (absolute(local)?, name), args.archive, copied).await
+            }
+            (false, true) => {
+                let input = remote::send_input(&channel, Some(copied.counting(io::stdin())));
+                put(context, &channel, &board, input).await
+            }
+            (false, false) => {
+                let input = send(&channel, (absolute(local)?, name), args.follow_link, copied);
+                put(context, &channel, &board, input).await
+            }
         }
-        (false, false) => {
-            let input = send(&channel, (absolute(local)?, name), args.follow_link);
-            put(context, &channel, &board, input).await
-        }
-    }?;
+    };
+    copied.show_during(context, transfer).await?;
     drop(channel);
     if is_get { Ok(()) } else { confirm(context, &instance, epoch).await }
 }
@@ -146,6 +156,7 @@ async fn get(
     board: &NodeView,
     (path, name): (String, String),
     keeps_owners: bool,
+    copied: &Copied,
 ) -> Outcome {
     let mut signals = Signals::catch()?;
     let (from, to) = io::pipe().map_err(pipe_error)?;
@@ -156,7 +167,7 @@ async fn get(
         io::copy(&mut from, &mut io::sink()).map(drop).map_err(CopyError::Archive)
     });
     let received = tokio::select! {
-        received = receive(channel, board, to) => received,
+        received = receive(channel, board, to, copied) => received,
         _ = signals.next() => Err(Failure::new(Exit::Failed, "interrupted", "the copy was interrupted")),
     };
     // The pipe is closed, so the thread removes the file that is incomplete.
@@ -168,7 +179,12 @@ async fn get(
 }
 
 /// Writes the output of the task. Frames that have arrived are written together, because each write waits for another thread.
-async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + Unpin) -> Outcome {
+async fn receive(
+    channel: &Channel,
+    board: &NodeView,
+    mut to: impl AsyncWrite + Unpin,
+    copied: &Copied,
+) -> Outcome {
     let mut batch = Vec::new();
     loop {
         let mut next = Some(channel.receive().await);
@@ -179,6 +195,7 @@ async fn receive(channel: &Channel, board: &NodeView, mut to: impl AsyncWrite + 
         }
         if !batch.is_empty() {
             remote::write(&mut to, &batch).await?;
+            copied.add(batch.len());
             batch.clear();
         }
         let Some(last) = next else { continue };
@@ -218,12 +235,17 @@ async fn put(
 }
 
 /// Sends local files. After a failure, no end marker is sent, so the board discards the incomplete input.
-async fn send(channel: &Channel, (path, name): (String, String), follow: bool) -> Outcome {
+async fn send(
+    channel: &Channel,
+    (path, name): (String, String),
+    follow: bool,
+    copied: &Copied,
+) -> Outcome {
     let (from, to) = io::pipe().map_err(pipe_error)?;
     let packed = on_thread(move |root| {
         copy::pack(root, (&path, &name), follow, BufWriter::with_capacity(BUFFER_BYTES, to))
     });
-    if remote::send_bytes(channel, from).await? {
+    if remote::send_bytes(channel, copied.counting(from)).await? {
         packed.await?;
         let _ = channel.send(Frame::InputEnd).await;
     }

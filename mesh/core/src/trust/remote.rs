@@ -97,6 +97,8 @@ pub enum Verb {
     ListUndo,
     /// Check that such a state can be read.
     CheckUndo,
+    /// Send how far the work on its data is.
+    GetProgress,
 }
 
 impl ServiceTask {
@@ -174,7 +176,7 @@ impl Access {
                 Verb::Logs | Verb::GetState | Verb::GetPart => self != Self::Off,
                 // These belong to orders, which the setting does not limit.
                 Verb::FindRemoved | Verb::UploadRemoved | Verb::DescribeImage => true,
-                Verb::ListUndo | Verb::CheckUndo => true,
+                Verb::ListUndo | Verb::CheckUndo | Verb::GetProgress => true,
                 Verb::Describe | Verb::Restart | Verb::PutState => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,

@@ -48,6 +48,9 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
             answer(&client.undo_listing(&task.service, details(&task)?).await?, channel).await
         }
         Verb::CheckUndo => super::states::check_undo(&task, client, pipe).await,
+        Verb::GetProgress => {
+            Ok(pipe.send_json(&client.progress_of(&task.service)).await.map(|()| 0)?)
+        }
         Verb::GetUpload => super::states::get_upload(&task, client, pipe).await,
         #[cfg(feature = "containers")]
         Verb::GetPart => super::blobs::get(&task, client, pipe).await,

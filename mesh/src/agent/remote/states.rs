@@ -48,7 +48,7 @@ pub(super) async fn find_removed(task: &ServiceTask, client: &Client, pipe: Pipe
 pub(super) async fn upload_removed(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let (ordinal, id) = details(task)?;
     let instance = Instance { service: task.service.clone(), ordinal };
-    let state = pipe.keep_alive(client.upload_removed(instance, id)).await??;
+    let state = pipe.without_work_limit().keep_alive(client.upload_removed(instance, id)).await??;
     pipe.send_json(&state).await?;
     Ok(0)
 }
@@ -70,7 +70,9 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
 }
 
 pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    pipe.keep_alive(client.check_undo_state(&task.service, details(task)?)).await??;
+    pipe.without_work_limit()
+        .keep_alive(client.check_undo_state(&task.service, details(task)?))
+        .await??;
     pipe.send_json(&()).await?;
     Ok(0)
 }

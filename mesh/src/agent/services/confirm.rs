@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::states::survives_reboot;
 use crate::agent::Client;
 use crate::copies::capture::open_present;
+use crate::copies::progress::unless_stalled;
 use crate::copies::store_worker::ckpt;
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, Result, WORK_MAX, error, failed};
@@ -107,7 +108,8 @@ impl Subject<'_> {
         let needs_state = orders.is_some() || !data.targets.is_empty() || !self.survives_reboot;
         // If the checkpoint has failed, another capture makes it or gives the cause.
         let captures = if orders.is_some() { data.is_checkpoint_due } else { needs_state };
-        let saved = timeout(WORK_MAX, self.save(captures)).await;
+        let folder = self.client.service_folder(&self.instance.to_string());
+        let saved = unless_stalled(&folder, self.save(captures)).await;
         if let Err(why) = saved.map_err(|_| error(NOT_COPIED, "the disk does not answer"))?? {
             return match data.is_stopped {
                 true => Ok(Confirmed { doubt: Some(why), ..confirmed }),

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::sweep::Sweep;
 use crate::agent::Client;
-use crate::board::home::SERVICES;
 use crate::copies::folder::EpochMarker;
+use crate::copies::progress::unless_stalled;
 use crate::copies::removed::{self, Removed};
 use crate::remote::pipe::{Result, failed};
 use crate::remote::states::on_thread;
@@ -43,8 +43,9 @@ impl Client {
         id: String,
     ) -> Result<CheckpointId> {
         let in_use = self.base_of(&Name::capped(&instance.to_string())).await?;
-        let home = self.home.clone();
-        on_thread(move || removed::upload(&home, (&instance, &id), in_use)).await?.map_err(failed)
+        let (home, folder) = (self.home.clone(), self.service_folder(&instance.to_string()));
+        let upload = on_thread(move || removed::upload(&home, (&instance, &id), in_use));
+        unless_stalled(&folder, upload).await??.map_err(failed)
     }
 
     /// `rm` ends before the boards have set the data aside.
@@ -54,7 +55,7 @@ impl Client {
             let (is_last_try, of) = (Instant::now() > end, instance.clone());
             let sweep = self.query(|services, node| services.sweeper.sweep(node));
             let sweep = sweep.await.map_err(failed)?;
-            let folder = self.home.join(SERVICES).join(instance.to_string());
+            let folder = self.service_folder(&instance.to_string());
             if on_thread(move || is_set_aside(sweep, &of, &folder)).await? {
                 return Ok(());
             }

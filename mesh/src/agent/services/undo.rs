@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::agent::Client;
 use crate::board::home::Home;
 use crate::board::revisions::{Head, RevisionStore};
+use crate::copies::progress::{Meter, Phase, unless_stalled};
 use crate::copies::store_worker::STATES;
 use crate::copies::undo::tasks::{Advice, LIST_TIMEOUT, Listing, Question};
 use crate::copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
@@ -78,11 +79,15 @@ impl Client {
         let opened = self.open_undo_state(name, id).await?;
         let Opened { store, manifest } =
             opened.ok_or_else(|| error(NO_STATE, "the state is gone"))?;
+        let folder = self.service_folder(name);
         let read = on_thread(move || {
+            let _meter = Meter::start(&folder, Phase::Read);
             let chunks = store.chunks(STATES);
             distinct(&manifest).iter().try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))
         });
-        let Err(damage) = read.await? else { return Ok(()) };
+        let Err(damage) = unless_stalled(&self.service_folder(name), read).await?? else {
+            return Ok(());
+        };
         let name = name.clone();
         let discard = self.query(move |services, node| {
             let queue = services.copies.store(&node.directory().instance_named(&name))?;
