@@ -18,7 +18,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
 
-use self::run::Outcome;
+use self::run::{DrillError, Outcome};
 use super::backend::{Backends, Job};
 use super::workers::{Workers, locked};
 
@@ -116,6 +116,7 @@ impl Drills {
     fn run_drill(&self, job: &Job, order: SpecHash, every: Duration) {
         let (began, instance) = (Instant::now(), &job.instance);
         let outcome = run::drill(&self.home, self.backends.clone(), job, &self.cancelled);
+        let lacked_network = matches!(outcome, Err(DrillError::NoNetwork(_)));
         let (ended, fault, pause) = match outcome {
             _ if self.cancelled.load(Ordering::Acquire) => return,
             Ok(Outcome::NoCopy) => return,
@@ -131,9 +132,9 @@ impl Drills {
         let drill = Drill { node, at: unix_now(), took_ms, fault };
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
-            entry.needs_verification = !drill.fault.is_empty();
+            entry.needs_verification = !drill.fault.is_empty() && !lacked_network;
             // A drill that could not be held must not hide a failure.
-            let was_held = drill.fault.is_empty() || drill.has_failed();
+            let was_held = drill.fault.is_empty() || drill.has_failed() || lacked_network;
             let drill =
                 entry.last.take().filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
             (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));

@@ -59,3 +59,30 @@ fn a_drill_finds_a_copy_that_does_not_start_and_leaves_nothing_behind() {
         it["ready"] == true && it["drill"].is_null()
     });
 }
+
+/// A service in a shared network that ends in each drill, as if it missed its database.
+const DEPENDENT: &str = r#"
+name = "app"
+command = ["sh", "-c", "printenv HEDGEROW_EPOCH | grep -qx 0 && exit 7; touch state/ran; exec sleep 600"]
+state = "state"
+networks = ["back"]
+drill = "1s"
+"#;
+
+#[test]
+fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_drill() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root may hold drills");
+    }
+    let founder = Board::founder(HEDGEROW);
+    let guest = Board::joined(&founder, "guest");
+    until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
+    founder.json(&["run", &file(&founder, DEPENDENT)]);
+    until("the drill is reported, and the service is protected", || {
+        [&founder, &guest].into_iter().map(service).all(|it| {
+            let why = it["why"].as_str().unwrap_or_default();
+            why.contains("another service") && why.contains("exit code 7") && it["ready"] == true
+        })
+    });
+    founder.json(&["failover", "app"]);
+}

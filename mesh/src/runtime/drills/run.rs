@@ -11,7 +11,9 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
-use hedgerow_core::service::spec::OnIsolation;
+use hedgerow_core::service::containers::Container;
+use hedgerow_core::service::networks::OWN;
+use hedgerow_core::service::spec::{OnIsolation, ServiceSpec};
 use hedgerow_shim::client::after;
 use hedgerow_shim::judge::Judge;
 use tokio::sync::mpsc;
@@ -48,6 +50,30 @@ pub(super) enum DrillError {
     Start(#[from] StartError),
     #[error(transparent)]
     Ended(Exit),
+    /// The copy was restored and started. Because of the first words, `Drill::has_failed` does not count this.
+    #[error(
+        "a drill needs a service that works without a network, and this one probably needs another service (`run \
+         --drill off` ends its drills): {0}"
+    )]
+    NoNetwork(Exit),
+}
+
+impl DrillError {
+    /// The error for a copy that was restored, but did not come up.
+    fn not_up(spec: &ServiceSpec, exit: Exit) -> Self {
+        let containers = spec.containers().unwrap_or_default().containers;
+        let needs_others =
+            !spec.later.access.networks.is_empty() || containers.iter().any(reaches_others);
+        // No other service explains a program that cannot even be started.
+        let has_started = !matches!(exit, Exit::Failed { .. });
+        if needs_others && has_started { Self::NoNetwork(exit) } else { Self::Ended(exit) }
+    }
+}
+
+/// Whether the settings of a container connect it to something outside of its service.
+fn reaches_others(container: &Container) -> bool {
+    let shares_network = container.options().networks.keys().any(|name| !name.starts_with(OWN));
+    shares_network || container.host_network || !container.hosts.is_empty()
 }
 
 pub(super) enum Outcome {
@@ -109,7 +135,8 @@ struct Drill<'a> {
 
 impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
-        let instance = &self.job.instance;
+        let Job { instance, spec, .. } = self.job;
+        let not_up = |exit| DrillError::not_up(spec, exit);
         let (mut started, mut judge) = (false, Judge::default());
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {
@@ -119,7 +146,7 @@ impl Drill<'_> {
             self.workers.extend(instance, Time(after(LEASE)));
             match timeout(POLL_INTERVAL, self.reported.recv()).await.ok().flatten() {
                 Some((_, Report::Started { .. })) => started = true,
-                Some((_, Report::Ended { exit, .. })) => return Err(DrillError::Ended(exit)),
+                Some((_, Report::Ended { exit, .. })) => return Err(not_up(exit)),
                 // The copy has no client that could rely on the answer.
                 Some((_, Report::Commit { ticket })) => {
                     self.workers
@@ -130,7 +157,7 @@ impl Drill<'_> {
             // Without a worker, the next report is that of the end.
             let Some(worker) = self.workers.of(instance) else { continue };
             let parts = observe(self.backend, self.job, &worker.shared, started);
-            if let Some(since) = judge.decide(Instant::now(), &parts).map_err(DrillError::Ended)? {
+            if let Some(since) = judge.decide(Instant::now(), &parts).map_err(not_up)? {
                 return Ok(since);
             }
         }
@@ -142,5 +169,27 @@ impl Drill<'_> {
         if self.workers.send(&self.job.instance, Order::Kill) {
             while !matches!(self.reported.recv().await, None | Some((_, Report::Ended { .. }))) {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::service::networks::Attachment;
+
+    use super::*;
+
+    #[test]
+    fn a_shared_network_the_network_of_the_board_and_extra_hosts_lead_to_other_services() {
+        let in_network = |name: &str| {
+            let mut container = Container::default();
+            let networks = [(name.to_owned(), Attachment::default())];
+            container.change_options(|it| it.networks.extend(networks));
+            container
+        };
+        assert!(!reaches_others(&Container::default()) && !reaches_others(&in_network("_back")));
+        assert!(reaches_others(&in_network("proxy")));
+        assert!(reaches_others(&Container { host_network: true, ..Container::default() }));
+        let hosts = [("db".to_owned(), "host-gateway".to_owned())].into();
+        assert!(reaches_others(&Container { hosts, ..Container::default() }));
     }
 }
