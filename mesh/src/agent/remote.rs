@@ -209,6 +209,12 @@ impl Remote {
             Principal::Operator(signed) => {
                 node.judge_remote(Time(clock::now_ns()), signed, &request.challenge)
             }
+            // The owner of the data folder gets only what that folder holds.
+            Principal::Member(task)
+                if request.from == node.id() && task.verb == Verb::GetRevisions =>
+            {
+                Ok(Task::Service(task.clone()))
+            }
             Principal::Member(task) => {
                 node.judge_member(request.from, task).map(|()| Task::Service(task.clone()))
             }

@@ -158,6 +158,22 @@ impl Orders {
         Ok(self.known_history(service).await?.revisions)
     }
 
+    /// The revisions whose values may be in the logs that this folder can read. There is at least one. Without an
+    /// operator's key, these are the revisions that its board has or may fetch.
+    ///
+    /// # Errors
+    /// As for [`Orders::revisions`]. A missing key is an error only if the board knows no revision.
+    pub async fn revisions_for_logs(&self, service: &str) -> Result<Vec<Revision>> {
+        let Err(no_key) = self.operator().await else { return self.revisions(service).await };
+        let (status, views) = (self.board.status().await?, self.views_of(service).await?);
+        // Other boards answer only a board that the placement table names for the service.
+        let is_named =
+            views.iter().any(|it| !it.is_everywhere() && it.boards.contains(&status.node));
+        let boards = if is_named { boards_of(&status, &views) } else { vec![status.node] };
+        let history = self.clone().as_member().history_on(&boards, service, &views).await?;
+        if history.revisions.is_empty() { Err(no_key) } else { Ok(history.revisions) }
+    }
+
     /// The revision that a service has now.
     ///
     /// # Errors

@@ -171,7 +171,7 @@ impl Bundle {
         else {
             return;
         };
-        let all = context.orders().revisions(&name.to_name()).await.map_err(Failure::from);
+        let all = context.orders().revisions_for_logs(&name.to_name()).await.map_err(Failure::from);
         for hider in all.iter().flatten().map(Hider::of) {
             self.secrets.add(hider.secrets().iter().map(String::as_str));
         }

@@ -81,6 +81,13 @@ fn a_bundle_has_no_secret_and_is_also_made_while_the_board_is_down() {
     until("the order is on the disk", || {
         fs::read_to_string(board.home.join(".hedgerow-events")).unwrap().contains("web was ordered")
     });
+    for key in ["root.key", "operator.key"] {
+        fs::remove_file(board.home.join(key)).unwrap();
+    }
+    let parts = bundle(&board, &["--logs"]);
+    is_clean(&parts);
+    assert!(parts["services/web/log.txt"].contains("hello from web"));
+
     board.signal(Signal::KILL);
     board.wait_exit();
     let parts = bundle(&board, &[]);

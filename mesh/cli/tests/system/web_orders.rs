@@ -366,11 +366,24 @@ fn a_read_token_sees_no_value_of_the_environment() {
     let seen = format!("{refusal} {}", reader.get("/v1/instances"));
     assert!(seen.contains("cannot run serve") && !seen.contains("aster-"), "{seen}");
 
-    // Without an operator's key, the server cannot know the values.
-    for key in ["root.key", "operator.key"] {
-        fs::remove_file(founder.home.join(key)).unwrap();
+    // Without an operator's key, the server takes the values from its board.
+    let each = "name = 'each'\ncommand = ['sh', '-c', 'echo $SMTP; exec sleep 600']\n\
+                env = { SMTP = 'aster-4' }\neverywhere = true";
+    api.ok("POST /v1/services", service(each));
+    let keys = ["root.key", "operator.key"].map(|name| founder.home.join(name));
+    for key in &keys {
+        fs::rename(key, key.with_extension("away")).unwrap();
     }
-    assert!(reader.refused(&format!("GET {NOTES}/logs"), NONE, 409).contains("cannot be hidden"));
-    assert!(reader.events(&follow, NONE).all(|(name, _)| name != "line"));
-    has_logged(&api, "notes", "aster-2 <b></b>");
+    let seen = reader.get(&format!("{NOTES}/logs")).to_string();
+    assert!(seen.contains("<hidden> <b>") && !seen.contains("aster-"), "{seen}");
+    has_logged(&reader, "each", "<hidden>");
+
+    // After a removal, no board knows the values.
+    for key in &keys {
+        fs::rename(key.with_extension("away"), key).unwrap();
+    }
+    founder.json(&["rm", "notes"]);
+    until("the log is refused", || {
+        reader.ask(&format!("GET {NOTES}/logs"), NONE).1.to_string().contains("cannot be hidden")
+    });
 }

@@ -59,7 +59,7 @@ impl Known {
             return Ok(self);
         }
         let service = views.first().map_or(name, |it| it.service());
-        let revisions = orders.revisions(service).await.map_err(unknown)?;
+        let revisions = orders.revisions_for_logs(service).await.map_err(unknown)?;
         let mut hiders: Vec<Hider> = revisions.iter().map(Hider::strict).collect();
         hiders.dedup_by(|a, b| a.secrets() == b.secrets());
         Ok(Self { versions, hiders })
