@@ -68,7 +68,7 @@ pub(crate) trait Frozen {
 /// Why a service keeps running although a capture needs it frozen.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FreezeError {
-    /// This is not a fault: the next capture follows soon. The node knows this text.
+    /// This is not a fault: the next capture follows soon.
     #[error("it is being started")]
     BeingStarted,
     #[error("it is busy with other orders")]
@@ -102,7 +102,7 @@ impl From<freeze::FreezeError> for FreezeError {
     }
 }
 
-/// Why there is no new state.
+/// Why there is no new state. The node knows the texts of the failures that last, as `LASTING_FAILURES`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub(crate) enum CaptureFailure {

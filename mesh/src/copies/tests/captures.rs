@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use hedgerow_replication::manifest::ManifestError;
+use hedgerow_replication::store::StoreError;
+
 use super::*;
 use crate::copies::capture::FreezeError;
 
@@ -231,4 +234,18 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     write(50);
     captured(&queue, &home.service(), id(3, 9)).await.unwrap();
     assert_eq!(describe(), None);
+}
+
+#[test]
+fn lasting_failures_have_the_texts_that_the_node_knows() {
+    let too_large = || ManifestError::Header { why: "too many entries" };
+    for (failure, start) in [
+        (CaptureFailure::Manifest(too_large()), "the folder does not fit"),
+        (CaptureFailure::Capture(too_large().into()), "the folder does not fit"),
+        (CaptureFailure::Snapshot(too_large().into()), "manifest "),
+        (CaptureFailure::Store(StoreError::DiskFull { path: String::new() }), "disk full"),
+        (CaptureFailure::Store(StoreError::Stopped), "the store stopped writing"),
+    ] {
+        assert!(failure.to_string().starts_with(start), "{failure}");
+    }
 }

@@ -39,8 +39,10 @@ const BACKOFF_EXPONENT_MAX: u32 = 4;
 const QUERY_INTERVAL: Duration = Duration::from_secs(30);
 /// After this many failed captures in a row, even a failure that is usually harmless is announced to all members.
 const REPORT_AFTER_FAILURES: u32 = 3;
-/// How the driver's reason ends if a capture has come before the service could be frozen.
-const TOO_EARLY: &str = "it is being started";
+/// How the driver's reason begins if the next capture will fail too. Other failures also happen to a healthy service: it
+/// starts or ends, its freeze is slow, or a file changes.
+const LASTING_FAILURES: [&str; 4] =
+    ["the folder does not fit", "manifest ", "disk full", "the store stopped writing"];
 /// How long the next capture waits until the successor of a ready standby holds the last state.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two such waits.
@@ -315,7 +317,8 @@ impl Source {
     /// Whether all members must learn of a failed capture, so that the protection ends and no move begins.
     fn must_announce(&self, why: &str) -> bool {
         let is_copied = self.hosting.runs && !self.hosting.targets.is_empty();
-        is_copied && !why.ends_with(TOO_EARLY) || self.failed >= REPORT_AFTER_FAILURES
+        let is_lasting = LASTING_FAILURES.iter().any(|it| why.starts_with(it));
+        is_copied && is_lasting || self.failed >= REPORT_AFTER_FAILURES
     }
 
     /// Applies an update of the same epoch.

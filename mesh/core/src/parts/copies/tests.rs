@@ -73,12 +73,21 @@ fn kv() -> Instance {
 }
 
 #[test]
-fn the_first_failed_capture_is_announced_unless_it_came_too_early() {
-    for (why, expected) in [("too large", vec!["too large", ""]), ("it is being started", vec![])] {
+fn a_failed_capture_is_announced_only_if_its_cause_lasts() {
+    for (why, failures, is_announced) in [
+        ("the folder does not fit a state", 1, true),
+        ("it could not be frozen: it is being started", 2, false),
+        ("it could not be frozen: the service is not running", 2, false),
+        ("db changed while it was read", 2, false),
+        ("db changed while it was read", 3, true),
+    ] {
         let (mut board, mut copies) = (TestBoard::new(), Copies::default());
         let (_, hosting) = runs(&mut board);
         copies.on_hosting(&mut board.ctx(0), kv(), hosting);
-        for (ms, result) in [(10, Err(why.to_owned())), (60_000, Ok(Capture::default()))] {
+        for round in 0..=failures {
+            let ms = 10 + round * 60_000;
+            let result =
+                if round < failures { Err(why.to_owned()) } else { Ok(Capture::default()) };
             copies.handle_timeout(&mut board.ctx(ms));
             let id = captures_and_offers(&mut board).0[0];
             copies.on_captured(&mut board.ctx(ms), &kv(), id, result);
@@ -86,6 +95,7 @@ fn the_first_failed_capture_is_announced_unless_it_came_too_early() {
         let notices = copies.take_notices().into_iter();
         let announced = notices
             .filter_map(|it| if let Notice::Trouble(_, why) = it { Some(why) } else { None });
+        let expected = if is_announced { vec![why, ""] } else { vec![] };
         assert_eq!(announced.collect::<Vec<_>>(), expected);
     }
 }
