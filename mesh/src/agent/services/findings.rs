@@ -10,6 +10,7 @@ use hedgerow_core::interface::views::{BoardState, FsyncState, ServiceState};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::members::MEMBERS_MAX;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::Explain as _;
@@ -257,12 +258,16 @@ fn image_volumes_without_log(node: &Node) -> BTreeSet<String> {
     let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
     let lacking = rows.filter(|row| row.standby.is_some()).filter(|row| {
         let serving = node.directory().serving(&row.instance());
-        serving.is_some_and(|it| it.runs && it.spec == row.spec && !it.later.without_data)
-            && node.ordered(&row.instance()).is_some_and(|(spec, _)| {
-                spec.leaves_engine_open() && spec.may_lack_data() && spec.gains_from_log()
-            })
+        let running = serving.filter(|it| it.runs && it.spec == row.spec);
+        let known = running.zip(node.ordered(&row.instance()));
+        known.is_some_and(|(it, (spec, _))| lacks_log(spec, it.later.without_data))
     });
     lacking.map(|row| row.instance().to_string()).collect()
+}
+
+/// `without_data` is what the active reports. For a job, it knows that only after a run.
+fn lacks_log(spec: &ServiceSpec, without_data: bool) -> bool {
+    !without_data && spec.later.job.is_none() && spec.may_lack_data() && spec.gains_from_log()
 }
 
 /// The paths of the board in which these containers can leave data.
@@ -330,5 +335,31 @@ fn fsyncs(view: &InstanceView) -> Option<Remark> {
             format!("a takeover can lose what it has synced: {}", write_log::why_off()),
         )),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "orders")]
+mod tests {
+    use super::lacks_log;
+    use crate::orders::ServiceFile;
+
+    #[test]
+    fn a_missing_log_is_reported_only_for_the_volumes_of_an_image() {
+        let scratch = hedgerow_testkit::temp_dir();
+        let file = scratch.path().join("a.toml");
+        let lacks = |key: &str, without_data| {
+            std::fs::write(&file, format!("name = 'a'\nimage = 'a'\n{key}")).unwrap();
+            lacks_log(&ServiceFile::read(&file).unwrap().spec, without_data)
+        };
+        assert!(lacks("", false) && !lacks("", true));
+        for key in [
+            "replicate.engine = 'log'",
+            "replicate.engine = 'folder'",
+            "volumes = ['v:/v']",
+            "schedule = 'once'",
+        ] {
+            assert!(!lacks(key, false), "{key}");
+        }
     }
 }
