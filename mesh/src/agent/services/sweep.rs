@@ -312,3 +312,43 @@ fn abandons(row: &Row, last_run: Epoch) -> bool {
 fn table_of(node: &Node) -> Option<&Table> {
     node.directory().newest().map(|newest| &newest.table)
 }
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::state::table::{CheckpointId, Generation};
+
+    use super::*;
+
+    #[test]
+    fn a_recovery_abandons_only_the_run_that_it_follows() {
+        let row = Row {
+            generation: Generation(0),
+            service: Name::capped("web"),
+            ordinal: 0,
+            epoch: Epoch(6),
+            previous: Epoch::default(),
+            revision: 0,
+            active: Keypair::from_seed(&[1; 32]).public(),
+            standby: None,
+            ready: false,
+            able: None,
+            fill: None,
+            released: false,
+            lost: false,
+            retiring: false,
+            removing: false,
+            base: CheckpointId { epoch: Epoch(4), seq: 9 },
+            spec: [0; 32],
+        };
+        let abandoned =
+            |row: &Row| (3..8).filter(|it| abandons(row, Epoch(*it))).collect::<Vec<_>>();
+        assert_eq!(abandoned(&row), [5], "epoch 4 was continued, as before a failed trial");
+
+        // After a forced recovery of the mesh, the epochs in between are unknown.
+        let generation = Generation(1 << 16);
+        let forced = Row { generation, epoch: generation.first_epoch(), ..row };
+        assert_eq!(abandoned(&forced), [4, 5, 6, 7]);
+        assert!(!abandons(&forced, forced.epoch));
+    }
+}
