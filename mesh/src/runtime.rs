@@ -84,7 +84,6 @@ pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
 use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorkers;
-use crate::copies::trial;
 use crate::copies::undo::NextVersion;
 use crate::copies::undo::preflight::{self, PlannedUpdate};
 
@@ -325,7 +324,6 @@ impl Workloads {
         order: SpecHash,
         spec: Option<ServiceSpec>,
         update: Option<PlannedUpdate>,
-        is_trial: bool,
         swarm: &Swarm,
     ) {
         let reads_state = self.version_check(&instance, order, spec.as_ref());
@@ -338,7 +336,9 @@ impl Workloads {
         }
         let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
         let updated = update.iter().flat_map(|it| &it.instances);
-        let updated: Vec<_> = updated.filter_map(|it| self.store_workers.known(it)).collect();
+        let updated: Vec<_> = updated
+            .filter_map(|(it, is_tried)| Some((self.store_workers.known(it)?, *is_tried)))
+            .collect();
         self.checks.spawn((instance.clone(), order), move || {
             let prepare = |backend: &dyn Backend, job: &Job| {
                 let Some(PlannedUpdate { replaced: old, next, .. }) = &update else {
@@ -351,12 +351,8 @@ impl Workloads {
                         || shim.is_some_and(|shim| shims::listens(shim, port))
                 })?;
                 backend.prepare(job, old)?;
-                let tried = store.as_ref().filter(|_| is_trial);
-                if let Some(Ok(Some(bytes))) = tried.map(|it| it.wait(trial::lacking_bytes)) {
-                    return Err(StartError::NoSpaceForTrial { mib: (bytes >> 20) + 1 });
-                }
                 // This comes last, because new images take space too.
-                preflight::check(&updated, *next).map_err(|why| StartError::Folder(why.into()))
+                preflight::check(&updated, *next).map_err(StartError::Update)
             };
             let result = match &job {
                 Ok((backend, job)) => backend.check(job).map(|checked| {

@@ -307,8 +307,7 @@ impl Services {
                 let update = PlannedUpdate::of(node, &instance, &order, &spec);
                 let spec = node.decrypt(&instance, &spec);
                 self.workloads.follow_standbys(node);
-                let is_trial = node.prepares_trial(&instance, &order);
-                self.workloads.check(instance, order, spec, update, is_trial, swarm);
+                self.workloads.check(instance, order, spec, update, swarm);
             }
             Effect::Calendar { instance, question } => {
                 self.workloads.report_due_times(instance, question)

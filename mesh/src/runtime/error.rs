@@ -19,6 +19,7 @@ use super::calendar::CalendarError;
 use super::hosts::HostError;
 use crate::copies::folder::FolderError;
 use crate::copies::store_worker::StoreWorkerError;
+use crate::copies::undo::preflight::Refusal;
 
 /// Why a check or a start of a service has failed.
 #[derive(Debug, thiserror::Error)]
@@ -42,10 +43,8 @@ pub(super) enum StartError {
     Calendar(#[from] CalendarError),
     #[error("this run has no store")]
     NoStore,
-    #[error(
-        "no disk space to go back if its trial fails: free {mib} MiB, or update without a trial: `run --update restart`"
-    )]
-    NoSpaceForTrial { mib: u64 },
+    #[error(transparent)]
+    Update(Refusal),
     #[error("`fsync = \"strict\"` needs the write log, and this board cannot write it: {0}")]
     NoLog(String),
     #[error("the note that names its state folder cannot be read: check the disk")]

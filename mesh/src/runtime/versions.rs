@@ -66,6 +66,6 @@ impl Workloads {
         last.fetched = Some((epoch, Instant::now()));
         let (order, spec) = (last.order, last.spec.clone());
         drop(all);
-        self.check(instance.clone(), order, Some(spec), None, false, swarm);
+        self.check(instance.clone(), order, Some(spec), None, swarm);
     }
 }

@@ -134,19 +134,26 @@ async fn a_new_version_does_not_start_on_data_that_cannot_be_kept() {
 async fn an_update_needs_space_for_what_each_store_lacks() {
     let home = Home::new();
     let (_stores, queue) = stores(&home);
-    let fits = async |shards: usize, free: u64| {
+    let fits = async |shards: usize, unpacked: u64, free: u64| {
         let (queue, root) = (queue.clone(), home.service().join("state").canonicalize().unwrap());
         let check = move || {
-            undo::preflight::check_folders(&vec![(&queue, root); shards], |bytes| bytes <= free)
-                .is_ok()
+            undo::preflight::check_folders(&vec![(&queue, root); shards], unpacked, |bytes| {
+                bytes <= free
+            })
+            .is_ok()
         };
         tokio::task::spawn_blocking(check).await.unwrap()
     };
     run(&queue, version(1), (3, FRESH), "old").await;
     run(&queue, version(2), (3, RESUME), "old").await;
-    assert!(fits(2, 0).await);
+    assert!(fits(2, 0, 0).await);
     run(&queue, version(2), (3, RESUME), "new").await;
-    assert_eq!([fits(1, 2).await, fits(1, 3).await, fits(2, 5).await], [false, true, false]);
+    assert_eq!(
+        [fits(1, 0, 2).await, fits(1, 0, 3).await, fits(2, 0, 5).await],
+        [false, true, false]
+    );
+    // The older state in the store saves no space for a trial.
+    assert_eq!([fits(1, 3, 5).await, fits(1, 3, 6).await], [false, true]);
 }
 
 #[tokio::test]

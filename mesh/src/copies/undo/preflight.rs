@@ -1,4 +1,4 @@
-//! Finds out whether the undo states of an update can be made, while the old version still runs.
+//! Finds out whether an update has the space for its undo states and its trial, while the old version still runs.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -19,7 +19,10 @@ use hedgerow_sys::beneath::Folder;
 use super::{NextVersion, NotUndoable, RESERVE_BYTES, state_folder};
 use crate::copies::aside::walk;
 use crate::copies::capture::{page_bytes, wall_ns};
-use crate::copies::store_worker::{Queue, StoreWorker, lacks_space};
+use crate::copies::folder::EpochMarker;
+use crate::copies::snapshots::is_own_link;
+use crate::copies::space::Disk;
+use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacks_space};
 
 /// One byte of a manifest lists this much content.
 const CONTENT_PER_MANIFEST_BYTE: u64 = 512;
@@ -31,8 +34,37 @@ pub(crate) struct PlannedUpdate {
     /// The version that runs now.
     pub(crate) replaced: ServiceSpec,
     pub(crate) next: NextVersion,
-    /// The instances here on whose data the new version would start.
-    pub(crate) instances: Vec<Instance>,
+    /// The instances here on whose data the new version would start, and whether it is tried there.
+    pub(crate) instances: Vec<(Instance, bool)>,
+}
+
+/// Why an update may not begin.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error(transparent)]
+    Undo(NotUndoable),
+    #[error(
+        "its data could not go back if its trial fails (`run --update restart` has no trial): {0}"
+    )]
+    Trial(String),
+}
+
+/// A state folder that must be stored before the new version starts.
+struct Saved {
+    root: PathBuf,
+    store: PathBuf,
+    /// Whether a failed trial would unpack the state beside its own files, which may have to be set aside.
+    is_unpacked: bool,
+}
+
+impl Saved {
+    fn of(worker: &StoreWorker, next: NextVersion, is_tried: bool) -> Option<Self> {
+        let mark = EpochMarker::read(&worker.service).ok()??;
+        // A snapshot shares its blocks with the folder.
+        let is_unpacked = is_tried && !is_own_link(&worker.service.join(&mark.state));
+        let (root, store) = (state_folder(worker).ok()?, worker.folder().to_owned());
+        (is_unpacked || next.needs_undo_state(worker)).then_some(Self { root, store, is_unpacked })
+    }
 }
 
 impl PlannedUpdate {
@@ -43,35 +75,56 @@ impl PlannedUpdate {
         order: &SpecHash,
         spec: &ServiceSpec,
     ) -> Option<Self> {
+        let is_tried = |it: &Instance| it.ordinal == 0 && node.prepares_trial(instance, order);
         Some(Self {
             replaced: node.replaced_by(instance, order)?.clone(),
             next: NextVersion::of(node, instance, spec),
-            instances: node.updated_here(instance).to_vec(),
+            instances: node
+                .updated_here(instance)
+                .iter()
+                .map(|it| (it.clone(), is_tried(it)))
+                .collect(),
         })
     }
 }
 
-/// Checks the instances with these stores, which share one disk. Blocks, but not the thread of a store.
-pub(crate) fn check(stores: &[Queue], next: NextVersion) -> Result<(), NotUndoable> {
-    let folders = move |worker: &mut StoreWorker| {
-        let root = next.needs_undo_state(worker).then(|| state_folder(worker))?.ok()?;
-        Some((root, worker.folder().to_owned()))
+/// Checks the stores of [`PlannedUpdate::instances`], which share one disk. Blocks, but not the thread of a store.
+pub(crate) fn check(stores: &[(Queue, bool)], next: NextVersion) -> Result<(), Refusal> {
+    let (mut all, mut disk, mut tried) = (Vec::new(), None, None);
+    for (queue, is_tried) in stores {
+        let is_tried = *is_tried;
+        let Ok(Some(it)) = queue.wait(move |worker| Saved::of(worker, next, is_tried)) else {
+            continue;
+        };
+        if it.is_unpacked {
+            tried = Some(it.root.clone());
+        }
+        all.push((queue, it.root));
+        disk = Some(it.store);
+    }
+    let Some(disk) = disk else { return Ok(()) };
+    let fits = |on: &Path, bytes: u64| !lacks_space(on, bytes.saturating_add(RESERVE_BYTES));
+    let check = |beside| check_folders(&all, beside, |bytes| fits(&disk, bytes));
+    let Some(root) = tried else { return check(0).map_err(|why| Refusal::Undo(NotUndoable(why))) };
+    let (unpacked, device) = (Size::of(&root).bytes, |of: &Path| Disk::of(of).map(|it| it.device));
+    let checked = match device(&root) == device(&disk) {
+        true => check(unpacked),
+        false => check_folders(&[], unpacked, |bytes| fits(&root, bytes)).and_then(|()| check(0)),
     };
-    let all: Vec<_> = stores.iter().filter_map(|it| Some((it, it.wait(folders).ok()??))).collect();
-    let Some((_, (_, disk))) = all.first() else { return Ok(()) };
-    let all: Vec<_> = all.iter().map(|(store, (root, _))| (*store, root.clone())).collect();
-    check_folders(&all, |bytes| !lacks_space(disk, bytes.saturating_add(RESERVE_BYTES)))
+    checked.map_err(Refusal::Trial)
 }
 
-/// Files are read only if their sizes leave a doubt.
+/// Checks that these folders can be stored, and that `beside` more bytes fit too. Files are read only if their sizes
+/// leave a doubt.
 pub(in crate::copies) fn check_folders(
     all: &[(&Queue, PathBuf)],
+    beside: u64,
     fits: impl Fn(u64) -> bool,
-) -> Result<(), NotUndoable> {
+) -> Result<(), String> {
     let sizes: Vec<_> = all.iter().map(|(_, root)| Size::of(root)).collect();
-    let mut needed: u64 = sizes.iter().map(|it| it.bytes).sum();
+    let mut needed = beside + sizes.iter().map(|it| it.bytes).sum::<u64>();
     let limit = MANIFEST_BYTES_MAX as u64;
-    let too_large = || NotUndoable("it exceeds the limits of a state".to_owned());
+    let too_large = || "it exceeds the limits of a state".to_owned();
     for ((store, root), size) in all.iter().zip(sizes) {
         if size.manifest_bytes > 2 * limit {
             return Err(too_large());
@@ -87,16 +140,14 @@ pub(in crate::copies) fn check_folders(
             Err(CaptureError::Io { path, source, .. })
                 if source.kind() == ErrorKind::PermissionDenied =>
             {
-                return Err(NotUndoable(format!("{}: {source}", path.display())));
+                return Err(format!("{}: {source}", path.display()));
             }
             // The service changes its files meanwhile. All of them count as new.
             Err(_) => {}
         }
     }
     let mib = (needed + RESERVE_BYTES).div_ceil(1 << 20);
-    fits(needed)
-        .then_some(())
-        .ok_or_else(|| NotUndoable(format!("it needs {mib} MiB of free disk space")))
+    fits(needed).then_some(()).ok_or_else(|| format!("it needs {mib} MiB of free disk space"))
 }
 
 /// An estimate from the metadata of a folder.
@@ -131,9 +182,13 @@ fn list(root: &Path) -> Result<SealedManifest, CaptureError> {
 
 /// The size of the chunks of `state` that the store lacks.
 fn new_bytes(store: &Queue, state: &SealedManifest) -> Option<u64> {
-    let chunks = Vec::from_iter(state.chunks().collect::<BTreeSet<_>>());
-    let lacking = store.wait(move |worker| worker.lacking(chunks).ok()).ok()??;
-    Some(lacking.iter().map(|(_, length)| u64::from(*length)).sum())
+    let chunks: BTreeSet<_> = state.chunks().collect();
+    let count = move |worker: &mut StoreWorker| {
+        let draft = worker.store().ok()?.begin(STATES).ok()?;
+        let lacking = chunks.iter().filter(|(id, _)| !draft.holds(id));
+        Some(lacking.map(|(_, length)| u64::from(*length)).sum::<u64>())
+    };
+    store.wait(count).ok()?
 }
 
 struct Discard;
