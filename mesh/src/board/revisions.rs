@@ -141,6 +141,14 @@ impl RevisionStore {
         last.split('-').next()?.parse().ok()
     }
 
+    /// Whether the newest revision of a service is a rollback, and has this digest.
+    pub(crate) fn is_rollback(&self, service: &str, digest: Digest16) -> bool {
+        let all = self.read(service, &[]);
+        let heads = all.iter().filter_map(|it| serde_json::from_str::<Head>(&it.body).ok());
+        let newest = heads.max_by_key(|it| it.number);
+        newest.is_some_and(|it| it.digest == digest && it.cause.starts_with("rollback to "))
+    }
+
     /// The revisions of a service, apart from those with the names in `have`. A damaged file is skipped.
     pub(crate) fn read(&self, service: &str, have: &[String]) -> Vec<Sealed> {
         let folders = [self.folder.join(service), self.folder.join(EVERYWHERE).join(service)];
@@ -256,7 +264,8 @@ mod tests {
         let request = TicketRequest { mesh_name, role, issued: 0, expires: 0, bootstrap };
         let ticket = Ticket::issue(&key(1), request, [3; 32].into()).unwrap();
         let digest = Digest16([number; 16]);
-        let body = serde_json::json!({"service": "kv", "number": number, "digest": digest, "is_everywhere": false});
+        let body = serde_json::json!({"service": "kv", "number": number, "digest": digest, "is_everywhere": false,
+            "cause": if number == 2 { "rollback to 1" } else { "run" }});
         Sealed::new(body.to_string(), &key(2), ticket.bind_operator(&key(2).public()))
     }
 
@@ -280,6 +289,9 @@ mod tests {
             let sealed = sealed(Role::Operator, number);
             let head = sealed.open(&key(1).public(), "kv").unwrap();
             store.keep(&sealed, &head, Some(current)).unwrap();
+            for digest in [head.digest, Digest16([2; 16])] {
+                assert_eq!(store.is_rollback("kv", digest), number == 2);
+            }
         }
         let names = store.names("kv");
         assert_eq!(names.len(), REVISIONS_MAX);

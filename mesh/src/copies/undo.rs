@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::extensions::Tag;
 use hedgerow_core::base::id::{Digest16, Epoch};
-use hedgerow_core::interface::io::Begin;
+use hedgerow_core::interface::io::{Begin, Exit};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -56,7 +56,7 @@ pub(crate) struct NextVersion {
 
 /// Why a new version may not start. The advice comes first, because a long text is cut off.
 #[derive(Debug, thiserror::Error)]
-#[error("its old data cannot be kept (`keep_states.update_days = 0` skips that): {0}")]
+#[error("{what} (`keep_states.update_days = 0` skips that): {0}", what = Exit::NOT_UNDOABLE)]
 pub(crate) struct NotUndoable(String);
 
 impl NextVersion {
@@ -78,8 +78,18 @@ impl NextVersion {
         let Some((present, _)) = worker.writer() else { return false };
         let mut versions = worker.catalog().states.into_iter().map(|it| it.version);
         let older = versions.find(|it| [present, self.digest].contains(it)).unwrap_or(present);
-        older != self.digest && self.days > 0 && !self.is_hosted
+        // A rollback that is ordered on another board encrypts the old version again, which changes its digest.
+        let is_rollback =
+            |all: RevisionStore| all.is_rollback(&worker.instance.service, self.digest);
+        older != self.digest
+            && self.days > 0
+            && !self.is_hosted
+            && !revisions(worker).is_some_and(is_rollback)
     }
+}
+
+fn revisions(worker: &StoreWorker) -> Option<RevisionStore> {
+    worker.service.ancestors().nth(2).map(RevisionStore::of)
 }
 
 /// For how many days the undo states of a service are kept.
@@ -154,8 +164,7 @@ fn keep(
     // A state that cannot be listed would only take space.
     worker.repaired_catalog()?;
     let ((version, epoch), instance) = (writer, worker.instance.clone());
-    let home = worker.service.ancestors().nth(2);
-    let revision = home.and_then(|it| RevisionStore::of(it).number_of(&instance.service, version));
+    let revision = revisions(worker).and_then(|it| it.number_of(&instance.service, version));
     let kept = store(worker, stored).map(|state| UndoState {
         id: to_checkpoint_id(state.ckpt),
         version,

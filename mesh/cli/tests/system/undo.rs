@@ -130,7 +130,16 @@ fn an_update_is_refused_if_the_old_data_cannot_be_kept() {
     let said = format!("{}{}", refused.out, refused.err);
     assert!(refused.code != Some(0) && said.contains("keep_states.update_days"), "{said}");
     assert!(["spec", "starts"].iter().all(|key| service(&board)[key] == before[key]));
-    let (said, _) = start_after(&board, dir, &["rollback", "db"], "v1");
+
+    // No board is asked about a stopped service, so only its start is refused.
+    board.json(&["stop", "db"]);
+    let refused = run(&board, dir, "v3", engine);
+    let said = format!("{}{}", refused.out, refused.err);
+    assert!(refused.code != Some(0) && said.contains("keep_states.update_days"), "{said}");
+    let (_, start) = start_after(&board, dir, &["rollback", "db"], "v2");
+    assert!(start.ends_with("v2-stop") && !start.contains("v3"), "{start}");
+
+    let (said, _) = start_after(&board, dir, &["rollback", "db", "1"], "v1");
     assert!(said.contains("could not keep"), "{said}");
     run(&board, dir, "v3", &format!("{engine}\nkeep_states.update_days = 0")).json();
 }

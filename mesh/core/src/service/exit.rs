@@ -62,6 +62,17 @@ pub enum ExitKind {
     Other,
 }
 
+impl Exit {
+    /// The words in [`Self::Failed`] with which a board refuses a new version whose update could not be undone.
+    #[doc(hidden)]
+    pub const NOT_UNDOABLE: &str = "its old data cannot be kept";
+
+    /// Whether the start was refused for that reason. The folder is intact then, and belongs to the old version.
+    pub(crate) fn is_refused_update(&self) -> bool {
+        matches!(self, Self::Failed { why } if why.contains(Self::NOT_UNDOABLE))
+    }
+}
+
 impl ExitKind {
     /// Decodes the text of an exit. The report of an active has only that text, so this is the one place that reads
     /// it. The words are those that released boards send.

@@ -569,7 +569,9 @@ impl Failover {
         assignment.data.capture_fault.clear();
         assignment.workload.finishes_clients = false;
         assignment.workload.containers = Default::default();
-        assignment.failures.count += u32::from(matches!(exit, Exit::Failed { .. }));
+        // After several failures, an older state may take the place of the folder.
+        assignment.failures.count +=
+            u32::from(matches!(exit, Exit::Failed { .. }) && !exit.is_refused_update());
         assignment.last_exit = Some(exit.clone());
         if !stopping && exit != Exit::Fenced {
             assignment.fail_trial(&exit);

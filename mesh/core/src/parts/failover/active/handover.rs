@@ -94,6 +94,10 @@ impl Assignment {
             // The folder may still hold the state of another epoch.
             return Err("it is being started");
         }
+        if !self.has_shim() && self.last_exit.as_ref().is_some_and(|it| it.is_refused_update()) {
+            // The next board would not know that the data is that of the old version.
+            return Err("its data from before the update is not kept yet");
+        }
         let row = &self.row;
         let (Some(to), true, None) = (row.standby, row.ready || self.is_blank(), row.fill) else {
             return Err("no standby is ready to take over");

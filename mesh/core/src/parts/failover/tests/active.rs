@@ -497,3 +497,13 @@ fn a_service_that_keeps_failing_has_only_its_base_state_unless_a_newer_one_was_c
         [false, true, false]
     );
 }
+
+#[test]
+fn a_refused_update_neither_moves_nor_gives_its_folder_up() {
+    let (mut bench, _) = running(true, |row| (row.ready, row.able) = (true, Some(true)));
+    for ms in 300..310 {
+        bench.report(ms, ended(Exit::Failed { why: Exit::NOT_UNDOABLE.to_owned() }));
+    }
+    let it = assignment(&mut bench);
+    assert!(it.handover.is_none() && !it.data.only_base_state_left, "{it:?}");
+}
