@@ -6,22 +6,29 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use hedgerow_core::base::id::Epoch;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
+use hedgerow_replication::Store;
+use hedgerow_replication::chunk::ChunkSource as _;
+use hedgerow_replication::log::segments;
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
 use super::folder::EpochMarker;
+use super::log::LogFolder;
 use super::previous::LocalCopy;
 use super::progress::{Meter, Phase};
-use super::store_worker::to_checkpoint_id;
-use super::uploads::{Uploads, with_upload_id};
-use crate::board::home::{SERVICES, further_instance};
+use super::store_worker::{STATES, ckpt, to_checkpoint_id};
+use super::uploads::{Opened, Uploads, with_upload_id};
+use crate::board::home::{COPIES, SERVICES, further_instance};
 
 /// The reason in the note of such data.
 const REASON: &str = "removed";
+/// The reason in the note of a store. That note has an origin if the newest state could not be unpacked.
+pub(super) const STORE_REASON: &str = "states";
 /// The maximum number of entries in a list. The oldest ones are left out.
 const LISTED_MAX: usize = 256;
 /// The maximum number of volumes that are named for one entry.
@@ -114,6 +121,10 @@ pub(crate) fn upload(
         ))
     })?;
     let service = home.join(SERVICES).join(&instance);
+    if entry.note.why.reason == STORE_REASON {
+        let _meter = Meter::start(&service, Phase::Store);
+        return upload_packed(home, &entry, in_use);
+    }
     let reading = Meter::start(&service, Phase::Read);
     let (files, state) = LocalCopy::capture(folder.proc_path()).map_err(io::Error::other)?;
     let state = with_upload_id(&state).map_err(io::Error::other)?;
@@ -124,13 +135,62 @@ pub(crate) fn upload(
     Ok(to_checkpoint_id(state.ckpt))
 }
 
+/// As [`upload`], for an entry with a store.
+fn upload_packed(
+    home: &Path,
+    entry: &Entry,
+    in_use: Option<CheckpointId>,
+) -> io::Result<CheckpointId> {
+    let Opened { store, manifest } = open_packed(entry).map_err(|error| {
+        io::Error::other(format!(
+            "its newest data is in the store {}, and {error}. `prune --dry-run` shows how to export it, and \
+             `--fresh` begins without it",
+            entry.path().display()
+        ))
+    })?;
+    let (state, source) =
+        (with_upload_id(&manifest).map_err(io::Error::other)?, store.chunks(STATES));
+    let chunks = state.chunks().map_while(|(id, _)| Some((id, source.read_chunk(&id).ok()?)));
+    let upload = Uploads::at(home).begin(&entry.note.service, &state, in_use);
+    upload.and_then(|it| it.store(&state, chunks)).map_err(io::Error::other)?;
+    Ok(to_checkpoint_id(state.ckpt))
+}
+
+/// Opens the state that the note of a store names. Fails if that state lacks writes of the log.
+fn open_packed(entry: &Entry) -> io::Result<Opened> {
+    let Origin { epoch, copy, .. } = entry.note.why.origin.unwrap_or_default();
+    let id = ckpt(CheckpointId { epoch: Epoch(epoch), seq: copy.unwrap_or_default() });
+    let mut folder = entry.path();
+    if folder.ends_with(COPIES) {
+        // It holds only this store.
+        folder.extend(entry.open()?.list()?.next().transpose()?);
+    }
+    let log = segments(&LogFolder::in_store(&folder).inbox())?;
+    if log.iter().any(|(base, _)| *base >= id) {
+        return Err(io::Error::other("its write log is not applied"));
+    }
+    let store = Store::open_to_read(&folder).map_err(io::Error::other)?;
+    Ok(Opened { manifest: store.manifest(STATES, id).map_err(io::Error::other)?, store })
+}
+
 /// None: no service can continue with this entry.
 fn origin_of(entry: &Entry) -> Option<Origin> {
+    if entry.note.why.reason == STORE_REASON {
+        return entry.note.why.origin;
+    }
     let why = Some(&entry.note.why).filter(|why| why.reason == REASON && !entry.is_in_use())?;
     why.origin.or_else(|| Origin::of_old_note(&why.about))
 }
 
 fn volumes_of(entry: &Entry) -> io::Result<BTreeSet<String>> {
+    if entry.note.why.reason == STORE_REASON {
+        let state = open_packed(entry)?.manifest;
+        let paths =
+            state.entries.iter().filter_map(|it| std::str::from_utf8(it.path.as_bytes()).ok());
+        let tops: BTreeSet<_> = paths.filter_map(|it| Some(it.split_once('/')?.0)).collect();
+        let names = tops.into_iter().filter(|name| !name.starts_with('.'));
+        return Ok(names.map(str::to_owned).take(VOLUMES_MAX).collect());
+    }
     let top = entry.open()?;
     let has_files = |name: &String| {
         top.folder(name).and_then(|it| it.list()).is_ok_and(|mut names| names.next().is_some())

@@ -29,7 +29,7 @@ use crate::copies::aside::{Aside, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::log;
 use crate::copies::progress::Phase;
-use crate::copies::removed::Origin;
+use crate::copies::removed::{Origin, STORE_REASON};
 use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 use crate::copies::trial::is_unpassed;
@@ -225,7 +225,7 @@ impl StoreWorker {
         // The node retires a store only if it knows a state in it.
         if Folder::open(self.folder()).is_ok() && self.stored_states()?.is_empty() {
             match self.has_undo_states() {
-                true => self.set_store_aside()?,
+                true => self.set_store_aside(None)?,
                 false => self.remove_catalog(),
             }
         }
@@ -245,13 +245,14 @@ impl StoreWorker {
     /// The store of a removed service is about to be deleted. Sets aside what only the store has. If that fails, the store
     /// stays.
     pub(crate) fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
-        let unpacked = self.unpack_last_copies().inspect_err(|error| {
+        let mut packed = None;
+        let unpacked = self.unpack_last_copies(&mut packed).inspect_err(|error| {
             tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
         });
         if unpacked.is_ok() && !has_checkpoints && !self.has_older_states() {
             return Ok(());
         }
-        self.set_store_aside().inspect_err(|_| self.must_stay = true)
+        self.set_store_aside(packed).inspect_err(|_| self.must_stay = true)
     }
 
     /// Whether the store has states that are kept for an operator: from before an update, or of earlier hours.
@@ -261,8 +262,9 @@ impl StoreWorker {
         self.has_undo_states() || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
     }
 
-    /// The entry has the layout of a data folder, so `export` reads it.
-    fn set_store_aside(&mut self) -> Result<(), FolderError> {
+    /// The entry has the layout of a data folder, so `export` reads it. `packed` is the newest data of this board, if
+    /// only the store has it.
+    fn set_store_aside(&mut self, packed: Option<CheckpointId>) -> Result<(), FolderError> {
         let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
         let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
         let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
@@ -274,7 +276,7 @@ impl StoreWorker {
             self.instance,
             name.display()
         );
-        let why = Why::new("states", about);
+        let why = Why { origin: packed.map(Origin::of_copy), ..Why::new(STORE_REASON, about) };
         self.remove_mirror();
         self.store = None;
         let moved = aside.write(COPIES, why.clone(), |to| {
@@ -288,7 +290,8 @@ impl StoreWorker {
     }
 
     /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
-    fn unpack_last_copies(&mut self) -> Result<(), FolderError> {
+    /// If that fails for the newest state, `packed` names it.
+    fn unpack_last_copies(&mut self, packed: &mut Option<CheckpointId>) -> Result<(), FolderError> {
         let has_state = |mark: &EpochMarker| {
             !is_unpassed(&self.service, mark.epoch)
                 && has_files(&self.service.join(&mark.state)).unwrap_or(false)
@@ -299,7 +302,10 @@ impl StoreWorker {
         let full = self.full_state().filter(|id| all.contains(id));
         let why =
             Why::new("removed", "a copy of the removed service, which may lack the last writes");
-        newest.into_iter().chain(full).try_for_each(|id| self.unpack(id, why.clone(), true))
+        if let Some(id) = newest {
+            self.unpack(id, why.clone(), true).inspect_err(|_| *packed = newest)?;
+        }
+        full.map_or(Ok(()), |id| self.unpack(id, why, true))
     }
 
     /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.

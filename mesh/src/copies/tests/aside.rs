@@ -57,6 +57,29 @@ async fn the_writes_of_a_trial_are_the_data_of_a_removed_service_only_if_it_has_
 }
 
 #[tokio::test]
+async fn a_state_that_could_not_be_unpacked_is_resumed_from_its_store() {
+    use crate::copies::log::LogFolder;
+    use crate::copies::removed::{list, upload};
+    use crate::copies::uploads::Uploads;
+    let home = Home::new();
+    let (_stores, queue) = with_newer_folder(&home).await;
+    crate::copies::trial::before_start(&home.service(), Epoch(3), true).unwrap();
+    // A folder cannot be opened as a segment, so unpacking fails as on a full disk.
+    let inbox = on(&queue, |worker| worker.log_folder().inbox()).await;
+    fs::create_dir_all(inbox.join("3.1")).unwrap();
+    removed(&queue).await;
+    let found = list(&home.0, &shop().service).pop().unwrap();
+    assert_eq!((found.origin.epoch, found.origin.copy), (3, Some(1)));
+    let resume = || upload(&home.0, (&shop(), &found.id), None);
+    assert!(resume().unwrap_err().to_string().contains("write log is not applied"));
+
+    let entry = entries(&home.0).into_iter().find(|it| it.id == found.id).unwrap();
+    fs::remove_dir_all(LogFolder::in_store(&entry.path().join("shop.0")).inbox()).unwrap();
+    let state = Uploads::at(&home.0).open("shop", resume().unwrap()).unwrap().unwrap().manifest;
+    assert_eq!(state.chunks().next().unwrap().0, hedgerow_replication::ChunkId::of(b"old"));
+}
+
+#[tokio::test]
 async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
