@@ -188,6 +188,19 @@ impl Aside {
         Ok(draft.keep().sync()?)
     }
 
+    /// Copies some files of `from`, with the folders above them. The files of one folder should follow each other.
+    #[cfg(feature = "containers")]
+    pub(crate) fn copy_files(&self, from: &Folder, paths: &[PathBuf], why: Why) -> io::Result<()> {
+        self.write(FILES, why, |to| {
+            let top = Folder::open(to.parent().unwrap_or(to))?.make_folders(FILES, PRIVATE)?;
+            paths.chunk_by(|a, b| a.parent() == b.parent()).try_for_each(|paths| {
+                let above = paths[0].parent().unwrap_or(Path::new(""));
+                let names = paths.iter().filter_map(|it| it.file_name().map(OsStr::to_owned));
+                copy(&from.folder(above)?, &Vec::from_iter(names), &top.make_folders(above, 0o755)?)
+            })
+        })
+    }
+
     /// Makes an entry with a file that another process fills and syncs. `hand_over` gets the open file. Blocks until that
     /// is closed everywhere, and returns its path. A file that has stayed empty leaves no entry.
     #[cfg(feature = "containers")]

@@ -1,6 +1,7 @@
 //! `keep = "memory"`: a container continues in the middle of its work.
 
 use std::fs;
+use std::process::Command;
 
 use hedgerow_testkit::until;
 use rustix::process::Signal;
@@ -134,6 +135,7 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
     let Some(home) = Home::new("lan", "criu") else { return };
     home.run_shell(MANUAL_COPIES);
     home.replicate("copied", "true");
+    home.eval("echo late > /after-the-copy");
     let (active, standby) = (home.active(), home.board_of(0, "standby"));
     let third = &home.boards[3 - active - standby];
     home.boards[standby].signal(Signal::STOP);
@@ -144,6 +146,9 @@ fn memory_survives_a_lost_lease_on_the_same_board() {
     home.until_why(active, "continues from its last copy");
     home.assert_word(active, "copied");
     home.boards[standby].signal(Signal::CONT);
+    let found = Command::new("find").arg(home.boards[active].home.join("set-aside")).output();
+    let set_aside = String::from_utf8(found.unwrap().stdout).unwrap();
+    assert!(set_aside.contains("after-the-copy") && !set_aside.contains("has-"), "{set_aside}");
 }
 
 #[test]

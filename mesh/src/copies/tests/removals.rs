@@ -65,7 +65,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("containers/src/volumes.rs", 1, "a new volume gets its name"),
     ("src/copies/emptied.rs", 1, "a marker"),
     ("src/copies/folder.rs", 6, "after `before_replacing`; writes that were not committed"),
-    ("src/copies/folder/fallback.rs", 1, "kept memory: loses what a takeover would lose"),
+    ("src/copies/folder/fallback.rs", 1, "kept memory: newer files are set aside or stored"),
     ("src/copies/folder/links.rs", 1, "a marker"),
     ("src/copies/folder/preserve.rs", 3, "moves into `Aside`; a link"),
     ("src/copies/limit.rs", 1, "a marker"),

@@ -79,7 +79,15 @@ impl<'a> Fallback<'a> {
         let (seconds, nanos) = folder.status(MARKER).ok().filter(|_| interrupted)?.modified;
         let began = UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos))?;
         let id = queue.wait(move |worker| fallback::recent(worker, began)).ok()??;
-        (id.epoch == run.epoch).then_some((id, queue))
+        if id.epoch != run.epoch {
+            return None;
+        }
+        let saved = queue.wait(move |worker| fallback::set_newer_files_aside(worker, VOLUMES, id));
+        if let Err(error) = saved.ok()? {
+            tracing::warn!(%error, "a service continues with its files and without its memory");
+            return None;
+        }
+        Some((id, queue))
     }
 
     /// Prepares the state folder for the next try, and tells the operator.
