@@ -44,7 +44,7 @@ fn a_trial_needs_a_sign_from_each_container_and_all_its_volumes() {
         (file("one", &format!("httpd -p 127.0.0.1:80; {migrate}"), ""), crash),
         (file("two", &format!("httpd; {migrate}"), ""), crash),
         (file("one", serve, side), "container side has crashed (exit code 4)"),
-        (file("one", serve, server), "container side has crashed (exit code 0)"),
+        (file("one", serve, server), "container side has crashed (exit code 0,"),
         (file("moved", "exec httpd -f", ""), "no longer uses the VOLUME /data"),
     ] {
         let message = home.try_run("compose.yaml", &text, TRIAL).failure(1, "reverted");
@@ -171,7 +171,6 @@ const AUDIT: &str = r#"
 name = "till-audit"
 command = ["sh", "-c", "echo port=$(curl -sf -m 2 192.0.2.1:8100) copy=$(cat reads/till/index.html)"]
 schedule = "once"
-time_zone = "UTC"
 reads = { till = "till" }
 "#;
 
