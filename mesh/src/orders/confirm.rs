@@ -1,5 +1,7 @@
 //! The wait at the end of each command that changes data: until that data is durable, and the standby has confirmed it.
 
+use std::time::Duration;
+
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
 use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::order::Action;
@@ -7,7 +9,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 
-use super::{Channel, Error, Orders, Progress, Result};
+use super::{Channel, Error, Orders, Progress, Result, Started};
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, error};
 
@@ -15,6 +17,8 @@ use crate::remote::pipe::{Pipe, error};
 const WIRE_CONFIRMS: u16 = 5;
 /// The major and minor number of the first release with that wire version.
 const RELEASE_CONFIRMS: (u32, u32) = (0, 4);
+/// How long a confirmed copy may take to show in the placement table.
+const READY_WAIT: Duration = Duration::from_secs(2);
 
 /// The first answer of an active.
 enum Asked {
@@ -40,6 +44,13 @@ impl Orders {
             }
         }
         Ok(all)
+    }
+
+    /// As [`Orders::confirm_data`], for a service that has just started. Returns the service as it is after that wait.
+    pub(super) async fn confirm_start(&self, name: &str, started: Started) -> Result<Started> {
+        let is_copied = self.confirm_data(name).await?.iter().any(|it| it.standby.is_some());
+        let (view, _) = self.wait(name, READY_WAIT, |it| it.ready || !is_copied).await?;
+        Ok(view.map_or(started, |it| Started::Running(it.into())))
     }
 
     /// Keeps the present state of an instance, and waits as [`Orders::confirm_data`] does.

@@ -162,7 +162,7 @@ impl Orders {
                     started @ Started::Running(_)
                         if brings_files(&spec) && !run.is_release || !resumed.is_empty() =>
                     {
-                        self.confirm_data(&spec.name).await.map(|_| started)
+                        self.confirm_start(&spec.name, started).await
                     }
                     started => Ok(started),
                 }

@@ -171,8 +171,7 @@ impl Orders {
         let started = Orders { initial_states: states, ..self.clone() }.run(&run).await?;
         // With an unchanged version, `run` may have seen the instances from before the order.
         self.follow_restore(&replaced).await?;
-        self.confirm_data(&name).await?;
-        Ok(self.find(&name).await?.map_or(started, |it| Started::Running(it.into())))
+        self.confirm_start(&name, started).await
     }
 
     /// An older master replaces a state only with an order of its own. That is safe if the version stays and runs.
