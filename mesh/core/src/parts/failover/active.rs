@@ -166,14 +166,8 @@ impl Failover {
             .or_insert_with(|| Assignment::new(row.clone(), now));
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
         let was_saving = (changed || row.retiring) && assignment.save_again();
-        if moved {
-            assignment.move_trial(ctx, &row, self.abilities.get(&instance).map(|it| it.spec));
-        } else if changed {
-            assignment.replace_trial(ctx, row.spec);
-        }
-        if row.retiring {
-            assignment.fail_trial(&Exit::Stopped);
-        }
+        let standby_spec = self.abilities.get(&instance).map(|it| it.spec);
+        assignment.update_trial(ctx, &row, moved, standby_spec);
         if changed {
             assignment.forget_failures();
         }

@@ -117,20 +117,33 @@ impl Trial {
 }
 
 impl Assignment {
-    /// The row is about to get another epoch.
-    pub(super) fn move_trial(
+    /// Follows a row that is about to replace the present one. `moved`: it begins an epoch here.
+    pub(super) fn update_trial(
         &mut self,
         ctx: &mut CallContext<'_>,
         row: &Row,
+        moved: bool,
         standby_spec: Option<SpecHash>,
     ) {
+        if moved {
+            self.move_trial(ctx, row, standby_spec);
+        } else if row.spec != self.row.spec {
+            self.replace_trial(ctx, row.spec);
+        }
+        if row.retiring {
+            self.fail_trial(&Exit::Stopped);
+        }
+    }
+
+    /// The row is about to get another epoch.
+    fn move_trial(&mut self, ctx: &mut CallContext<'_>, row: &Row, standby_spec: Option<SpecHash>) {
         self.skip_trial(ctx);
         self.trial = core::mem::take(&mut self.trial).next(row, standby_spec);
     }
 
     /// The row is about to get another order. A trial that has begun fails, so that this order finds no half-finished
     /// migration in the state.
-    pub(super) fn replace_trial(&mut self, ctx: &mut CallContext<'_>, order: SpecHash) {
+    fn replace_trial(&mut self, ctx: &mut CallContext<'_>, order: SpecHash) {
         self.trial = match self.trial {
             Trial::None | Trial::Reverted(_) => Trial::Due(self.row.spec),
             Trial::Withdrawn(old) if old == order => {
