@@ -86,7 +86,8 @@ impl Failover {
         if !*was_named && !ctx.protection().reads_data(row, &to) {
             return Err(cannot(&unreadable(ctx.protection(), row, &to)));
         }
-        *was_named |= names(row, to);
+        // A standby that is already being replaced, for example after `drain`, gets a new try.
+        *was_named |= names(row, to) && row.fill.is_none_or(|fill| fill == to);
         let is_standby = row.standby == Some(to);
         // The present standby must get ready first: the active aborts a replacement when the standby becomes ready.
         let awaits_first_copy =
@@ -241,4 +242,25 @@ fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
 
 fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
     ctx.members.get(node).is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parts::failover::tests::Fixture;
+    use crate::state::table::samples::row;
+
+    #[test]
+    fn a_move_to_a_standby_that_is_being_replaced_has_not_tried_that_board_yet() {
+        let mut bench = Fixture::new();
+        let (old, new) = (bench.one, bench.two);
+        let row = Row { fill: Some(new), ..row("kv", bench.me, Some(old)) };
+        for (to, is_tried) in [(old, false), (new, true)] {
+            bench.act(0, |failover, ctx, snapshot| {
+                let mut was_named = false;
+                let is_ready = failover.make_standby(ctx, snapshot, (&row, to), &mut was_named);
+                assert_eq!((is_ready.ok(), was_named), (Some(false), is_tried));
+            });
+        }
+    }
 }
