@@ -29,13 +29,17 @@ pub(crate) async fn board_including_left(context: &Context, query: &str) -> Outc
 /// # Errors
 /// As for [`board`].
 pub(crate) async fn absent_board(context: &Context, query: &str) -> Outcome<NodeView> {
+    one(context, query, absent_matches(all(context).await?, query))
+}
+
+fn absent_matches(nodes: Vec<NodeView>, query: &str) -> Vec<NodeView> {
     let is_present =
         |node: &NodeView| matches!(node.board_state(), BoardState::Up | BoardState::Suspect);
     let (present, gone): (Vec<NodeView>, Vec<NodeView>) =
-        matching(all(context).await?, query).into_iter().partition(is_present);
+        matching(nodes, query).into_iter().partition(is_present);
     // The beginning of an id must fit one board only.
     let is_name = gone.first().is_some_and(|node| node.name == query);
-    one(context, query, if is_name { gone } else { [present, gone].concat() })
+    if is_name { best_matches(gone, query) } else { [present, gone].concat() }
 }
 
 async fn all(context: &Context) -> Outcome<Vec<NodeView>> {
@@ -101,6 +105,13 @@ mod tests {
             why: String::new(),
             power: None,
         }
+    }
+
+    #[test]
+    fn the_absent_board_of_a_name_is_the_one_that_is_down() {
+        let nodes = vec![node(1, "barn", "left"), node(2, "barn", "down"), node(3, "barn", "up")];
+        let found = absent_matches(nodes, "barn");
+        assert_eq!(Vec::from_iter(found.iter().map(|it| it.state)), ["down"]);
     }
 
     #[test]
