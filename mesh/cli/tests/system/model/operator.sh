@@ -53,6 +53,8 @@ wait_for() {
 status() { socket GET /v1/status | jq -er "$1"; }
 row() { status ".workloads[] | select(.instance == env.SERVICE) | $1"; }
 is_down() { status ".nodes | any(.name == \"$1\" and .state == \"down\")"; }
+# An order to a master that has just died has an unknown result.
+has_master_but() { status ".master and .master.name != \"$1\""; }
 all_ready() { status '.workloads | all(.ready)'; }
 boards_but() { tr ' ' '\n' <<<"$BOARDS" | grep -vx "$1"; }
 another_board() { boards_but "$1" | tail -n 1; }
