@@ -271,10 +271,9 @@ impl StoreWorker {
         let (aside, store) = (Aside::of(&self.service), self.folder().to_owned());
         let name = store.file_name().unwrap_or_default();
         let about = format!(
-            "the states {} of the removed service: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them from DIR/{COPIES}/{}",
+            "the states {} of the removed service: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
             states.join(", "),
-            self.instance,
-            name.display()
+            self.instance
         );
         let why = Why { origin: packed.map(Origin::of_copy), ..Why::new(STORE_REASON, about) };
         self.remove_mirror();
