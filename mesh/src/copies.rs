@@ -18,6 +18,7 @@ pub(crate) mod capture;
 pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;
+pub(crate) mod last_images;
 pub(crate) mod limit;
 pub(crate) mod log;
 pub(crate) mod pinned;

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
 use super::folder::EpochMarker;
+use super::last_images::{self, Digests};
 use super::log::LogFolder;
 use super::previous::LocalCopy;
 use super::progress::{Meter, Phase};
@@ -55,6 +56,8 @@ pub(crate) struct Removed {
     pub(crate) age: u64,
     /// The folders at its top that are not empty. For containers, these are volumes.
     pub(crate) volumes: BTreeSet<String>,
+    /// The images that have last run on it, if that is known.
+    pub(crate) images: Digests,
 }
 
 impl Why {
@@ -93,7 +96,8 @@ pub(crate) fn list(home: &Path, service: &Name) -> Vec<Removed> {
         let (origin, age) = (origin_of(&entry)?, unix_now().saturating_sub(entry.note.at));
         // Data on a missing disk is listed, too. Otherwise older data would count as the newest.
         let volumes = volumes_of(&entry).unwrap_or_default();
-        Some(Removed { id: entry.id, ordinal, origin, age, volumes })
+        let images = entry.open().map(|it| last_images::read(&it)).unwrap_or_default();
+        Some(Removed { id: entry.id, ordinal, origin, age, volumes, images })
     };
     let newest = aside::entries(home).into_iter().rev().filter_map(describe);
     let mut all: Vec<Removed> = newest.take(LISTED_MAX).collect();

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use hedgerow_compose::not_pasted;
+use hedgerow_core::base::bounded::Text;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::{ImageError, is_path};
 use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
@@ -21,6 +23,7 @@ use tokio::task::spawn_blocking;
 use super::preview::UNREAD;
 use super::{Error, Orders, Progress, Result};
 use crate::board::registries;
+use crate::copies::last_images::Digests;
 
 /// The programs that may have images on this board. Both understand `save`.
 pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
@@ -106,6 +109,39 @@ pub(super) async fn current_digest(
     orders
         .report(Progress::Warning(&format!("{service} keeps its present image {name}: {missing}")));
     Ok(same.image.digest)
+}
+
+/// Gives each tag that has moved its `last` image again, as `docker compose up` after `down` does. A new service has no
+/// version to go back to, so a new image could get no trial.
+pub(super) async fn keep_moved_tags(
+    orders: &Orders,
+    spec: &mut ServiceSpec,
+    last: &Digests,
+) -> Result<()> {
+    let Some(mut all) = spec.containers() else { return Ok(()) };
+    let (service, program) = (&spec.name, &orders.program);
+    for (name, digest) in last {
+        let has_moved = |it: &Image| it.name == *name && it.digest != *digest;
+        if !all.containers.iter().any(|it| has_moved(&it.image)) || !is_from_registry(orders, name)
+        {
+            continue;
+        }
+        let old = Image { name: name.clone(), digest: digest.clone() };
+        let result = if orders.is_preview()
+            || try_pull(orders, old.clone(), all.logins.clone()).await?.is_ok()
+        {
+            let moved = all.containers.iter_mut().filter(|it| has_moved(&it.image));
+            moved.for_each(|it| it.image = old.clone());
+            format!(
+                "{service} keeps the image that has written its data; `{program} pull {service}` tries the new one"
+            )
+        } else {
+            format!("The old image is not available, so {service} gets the new one without a trial")
+        };
+        orders.report(Progress::Warning(&format!("the tag {name} has moved. {result}")));
+    }
+    spec.later.containers = Text::capped(&all.to_json()?);
+    Ok(())
 }
 
 /// Whether a file has the name of an archive.
@@ -205,19 +241,28 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
 /// This board downloads the image. Another board may have the disk space or the processor that this board lacks, so a
 /// failed download is only a warning.
 async fn pull(orders: &Orders, image: Image, logins: Logins) -> Result<()> {
-    let step = orders.step(Progress::Downloading(&short_name(&image.name)));
+    if let Err(why) = try_pull(orders, image, logins).await? {
+        let warning = format!("{why}. The boards of the service try the download themselves.");
+        orders.report(Progress::Warning(&warning));
+    }
+    Ok(())
+}
+
+/// The inner error says why the download has failed.
+async fn try_pull(
+    orders: &Orders,
+    image: Image,
+    logins: Logins,
+) -> Result<std::result::Result<(), String>> {
+    let _step = orders.step(Progress::Downloading(&short_name(&image.name)));
     let report = Arc::clone(&orders.progress);
     let progress = Box::new(move |bytes, of| report(Progress::Bytes { bytes, of }));
     match orders.board.pull_image(image, logins, progress).await {
         Ok(()) => orders.report(Progress::Downloaded),
-        Err(Error::Download(why)) => {
-            drop(step);
-            let warning = format!("{why}. The boards of the service try the download themselves.");
-            orders.report(Progress::Warning(&warning));
-        }
+        Err(Error::Download(why)) => return Ok(Err(why)),
         Err(error) => return Err(error),
     }
-    Ok(())
+    Ok(Ok(()))
 }
 
 /// Takes the image from docker or podman. None: they do not have it.

@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::left_behind::volumes_of;
-use super::{Error, Orders, Progress, Result, Run, Source};
+use super::{Error, Orders, Progress, Result, Run, Source, images};
 use crate::copies::removed::{Origin, Removed};
 use crate::remote::pipe::Pipe;
 use crate::remote::service_task;
@@ -70,8 +70,8 @@ struct Search {
 }
 
 impl Orders {
-    /// Decides with which data the new instances of an order continue. It changes nothing.
-    pub(super) async fn choose_data(&self, spec: &ServiceSpec, run: &Run) -> Result<Resumed> {
+    /// Decides with which data the new instances of an order continue, and gives the order the images of that data.
+    pub(super) async fn choose_data(&self, spec: &mut ServiceSpec, run: &Run) -> Result<Resumed> {
         if run.is_release || matches!(run.resume, Resume::Fresh) {
             return Ok(Resumed::default());
         }
@@ -97,7 +97,7 @@ impl Orders {
             }
             Resume::Ask(ask) => {
                 let why = format!(
-                    "{about} Nothing was changed: choose whether to continue with that data"
+                    "{about} Nothing was changed: choose whether to continue with that data, and run it again"
                 );
                 if !ask(&about).ok_or_else(|| Error::refused("data-set-aside", why))? {
                     return Ok(Resumed::default());
@@ -114,6 +114,10 @@ impl Orders {
                 self.report(Progress::Note(&about));
             }
             Resume::Newest | Resume::UpTo(_) => self.report(Progress::Warning(&about)),
+        }
+        // Further shards get the version of the service that exists.
+        if let Some((_, data)) = search.found.0.get(&0) {
+            images::keep_moved_tags(self, spec, &data.images).await?;
         }
         self.check_volumes(spec, run, &search.found).await?;
         Ok(search.found)

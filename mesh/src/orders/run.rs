@@ -175,7 +175,7 @@ impl Orders {
         let (mut spec, is_everywhere, mut written) = self.read(run).await?;
         let is_described = !is_everywhere && !matches!(run.source, Source::Revision(_));
         let resumed =
-            if is_described { self.choose_data(&spec, run).await? } else { Resumed::default() };
+            if is_described { self.choose_data(&mut spec, run).await? } else { Resumed::default() };
         let history = self.history(&spec.name, is_everywhere).await?;
         if is_described {
             self.add_default_log(&mut spec, &history).await?;

@@ -231,6 +231,7 @@ impl Images {
         seeds::populate(&containers, &folder.join(VOLUMES), &store, |packer| {
             Peers(&self.fetcher, swarm, packer)
         })?;
+        volumes.iter().for_each(|it| it.record_images(&containers));
         if let Some(Err(source)) = volumes.map(|it| it.record_imports(&containers, &new)) {
             return Err(OciError::Write { path: folder.join(VOLUMES), source });
         }

@@ -22,6 +22,7 @@ use super::images::seeds::{MARKERS, WRITABLE};
 use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{EpochMarker, FolderError};
+use crate::copies::last_images;
 use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
@@ -206,6 +207,12 @@ impl Volumes {
             let _ = service.replace(LAST_ORDER, order.as_bytes(), 0o600);
         }
         Ok(())
+    }
+
+    /// Records that the images of these containers are about to run on the volumes.
+    pub(super) fn record_images(&self, all: &Containers) {
+        let images = all.containers.iter().map(|it| it.image.clone());
+        last_images::record(&self.state.folder, &images.map(|it| (it.name, it.digest)).collect());
     }
 
     /// Records what these volumes contain right after their import.

@@ -101,7 +101,7 @@ volumes:
     let run = || command(&home, &folder, &["run", "--local", photos]);
     let until_protected = || home.until(0, "it is protected", |it| it["ready"] == true);
     push(&home, "one");
-    let board = run().json()["active"].clone();
+    run().json();
     until_protected();
 
     push(&home, "");
@@ -109,6 +109,13 @@ volumes:
     assert!(failed.err.contains("site:1 has moved"), "{}", failed.err);
     failed.failure(1, "reverted");
     until("only the old image has written", || home.page(0, "starts") == "start\nstart\n");
+    until_protected();
+
+    command(&home, &folder, &["down"]).json();
+    let resumed = command(&home, &folder, &["run", "--local", photos, "--resume"]);
+    assert!(resumed.err.contains("site:1 has moved"), "{}", resumed.err);
+    let board = resumed.json()["active"].clone();
+    until("the old image continues", || home.page(0, "starts") == "start\n".repeat(3));
     until_protected();
 
     push(&home, "two");
