@@ -4,6 +4,7 @@
 //! begins, and as *felt* when it has an effect on a board. A partition that blocked no message has tested nothing.
 
 mod envelope;
+mod extended;
 mod kinds;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use crate::queue::BoardIndex;
 use crate::scenario::span;
 use crate::time::Nanos;
 
+pub(crate) use extended::{Extended, Sickness};
 pub use kinds::Sort;
 
 /// A fault, or an action of an operator.
@@ -411,6 +413,9 @@ pub enum Fault {
     /// The operator asks which moves would spread the services better, and orders them one after the other.
     Rebalance,
     /// The operator stops a service.
+    ///
+    /// This variant also encodes the faults of scenario files that have no variant, such as `sick-disk`. For those,
+    /// [`Fault::name`] is not `stop`.
     Stop {
         /// The name of the service.
         service: String,

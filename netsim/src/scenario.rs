@@ -38,7 +38,7 @@ pub use self::write::{entry_text, line, text};
 use crate::cue::Cue;
 use crate::distribution::LinkModel;
 use crate::expect::Expect;
-use crate::faults::{Fault, LOSS_PERCENT_MAX, Timed};
+use crate::faults::{Extended, Fault, LOSS_PERCENT_MAX, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::store::States;
@@ -268,10 +268,10 @@ fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<
     Err(ParseError { at: at.clone(), what })
 }
 
-/// A `cloned-identity` fault needs an unused board for the clone.
+/// A fault that copies a card needs an unused board for the clone.
 fn spare_board(plan: &Plan, at: &Range<usize>, fault: &Fault) -> Result<(), ParseError> {
-    match fault {
-        Fault::ClonedIdentity { node, onto } if node == onto || !plan.late.contains(onto) => {
+    match fault.cloned() {
+        Some((node, onto)) if node == onto || !plan.late.contains(&onto) => {
             let what = format!(
                 "`onto` must be a board that nothing else switches on: add late = [{onto}], and use it in no `join`"
             );
@@ -293,7 +293,12 @@ fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed,
                 .to_owned(),
     })?;
     let lasts = take_duration(text, &span, &mut table, "for")?;
-    let fault: Fault = entry(text, &span, table, "do", "fault")?;
+    let name = table.get("do").and_then(Value::as_str);
+    let fault: Fault = if name.is_some_and(|name| Extended::NAMES.contains(&name)) {
+        entry::<Extended>(text, &span, table, "do", "fault")?.into()
+    } else {
+        entry(text, &span, table, "do", "fault")?
+    };
     check_boards(&span, &fault.boards(), boards)?;
     let timed = Timed { at, cue, lasts, fault };
     match validate::of_fault(&timed) {
@@ -358,7 +363,10 @@ fn entry<T: DeserializeOwned>(
     }
     Value::Table(table).try_into().map_err(|error: toml::de::Error| {
         let named = quoted(error.message()).next().and_then(|name| find(text, span, name));
-        ParseError { at: named.unwrap_or(span.clone()), what: with_suggestion(error.message()) }
+        // The list of known faults that serde prints lacks the extended ones.
+        let all = format!(", `{}`, `hooks-fail`", Extended::NAMES.join("`, `"));
+        let message = error.message().replace(", `hooks-fail`", &all);
+        ParseError { at: named.unwrap_or(span.clone()), what: with_suggestion(&message) }
     })
 }
 
@@ -572,6 +580,7 @@ mod tests {
                 "x.toml:6:1: `at` is \"1 s\"",
             ),
             ("\n[[fault]]\nat = \"1s\"\ndo = \"crash\"\nnods = 1\n", "x.toml:8:1: unknown field"),
+            ("\n[[fault]]\nat = \"1s\"\ndo = \"sik-disk\"\n", "did you mean `sick-disk`?"),
             ("\n[[fault]]\nat = \"1s\"\nnode = 1\n", "this fault has no `do`"),
             ("\n[[fault]]\nat = \"1s\"\ndo = \"crash\"\nnode = 3\n", "there is no board 3"),
             (

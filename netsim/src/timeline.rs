@@ -105,8 +105,8 @@ impl Words {
             }
             SimEvent::Sent(Effect::Send { to, message }, _) => self.message(message, "->", to)?,
             SimEvent::Effect(effect) => self.effect(effect)?,
-            SimEvent::Fault(fault, true) => format!("fault begins: {fault:?}"),
-            SimEvent::Fault(fault, false) => format!("fault ends: {fault:?}"),
+            SimEvent::Fault(fault, true) => format!("fault begins: {}", fault.details()),
+            SimEvent::Fault(fault, false) => format!("fault ends: {}", fault.details()),
             SimEvent::Healed => "all faults have ended".to_owned(),
             SimEvent::Service(event) => self.service(event)?,
             SimEvent::Belief(Some(belief)) if self.all => {

@@ -1,6 +1,6 @@
 //! The properties of each kind of fault: its name, its boards, and whether it lasts.
 
-use super::Fault;
+use super::{Extended, Fault};
 use crate::queue::BoardIndex;
 
 /// Categories of faults that the simulator handles in the same way.
@@ -24,6 +24,7 @@ impl Fault {
     /// The group that this fault belongs to.
     pub fn sort(&self) -> Sort {
         match self {
+            _ if self.extended().is_some() => Sort::Deed,
             Self::SlowFsync { .. }
             | Self::FsyncError { .. }
             | Self::FullDisk { .. }
@@ -136,7 +137,7 @@ impl Fault {
             Self::Scale { .. } => "scale",
             Self::Update { .. } => "update",
             Self::Rebalance => "rebalance",
-            Self::Stop { .. } => "stop",
+            Self::Stop { .. } => self.extended().map_or("stop", Extended::name),
             Self::Remove { .. } => "remove",
             Self::Restore { .. } => "restore",
             Self::Recover { .. } => "recover",
@@ -152,7 +153,9 @@ impl Fault {
 
     /// The name of the fault in statistics. There, partitions also differ by the number of their groups.
     pub fn kind(&self) -> &'static str {
-        let Self::Partition { groups } = self else { return self.name() };
+        let Self::Partition { groups } = self else {
+            return self.extended().map_or(self.name(), Extended::kind);
+        };
         let named = groups.concat();
         if (1..named.len()).any(|at| named[..at].contains(&named[at])) {
             return "bridge";
@@ -167,6 +170,9 @@ impl Fault {
     /// Every board that the fault names.
     #[expect(clippy::too_many_lines, reason = "a table with one line for each fault")]
     pub fn boards(&self) -> Vec<BoardIndex> {
+        if let Some(fault) = self.extended() {
+            return fault.boards();
+        }
         match self {
             Self::Crash { node }
             | Self::PowerCut { node }
@@ -247,6 +253,7 @@ impl Fault {
     /// The service or the instance that the fault names.
     pub fn service(&self) -> Option<&str> {
         match self {
+            _ if self.extended().is_some() => None,
             Self::Run { service }
             | Self::Move { service }
             | Self::MoveTo { service, .. }
@@ -289,6 +296,7 @@ impl Fault {
                 | Self::FalseTable { .. }
                 | Self::VersionSkew { .. }
         ) || self.service().is_some()
+            || matches!(self.extended(), Some(Extended::TakeImage { .. }))
     }
 
     /// The `ms` parameter of the fault, if it has one.
@@ -307,9 +315,9 @@ impl Fault {
     /// Whether the fault switches `board` on for the first time.
     pub fn brings(&self, board: BoardIndex) -> bool {
         match self {
-            Self::Join { node } | Self::ClonedIdentity { onto: node, .. } => *node == board,
+            Self::Join { node } => *node == board,
             Self::JoinStorm { nodes } => nodes.contains(&board),
-            _ => false,
+            _ => self.cloned().is_some_and(|(_, onto)| onto == board),
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) fn describe(fault: &Fault) -> String {
         }
         other => match (other.service(), other.boards().as_slice()) {
             (Some(service), _) => format!("operator: {} {service}", other.name()),
-            (None, boards) => format!("{} {}", other.name(), list(boards)),
+            (None, boards) => format!("{} {}", other.kind(), list(boards)),
         },
     }
 }
@@ -85,7 +85,7 @@ pub(super) fn bands(
             [] => vec![(None, String::new(), describe(other))],
             boards => boards
                 .iter()
-                .map(|board| (Some(*board), String::new(), other.name().to_owned()))
+                .map(|board| (Some(*board), String::new(), other.kind().to_owned()))
                 .collect(),
         },
     }

@@ -9,7 +9,7 @@ use super::task::Task;
 use crate::board::Wake;
 use crate::disk::{Damage, Failure};
 use crate::evidence::Suspicion;
-use crate::faults::{Fault, Sort};
+use crate::faults::{Extended, Fault, Sort};
 use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, ConnIndex};
 use crate::store::Syncs;
@@ -35,6 +35,9 @@ impl World {
 
     /// Applies the fault. Returns true if it had an effect at once.
     fn apply(&mut self, number: u32, fault: &Fault) -> bool {
+        if let Some(fault) = fault.extended() {
+            return self.begin_extended(fault);
+        }
         match fault.sort() {
             Sort::Ailment => self.set_defect(fault, true),
             Sort::Weather => self.change_network(number, fault, true),
@@ -44,6 +47,28 @@ impl World {
             Sort::Deed => return self.apply_single(number, fault),
         }
         false
+    }
+
+    /// Returns true if the fault had an effect at once.
+    fn begin_extended(&mut self, fault: Extended) -> bool {
+        match fault {
+            Extended::SickDisk { .. } | Extended::MemoryPressure { .. } => false,
+            Extended::TakeImage { .. } => false,
+            Extended::BootImage { node } => self.cut_power(node),
+            Extended::Clone { node, onto } => self.clone_board(node, onto),
+        }
+    }
+
+    fn end_extended(&mut self, fault: Extended) {
+        match fault {
+            Extended::SickDisk { .. } | Extended::MemoryPressure { .. } => {}
+            Extended::TakeImage { .. } => {}
+            Extended::BootImage { node } => self.switch_on_if_wanted(node),
+            Extended::Clone { onto, .. } => {
+                self.cut_power(onto);
+                self.discard_clone(onto);
+            }
+        }
     }
 
     fn apply_single(&mut self, number: u32, fault: &Fault) -> bool {
@@ -172,6 +197,9 @@ impl World {
         }
         let fault = self.plan.schedule[number as usize].fault.clone();
         self.see(fault.boards().first().copied().unwrap_or(0), SimEvent::Fault(&fault, false));
+        if let Some(fault) = fault.extended() {
+            return self.end_extended(fault);
+        }
         match fault.sort() {
             Sort::Ailment => {
                 let still = self.other(number, |other| *other == fault);
