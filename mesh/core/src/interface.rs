@@ -4,6 +4,8 @@ pub mod capacity;
 pub mod commit;
 pub mod config;
 pub mod effects;
+pub mod findings;
+pub mod health;
 pub mod io;
 pub mod journal;
 mod log;

@@ -9,7 +9,9 @@ mod commands;
 mod compatibility;
 pub mod confirmation;
 mod departure;
+mod findings;
 mod handshake;
+mod health;
 mod jobs;
 mod log;
 mod moves;
@@ -116,6 +118,7 @@ pub struct Node {
     power: power::Power,
     receivers: retirement::Receivers,
     other_memory: capacity::OtherMemory,
+    health: crate::policy::health::Assessment,
     /// The time of the last call.
     called_at: Time,
     stalls: stalls::Stalls,
@@ -159,6 +162,7 @@ impl Node {
             }
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
             Input::Paths(update) => self.on_paths(now, update, out),
+            Input::Health(sample) => self.judge_health(now, Some(sample), out),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
@@ -273,6 +277,9 @@ impl Node {
             copies.handle_timeout(&mut ctx);
         }
         self.links.handle_timeout(now, &self.members, out);
+        if due(self.health_timeout()) {
+            self.judge_health(now, None, out);
+        }
         if due(self.departure_timeout()) {
             self.run_departure(now, out);
         }
@@ -309,10 +316,10 @@ impl Node {
         self.me.id()
     }
 
-    /// A number that rises whenever a service may be reached somewhere else.
+    /// A number that rises whenever a service may be reached somewhere else, or the health of a board changes.
     pub fn moves(&self) -> u64 {
         // The order of a service in a shared network may arrive after the report that the service runs.
-        self.directory.moves() + self.specs.arrivals()
+        self.directory.moves() + self.specs.arrivals() + self.members.health_changes()
     }
 
     /// When to call [`Node::handle_timeout`] next. None: only after the next input.
@@ -332,6 +339,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.planning_timeout());
                 let parts = Timeout::earlier(parts, self.power_timeout());
                 let parts = Timeout::earlier(parts, self.retirement_timeout());
+                let parts = Timeout::earlier(parts, self.health_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
@@ -564,6 +572,7 @@ impl Node {
     }
 
     fn act_on_membership(&mut self, now: Time, out: &mut Effects) {
+        self.resume_sickness(now, out);
         for notice in self.membership.take_notices() {
             match notice {
                 Notice::Chosen => {

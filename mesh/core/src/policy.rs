@@ -3,6 +3,7 @@
 
 pub(crate) mod capacity;
 pub(crate) mod growth;
+pub(crate) mod health;
 pub mod paths;
 pub mod placement;
 pub(crate) mod power;

@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod effective_time;
+pub(crate) mod health;
 pub(crate) mod judge;
 pub mod myself;
 pub mod power;

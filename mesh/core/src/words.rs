@@ -7,6 +7,7 @@ mod capacity;
 mod command;
 mod event;
 mod finding;
+pub(crate) mod health;
 mod job;
 mod mesh;
 pub mod plain;

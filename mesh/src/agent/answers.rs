@@ -7,6 +7,8 @@ use std::ops::Deref;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
+#[cfg(feature = "net")]
+use hedgerow_core::interface::findings::BoardFinding;
 use hedgerow_core::interface::io::{
     Command, InstanceView, PublishedView, Reply, ReplyError, StatusView, WhyView,
 };
@@ -218,6 +220,13 @@ impl Client {
         Ok(views)
     }
 
+    /// What the node knows to be wrong with any board.
+    #[cfg(feature = "net")]
+    pub(super) async fn board_findings(&self) -> Result<Vec<BoardFinding>, AskError> {
+        let terms = self.terms;
+        Ok(self.query(move |_, node| node.board_findings(terms)).await?)
+    }
+
     /// Everything known about one service or member.
     ///
     /// # Errors
@@ -237,6 +246,11 @@ impl Client {
             && let Some(member) = nodes.iter().find(|it| Some(it.node) == member)
         {
             view.findings.extend(self.path_findings(member, &nodes).await);
+            #[cfg(feature = "net")]
+            {
+                let all = self.board_findings().await?.into_iter();
+                view.findings.extend(all.filter(|it| it.node == member.node).map(|it| it.text));
+            }
             if member.me {
                 view.findings.extend(faults::lasting(&self.home));
             }

@@ -14,6 +14,7 @@ mod thresholds;
 use std::collections::BTreeMap;
 
 use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::findings::BoardFinding;
 use hedgerow_core::interface::io::{InstanceView, NodeView, StatusView, ViewState};
 use hedgerow_core::interface::reason::{BoardReason, MasterReason, Reason, ViewReason};
 use hedgerow_core::interface::views::BoardState;
@@ -75,6 +76,8 @@ pub(super) struct Facts<'a> {
     pub(super) drained: &'a [NodeId],
     /// The recent history of each instance.
     pub(super) records: &'a BTreeMap<String, Record>,
+    /// What the node knows about all boards.
+    pub(super) findings: &'a [BoardFinding],
     /// The faults of this board.
     pub(super) own: &'a [Remark],
     /// The thresholds that are exceeded on this board.
@@ -151,6 +154,10 @@ impl Facts<'_> {
         }
         for board in &self.status.nodes {
             self.board(board, impact.by_board.get(&board.node), &mut diagnosis);
+            for it in self.findings.iter().filter(|it| it.node == board.node) {
+                let entry = MeshProblem::new(it.code, &self.name_of(board), &it.text);
+                diagnosis.add(it.is_problem, entry.with_next(it.next.clone()));
+            }
         }
         for Remark { code, is_problem, text } in self.own {
             diagnosis.add(*is_problem, MeshProblem::new(code, &self.status.name, text));

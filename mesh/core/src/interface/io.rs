@@ -180,6 +180,8 @@ pub enum Input {
         /// False: the fault is over.
         is_elsewhere: bool,
     },
+    /// The condition of this board. Given about once a second, and at once after an error. An unchanged one may be left out.
+    Health(super::health::HealthSample),
 }
 
 /// Something that the driver must do.

@@ -125,6 +125,7 @@ impl Node {
             power: Default::default(),
             receivers: Default::default(),
             other_memory: Default::default(),
+            health: Default::default(),
             questions: Default::default(),
             called_at: now,
             stalls: Default::default(),

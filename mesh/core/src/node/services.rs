@@ -282,7 +282,7 @@ impl Node {
         let only_on = match self.protection().of(row) {
             Ok(standby) => self.members.has_left(&row.active).then_some(standby),
             Err(Gap::Fetching) => None,
-            Err(Gap::NoStandby | Gap::Filling | Gap::Away) => Some(row.active),
+            Err(Gap::NoStandby | Gap::Filling | Gap::Away | Gap::Sick(_)) => Some(row.active),
             Err(gap) => {
                 return self
                     .gap_reason(row, gap)
@@ -447,6 +447,11 @@ impl Node {
                 R::StandbyUnable { standby, service }
             }
             Gap::Filling => R::StandbyFilling,
+            Gap::Sick(standby) => {
+                let sick = format!("its standby {} is sick", self.name_of(&standby));
+                let others = self.why_no_standby(row).map(|why| format!("{sick}; {why}"));
+                others.map_or(R::StandbyReplaced, R::NoRoomForStandby)
+            }
             Gap::Away => self.why_no_standby(row).map_or(R::StandbyAway, R::StandbyAwayNoRoom),
             Gap::NotCaptured(_) | Gap::DataElsewhere => self.not_copied(row),
             Gap::OtherFormat(standby) => {
@@ -609,9 +614,11 @@ fn standby_finding(
     let standby = view.standby.as_ref().filter(|_| !row.removing)?;
     let (state, active) = (view.service_state(), view.active.clone());
     let finding = match (gap, &view.fill) {
-        (Some(Gap::Unable(_)), _) if !row.ready => StandbyFinding::NotFilled,
-        (Some(Gap::Unable(_)), _) if state == ServiceState::Down => StandbyFinding::Unable,
-        (Some(Gap::Unable(_) | Gap::DrillFailed(_) | Gap::OtherFormat(_)), _) => {
+        (Some(Gap::Unable(_) | Gap::Sick(_)), _) if !row.ready => StandbyFinding::NotFilled,
+        (Some(Gap::Unable(_) | Gap::Sick(_)), _) if state == ServiceState::Down => {
+            StandbyFinding::Unable
+        }
+        (Some(Gap::Unable(_) | Gap::Sick(_) | Gap::DrillFailed(_) | Gap::OtherFormat(_)), _) => {
             StandbyFinding::WouldBeUnable(active)
         }
         (Some(Gap::Fetching), _) => StandbyFinding::Fetching,

@@ -18,6 +18,7 @@
 //! - `succession`: a master hands its role to another voter.
 //! - `support`: while no master answers, a majority of the voters extends the leases of services.
 //! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
+//! - `fitness`: a board that is sick, or that stores no table, gives up its vote and its role as master.
 //! - [`rank`]: the order in which boards ask for votes.
 //! - `recovery`: an operator says that a majority of the voters is gone permanently.
 //!
@@ -27,6 +28,7 @@
 mod candidate;
 pub mod changes;
 mod departure;
+mod fitness;
 mod govern;
 mod leadership;
 pub mod rank;
@@ -297,6 +299,7 @@ impl Authority {
         let rank_delay = RANK_DELAY * rank::place(&self.table, ctx.members, &me);
         // A board that is drained or leaving lets all others try first.
         let last = if self.table.is_draining_or_leaving(&me) { RETRY_MIN } else { Duration::ZERO };
+        let last = last + self.sickness_delay(ctx);
         last + rank_delay + JITTER / 256 * (ctx.rng.next_u32() >> 24)
     }
 

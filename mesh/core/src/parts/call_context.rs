@@ -192,10 +192,12 @@ pub(crate) mod samples {
     use crate::base::id::{CellId, Incarnation, Keypair};
     use crate::base::promises::Preset;
     use crate::interface::config::{Config, Enrollment, MembershipTiming};
+    use crate::interface::health::HealthFault;
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;
     use crate::state::table::Table;
+    use crate::trust::health::{Health, Sickness};
     use crate::trust::record::{Admission, Board};
     use crate::trust::ticket::{Address, Role, Ticket};
     use crate::wire::gossip::Liveness;
@@ -278,6 +280,15 @@ pub(crate) mod samples {
             let peer = self.add_member(number);
             self.links(peer);
             peer
+        }
+
+        /// Lets a member report a fault, or that it recovers from one.
+        pub(crate) fn set_sick(&mut self, node: NodeId, fault: HealthFault, is_recovering: bool) {
+            let mut member = self.members.get(&node).expect("a member").clone();
+            let sickness =
+                Sickness { fault, disk: Text::capped("card"), is_recovering, relapses: 0 };
+            member.record.set_health(&Health { sickness: Some(sickness), warning: None });
+            self.members.put(member).expect("it is listed");
         }
 
         /// Adds a link to a board.

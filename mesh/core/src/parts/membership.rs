@@ -13,6 +13,7 @@
 //!   random member. A member that is down is dialled occasionally, so that two halves of a split mesh find
 //!   each other.
 //! - `left`: a member says that it leaves.
+//! - `sickness`: peers remind a restarted board that it was sick.
 //! - `forgotten`: an operator says that a member is gone permanently.
 //! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
 //!
@@ -30,6 +31,7 @@ mod left;
 pub mod outbox;
 mod refute;
 pub mod rings;
+mod sickness;
 pub mod suspicion;
 pub mod watch;
 
@@ -55,6 +57,7 @@ use crate::interface::config::MembershipTiming;
 use crate::interface::io::Event;
 use crate::service::order::SignedOrder;
 use crate::state::table::Version;
+use crate::trust::health::Sickness;
 use crate::trust::record::{Leave, NodeRecord, Reachability};
 use crate::trust::ticket::Revocation;
 use crate::wire::gossip::{Answer, Ask, Fact, Joined, Liveness, Probe, ProbeAck, ROUTE_MAX};
@@ -105,6 +108,7 @@ pub struct Membership {
     slowness: u32,
     random_compare_at: Time,
     duplicate_keys: DuplicateKeys,
+    earlier_sickness: Option<Sickness>,
     notices: Vec<Notice>,
 }
 
@@ -156,6 +160,7 @@ impl Membership {
             slowness: 1000,
             random_compare_at: now + timing.wander_interval / 4,
             duplicate_keys: DuplicateKeys::default(),
+            earlier_sickness: None,
             notices: Vec::new(),
         }
     }

@@ -1,6 +1,6 @@
 //! Placement: which board runs an instance, and which one stands by. Pure functions.
 //!
-//! A board must be up, meet the requirements of the service, and have capacity. Of the boards that fit, the
+//! A board must be up, have no fault, meet the requirements of the service, and have capacity. Of the boards that fit, the
 //! one with the lowest `Rank` is chosen. A hash decides between equal boards, so services spread evenly and every board would
 //! choose alike. See `docs/design/placement.md`.
 
@@ -447,6 +447,7 @@ impl<'a> Choice<'a> {
                 .or(table.is_leaving(node).then_some("leaving"))
                 .or((table.is_resting(node) && !assumed_awake.contains(node))
                     .then_some("going to sleep"))
+                .or(members.fault(node).map(|_| "sick"))
                 .or(silent.contains(node).then_some("silent"))
                 .or(has_port
                     .then_some("with another instance on its fixed port (use `publish` instead)"));
@@ -454,7 +455,8 @@ impl<'a> Choice<'a> {
             let refusal = unfit.map(Refusal::Unfit).or_else(|| full(node, member));
             refusal.map(|refusal| refusals.add(member, refusal)).is_none()
         });
-        let best = fit.min_by_key(|(node, member)| rank(node, member));
+        // A board that recovers from a fault is better than none (rule `recover-before-work`).
+        let best = fit.min_by_key(|(node, member)| (members.is_sick(node), rank(node, member)));
         best.map(|(node, _)| *node).ok_or_else(|| refusals.explain(self.need))
     }
 }

@@ -26,6 +26,8 @@ pub(crate) enum Gap<'a> {
     NoStandby,
     /// The standby lacks the program, an image, a device, or the disk space to start.
     Unable(NodeId),
+    /// The standby is up, and reports a fault of its disk or its memory.
+    Sick(NodeId),
     /// The standby has no complete copy yet.
     Filling,
     /// The standby is not up.
@@ -56,6 +58,9 @@ impl<'a> Protection<'a> {
         let standby = row.standby.ok_or(Gap::NoStandby)?;
         Err(match self.copy_fault(row) {
             _ if row.able == Some(false) => Gap::Unable(standby),
+            _ if self.members.fault(&standby).is_some() && self.is_available(row, &standby) => {
+                Gap::Sick(standby)
+            }
             _ if !row.ready => Gap::Filling,
             _ if !self.is_available(row, &standby) => Gap::Away,
             Some(why) if why != DATA_ELSEWHERE => Gap::NotCaptured(why),

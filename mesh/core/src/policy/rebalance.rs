@@ -129,7 +129,11 @@ fn better_board(placer: &mut Placer<'_>, row: &Row, excluded: Excluded<'_>) -> O
     let mut without = excluded(row)?;
     without.insert(row.active);
     let up = placer.members.up().map(|(node, _)| *node);
-    without.extend(up.filter(|node| !placer.protection().reads_data(row, node)));
+    without.extend(
+        up.filter(|node| {
+            placer.members.is_sick(node) || !placer.protection().reads_data(row, node)
+        }),
+    );
     let must_go = breaks_rule(placer, row).filter(|why| *why != Why::Siblings);
     placer.without(&instance, |placer| {
         best_other(placer, (&instance, spec), (row.active, &without), must_go)

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::base::signed::Signed;
+use crate::interface::health::HealthFault;
 use crate::service::order::SignedOrder;
+use crate::state::table::Table;
 use crate::trust::record::{Admission, NodeRecord};
 use crate::trust::ticket::{Credential, Revocation, Revoked};
 use crate::wire::gossip::{BUCKETS, Entry, Joined, Liveness};
@@ -44,6 +46,7 @@ pub struct Members {
     forgotten: BTreeMap<NodeId, SignedOrder>,
     buckets: Buckets,
     revocations: u64,
+    health_changes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -122,6 +125,32 @@ impl Members {
         self.list.get(node).is_some_and(|member| member.standing == Liveness::Up)
     }
 
+    /// The fault that a member has now. For a member that is down, its last report counts.
+    pub fn fault(&self, node: &NodeId) -> Option<HealthFault> {
+        let sickness = self.list.get(node)?.record.health().sickness?;
+        (!sickness.is_recovering).then_some(sickness.fault)
+    }
+
+    /// Whether a member has a fault, or has not been without one for long enough to get new work.
+    pub fn is_sick(&self, node: &NodeId) -> bool {
+        self.list.get(node).is_some_and(|member| member.record.health().sickness.is_some())
+    }
+
+    /// Whether a member is up, and reports no fault of a disk.
+    pub(crate) fn can_write(&self, node: &NodeId) -> bool {
+        self.is_up(node) && matches!(self.fault(node), None | Some(HealthFault::Memory))
+    }
+
+    /// Whether a majority of the voters could store the next version of this table.
+    pub(crate) fn can_change(&self, table: &Table) -> bool {
+        table.is_majority(|voter| self.can_write(voter))
+    }
+
+    /// A number that rises whenever the health of a member changes.
+    pub(crate) fn health_changes(&self) -> u64 {
+        self.health_changes
+    }
+
     /// Adds or replaces a member. If the list is full, the member that has been down or gone for longest
     /// is evicted. If all are up, gives the new member back.
     pub fn put(&mut self, member: Member) -> Result<(), Box<Member>> {
@@ -138,7 +167,9 @@ impl Members {
         }
         self.forgotten.remove(&node);
         self.toggle(&member.entry());
+        let health = member.record.health();
         if let Some(before) = self.list.insert(node, member) {
+            self.health_changes += u64::from(before.record.health() != health);
             self.toggle(&before.entry());
         }
         Ok(())

@@ -3,6 +3,7 @@
 //! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
 //! blocks, so a refutation does not wait for a slow disk.
 
+use super::health::Health;
 use super::power::PowerClaims;
 use super::record::{Admission, Board, Leave, Name, NodeRecord, POWER, Reachability};
 use super::ticket::{ADDRESSES_MAX, Address};
@@ -151,6 +152,16 @@ impl OwnIdentity {
         self.signed = seal(&self.config, &self.record);
     }
 
+    /// Sets the health of this board. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
+    pub(crate) fn set_health(&mut self, health: &Health) -> bool {
+        if self.record.health() == *health {
+            return false;
+        }
+        self.record.set_health(health);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
     /// Sets what this node says about power. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
     pub(crate) fn set_power(&mut self, claims: &PowerClaims) -> bool {
         if self.record.power() == *claims {
@@ -216,6 +227,6 @@ impl OwnIdentity {
 
 fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
     // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. The extensions of this
-    // version add less than 400 bytes.
+    // version add less than 1 KiB.
     Signed::seal(record, &config.keypair).expect("a record is below the limit")
 }

@@ -73,8 +73,17 @@ impl Fixture {
     fn problems(&self) -> Vec<String> {
         let Self { status, instances, drained, records } = self;
         let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
-        let facts =
-            Facts { status, instances, drained, records, own: &[], exceeded: &[], halted, terms };
+        let facts = Facts {
+            status,
+            instances,
+            drained,
+            records,
+            findings: &[],
+            own: &[],
+            exceeded: &[],
+            halted,
+            terms,
+        };
         let describe =
             |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
         facts.diagnose().problems.into_iter().map(describe).collect()

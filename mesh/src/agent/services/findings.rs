@@ -130,12 +130,14 @@ impl Client {
                 self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),
             );
         }
+        let findings = self.board_findings().await?;
         let (records, halted) = self.services.monitor.read();
         let facts = Facts {
             status,
             instances: &instances,
             drained: &drained,
             records: &records,
+            findings: &findings,
             own: &own,
             exceeded: &self.services.alerts.exceeded(&status.name),
             halted: &halted,

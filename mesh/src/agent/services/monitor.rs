@@ -177,6 +177,12 @@ impl Client {
         let placed = self.query(|_, node| Placed::of(node)).await?;
         let instances = self.coded_instances().await?;
         let (mut events, now) = (Vec::new(), Instant::now());
+        let terms = self.terms;
+        let findings = self.query(move |_, node| {
+            let all = node.board_findings(terms).into_iter();
+            all.map(|it| (node.name_of(&it.node), it)).collect::<Vec<_>>()
+        });
+        changes.of_boards(findings.await?, &mut events);
         let replaced =
             placed.map(|placed| changes.of_table(placed, &mut events)).unwrap_or_default();
         {

@@ -69,7 +69,7 @@ impl Authority {
         Some(if waits { Clearance::Wait } else { Clearance::Go })
     }
 
-    /// Whether a majority of the voters answers without this board, and none of that majority is leaving.
+    /// Whether a majority of the voters answers without this board, and none of that majority is leaving or has a fault.
     pub(super) fn can_do_without(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         self.has_majority_without(ctx, node, self.table.version)
     }
@@ -82,8 +82,11 @@ impl Authority {
             let peer = leadership.peer(other);
             *other == me || (peer.durable >= durable && peer.answered_at > Some(recent))
         };
-        let stays =
-            |other: &NodeId| !self.table.is_draining_or_leaving(other) && !has_left(ctx, other);
+        let stays = |other: &NodeId| {
+            !self.table.is_draining_or_leaving(other)
+                && !has_left(ctx, other)
+                && ctx.members.fault(other).is_none()
+        };
         self.table.is_majority(|other| other != node && is_responsive(other) && stays(other))
     }
 

@@ -1,11 +1,12 @@
 //! How many voters there are, and which boards (rule `joint-majority`).
 //!
 //! A mesh has one voter until it has three boards: of two voters, both would have to live. From then on it
-//! has three. A voter that stays away is replaced. While the voters change, a majority of the old *and* of
+//! has three. A voter that stays away or is sick is replaced. While the voters change, a majority of the old *and* of
 //! the new voters is needed.
 
 use core::time::Duration;
 
+use super::fitness::Fitness;
 use super::rank::Rank;
 use super::{Authority, Role};
 use crate::base::bounded::List;
@@ -26,6 +27,9 @@ impl Authority {
     pub(super) fn govern(&mut self, ctx: &mut CallContext<'_>) {
         let settled = self.committed == self.table.version && self.table.incoming.is_none();
         if !settled || self.leadership(ctx.now).is_none() {
+            return;
+        }
+        if self.step_down_if_unfit(ctx) {
             return;
         }
         self.record_drained_or_leaving(ctx);
@@ -111,7 +115,7 @@ impl Authority {
         (waited || !has_roles) && self.can_do_without(ctx, &me)
     }
 
-    /// The boards that should be voters, as far as this node knows. Present voters that still answer are kept.
+    /// The boards that should be voters, as far as this node knows. Healthy voters that still answer are kept.
     fn wanted_voters(&self, ctx: &CallContext<'_>) -> Vec<NodeId> {
         let me = ctx.me.id();
         let long_ago = ctx.now - self.preset.voter_grace;
@@ -119,16 +123,32 @@ impl Authority {
             matches!(&self.role, Role::Leader(leadership)
                 if leadership.learns_slowly(node, self.table.version, long_ago))
         };
+        let votes = |node: &NodeId| self.table.voters.contains(node);
+        // A voter that cannot store a new term never answers, although it is up.
+        let fitness = |node: &NodeId| match *node != me && votes(node) && self.is_gone(ctx, node) {
+            true => Fitness::Unfit,
+            false => self.fitness(ctx, node),
+        };
         // With a voter that cannot sign, the mesh cannot detect forged tables (rule `signed-tables`).
-        let mut eligible: Vec<(bool, bool, bool, Rank, NodeId)> = ctx
+        let mut eligible: Vec<_> = ctx
             .members
             .up()
             .filter(|(node, member)| {
                 member.record.board.durable && !self.table.is_draining_or_leaving(node)
             })
+            .filter(|(node, _)| votes(node) || ctx.members.fault(node).is_none())
             .map(|(node, member)| {
                 let can_sleep = member.record.can_sleep();
-                (!can_sign(ctx.members, node), is_slow(node), can_sleep, Rank::of(member), *node)
+                // Of two boards that are equally sick, the present voter stays.
+                let health = (fitness(node), !votes(node));
+                (
+                    !can_sign(ctx.members, node),
+                    is_slow(node),
+                    health,
+                    can_sleep,
+                    Rank::of(member),
+                    *node,
+                )
             })
             .collect();
         eligible.sort_unstable();
@@ -138,7 +158,8 @@ impl Authority {
             .iter()
             .filter(|node| {
                 **node == me
-                    || (!self.is_gone(ctx, node) && !self.table.is_draining_or_leaving(node))
+                    || (fitness(node) == Fitness::Healthy
+                        && !self.table.is_draining_or_leaving(node))
             })
             .copied()
             .collect();

@@ -4,6 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use super::fitness::Progress;
 use super::{Authority, Role};
 use crate::base::id::{Incarnation, NodeId, Signature};
 use crate::base::machine::Time;
@@ -36,6 +37,7 @@ pub(super) struct Leadership {
     /// `issued-lease-binds`).
     issued: Time,
     peers: BTreeMap<NodeId, Peer>,
+    own_progress: Progress,
     /// Since when this board is listed as drained or leaving.
     pub(super) drained_or_leaving_since: Option<Time>,
     /// Boards that get the table now, so that they can become voters.
@@ -54,6 +56,7 @@ pub(super) struct Peer {
     pub(super) answered_at: Option<Time>,
     /// The newest table that is durable on that board.
     pub(super) durable: Version,
+    progress: Progress,
     table_sent: Option<(Version, Time)>,
     /// The peer's signature of the newest table that the peer has signed.
     signed: Option<Signed>,
@@ -87,6 +90,7 @@ impl Leadership {
             deadline: now + lease * 2,
             issued: now,
             peers: BTreeMap::new(),
+            own_progress: Progress::default(),
             drained_or_leaving_since: None,
             learners: Vec::new(),
             learning_since: BTreeMap::new(),
@@ -128,6 +132,10 @@ impl Leadership {
             && self.learning_since.get(node).is_some_and(|since| *since <= long_ago)
     }
 
+    pub(super) fn progress(&self, node: &NodeId) -> Progress {
+        if *node == self.me { self.own_progress } else { self.peer(node).progress }
+    }
+
     pub(super) fn peer(&self, node: &NodeId) -> Peer {
         self.peers.get(node).copied().unwrap_or_default()
     }
@@ -165,6 +173,7 @@ impl Authority {
             return;
         }
         (leadership.last, leadership.next) = (ctx.now, ctx.now + self.preset.heartbeat);
+        leadership.own_progress.observe(self.durable, self.committed, ctx.now);
         self.want_specs(ctx);
         self.govern(ctx);
         // These changes may wait because the master had no lease when the version before was chosen.
@@ -189,6 +198,7 @@ impl Authority {
         }
         peer.answered_at = Some(ctx.now);
         peer.durable = peer.durable.max(ok.durable);
+        peer.progress.observe(peer.durable, self.committed, ctx.now);
         if ok.sent != 0 {
             peer.acked = peer.acked.max(Some(Time(ok.sent)));
             peer.life = ctx.incarnation_of(&from);

@@ -63,7 +63,7 @@ impl Authority {
         true
     }
 
-    /// The voter that can lead at once. As in an election, the best network path counts first. Next, a board that is
+    /// The voter that can lead at once. As in an election, health and the network path count first. Next, a board that is
     /// not a standby is preferred, since a standby on the master's board would have to move.
     fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
         let Role::Leader(leadership) = &self.role else { return None };
@@ -81,7 +81,7 @@ impl Authority {
         let order = |node: &NodeId| {
             let rank = Rank::of(ctx.members.get(node)?);
             let stands_by = self.table.rows.iter().filter(|row| row.standby == Some(*node));
-            Some((rank.path(), stands_by.count(), rank, *node))
+            Some((ctx.members.is_sick(node), rank.path(), stands_by.count(), rank, *node))
         };
         self.table.voters.iter().filter(is_ready).filter_map(order).min().map(|(.., node)| node)
     }
@@ -93,6 +93,7 @@ impl Authority {
             && board.is_some_and(|board| board.durable && board.wire.1 >= WIRE_HANDS_OVER)
             && !self.table.is_draining_or_leaving(node)
             && !self.withdraws(ctx, node)
+            && ctx.members.fault(node).is_none()
     }
 
     /// Whether this board has voted for a successor in the present term.

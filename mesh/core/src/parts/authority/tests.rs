@@ -1,6 +1,7 @@
 //! Tests of the authority part of a single board, with a disk that writes at once.
 
 mod candidate;
+mod fitness;
 mod master;
 mod recovery;
 mod support;

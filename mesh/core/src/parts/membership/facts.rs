@@ -201,9 +201,12 @@ impl Membership {
         let Ok(claimed) = signed.peek() else {
             return ctx.misbehaved(from, "a record that cannot be read");
         };
+        if claimed.node == ctx.me.id() {
+            return self.recall_sickness(ctx, signed);
+        }
         // New members come as `Joined`. If this fact came first, the next comparison of digests fetches the `Joined`.
         let Some(member) = ctx.members.get(&claimed.node) else { return };
-        if claimed.node == ctx.me.id() || member.incarnation() >= claimed.incarnation {
+        if member.incarnation() >= claimed.incarnation {
             return;
         }
         let Ok(record) = signed.open(&claimed.node) else {
@@ -241,16 +244,9 @@ impl Membership {
         let known = before.is_some();
         let had_left = ctx.members.has_left(&node);
         let was_up = before.is_some_and(|member| member.standing == Liveness::Up);
-        let (power, known_power) = (record.power(), before.map(|it| it.record.power()));
-        let moved = before.is_none_or(|Member { record: old, .. }| {
-            old.addresses != record.addresses || old.reachability != record.reachability
-        });
-        // After a restart, this board must still know who sleeps, and how to wake it.
-        let moved = moved
-            || known_power.is_some_and(|it| {
-                (it.is_asleep, it.is_off, it.abilities)
-                    != (power.is_asleep, power.is_off, power.abilities)
-            });
+        let power = record.power();
+        let moved = before.is_none_or(|it| must_remember(&it.record, &record));
+        self.return_sickness(ctx, &record);
         // After a restart, a board behind a forwarded port learns its outside address only if a member dials it there.
         if let Some(Member { record: old, .. }) = before
             && (old.reachability, record.reachability)
@@ -381,6 +377,19 @@ impl Membership {
             }
         }
     }
+}
+
+/// Whether a record has changed in what this board must know after a restart: how to reach the member, whether it
+/// sleeps, how to wake it, and whether it is sick.
+fn must_remember(old: &NodeRecord, new: &NodeRecord) -> bool {
+    let power = |record: &NodeRecord| {
+        let claims = record.power();
+        (claims.is_asleep, claims.is_off, claims.abilities)
+    };
+    old.addresses != new.addresses
+        || old.reachability != new.reachability
+        || power(old) != power(new)
+        || old.health().sickness != new.health().sickness
 }
 
 /// Whether a board came in with a revoked ticket: after the revocation, or through somebody who is no member. A

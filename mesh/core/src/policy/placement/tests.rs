@@ -1,5 +1,6 @@
 use super::*;
 use crate::base::bounded::{List, Text};
+use crate::interface::health::HealthFault;
 use crate::parts::call_context::samples::TestBoard;
 use crate::policy::rebalance::{self, Why};
 use crate::service::containers::{Container, Containers};
@@ -193,4 +194,22 @@ fn an_empty_board_is_no_reason_for_a_repair_but_for_a_rebalance() {
         rebalance::repair(site.placer(), &nobody).map(|it| (it.to, it.why)),
         Some((late, Why::Siblings))
     );
+}
+
+#[test]
+fn a_recovering_board_is_the_last_choice_and_a_faulty_one_is_none() {
+    let mut board = TestBoard::new();
+    let [active, ..] = [1, 2, 3].map(|number| board.add_member(number));
+    let choose = |board: &TestBoard| {
+        let (row, table) = (row("a", active, None), Table::default());
+        choose_standby(&row, &spec(), &board.members, &table, &active, &BTreeSet::new())
+    };
+    let best = choose(&board).unwrap();
+    board.set_sick(best, HealthFault::Full, true);
+    let second = choose(&board).unwrap();
+    assert_ne!(second, best);
+    board.set_sick(second, HealthFault::Full, false);
+    assert_eq!(choose(&board), Ok(best));
+    board.set_sick(best, HealthFault::Full, false);
+    assert_eq!(choose(&board).unwrap_err().reasons, "2 sick");
 }

@@ -4,6 +4,7 @@ use super::*;
 use crate::base::bounded::{List, Text};
 use crate::base::id::Incarnation;
 use crate::base::signed::Signed;
+use crate::interface::health::HealthFault;
 use crate::parts::call_context::samples::TestBoard;
 use crate::policy::placement::{choose_active, choose_standby};
 use crate::service::drill::Drill;
@@ -107,5 +108,14 @@ fn placement_pairs_boards_whose_data_formats_fit() {
         assert_eq!(choose_standby(&row, &spec, members, &table, &me, &silent), Ok(fitting));
         let last = choose_standby(&row, &spec, members, &table, &me, &[me, fitting].into());
         assert_eq!(last, Ok(odd), "a copy there is better than none");
+    }
+}
+
+#[test]
+fn a_standby_with_a_fault_protects_nothing() {
+    let (mut board, row, standby) = pair("x86_64");
+    for (is_recovering, expected) in [(false, Err(Gap::Sick(standby))), (true, Ok(standby))] {
+        board.set_sick(standby, HealthFault::Stalled, is_recovering);
+        assert_eq!(board.ctx(0).protection().of(&row), expected);
     }
 }

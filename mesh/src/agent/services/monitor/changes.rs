@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::findings::BoardFinding;
 use hedgerow_core::interface::reason::{Reason, ServiceReason};
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
@@ -22,6 +23,8 @@ pub(super) struct Changes {
     /// Whether this board runs for the first time.
     is_first_start: bool,
     placed: Option<Placed>,
+    /// Each finding with the name of its board.
+    findings: Vec<(String, BoardFinding)>,
     conditions: BTreeMap<String, Condition>,
     /// The state of each rollout, by package, channel, architecture and version.
     rollouts: Option<BTreeMap<String, String>>,
@@ -69,6 +72,33 @@ impl Placed {
 impl Changes {
     pub(super) fn new(is_first_start: bool) -> Self {
         Self { is_first_start, ..Self::default() }
+    }
+
+    /// Reports the findings about boards that have begun or ended. Those at the start of the agent count as new.
+    pub(super) fn of_boards(
+        &mut self,
+        now: Vec<(String, BoardFinding)>,
+        events: &mut Vec<EventLine>,
+    ) {
+        let has = |all: &[(String, BoardFinding)], one: &BoardFinding| {
+            all.iter().any(|(_, it)| (it.node, it.code) == (one.node, one.code))
+        };
+        for (name, it) in self.findings.iter().filter(|(_, it)| !has(&now, it)) {
+            let text = format!("{name}: `{}` is over", it.code);
+            events.push(EventLine::now(
+                "cleared",
+                text,
+                &[("name", name.as_str()), ("code", it.code)],
+            ));
+        }
+        for (name, it) in now.iter().filter(|(_, it)| !has(&self.findings, it)) {
+            let text = format!("{name}: {}", it.text);
+            if it.is_problem {
+                tracing::warn!("{text}");
+            }
+            events.push(EventLine::now(it.code, text, &[("name", name.as_str())]));
+        }
+        self.findings = now;
     }
 
     /// Reports orders, takeovers and moves. Returns the instances that have a new version.

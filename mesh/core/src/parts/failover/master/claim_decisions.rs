@@ -278,6 +278,7 @@ impl Failover {
         for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
         }
+        self.replace_sick_standbys(ctx, snapshot);
         self.find_better_standbys(ctx, snapshot);
         self.find_first_standbys(ctx, snapshot);
         self.roll(ctx, snapshot);

@@ -148,6 +148,7 @@ fn check_move(
         _ if row.fill.is_some() => CommandError::NotReady(name),
         Err(Gap::NoStandby | Gap::Filling | Gap::Away) => CommandError::NotReady(name),
         Err(Gap::Unable(standby)) => CommandError::StandbyUnable(ctx.name_of(&standby), name),
+        Err(Gap::Sick(_)) => stays("that board is sick".to_owned()),
         Err(Gap::NotCaptured(why)) => stays(format!("its state cannot be copied: {why}")),
         Err(Gap::DrillFailed(standby) | Gap::OtherFormat(standby)) => {
             stays(unreadable(ctx.protection(), row, &standby))

@@ -242,6 +242,7 @@ fn can_be_spared(ctx: &CallContext<'_>, row: &Row) -> bool {
 
 fn is_steady(ctx: &CallContext<'_>, node: &NodeId) -> bool {
     ctx.members.get(node).is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+        && !ctx.members.is_sick(node)
 }
 
 #[cfg(test)]

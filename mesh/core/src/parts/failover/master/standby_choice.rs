@@ -178,11 +178,37 @@ impl Failover {
             let steady = |node: &NodeId| {
                 let member = ctx.members.get(node);
                 member.is_some_and(|member| ctx.now.since(member.since) >= STEADY_AFTER)
+                    && !ctx.members.is_sick(node)
             };
             let fit = |node: &NodeId| {
                 row.able == Some(false) || steady(node) && ctx.protection().reads_data(row, node)
             };
             if let Some(node) = self.choose_untried(ctx, snapshot, row, fit) {
+                self.name_standby(ctx, row, node);
+            }
+        }
+    }
+
+    /// As master: replaces each sick standby for which there is a better board (rule `sick-board-gets-no-work`).
+    pub(super) fn replace_sick_standbys(
+        &mut self,
+        ctx: &CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+    ) {
+        // An active with a fault fills no other board, and may need its standby at once.
+        let can_fill = |row: &&Row| {
+            !row.lost && ctx.members.is_up(&row.active) && ctx.members.fault(&row.active).is_none()
+        };
+        for row in free_rows(ctx, snapshot).filter(can_fill) {
+            let Some(standby) = row.standby.filter(|it| ctx.members.is_sick(it)) else { continue };
+            // The active aborts the replacement of a working standby that is not ready yet.
+            let is_better = |node: &NodeId| {
+                ctx.members.fault(&standby).is_some()
+                    || row.ready
+                        && !ctx.members.is_sick(node)
+                        && ctx.protection().reads_data(row, node)
+            };
+            if let Some(node) = self.choose_untried(ctx, snapshot, row, is_better) {
                 self.name_standby(ctx, row, node);
             }
         }
@@ -223,7 +249,7 @@ impl Failover {
         }
     }
 
-    /// Skips a board that was unusable as a standby. A board that died, is drained or leaves is not
+    /// Skips a board that was unusable as a standby. A board that died, is sick, is drained or leaves is not
     /// skipped: when it is back, it is as good as any other.
     pub(super) fn skip_if_unusable(
         &mut self,
@@ -235,7 +261,7 @@ impl Failover {
         let useless = |node: &NodeId| {
             let is_draining_or_leaving =
                 table.is_some_and(|table| table.is_draining_or_leaving(node));
-            ctx.members.is_up(node) && !is_draining_or_leaving
+            ctx.members.is_up(node) && !is_draining_or_leaving && !ctx.members.is_sick(node)
         };
         if let Some(node) = node.filter(useless) {
             self.skip_board(ctx, row, node, (SKIPPED_FOR, SkipReason::Silent));

@@ -1,0 +1,21 @@
+//! The list of all [`BoardFinding`]s. A new kind needs only a line here.
+
+use super::Node;
+use crate::interface::findings::BoardFinding;
+use crate::words::{self, Terms};
+
+impl Node {
+    /// What this node knows to be wrong with the boards of its mesh, itself included.
+    pub fn board_findings(&self, terms: &Terms) -> Vec<BoardFinding> {
+        let table = self.directory.newest().map(|newest| &newest.table);
+        let mut findings = Vec::new();
+        for (node, member) in self.members.iter().filter(|(it, _)| !self.members.has_left(it)) {
+            // Operators drain a board in order to switch it off.
+            if !self.members.is_up(node) && table.is_some_and(|it| it.is_drained(node)) {
+                continue;
+            }
+            findings.extend(words::health::findings(member, &self.members, table, terms));
+        }
+        findings
+    }
+}
