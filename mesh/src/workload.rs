@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 #[doc(hidden)]
-pub use hedgerow_shim::{client, handle, instance, is_of_a_service, lease, process, wire};
+pub use hedgerow_shim::{client, handle, instance, is_of_a_service, lease, memory, process, wire};
 
 /// Runs one of the hidden subcommands (`shim`, `shim-init`, `shim-exec`), if `args` names one.
 ///

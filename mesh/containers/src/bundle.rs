@@ -148,6 +148,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
             "capabilities": capability_sets(planned, &user),
             "rlimits": rlimits.collect::<Vec<_>>(),
             "noNewPrivileges": container.no_new_privileges,
+            "oomScoreAdj": hedgerow_shim::memory::workload_oom_score(),
         },
         "root": {"path": env.root, "readonly": container.read_only},
         "hostname": planned.hostname(),

@@ -167,6 +167,8 @@ impl Runc {
 
     fn with_images(&self, verb: &str, images: &Path) -> Command {
         let mut command = self.logged(verb);
+        // Restored processes can inherit the score of CRIU.
+        hedgerow_shim::memory::raise_oom_score_of(command.as_std_mut());
         command.arg("--image-path").arg(images).arg("--work-path").arg(images);
         command
     }

@@ -34,6 +34,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 pub fn main(service: &Path) -> ExitCode {
     // The agent's umask excludes other users, but the programs in images run as many users.
     rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    hedgerow_shim::memory::lock_heap();
     // This must happen before other threads start, because those threads would stay in the old mount namespace.
     let hidden = mounts::hide(service).map_err(|error| format!("cannot hide its mounts: {error}"));
     let runtime = hidden.and_then(|()| {

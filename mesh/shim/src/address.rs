@@ -276,6 +276,7 @@ enum KeeperError {
 /// `shim --dir FOLDER --address`: the keeper process.
 pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-lan");
+    crate::memory::lock_heap();
     match keep(dir) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

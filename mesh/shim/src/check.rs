@@ -35,6 +35,7 @@ fn check(dir: &Path, shim: &str) -> Result<(), Box<dyn std::error::Error>> {
     // The exit of the service is confirmed only when this process has reaped the command. So a signal that pauses the
     // agent's group must not reach this process.
     let _ = setsid();
+    crate::memory::raise_oom_score();
     let files = Files::find(dir)?;
     let (instance, Extras { owner, health, .. }) = (Instance::load(&files)?, Extras::load(&files)?);
     let Check::Command(args) = health.check else { return Ok(()) };

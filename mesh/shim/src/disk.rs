@@ -183,6 +183,7 @@ fn write(dir: &Path) -> io::Result<()> {
         // Another shim has locked the folder.
         return Ok(());
     }
+    crate::memory::lock_program(drop);
     let files = Files::find(dir).map_err(io::Error::other)?;
     let containers = Extras::load(&files).unwrap_or_default().containers;
     // The writer of the earlier shim may still wait for the disk.

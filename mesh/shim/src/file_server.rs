@@ -98,6 +98,7 @@ pub(crate) fn launch_main(dir: &Path) -> ExitCode {
 /// `shim --dir FOLDER --serve-files`: the server.
 pub(crate) fn serve_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-files");
+    crate::memory::lock_heap();
     let extras = Files::new(dir).and_then(|files| Extras::load(&files)).map_err(io::Error::other);
     let prepared = extras.and_then(|extras| {
         let log = extras.log.ok_or_else(|| io::Error::other("this instance has no write log"))?;

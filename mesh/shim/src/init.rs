@@ -31,8 +31,8 @@ use serde::{Deserialize, Serialize};
 use super::contain::Isolation;
 use super::frames::{Frames, frame};
 use super::owner::Owner;
-use super::view::View;
-use super::{program, tree};
+use super::view::{View, runs_containers};
+use super::{memory, program, tree};
 
 /// This executable, also after an update has replaced it on disk.
 pub const SELF: &str = "/proc/self/exe";
@@ -173,6 +173,10 @@ fn exec(contained: bool) -> io::Result<()> {
     let Ok(Gate::Release(release)) = serde_json::from_slice(&body) else {
         return Err(io::Error::other("the gate opened with something else than a release"));
     };
+    // All containers would die with their supervisor. It raises the score of each container.
+    if !runs_containers(&release.argv) {
+        memory::raise_oom_score();
+    }
     let switched = release.owner.as_ref().map_or(Ok(()), |owner| {
         let parent = getppid();
         owner

@@ -61,6 +61,7 @@ pub mod file_server;
 mod frames;
 pub mod init;
 pub mod judge;
+pub mod memory;
 pub mod netlink;
 pub mod overlay;
 pub mod owner;

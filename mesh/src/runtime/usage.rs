@@ -223,8 +223,10 @@ fn placed(measurement: &Measurement) -> impl Iterator<Item = (&Instance, &Instan
 pub(crate) fn memory_of_others(measurement: &Measurement) -> Option<u64> {
     let board = fs::read_to_string("/proc/meminfo").ok()?;
     let used = bytes_in(&board, "MemTotal")?.saturating_sub(bytes_in(&board, "MemAvailable")?);
-    // The pages of this program's file count as available.
-    let own = bytes_in(&read(getpid(), "status")?, "RssAnon")?;
+    // The pages of this program's file count as available, unless they are locked.
+    let status = read(getpid(), "status")?;
+    let is_locked = bytes_in(&status, "VmLck").is_some_and(|bytes| bytes > 0);
+    let own = bytes_in(&status, if is_locked { "VmRSS" } else { "RssAnon" })?;
     Some(used.saturating_sub(
         own + placed(measurement).map(|(_, it)| it.total.memory_bytes).sum::<u64>(),
     ))

@@ -291,6 +291,7 @@ impl Job<'_> {
             return Ok(());
         }
         let (slot, mut command) = (self.slots.path(version.slot), Command::new("sh"));
+        hedgerow_shim::memory::raise_oom_score_of(&mut command);
         command.args(["-c", script]).current_dir(if slot.is_dir() {
             &slot
         } else {

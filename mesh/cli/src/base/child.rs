@@ -19,6 +19,7 @@ impl Running {
         let mut command = Command::new(program);
         command.current_dir("/").process_group(0).env_clear().stdout(Stdio::null());
         command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+        hedgerow::workload::memory::raise_oom_score_of(command.as_std_mut());
         command
     }
 

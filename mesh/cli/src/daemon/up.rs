@@ -10,6 +10,7 @@ use std::time::Duration;
 use hedgerow::control::Control;
 use hedgerow::federation::Federation;
 use hedgerow::net::{Home, Node, Observed};
+use hedgerow::workload::memory;
 use hedgerow_core::interface::io::Event;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
@@ -48,9 +49,14 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     log_to_stderr(context.verbose)?;
     // Before the node starts, so that every signal has a handler.
     let mut signals = Signals::new()?;
+    memory::lower_oom_score();
     if launcher::is_needed(&context.home) {
         return launcher::run(&context.home, &mut signals).await;
     }
+    memory::lock_heap();
+    memory::lock_program(|error| {
+        tracing::info!(target: LOG_TARGET, %error, "the program is not locked in memory, so a slow disk can delay leases: run it as root, or raise `ulimit -l`");
+    });
     if launcher::parent().is_some() {
         // Otherwise `top` and the journal would show the file name of the update slot.
         let _ = std::fs::write("/proc/self/comm", "hedgerow");

@@ -17,7 +17,6 @@ use std::time::Duration;
 use hedgerow_sys::clock::{self, Timer};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{getpriority_process, setpriority_process};
 
 use super::{ABANDONED_NS, NAME, Shim, TICK_NS};
@@ -28,6 +27,7 @@ use crate::file_server::FileServer;
 use crate::init::SELF;
 use crate::instance::{Extras, Files, Instance, InstanceError};
 use crate::lease::LeaseWriter;
+use crate::memory;
 use crate::peers::Peers;
 use crate::wire::Phase;
 
@@ -87,6 +87,7 @@ pub(crate) fn serve_main(dir: &Path) -> ExitCode {
 fn launch(dir: &Path) -> Result<(), LaunchError> {
     // Leave the agent's session, so that no signal to the agent's group or terminal reaches the shim.
     let _ = rustix::process::setsid();
+    memory::lower_oom_score();
     let files = Files::new(dir)?;
     let failed = |source| LaunchError::Spawn { dir: dir.to_owned(), source };
     close_on_exec().map_err(failed)?;
@@ -138,9 +139,8 @@ impl Shim {
         let file_server = extras.log.as_ref().map(|_| FileServer::start(&files));
         let file_server = file_server.transpose().map_err(LaunchError::FileServer)?;
         let _ = rustix::thread::set_name(NAME);
-        // Pages that were used once stay in memory: the kill must not wait until an SD card has read them
-        // back. `FUTURE` is not used, since it could make an allocation fail.
-        let _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT);
+        // The writer locks the rest of the program: this process may neither wait for the disk nor start a thread.
+        memory::lock_used_pages();
         // The shim must run before other processes when the deadline comes. The service gets the old priority
         // back.
         let nice = getpriority_process(None).unwrap_or(0);

@@ -48,6 +48,8 @@ async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
     let mut command = Command::new(program);
     command.args(arguments).current_dir("/").process_group(0);
     command.env_clear().envs(inherited(home));
+    #[cfg(feature = "workloads")]
+    hedgerow_shim::memory::raise_oom_score_of(command.as_std_mut());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A start reads the disk, which may stall.
     let started = tokio::task::spawn_blocking(move || command.spawn().map(Program)).await;
