@@ -1,5 +1,6 @@
 //! This computer: its data folder, its journal file, its operator, and what is known about its hardware and its faults.
 
+pub(crate) mod cgroups;
 pub(crate) mod commit;
 #[cfg(feature = "containers")]
 pub(crate) mod encoding;

@@ -29,6 +29,7 @@ mod jobs;
 mod left_behind;
 mod leftovers;
 mod lifecycle;
+mod memory_limits;
 mod moves;
 mod networks;
 mod operator;
@@ -57,6 +58,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
+use hedgerow_core::interface::views::ExtendedNodeView;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::state::table::CheckpointId;
@@ -118,6 +120,11 @@ pub trait Board: Debug + Send + Sync {
 
     /// The mesh as the board sees it.
     fn status(&self) -> Answer<'_, StatusView>;
+
+    /// All members, with the fields that the status lacks. They serve only for warnings, so the default has none.
+    fn extended_nodes(&self) -> Answer<'_, Vec<ExtendedNodeView>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Every instance of every service.
     fn instances(&self) -> Answer<'_, Vec<InstanceView>>;

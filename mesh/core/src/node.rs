@@ -163,6 +163,7 @@ impl Node {
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
             Input::Paths(update) => self.on_paths(now, update, out),
             Input::Health(sample) => self.judge_health(now, Some(sample), out),
+            Input::MemoryLimitFault(fault) => self.on_memory_limit_fault(now, fault, out),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),

@@ -4,6 +4,7 @@ pub mod admission;
 pub mod effective_time;
 pub(crate) mod health;
 pub(crate) mod judge;
+pub mod memory_limits;
 pub mod myself;
 pub mod power;
 pub mod record;

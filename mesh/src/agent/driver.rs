@@ -33,6 +33,7 @@ use super::remote::{self, Remote};
 use super::restart::Restart;
 use super::services::Services;
 use crate::agent::error::RunError;
+use crate::board::cgroups::memory_limit_fault;
 use crate::board::commit::build_commit;
 use crate::board::journal::{Persisted, Worker};
 
@@ -104,6 +105,7 @@ impl Driver {
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         self.state.backlog.extend(self.services.first_input());
         self.state.backlog.extend(build_commit().map(Input::BuildCommit));
+        self.state.backlog.extend(memory_limit_fault().map(Input::MemoryLimitFault));
         self.announce_addresses(Interfaces::read().await);
         loop {
             self.run_due_work();

@@ -10,6 +10,7 @@ mod data;
 mod findings;
 mod folders;
 mod local;
+mod memory_limits;
 mod monitor;
 #[cfg(feature = "orders")]
 mod orders;

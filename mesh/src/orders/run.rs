@@ -19,7 +19,7 @@ use super::revisions::Draft;
 use super::secrets::Secrets;
 use super::{
     Choices, Error, FileKind, Orders, Pasted, Placing, Progress, Result, Revision, ServiceFile,
-    Written, containers, everywhere, images, trial,
+    Written, containers, everywhere, images, memory_limits, trial,
 };
 
 /// What to run, and how.
@@ -143,7 +143,10 @@ impl Orders {
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
         match self.prepare(run).await? {
-            (Prepared::Everywhere(spec), draft) => everywhere::run(self, spec, draft).await,
+            (Prepared::Everywhere(spec), draft) => {
+                memory_limits::warn(self, &spec, true).await;
+                everywhere::run(self, spec, draft).await
+            }
             (Prepared::Placed { spec, encrypted, resumed }, draft) => {
                 let orders = self.resuming(&spec, &resumed).await?;
                 let checked = self.check_data(&spec, run).await?;
@@ -151,10 +154,10 @@ impl Orders {
                 let record = self.record(draft, (&spec, encrypted.digest()), false);
                 let is_once = spec.later.job.as_ref().is_some_and(|job| job.schedule.is_none());
                 let before = if is_once { self.find(&spec.name).await? } else { None };
-                match checked
-                    .finish(self, orders.order_and_wait(*encrypted, trial, record).await)
-                    .await?
-                {
+                let ordered = orders.order_and_wait(*encrypted, trial, record).await;
+                let started = checked.finish(self, ordered).await?;
+                memory_limits::warn(self, &spec, false).await;
+                match started {
                     Started::Running(_) if is_once && !run.is_release => {
                         let before = before.as_ref().and_then(|it| it.job.as_ref());
                         Ok(Started::Running(Box::new(self.finish_once(&spec.name, before).await?)))

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use hedgerow_testkit::{Board, until_within};
+use hedgerow_testkit::{Board, temp_dir, until, until_within};
 
 use crate::harness::database::{Cluster, Engine, IMAGE, SLOW};
+use crate::harness::program::HEDGEROW;
 
 #[test]
 fn a_leaking_container_is_killed_and_the_database_beside_it_continues() {
@@ -43,6 +44,23 @@ fn a_leaking_container_is_killed_and_the_database_beside_it_continues() {
     assert_eq!(cluster.until_protected("db", roles.active, |_| true).epoch, roles.epoch);
     assert_eq!(cluster.service("db", roles.active)["starts"], starts);
     writer.assert_nothing_lost(roles.idle);
+}
+
+#[test]
+fn run_and_status_name_a_board_that_ignores_a_memory_limit() {
+    let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
+    until("it is master", || board.status().is_some_and(|it| it["master"]["reigns"] == true));
+    let has_fault = board.nodes()[0]["memory_limit_fault"] != "none";
+    assert!(has_fault || fs::exists("/sys/fs/cgroup/cgroup.controllers").unwrap());
+
+    let file = dir.path().join("idle.toml");
+    fs::write(&file, "name = 'idle'\ncommand = ['sleep', '600']\nlimits.memory = '64 MiB'")
+        .unwrap();
+    let run = board.try_json(&["run", file.to_str().unwrap()]);
+    assert_eq!(run.code, Some(0), "{run:?}");
+    for text in [run.err, board.status().unwrap()["notices"].to_string()] {
+        assert_eq!(text.contains("its memory limit has no effect on "), has_fault, "{text}");
+    }
 }
 
 /// A file in `/proc` of each process with this name. The processes of a weak board share a time namespace.

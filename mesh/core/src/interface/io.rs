@@ -28,6 +28,7 @@ use crate::service::order::{Instance, SignedOrder};
 use crate::service::spec::{HISTORY_MAX, ServiceSpec};
 use crate::state::specs::SpecHash;
 use crate::state::table::CheckpointId;
+use crate::trust::memory_limits::MemoryLimitFault;
 use crate::trust::record::Name;
 use crate::trust::ticket::{ADDRESSES_MAX, Address, Revocation};
 use crate::wire::Message;
@@ -173,6 +174,8 @@ pub enum Input {
     },
     /// The Git commit from which this program was built. Given at the start, if it is known.
     BuildCommit(String),
+    /// This board cannot enforce memory limits. Given at the start.
+    MemoryLimitFault(MemoryLimitFault),
     /// An instance that runs on this board has its data outside of its state folder. Repeated while that lasts.
     DataElsewhere {
         /// The instance.

@@ -14,6 +14,7 @@ use crate::policy::placement::Placer;
 use crate::service::order::Instance;
 use crate::service::placement::{Constraint, Need, Placement, mib};
 use crate::state::table::Row;
+use crate::trust::memory_limits::MemoryLimitFault;
 use crate::trust::record::NodeRecord;
 
 /// Each new value for the memory of other programs is sent to all members. So a change is announced only if it exceeds
@@ -53,6 +54,18 @@ impl Node {
             if self.phase == Phase::Running {
                 self.raise_incarnation(now, Incarnation(0), out);
             }
+        }
+    }
+
+    pub(super) fn on_memory_limit_fault(
+        &mut self,
+        now: Time,
+        fault: MemoryLimitFault,
+        out: &mut Effects,
+    ) {
+        self.me.set_memory_limit_fault(fault);
+        if self.phase == Phase::Running {
+            self.raise_incarnation(now, Incarnation(0), out);
         }
     }
 

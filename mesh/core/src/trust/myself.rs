@@ -4,8 +4,11 @@
 //! blocks, so a refutation does not wait for a slow disk.
 
 use super::health::Health;
+use super::memory_limits::MemoryLimitFault;
 use super::power::PowerClaims;
-use super::record::{Admission, Board, Leave, Name, NodeRecord, POWER, Reachability};
+use super::record::{
+    Admission, Board, Leave, MEMORY_LIMIT_FAULT, Name, NodeRecord, POWER, Reachability,
+};
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::List;
 use crate::base::codec;
@@ -143,6 +146,12 @@ impl OwnIdentity {
     /// Sets the memory that other programs use. Announce the record with a new incarnation then.
     pub(crate) fn set_other_memory(&mut self, mib: u32) {
         self.record.set_other_memory(mib);
+        self.signed = seal(&self.config, &self.record);
+    }
+
+    /// Sets why memory limits have no effect here. Announce the record with a new incarnation then.
+    pub(crate) fn set_memory_limit_fault(&mut self, fault: MemoryLimitFault) {
+        self.record.set_extension(MEMORY_LIMIT_FAULT, Some(vec![fault as u8]));
         self.signed = seal(&self.config, &self.record);
     }
 

@@ -55,6 +55,8 @@ const OTHER_MEMORY: u16 = 1;
 pub(super) const POWER: u16 = 2;
 /// The extension with the Git commit of the board's program, as ASCII.
 const COMMIT: u16 = 3;
+/// The extension with the board's [`MemoryLimitFault`](super::memory_limits::MemoryLimitFault), as one byte.
+pub(super) const MEMORY_LIMIT_FAULT: u16 = 5;
 /// The longest name of a commit, bytes.
 const COMMIT_BYTES_MAX: usize = 64;
 

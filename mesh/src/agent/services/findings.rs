@@ -18,6 +18,7 @@ use hedgerow_core::words::plain::{clean, date};
 use hedgerow_sys::clock::unix_now;
 use tokio::task::spawn_blocking;
 
+use super::memory_limits::Unlimited;
 use crate::agent::problems::{Diagnosis, Examined, Facts, Remark, UNDO};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
@@ -66,8 +67,10 @@ impl Client {
         let mut all = self.coded_instances().await?;
         let locked_out = self.locked_out_with_timeout().await;
         let without_log = self.query(|_, node| image_volumes_without_log(node)).await?;
+        let unlimited = self.query(|_, node| Unlimited::all(node)).await?;
         for Examined { view, remarks, .. } in &mut all {
             *remarks = self.local_remarks(view, &locked_out);
+            Unlimited::add_notice(&unlimited, &view.instance, remarks);
             if without_log.contains(&view.instance) {
                 let text = format!(
                     "it has no write log, so a takeover can lose what it has synced to the volumes of its image. \

@@ -11,6 +11,7 @@ use hedgerow::orders::{Answer, Board, Error};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, ReplyError, StatusView};
+use hedgerow_core::interface::views::ExtendedNodeView;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::DataTask;
@@ -59,6 +60,10 @@ impl Board for Client {
 
     fn status(&self) -> Answer<'_, StatusView> {
         async { Ok(self.get::<Status>("/v1/status").await?.seen) }.boxed()
+    }
+
+    fn extended_nodes(&self) -> Answer<'_, Vec<ExtendedNodeView>> {
+        async { Ok(self.get("/v1/nodes").await?) }.boxed()
     }
 
     fn instances(&self) -> Answer<'_, Vec<InstanceView>> {

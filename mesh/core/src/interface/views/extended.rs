@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NodeView;
 use crate::state::members::Members;
+use crate::trust::memory_limits::MemoryLimitFault;
 
 /// One member as seen from one node, with the fields that `NodeView` lacks.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -21,20 +22,28 @@ pub struct ExtendedNodeView {
     /// The Git commit from which its program was built. None: the member does not report one.
     #[serde(default)]
     pub commit: Option<String>,
+    /// Why it cannot enforce memory limits.
+    #[serde(default)]
+    pub memory_limit_fault: MemoryLimitFault,
 }
 
 impl ExtendedNodeView {
     /// Completes a view from the record of its member.
     #[doc(hidden)]
     pub fn new(base: NodeView, members: &Members) -> Self {
+        let fault = members.get(&base.node).map(|member| MemoryLimitFault::of(&member.record));
         let commit = members.get(&base.node).and_then(|member| member.record.commit());
-        Self { commit: commit.map(str::to_owned), base }
+        Self {
+            commit: commit.map(str::to_owned),
+            memory_limit_fault: fault.unwrap_or_default(),
+            base,
+        }
     }
 }
 
 impl From<NodeView> for ExtendedNodeView {
     fn from(base: NodeView) -> Self {
-        Self { base, commit: None }
+        Self { base, commit: None, memory_limit_fault: MemoryLimitFault::None }
     }
 }
 
