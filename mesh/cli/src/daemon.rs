@@ -3,6 +3,7 @@
 pub(crate) mod alerts;
 mod gateway;
 pub(crate) mod launcher;
+mod log_output;
 mod power;
 mod signals;
 mod systemd;

@@ -22,8 +22,10 @@ use tracing_subscriber::fmt::format::debug_fn;
 use crate::base::context::Context;
 use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::base::output::{self, Running};
+use crate::base::runtime::runtime_failure;
 use crate::base::settings::flags::UpArgs;
 use crate::base::{folder, settings, text};
+use crate::daemon::log_output::LogOutput;
 use crate::daemon::power::PowerTasks;
 use crate::daemon::signals::{Signals, is_shutdown};
 use crate::daemon::unattended::{TicketFiles, monitor};
@@ -296,10 +298,11 @@ fn log_to_stderr(verbose: u8) -> Outcome {
             name => write!(out, "{name}={value}"),
         }
     });
+    let output = LogOutput::start(std::io::stderr()).map_err(|error| runtime_failure(&error))?;
     let format = tracing_subscriber::fmt()
         .fmt_fields(fields.delimited(" "))
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(move || output.clone())
         .with_ansi(std::io::stderr().is_terminal());
     // An error means that logging is already set up.
     let _ = format.try_init();
