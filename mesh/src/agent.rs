@@ -65,6 +65,7 @@ use self::restart::Restart;
 pub use self::services::{ALERTS_TOPIC, AlertCall, Detail};
 use self::services::{Options, Services};
 use crate::agent::error::{RunError, StartError};
+use crate::board::health::Sensors;
 use crate::board::home::{Home, HomeError, HomeLock};
 use crate::board::journal::{Journal, JournalError};
 use crate::board::{facts, faults};
@@ -216,8 +217,8 @@ impl Node {
         let swarm_config = swarm_config(&settings, identity.clone());
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
-        let thread_error = |source| StartError::System { what: "a thread", source };
-        let journal = journal.spawn(lock.clone()).map_err(thread_error)?;
+        let sensors = start_sensors(&settings).map_err(thread_error)?;
+        let journal = journal.spawn(lock.clone(), sensors.home.clone()).map_err(thread_error)?;
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
         let (id, stop, observer) = (identity.public(), Arc::new(Notify::new()), Observer::new());
         #[cfg(feature = "net")]
@@ -239,6 +240,7 @@ impl Node {
             watcher: observer.watcher(),
             stop: stop.clone(),
             home: home.path().into(),
+            health: sensors.health.clone(),
             published,
             tunnels,
         };
@@ -252,6 +254,7 @@ impl Node {
             restart: Restart::new(swarm_config),
             swarm_events,
             journal,
+            sensors,
             requests: request_queue,
             stop,
             observer,
@@ -331,6 +334,18 @@ fn swarm_config(settings: &Settings, identity: Keypair) -> SwarmConfig {
         mdns: settings.mdns,
         agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
     }
+}
+
+/// The boards of `Mesh::memory` measure nothing: a test must not depend on its computer.
+fn start_sensors(settings: &Settings) -> std::io::Result<Sensors> {
+    match settings.listen.iter().any(|address| address.starts_with("/memory/")) {
+        true => Ok(Sensors::default()),
+        false => Sensors::start(&settings.home, services::folders_with_states),
+    }
+}
+
+fn thread_error(source: std::io::Error) -> StartError {
+    StartError::System { what: "a thread", source }
 }
 
 fn recorder(settings: &Settings, head: &Head) -> Result<Option<Recorder>, StartError> {

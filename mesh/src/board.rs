@@ -6,6 +6,7 @@ pub(crate) mod commit;
 pub(crate) mod encoding;
 pub(crate) mod facts;
 pub(crate) mod faults;
+pub(crate) mod health;
 pub(crate) mod home;
 pub(crate) mod journal;
 #[cfg_attr(not(feature = "net"), expect(unreachable_pub, reason = "`orders` publishes its types"))]

@@ -151,7 +151,7 @@ impl Client {
             return Err(AskError::bug());
         };
         let seen = coded.clone().map(&|reason| reason.in_terms(self.terms).to_string());
-        let mut warnings = faults::lasting(&self.home);
+        let mut warnings = self.lasting_faults().await;
         let cut_off = self.cut_off(&seen.nodes);
         warnings.extend(cut_off.clone());
         #[cfg(not(feature = "net"))]
@@ -184,6 +184,10 @@ impl Client {
             Status { exposed, not_copied: self.not_copied(&status.workloads).await?, ..status }
         };
         Ok(status)
+    }
+
+    async fn lasting_faults(&self) -> Vec<String> {
+        self.read_disk(|this| faults::lasting(&this.home)).await.unwrap_or_default()
     }
 
     /// As [`Client::status`], with the newer fields.
@@ -252,7 +256,7 @@ impl Client {
                 view.findings.extend(all.filter(|it| it.node == member.node).map(|it| it.text));
             }
             if member.me {
-                view.findings.extend(faults::lasting(&self.home));
+                view.findings.extend(self.lasting_faults().await);
             }
         }
         Ok(view)

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 use super::driver::Request;
 use super::observe::{Events, Published, Stamped, Watcher};
 use crate::agent::error::Gone;
+use crate::board::health::Health;
 
 /// A handle to a running node that can be cloned and shared.
 #[derive(Clone, Debug)]
@@ -26,6 +27,7 @@ pub struct Client {
     pub(super) stop: Arc<Notify>,
     /// The data folder of the node.
     pub(super) home: Arc<Path>,
+    pub(super) health: Health,
     /// The published ports on which this board does not answer.
     #[cfg_attr(not(feature = "net"), expect(dead_code, reason = "only services report them"))]
     pub(super) published: publish::Faults,
@@ -41,6 +43,15 @@ pub(crate) enum TrySubmitError {
 }
 
 impl Client {
+    /// Reads files for an answer that must also come while a disk stalls. None: the disk does not answer.
+    pub(super) async fn read_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        let this = self.clone();
+        self.health.read(move || read(&this)).await
+    }
+
     /// Sends a command and waits for the reply.
     ///
     /// # Errors

@@ -35,6 +35,7 @@ use super::services::Services;
 use crate::agent::error::RunError;
 use crate::board::cgroups::memory_limit_fault;
 use crate::board::commit::build_commit;
+use crate::board::health::Sensors;
 use crate::board::journal::{Persisted, Worker};
 
 /// How often the wall clock and the network interfaces are read.
@@ -59,6 +60,7 @@ pub(crate) struct Driver {
     pub(super) restart: Restart,
     pub(crate) swarm_events: mpsc::Receiver<SwarmEvent>,
     pub(crate) journal: Worker,
+    pub(crate) sensors: Sensors,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) stop: Arc<Notify>,
     pub(crate) observer: Observer,
@@ -128,6 +130,7 @@ impl Driver {
                     return Ok(());
                 }
                 Some(answer) = self.journal.answer() => self.input(persisted(answer)),
+                Some(sample) = self.sensors.next() => self.input(Input::Health(sample)),
                 ready = timer.readable_mut() => {
                     let mut ready = ready.map_err(RunError::Timer)?;
                     ready.get_inner_mut().clear();
@@ -206,6 +209,9 @@ impl Driver {
         let now = Time(clock::now_ns());
         self.record(now, Some(&input));
         self.state.is_routine = self.services.take_routine(&input);
+        if !self.state.is_routine {
+            self.sensors.observe(&input);
+        }
         self.node.handle_input(now, input, &mut self.state.effects);
         self.execute_effects();
         self.state.is_routine = false;
@@ -235,8 +241,7 @@ impl Driver {
                 }
                 Effect::Send { to, message } => self.send(to, &message),
                 Effect::Persist { op, record } => {
-                    let answers = self.journal.persist(op, record).into_iter();
-                    self.state.backlog.extend(answers.map(persisted));
+                    self.state.backlog.extend(self.journal.persist(op, record).map(persisted));
                 }
                 Effect::Reply { op, reply } => {
                     if let Some(answer) = self.state.waiting.remove(&op) {

@@ -3,7 +3,7 @@
 //! The record of such a board tells the master to give it no service. A master of release 0.3.0 does not
 //! read that, so the board also refuses each start.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hedgerow_core::base::id::{Keypair, NodeId};
@@ -113,6 +113,10 @@ impl Services {
 #[expect(clippy::unused_async, reason = "the signature of the other module")]
 pub(super) async fn open_stores(_: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
     Ok((Stores, Held::default(), Vec::new()))
+}
+
+pub(super) fn folders_with_states(_: &Path) -> Vec<PathBuf> {
+    Vec::new()
 }
 
 pub(super) fn supervisors(_home: &Path) -> hedgerow_network::publish::Folders {

@@ -46,6 +46,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 pub use self::alerts::{ALERTS_TOPIC, AlertCall};
 pub(super) use self::client::Handle;
 use self::data::{Query, board_names, query_through};
+pub(super) use self::folders::folders_with_states;
 pub use self::local::Detail;
 pub(super) use self::local::LocalInstance;
 use self::revisions::Assignments;

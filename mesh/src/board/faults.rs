@@ -81,7 +81,7 @@ pub fn disk_space(folder: &Path) -> Option<Fault> {
     (free < FREE_MIN).then(|| Fault {
         is_fatal: false,
         text: format!(
-            "only {} MiB are free in {}. On a full disk, states cannot be copied, and the board stops",
+            "only {} MiB are free in {}. On a full disk, services cannot write, and states cannot be copied",
             free >> 20,
             folder.display()
         ),

@@ -37,6 +37,7 @@ use super::log::LogFolder;
 use super::mirror::Mirror;
 use super::pinned::Pins;
 use super::snapshots::{SnapshotJob, StateSnapshots};
+use crate::board::health::is_disk_fault;
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
 
@@ -317,7 +318,7 @@ impl Queue {
 }
 
 impl StoreWorker {
-    /// The store. It is opened if necessary. A store that cannot be read is moved aside, and a new one is
+    /// The store. It is opened if necessary. A store with damaged content is moved aside, and a new one is
     /// created.
     pub(super) fn store(&mut self) -> Result<&mut Store, StoreWorkerError> {
         if self.store.is_none() {
@@ -498,7 +499,7 @@ impl StoreWorker {
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
         let store = match open() {
-            Err(StoreWorkerError::Store(error)) => {
+            Err(StoreWorkerError::Store(error)) if !is_caused_by_disk(&error) => {
                 let aside = folder.with_file_name(format!(
                     "{}.{}~broken-{}",
                     self.instance.service,
@@ -522,6 +523,14 @@ impl StoreWorker {
             tracing::error!(instance = %self.instance, place, "a part of the copies is corrupt: check the disk");
         }
         Ok(store)
+    }
+}
+
+/// Whether the disk has failed, and the store may be intact.
+fn is_caused_by_disk(error: &StoreError) -> bool {
+    match error {
+        StoreError::Io { source, .. } => is_disk_fault(source),
+        other => matches!(other, StoreError::DiskFull { .. } | StoreError::Stopped),
     }
 }
 

@@ -4,14 +4,14 @@
 mod tests;
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use rustix::fs::{major, minor, statvfs};
+use rustix::fs::statvfs;
 
 use super::{Readings, TOO_EARLY};
 use crate::board::facts::bytes_in;
+use crate::board::health::device::Device;
 
 /// A value, or why there is none.
 type Sensed<T> = Result<T, &'static str>;
@@ -158,31 +158,9 @@ impl Sensors {
 
     /// The bytes written to the whole device that holds the data folder, since all its partitions wear it out.
     fn written_bytes(&self) -> Sensed<u64> {
-        let read = || {
-            let device = self.device()?;
-            let disk = if device.join("partition").exists() { device.join("..") } else { device };
-            word(&disk.join("stat")).split_whitespace().nth(6)?.parse::<u64>().ok()
-        };
+        let read = || Device::of(&self.root, &self.home)?.statistics().get(6).copied();
         let sectors = read().ok_or("the data folder is not on a block device")?;
         Ok(sectors.saturating_mul(SECTOR_BYTES))
-    }
-
-    fn device(&self) -> Option<PathBuf> {
-        let id = fs::metadata(&self.home).ok()?.dev();
-        let device = self.root.join(format!("sys/dev/block/{}:{}", major(id), minor(id)));
-        if device.exists() {
-            return Some(device);
-        }
-        // btrfs reports a virtual device number. Its mount entry names the real device.
-        let (home, mounts) = (fs::canonicalize(&self.home).ok()?, self.text("proc/self/mounts"));
-        let mounts = mounts.lines().filter_map(|line| {
-            let mut fields = line.split(' ');
-            fields.next().zip(fields.next()).filter(|(_, point)| home.starts_with(point))
-        });
-        let source = mounts.max_by_key(|(_, point)| point.len())?.0.strip_prefix("/dev/")?;
-        let source = self.root.join("dev").join(source);
-        let source = fs::canonicalize(&source).unwrap_or(source);
-        Some(self.root.join("sys/class/block").join(source.file_name()?))
     }
 
     /// The devices of hwmon with such a name. Others are left alone: reading the sensor of a disk would wake it up.

@@ -25,7 +25,7 @@ const MEDIA: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The metric of the telemetry, the end of its name here, and its help.
 type Row = (&'static str, &'static str, &'static str);
 
-const OF_BOARDS: [Row; 14] = [
+const OF_BOARDS: [Row; 16] = [
     ("cpu", "cpu_ratio", "The busy share of all cores."),
     ("cores", "cores", "The number of cores."),
     ("frequency", "frequency_hertz", "The clock frequency of the processor."),
@@ -40,6 +40,8 @@ const OF_BOARDS: [Row; 14] = [
     ("power", "power_watts", "The power that the board draws."),
     ("disk_write", "disk_write_bytes_per_second", "What is written to the card."),
     ("disk_written", "disk_written_bytes_total", "What was written to the card since the boot."),
+    ("disk_latency", "disk_latency_seconds", "The time that the slowest disk needs for a request."),
+    ("disk_errors", "disk_errors_total", "The I/O errors since the agent started."),
 ];
 const OF_PROGRAMS: [Row; 4] = [
     ("cpu", "cpu_cores", "The cores in use."),

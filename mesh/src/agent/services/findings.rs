@@ -16,7 +16,6 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::Explain as _;
 use hedgerow_core::words::plain::{clean, date};
 use hedgerow_sys::clock::unix_now;
-use tokio::task::spawn_blocking;
 
 use super::memory_limits::Unlimited;
 use crate::agent::problems::{Diagnosis, Examined, Facts, Remark, UNDO};
@@ -65,11 +64,11 @@ impl Client {
     /// As `coded_instances`, plus the findings that only this board has.
     pub(in crate::agent) async fn examined(&self) -> Result<Vec<Examined>, AskError> {
         let mut all = self.coded_instances().await?;
-        let locked_out = self.locked_out_with_timeout().await;
+        let local = self.remarks_for(all.iter().map(|it| it.view.clone()).collect()).await;
         let without_log = self.query(|_, node| image_volumes_without_log(node)).await?;
         let unlimited = self.query(|_, node| Unlimited::all(node)).await?;
-        for Examined { view, remarks, .. } in &mut all {
-            *remarks = self.local_remarks(view, &locked_out);
+        for (Examined { view, remarks, .. }, local) in all.iter_mut().zip(local) {
+            *remarks = local;
             Unlimited::add_notice(&unlimited, &view.instance, remarks);
             if without_log.contains(&view.instance) {
                 let text = format!(
@@ -85,6 +84,23 @@ impl Client {
             view.why = all.join("; ");
         }
         Ok(all)
+    }
+
+    /// What is wrong with the data folder, or is noted in it. Blocks.
+    fn data_folder_remarks(&self) -> Vec<Remark> {
+        let all = [
+            faults::disk_space(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
+            faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
+            (Home::at(&self.home).set_aside(None) > 0).then(|| {
+                let list = format!("`{} prune --dry-run`", self.terms.hedgerow);
+                Remark::notice(
+                    "set-aside",
+                    format!("data is set aside on this board: {list} lists it"),
+                )
+            }),
+            self.gateway_fault(),
+        ];
+        all.into_iter().flatten().collect()
     }
 
     /// Why the second node of this board does not run, if the board is a gateway.
@@ -112,22 +128,13 @@ impl Client {
             .any(|it| it.board_state() == BoardState::Down && !drained.contains(&it.node));
         let mut own: Vec<Remark> = [
             faults::clock(unix_now()).map(|it| Remark::problem("clock", it.with_fix())),
-            faults::disk_space(&self.home).map(|it| Remark::problem("disk", it.with_fix())),
-            faults::volatile(&self.home).map(|it| Remark::notice("volatile", it.with_fix())),
-            (Home::at(&self.home).set_aside(None) > 0).then(|| {
-                let list = format!("`{} prune --dry-run`", self.terms.hedgerow);
-                Remark::notice(
-                    "set-aside",
-                    format!("data is set aside on this board: {list} lists it"),
-                )
-            }),
             cut_off.filter(|_| misses_board).map(|text| Remark::problem("no-relay", text)),
         ]
         .into_iter()
         .flatten()
         .collect();
         own.extend(self.query(|_, node| node.members().len()).await.ok().and_then(nearly_full));
-        own.extend(self.gateway_fault());
+        own.extend(self.read_disk(Self::data_folder_remarks).await.unwrap_or_default());
         if status.master.is_some() {
             own.extend(
                 self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),
@@ -175,27 +182,32 @@ impl Client {
     ) -> Result<Vec<String>, AskError> {
         let mut findings = Vec::new();
         if let Reply::Instances(all) = self.answer(Command::Instances).await? {
-            let locked_out = self.locked_out_with_timeout().await;
-            let matching = all.iter().filter(|it| it.instance == name);
-            for it in matching {
-                findings.extend(stable_addresses(it));
-                findings.extend(self.local_remarks(it, &locked_out).into_iter().map(|it| it.text));
+            for view in all.into_iter().filter(|it| it.instance == name) {
+                findings.extend(stable_addresses(&view));
+                let remarks = self.remarks_for(vec![view]).await;
+                findings.extend(remarks.into_iter().flatten().map(|it| it.text));
             }
-            findings.extend(Home::at(&self.home).engine_of_state(name));
-            findings.extend((Home::at(&self.home).set_aside(Some(name)) > 0).then(|| {
-                format!("some of its data is set aside on this board: `hedgerow prune --dry-run {name}` lists it")
-            }));
+            let name = name.to_owned();
+            let stored = self.read_disk(move |this| {
+                let home = Home::at(&this.home);
+                let aside = (home.set_aside(Some(&name)) > 0).then(|| {
+                    format!("some of its data is set aside on this board: `hedgerow prune --dry-run {name}` lists it")
+                });
+                [home.engine_of_state(&name), aside]
+            });
+            findings.extend(stored.await.unwrap_or_default().into_iter().flatten());
         }
         Ok(findings)
     }
 
-    /// What this board sees of a service that the node's own answers do not contain.
+    /// What this board sees of a service that the node's own answers do not contain. With `home`, it blocks.
     fn local_remarks(
         &self,
         view: &InstanceView,
+        home: Option<&Home>,
         locked_out: &BTreeMap<String, String>,
     ) -> Vec<Remark> {
-        let (name, home) = (&view.instance, Home::at(&self.home));
+        let name = &view.instance;
         let problem = |code| move |text: String| Remark::problem(code, text);
         let notice = |code| move |text: String| Remark::notice(code, text);
         let mut all = Vec::new();
@@ -209,7 +221,7 @@ impl Client {
         all.extend(failing.map(problem("not-copied")));
         // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
         let newest = (view.service_state() == ServiceState::Unknown)
-            .then(|| home.newest_state(name))
+            .then(|| home?.newest_state(name))
             .flatten();
         let since = newest.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let state = since.map(|since| {
@@ -222,7 +234,7 @@ impl Client {
         #[cfg(feature = "containers")]
         {
             let runs = runs_here && view.service_state() == ServiceState::Running;
-            let late = runs.then(|| home.late_containers(name)).into_iter().flatten();
+            let late = home.filter(|_| runs).into_iter().flat_map(|it| it.late_containers(name));
             all.extend(late.map(notice("container-late")));
             all.extend(self.services.firewall.fault_of(name).into_iter().map(problem("firewall")));
         }
@@ -232,10 +244,12 @@ impl Client {
         let undo = self.services.monitor.undo(view);
         all.extend(undo.map(|it| it.text(self.terms.hedgerow, view.service())).map(notice(UNDO)));
         all.extend(self.unmet_settings(view).map(notice("other-settings")));
-        all.extend(home.fault_of_state(name).map(problem("state-folder")));
-        let large = runs_here.then(|| limit::warning(&home.store_of(name))).flatten();
+        all.extend(home.and_then(|it| it.fault_of_state(name)).map(problem("state-folder")));
+        let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));
-        all.extend(home.emptied_state(name, runs_here).map(problem("state-emptied")));
+        all.extend(
+            home.and_then(|it| it.emptied_state(name, runs_here)).map(problem("state-emptied")),
+        );
         all.extend(
             Some(view.address_fault.clone()).filter(|it| !it.is_empty()).map(problem("address")),
         );
@@ -251,10 +265,16 @@ impl Client {
         all
     }
 
-    /// The services here that cannot write their state, and why. A disk that hangs does not stop the other answers.
-    async fn locked_out_with_timeout(&self) -> BTreeMap<String, String> {
-        let this = self.clone();
-        spawn_blocking(move || this.locked_out(&this.home)).await.unwrap_or_default()
+    /// The local remarks for each view. While a disk stalls, those that need it are left out.
+    async fn remarks_for(&self, views: Vec<InstanceView>) -> Vec<Vec<Remark>> {
+        let copy = views.clone();
+        let complete = self.read_disk(move |this| {
+            let (home, locked_out) = (Home::at(&this.home), this.locked_out(&this.home));
+            copy.iter().map(|view| this.local_remarks(view, Some(&home), &locked_out)).collect()
+        });
+        complete.await.unwrap_or_else(|| {
+            views.iter().map(|view| self.local_remarks(view, None, &BTreeMap::new())).collect()
+        })
     }
 }
 

@@ -1,6 +1,8 @@
 //! Looks after the state folders of the instances whose active is this board.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow_core::node::Node;
@@ -12,8 +14,9 @@ use tokio::time::sleep;
 use super::Services;
 use super::states::survives_reboot;
 use crate::agent::Client;
-use crate::board::home::Home;
-use crate::copies::folder::adopt_after_reboot;
+use crate::board::home::{COPIES, Home, SERVICES};
+use crate::copies::folder::{adopt_after_reboot, links};
+use crate::copies::snapshots::is_in_snapshot_folder;
 
 /// The time between two inspections. A fault counts when both have seen it: a service that starts may write other
 /// files before its data.
@@ -57,6 +60,21 @@ impl Client {
             reported = report.await.ok()?;
         }
     }
+}
+
+/// The stores and the state folders of the data folder `home`, without links. A folder also counts while its service runs
+/// elsewhere: otherwise the service would return to a disk that has failed. Blocks.
+pub(in crate::agent) fn folders_with_states(home: &Path) -> Vec<PathBuf> {
+    let entries = |name: &str| {
+        let all = fs::read_dir(home.join(name)).into_iter().flatten().flatten();
+        all.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b".")).map(|it| it.path())
+    };
+    let states = entries(SERVICES).filter_map(|service| {
+        let state = links::prepared_in(&service)?;
+        // An image with snapshots grows on demand, so the disk around it counts.
+        state.ancestors().find(|it| !is_in_snapshot_folder(it)).map(Path::to_owned)
+    });
+    entries(COPIES).filter_map(|store| fs::canonicalize(store).ok()).chain(states).collect()
 }
 
 fn running_here(node: &Node) -> Vec<Instance> {

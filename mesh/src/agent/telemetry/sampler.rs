@@ -84,7 +84,10 @@ impl Sampler {
         }
     }
 
-    async fn sample(&mut self, board: Readings) -> Report {
+    async fn sample(&mut self, mut board: Readings) -> Report {
+        let disks = self.client.health.latency_and_errors().ok_or("no disk has been measured yet");
+        board.put("disk_latency", disks.map(|(latency, _)| latency.as_secs_f64()));
+        board.put("disk_errors", disks.map(|(_, errors)| errors as f64));
         let local = self
             .client
             .local_instances(|it| {

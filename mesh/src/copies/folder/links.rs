@@ -122,6 +122,11 @@ pub(crate) fn started_in(service: &Path) -> Option<PathBuf> {
     }
 }
 
+/// As [`started_in`], unless the data of the service has left this board.
+pub(crate) fn prepared_in(service: &Path) -> Option<PathBuf> {
+    Folder::open(service).ok()?.has(super::MARK).then(|| started_in(service))?
+}
+
 /// Whether a file server is mounted over the state folder. The agent must not look into it then: a call there can wait for an
 /// fsync, which waits for the agent.
 pub(crate) fn is_served(service: &Path) -> bool {

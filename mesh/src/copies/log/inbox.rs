@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::mem::take;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::service::order::Instance;
@@ -99,7 +99,7 @@ impl Inboxes {
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
-            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let Some(_guard) = own.lock_unless_closed(&lock) else { return };
             if let Err(error) = own.write(&folder) {
                 let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
@@ -181,6 +181,19 @@ impl Session {
                 is_due
             });
         }
+    }
+
+    /// On a stalled disk, an earlier session keeps the lock. The threads of later sessions must not pile up behind it.
+    fn lock_unless_closed<'a>(&self, lock: &'a Mutex<()>) -> Option<MutexGuard<'a, ()>> {
+        const STEP: Duration = Duration::from_millis(20);
+        while !self.is_closed() {
+            match lock.try_lock() {
+                Ok(guard) => return Some(guard),
+                Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(STEP),
+            }
+        }
+        None
     }
 
     fn mailbox(&self) -> MutexGuard<'_, Mailbox> {

@@ -251,13 +251,15 @@ impl Images {
     /// Removes images that none of these containers needs, if that was not done lately.
     pub(crate) fn clean_up(self: &Arc<Self>, containers: Vec<String>) {
         let mut cleaned_at = self.cleaned_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if cleaned_at.elapsed() < CLEANUP_INTERVAL || !self.folder.exists() {
+        if cleaned_at.elapsed() < CLEANUP_INTERVAL {
             return;
         }
         *cleaned_at = Instant::now();
         let this = self.clone();
         let clean_up = move || {
-            let Some(digests) = digests_of(&containers) else { return };
+            let Some(digests) = digests_of(&containers).filter(|_| this.folder.exists()) else {
+                return;
+            };
             let digests: Vec<&str> = digests.iter().map(String::as_str).collect();
             let removed =
                 this.store().and_then(|store| store.keep_only(&digests, IMAGES_BYTES_MAX));

@@ -1,0 +1,73 @@
+//! Finds the file system of a folder in the mount table. The folder is not touched: its disk or its file server may hang.
+
+use std::path::{Path, PathBuf};
+
+/// A line of the mount table.
+#[derive(Debug, Default)]
+pub(super) struct Mount {
+    /// `MAJOR:MINOR`. All mounts of one file system have the same.
+    pub(super) device: String,
+    point: PathBuf,
+    source: String,
+    is_fuse: bool,
+    is_read_only: bool,
+}
+
+pub(super) fn table() -> String {
+    super::text("/proc/self/mountinfo")
+}
+
+impl Mount {
+    /// The mount that holds `folder`, a path without links. A file server over the folder does not count.
+    pub(super) fn of(table: &str, folder: &Path) -> Self {
+        let above =
+            table.lines().filter_map(Self::parse).filter(|it| folder.starts_with(&it.point));
+        let disks = above.filter(|it| !(it.is_fuse && it.point == folder));
+        let unknown = || Self { source: "disk".to_owned(), point: "/".into(), ..Self::default() };
+        disks.max_by_key(|it| it.point.as_os_str().len()).unwrap_or_else(unknown)
+    }
+
+    /// The name for operators.
+    pub(super) fn name(&self) -> String {
+        format!("{} at {}", self.source, self.point.display())
+    }
+
+    /// A folder of this mount that no file server covers. A state folder that is a mount point gets no file server.
+    pub(super) fn beside(&self, state: &Path) -> PathBuf {
+        state.parent().filter(|_| state != self.point).unwrap_or(state).to_owned()
+    }
+
+    pub(super) fn is_read_only_root(&self) -> bool {
+        self.is_read_only && self.point.parent().is_none()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let (mount, system) = line.split_once(" - ")?;
+        let (mut mount, mut system) = (mount.split(' '), system.split(' '));
+        Some(Self {
+            device: mount.nth(2)?.to_owned(),
+            point: mount.nth(1)?.replace("\\040", " ").replace("\\134", "\\").into(),
+            is_read_only: mount.next()?.starts_with("ro"),
+            is_fuse: system.next()?.starts_with("fuse"),
+            source: system.next()?.to_owned(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_disk_of_a_state_is_found_below_its_file_server() {
+        let table = "1 0 179:2 / / ro shared:1 - ext4 /dev/mmcblk0p2 ro\n\
+                     2 1 8:1 / /my\\040disk rw - ext4 /dev/sda1 rw\n\
+                     3 2 0:50 / /my\\040disk/db rw - fuse.hedgerow hedgerow rw\n";
+        for state in ["/my disk/db", "/my disk"].map(Path::new) {
+            let mount = Mount::of(table, state);
+            assert_eq!(mount.name(), "/dev/sda1 at /my disk");
+            assert_eq!(mount.beside(state), Path::new("/my disk"));
+        }
+        assert!(Mount::of(table, Path::new("/unplugged/db")).is_read_only_root());
+    }
+}

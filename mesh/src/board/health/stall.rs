@@ -1,0 +1,68 @@
+//! Tells a stalled disk from a busy one: a busy disk completes requests, however long each caller waits.
+
+use std::time::Duration;
+
+/// A longer time between two readings means that this process did not run.
+const STEP_MAX: Duration = Duration::from_secs(2);
+/// Without the counters of a device, only the agent's own calls are known. On a busy disk, one of them can take this long.
+const BUSY_CALL_MAX: Duration = Duration::from_secs(50);
+
+/// The requests to a device, or the agent's own calls to a disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Requests {
+    pub(super) completed: u64,
+    pub(super) in_flight: u64,
+    pub(super) busy_ms: u64,
+}
+
+/// What follows from the last readings.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) stalled_for: Duration,
+    /// The time that the device needed for a request, without the wait in its queue. Zero if it has completed none.
+    pub(super) latency: Duration,
+    waited: Duration,
+    before: Requests,
+}
+
+impl Progress {
+    /// Adds a reading, which was taken `elapsed` after the last one.
+    pub(super) fn update(&mut self, elapsed: Duration, device: Option<Requests>, own: Requests) {
+        // A frozen file system sends nothing to its device, but the agent's calls wait.
+        let now =
+            device.map_or(own, |it| Requests { in_flight: it.in_flight + own.in_flight, ..it });
+        let before = std::mem::replace(&mut self.before, now);
+        let is_stuck = now.completed == before.completed && now.in_flight.min(before.in_flight) > 0;
+        self.waited = if is_stuck { self.waited + elapsed.min(STEP_MAX) } else { Duration::ZERO };
+        let allowed = if device.is_some() { Duration::ZERO } else { BUSY_CALL_MAX };
+        self.stalled_for = self.waited.saturating_sub(allowed);
+        let busy_us = now.busy_ms.saturating_sub(before.busy_ms).saturating_mul(1000);
+        let each_us = busy_us.checked_div(now.completed.saturating_sub(before.completed));
+        self.latency = Duration::from_micros(each_us.unwrap_or(0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The stall after a minute. `device` gives the completed and the waiting requests of each second.
+    fn stalled_seconds(own_calls: u64, device: fn(u64) -> Option<(u64, u64)>) -> u64 {
+        let requests = |(completed, in_flight)| Requests { completed, in_flight, busy_ms: 0 };
+        let mut progress = Progress::default();
+        for second in 0..=60 {
+            let (device, own) = (device(second).map(requests), requests((0, own_calls)));
+            progress.update(Duration::from_secs(1), device, own);
+        }
+        progress.stalled_for.as_secs()
+    }
+
+    #[test]
+    fn a_disk_is_stalled_only_while_requests_wait_and_none_completes() {
+        assert_eq!(stalled_seconds(0, |_| Some((5, 0))), 0, "idle");
+        assert_eq!(stalled_seconds(1, |second| Some((second, 100))), 0, "busy");
+        assert_eq!(stalled_seconds(0, |second| Some((second.min(45), 1))), 15, "stalled");
+        assert_eq!(stalled_seconds(1, |_| Some((5, 0))), 60, "frozen");
+        assert_eq!(stalled_seconds(1, |_| None), 10, "no block device");
+    }
+}
