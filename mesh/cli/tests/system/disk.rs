@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use hedgerow_testkit::{Board, SmallDisk, finish, until};
@@ -16,6 +17,13 @@ const KIB: u32 = 512;
 
 fn assert_full(message: &str) {
     assert!(message.contains("No space left") && message.contains("free some space"), "{message}");
+}
+
+fn until_reported_sick(observer: &Board) {
+    until("a sick board is reported", || {
+        let status = observer.status().unwrap();
+        status["problems"].as_array().unwrap().iter().any(|it| it["code"] == "board-sick")
+    });
 }
 
 fn id_of(ticket: &Value) -> String {
@@ -38,7 +46,7 @@ fn a_full_disk_at_the_start_is_reported_and_harmless() {
 }
 
 #[test]
-fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
+fn a_board_with_a_full_disk_keeps_its_journal_and_starts_again() {
     let Some(disk) = SmallDisk::tmpfs(KIB) else { return };
     let mut founder = disk.board(HEDGEROW);
     founder.json(&["init", "home"]);
@@ -58,23 +66,15 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
         _ => true,
     });
     assert_full(&failed.unwrap().failure(7, "data-folder"));
-    // The error of a revocation that cannot be stored may vary, but the command must not succeed.
-    let done = tickets.iter().take_while(|ticket| {
-        let outcome = founder.try_json(&["ticket", "revoke", ticket]);
-        outcome.code == Some(0)
-    });
-    let done = done.count();
-    assert!(done < tickets.len(), "the journal never needed another block");
-    assert_eq!(founder.wait_exit(), Some(9), "the node halts");
-    let log = founder.log();
-    assert!(log.contains("nothing that was promised is lost"), "{log}");
-    assert_full(log.lines().last().unwrap());
-    until("the guest notices", || guest.peer_state(&before["node"]) == Some("down".into()));
-
-    // The disk is still full, so this start fails when it writes a new journal.
-    assert_full(&finish(founder.up_command("founder"), "").failure(7, "journal"));
-    disk.free();
+    until_reported_sick(&guest);
+    // These records need more than one block.
+    let done = tickets.len() - 1;
+    for ticket in &tickets[..done] {
+        founder.json(&["ticket", "revoke", ticket]);
+    }
+    founder.kill();
     founder.up("founder");
+    disk.free();
     let after = founder.status().unwrap();
     assert_eq!(after["node"], before["node"], "the same board");
     assert!(after["incarnation"].as_u64() > before["incarnation"].as_u64(), "{after}");
@@ -91,6 +91,24 @@ fn a_disk_that_becomes_full_stops_the_node_and_no_promise_is_lost() {
     // The first two tickets are those of the founder and the guest.
     assert_eq!(listed.len(), 2 + tickets.len(), "every printed ticket is listed");
     founder.json(&["ticket", "revoke", tickets.last().unwrap()]);
+}
+
+#[test]
+fn a_board_whose_disk_turns_read_only_says_so_and_stays_a_member() {
+    let Some(disk) = SmallDisk::ext4(16) else { return };
+    let founder = Board::founder(HEDGEROW);
+    let mut sick = disk.board(HEDGEROW);
+    sick.init_or_join(Some(&founder));
+    sick.up("sick");
+    until("it has joined", || sick.status().is_some_and(|status| status["up"] == 2));
+    // ext4 reacts as after an error of the card.
+    let aborted = Command::new("mount").args(["-o", "remount,abort"]).arg(&disk.mount).status();
+    assert!(aborted.unwrap().success());
+    // Each member writes a revocation to its journal.
+    founder.json(&["ticket", "revoke", &id_of(&founder.json(&["ticket", "new"]))]);
+    until("its journal fails", || sick.log().contains("cannot write the journal"));
+    until_reported_sick(&founder);
+    until_reported_sick(&sick);
 }
 
 #[test]
