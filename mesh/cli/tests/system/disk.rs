@@ -100,7 +100,9 @@ fn a_board_whose_disk_turns_read_only_says_so_and_stays_a_member() {
     let mut sick = disk.board(HEDGEROW);
     sick.init_or_join(Some(&founder));
     sick.up("sick");
-    until("it has joined", || sick.status().is_some_and(|status| status["up"] == 2));
+    until("it has joined, and knows the master", || {
+        sick.status().is_some_and(|it| it["view"] == "whole" && it["master"].is_object())
+    });
     // ext4 reacts as after an error of the card.
     let aborted = Command::new("mount").args(["-o", "remount,abort"]).arg(&disk.mount).status();
     assert!(aborted.unwrap().success());
