@@ -15,6 +15,12 @@ pub(crate) mod operator;
 pub(crate) mod registries;
 #[cfg(feature = "net")]
 pub(crate) mod revisions;
+#[cfg(feature = "containers")]
+#[cfg_attr(
+    not(feature = "orders"),
+    expect(unreachable_pub, reason = "`orders` publishes its type")
+)]
+pub(crate) mod statements;
 #[cfg_attr(
     not(feature = "orders"),
     expect(unreachable_pub, reason = "`orders` publishes its types")

@@ -94,6 +94,8 @@ pub use self::syntax::nearest;
 pub use self::syntax::{Mistake, decode};
 pub use self::undo::Undone;
 pub use crate::board::operator::Operator;
+#[doc(hidden)]
+pub use crate::board::statements::Statement;
 pub use crate::board::tickets::TicketEntry;
 pub use crate::remote::confirm::Confirmed;
 pub use crate::runtime::data::Leftover;

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::encoding::text_of;
 use super::home::SETTINGS;
+use super::statements::Statement;
 
 /// The other keys belong to the program `hedgerow`.
 #[derive(Deserialize)]
@@ -28,6 +29,9 @@ pub(crate) fn read(home: &Path) -> Result<Registries, ImageError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Registries::default()),
         Err(error) => return Err(fault(error.to_string())),
     };
+    // A board runs with wrong syntax in its alerts, and still needs its images.
+    let all = Statement::split(&text);
+    let text = Statement::join(&all, |index| all[index].root() == "registries");
     // The whole error quotes the line, which may have the password of a proxy. Other boards show this text.
     let file: File = toml::from_str(&text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();

@@ -1,12 +1,13 @@
 //! The settings of a board. Flags come before the environment, `hedgerow.toml` and the defaults.
 //!
 //! clap merges flags and environment. The file and all its keys are optional. An unknown key is an error,
-//! because a key with a typo would have no effect otherwise.
+//! because a key with a typo would have no effect otherwise. Only wrong alerts and thresholds are [skipped](lenient).
 
 pub(crate) mod alerts;
 pub(crate) mod announce;
 pub(crate) mod api;
 pub(crate) mod flags;
+mod lenient;
 pub(crate) mod power;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use hedgerow_core::trust::record::LABELS_MAX;
 use hedgerow_core::trust::ticket::Ticket;
 use serde::Deserialize;
 
-use self::alerts::{Limits, Targets};
+use self::alerts::{AlertSettings, Limits, Targets};
 use self::flags::UpArgs;
 use self::power::Power;
 use crate::base::exit::{self, Exit, Failure, Outcome};
@@ -180,6 +181,9 @@ struct File {
     /// The library reads this table at each download. It is parsed here so that a mistake is reported at the start.
     #[serde(rename = "registries")]
     _registries: Option<Registries>,
+    /// The mistakes in the alerts and thresholds that were left out.
+    #[serde(skip)]
+    skipped: Vec<Mistake>,
 }
 
 /// Merges the settings from all sources.
@@ -283,12 +287,16 @@ pub(crate) fn web(
     Ok((flags.and_then(|it| it.api).or(file.api), settings))
 }
 
-/// The targets of alerts, and the thresholds. Only the file has them.
+/// The valid targets of alerts, the valid thresholds, and the mistakes in the others. Only the file has them.
 ///
 /// # Errors
 /// As for [`resolve`].
-pub(crate) fn alerts(home: &Home) -> Outcome<(Targets, Limits)> {
-    read(&home.path().join(FILE)).map(|file| (file.alert, file.thresholds))
+pub(crate) fn alerts(home: &Home) -> Outcome<AlertSettings> {
+    read(&home.path().join(FILE)).map(|file| AlertSettings {
+        targets: file.alert,
+        limits: file.thresholds,
+        skipped: file.skipped,
+    })
 }
 
 /// The hooks and devices for power. Only the file has them.
@@ -341,8 +349,8 @@ fn read(path: &Path) -> Outcome<File> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(File::default()),
         Err(error) => return Err(exit::fault("read", path, &error)),
     };
-    toml::from_str(&text).map_err(|error| {
-        let message = format!("{}:{}", path.display(), Mistake::of(&text, error));
+    lenient::parse(&text).map_err(|mistake| {
+        let message = format!("{}:{mistake}", path.display());
         Failure::new(Exit::Config, "config", message)
     })
 }

@@ -169,7 +169,12 @@ async fn add(context: &Context, args: AddArgs) -> Outcome {
     let usage = |message: &str| Failure::new(Exit::Usage, "usage", message);
     let new: Target =
         entry.clone().try_into().map_err(|it: toml::de::Error| usage(it.message()))?;
-    let (Targets(mut all), _) = settings::alerts(&Home::at(&context.home))?;
+    let known = settings::alerts(&Home::at(&context.home))?;
+    if let Some(mistake) = known.skipped.first() {
+        let message = format!("{}:{mistake}", context.home.join(settings::FILE).display());
+        return Err(Failure::new(Exit::Config, "config", message));
+    }
+    let Targets(mut all) = known.targets;
     let (path, is_known) = (context.home.join(settings::FILE), all.contains(&new));
     if !is_known {
         all.push(new);

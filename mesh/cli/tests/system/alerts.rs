@@ -239,6 +239,19 @@ fn a_threshold_on_a_board_without_a_target_is_reported_although_the_receiver_fai
 }
 
 #[test]
+fn a_board_starts_with_a_wrong_alert_and_reports_it_to_the_valid_one() {
+    let (receiver, mut board) = (Receiver::new(), Board::new(HEDGEROW));
+    board.json(&["init", "home"]);
+    let valid = format!("[[alert]]\nurl = '{}/json'\nafter = '1s'", receiver.url);
+    let text = format!("upnp = false\n[[alert]]\nurl = 'unclosed\n{valid}");
+    fs::write(board.home.join("hedgerow.toml"), text).unwrap();
+    board.up("pi-0");
+    until("it is told", || receiver.notifications().contains_key("settings pi-0"));
+    assert!(has_problem(&board, "settings pi-0"));
+    assert!(board.log().contains("hedgerow.toml:3:"), "{}", board.log());
+}
+
+#[test]
 fn a_test_reaches_each_form_and_names_a_failure() {
     let (receiver, board, dir) = (Receiver::new(), Board::founder(HEDGEROW), temp_dir());
     board.try_json(&["alert", "test"]).failure(4, "no-target");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hedgerow::net::{Threshold, Thresholds};
-use hedgerow::orders::Millis;
+use hedgerow::orders::{Millis, Mistake};
 use hedgerow_core::base::id::MeshId;
 use reqwest::Url;
 use reqwest::header::{HeaderName, HeaderValue};
@@ -17,6 +17,14 @@ pub(crate) const TARGETS_MAX: usize = 8;
 /// How long a problem must last by default. A restart of a service or of an agent takes less.
 const AFTER: Duration = Duration::from_secs(30);
 const AFTER_MIN: Duration = Duration::from_secs(1);
+
+/// What the file says about alerts.
+pub(crate) struct AlertSettings {
+    pub(crate) targets: Targets,
+    pub(crate) limits: Limits,
+    /// The mistakes in the entries that were left out. The parser's message may quote a secret.
+    pub(crate) skipped: Vec<Mistake>,
+}
 
 /// All entries `[[alert]]`.
 #[derive(Clone, PartialEq, Debug, Default, Deserialize)]
@@ -84,6 +92,24 @@ struct Degrees(Threshold);
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(try_from = "Value")]
 struct Age(Threshold);
+
+impl AlertSettings {
+    /// The thresholds that replace `former`. While the file has a mistake, a threshold that is missing keeps its value.
+    pub(crate) fn thresholds(&self, former: Thresholds) -> Thresholds {
+        let mut all = Thresholds::from(self.limits);
+        for (new, old) in [
+            (&mut all.disk, former.disk),
+            (&mut all.memory, former.memory),
+            (&mut all.temperature, former.temperature),
+            (&mut all.copy_age, former.copy_age),
+        ] {
+            if *new == Threshold::Default && !self.skipped.is_empty() {
+                *new = old;
+            }
+        }
+        all
+    }
+}
 
 impl Target {
     /// A hash that identifies the same target on different boards. It excludes the header, because each board may have

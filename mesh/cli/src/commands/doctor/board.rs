@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use super::{Board, Finding};
 use crate::base::clock::now;
 use crate::base::context::SYSTEM_HOME;
-use crate::base::{folder, text};
+use crate::base::{folder, settings, text};
 
 /// Whether a board runs in this data folder, or could be started.
 pub(super) fn agent(board: &Board) -> Vec<Finding> {
@@ -57,6 +57,9 @@ pub(super) fn agent(board: &Board) -> Vec<Finding> {
     }
     if let Err(failure) = &board.settings {
         found.push(Finding::missing(failure.message.clone()));
+    }
+    for mistake in settings::alerts(&Home::at(home)).map(|it| it.skipped).unwrap_or_default() {
+        found.push(Finding::missing(format!("{}:{mistake}", home.join(settings::FILE).display())));
     }
     found
 }

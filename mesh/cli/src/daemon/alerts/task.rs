@@ -2,13 +2,14 @@
 //!
 //! It runs on every board, also without a target, since each board reports the faults that only it knows.
 
+mod settings_error;
 mod store;
 mod test_message;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use hedgerow::control::schema::{MeshProblem, Status, ViewState};
+use hedgerow::control::schema::{Status, ViewState};
 use hedgerow::net::{ALERTS_TOPIC, AlertCall, AskError, Client, Home, Observed, Thresholds};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
@@ -17,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::{sleep_until, timeout};
 
+use self::settings_error::SettingsError;
 use self::store::{Store, Stored};
 use self::test_message::PendingTest;
 use super::deliver::deliver;
@@ -28,7 +30,7 @@ use super::reports::{
 };
 use crate::base::exit::Outcome;
 use crate::base::settings;
-use crate::base::settings::alerts::{Limits, Targets};
+use crate::base::settings::alerts::{AlertSettings, TARGETS_MAX};
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::alerts::task";
@@ -50,9 +52,9 @@ struct Alerts {
     status: Status,
     thresholds: Thresholds,
     /// What is wrong with the settings file.
-    settings_error: Option<String>,
+    settings_error: Option<SettingsError>,
     /// A read of the settings file that has not ended in time.
-    reading: Option<JoinHandle<Outcome<(Targets, Limits)>>>,
+    reading: Option<JoinHandle<Outcome<AlertSettings>>>,
     /// The ledgers of an earlier run, until their targets are read.
     stored_ledgers: BTreeMap<String, Ledger>,
     notifiers: BTreeMap<String, Notifier>,
@@ -185,7 +187,7 @@ impl Alerts {
         self.next_poll = self.next_poll.min(Instant::now() + POLL_INTERVAL_MIN);
     }
 
-    /// Reloads the settings. If the file is invalid, the previous settings stay.
+    /// Reloads the settings. While the file has a mistake, no previous setting is removed.
     async fn read_settings(&mut self) -> Result<(), AskError> {
         let (home, pending) = (self.home.clone(), self.reading.take());
         let mut reading =
@@ -195,15 +197,16 @@ impl Alerts {
             return Ok(());
         };
         let Ok(read) = ended else { return Ok(()) };
-        let settings_error = read.as_ref().err().map(|it| it.message.clone());
+        let settings_error = SettingsError::of(&read);
         if let Some(new) = settings_error.as_ref().filter(|_| settings_error != self.settings_error)
         {
-            tracing::warn!(target: LOG_TARGET, "the former alerts and thresholds stay: {new}");
+            tracing::warn!(target: LOG_TARGET, "{}", new.details);
         }
         self.settings_error = settings_error;
-        let Ok((Targets(targets), limits)) = read else { return Ok(()) };
+        let Ok(read) = read else { return Ok(()) };
+        let thresholds = read.thresholds(self.thresholds);
         let mut before = std::mem::take(&mut self.notifiers);
-        for target in targets {
+        for target in read.targets.0 {
             let id = target.id(&self.status.mesh);
             let notifier = match before.remove(&id) {
                 Some(mut notifier) => {
@@ -217,8 +220,12 @@ impl Alerts {
             };
             self.notifiers.insert(id, notifier);
         }
-        if self.thresholds != limits.into() {
-            self.thresholds = limits.into();
+        if !read.skipped.is_empty() {
+            let free = TARGETS_MAX.saturating_sub(self.notifiers.len());
+            self.notifiers.extend(before.into_iter().take(free));
+        }
+        if self.thresholds != thresholds {
+            self.thresholds = thresholds;
             self.client.set_thresholds(self.thresholds).await?;
         }
         Ok(())
@@ -302,13 +309,7 @@ impl Alerts {
     fn show(&self) {
         let (mut problems, notices) = overview::entries(&self.status, &self.reports);
         problems.extend(self.reports.faults(&self.status, true));
-        // The message of the parser may quote a secret.
-        problems.extend(self.settings_error.as_ref().map(|_| {
-            let text = "its hedgerow.toml has a mistake, so the board would not start again";
-            let mut problem = MeshProblem::new("settings", &self.status.name, text);
-            "`hedgerow doctor` on that board names it".clone_into(&mut problem.next);
-            problem
-        }));
+        problems.extend(self.settings_error.as_ref().map(|it| it.problem(&self.status.name)));
         self.client.add_to_status(problems, notices);
     }
 
