@@ -46,7 +46,8 @@ impl Mistake {
     }
 
     /// A mistake at the byte `at` of `text`.
-    pub(super) fn at(text: &str, at: usize, message: String) -> Self {
+    #[doc(hidden)]
+    pub fn at(text: &str, at: usize, message: String) -> Self {
         let before = text.get(..at.min(text.len())).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;

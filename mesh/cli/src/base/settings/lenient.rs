@@ -22,7 +22,7 @@ pub(super) fn parse(text: &str) -> Result<File, Mistake> {
     };
     let mut kept: Vec<bool> = all.iter().map(|it| optional_table(it).is_none()).collect();
     let mut file = parse_only(&kept)?;
-    refuse_misplaced(&all)?;
+    refuse_misplaced(text, &all)?;
     let (mut start, mut skipped) = (0, Vec::new());
     while let Some(first) = all.get(start) {
         let body = all[start + 1..].iter().take_while(|it| first.is_header() && !it.is_header());
@@ -51,8 +51,8 @@ fn optional_table(statement: &Statement<'_>) -> Option<&'static str> {
 }
 
 /// A line such as `remote = "off"` at the end of the file belongs to the last table. The board must not start without it.
-fn refuse_misplaced(all: &[Statement<'_>]) -> Result<(), Mistake> {
-    let mut line = 1;
+fn refuse_misplaced(text: &str, all: &[Statement<'_>]) -> Result<(), Mistake> {
+    let mut offset = 0;
     for statement in all {
         match (optional_table(statement), statement.key()) {
             (_, "" | ALERT | THRESHOLDS) | (Some(ALERT), "name") | (Some(THRESHOLDS), "memory") => {
@@ -61,11 +61,11 @@ fn refuse_misplaced(all: &[Statement<'_>]) -> Result<(), Mistake> {
                 let message = format!(
                     "`{key}` is no key of `{table}`: move it above the first table, or into its own table"
                 );
-                return Err(Mistake { line, column: 1, message });
+                return Err(Mistake::at(text, offset, message));
             }
             _ => {}
         }
-        line += statement.text.matches('\n').count();
+        offset += statement.text.len();
     }
     Ok(())
 }
