@@ -193,6 +193,7 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
         receiver.messages().last().unwrap()["board"] == format!("pi-{last}")
     });
 
+    receiver.until_open(&[&down(sender), &format!("isolated pi-{last}")]);
     receiver.until_stored(&boards, &[last]);
     kill(&mut boards[usize::from(last)]);
     [second, last].into_iter().for_each(|it| up(&mut boards[usize::from(it)], it));
@@ -205,6 +206,33 @@ fn each_death_is_reported_once_and_so_is_its_end_whoever_dies() {
         notifications.values().all(|signs| *signs == "+-".repeat(signs.len() / 2)),
         "{notifications:?}"
     );
+}
+
+#[test]
+fn a_reboot_shows_on_every_board_and_raises_no_alert() {
+    let (receiver, mut boards) = (Receiver::new(), mesh_of(3));
+    boards[0].json(&["alert", "add", &format!("{}/json", receiver.url), "--after", "1s"]);
+    let id = boards[2].id();
+    boards[2].signal(Signal::POWER);
+    assert_eq!(boards[2].wait_exit(), Some(0));
+    for board in &boards[..2] {
+        until("its state in JSON is down", || board.peer_state(&id) == Some("down".into()));
+        until("all is well", || board.text(&["status", "--check"]).code == Some(0));
+        for (command, expected) in [("status", "1 rebooting"), ("nodes", "rebooting")] {
+            let shown = board.text(&[command]);
+            assert!(shown.prose().contains(expected), "{shown:?}");
+            assert_fits_screen(&shown.out);
+        }
+    }
+    // An alert about the reboot would be due before this one.
+    set(&boards[1], "[thresholds]\nmemory = 1");
+    receiver.until_open(&["memory pi-1"]);
+    assert!(!receiver.notifications().contains_key("board-down pi-2"));
+
+    up_with(&mut boards[2], 2, &[]);
+    until("it is back", || boards[0].peer_state(&id) == Some("up".into()));
+    kill(&mut boards[2]);
+    receiver.until_open(&["board-down pi-2", "memory pi-1"]);
 }
 
 #[test]

@@ -14,7 +14,8 @@ use reqwest::Url;
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::AsyncWriteExt as _;
-use tokio::task::spawn_blocking;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use super::message::{Message, Request};
@@ -64,6 +65,38 @@ pub(super) async fn deliver(receiver: Receiver, message: Message) -> Result<(), 
     }
 }
 
+/// Checks that the network reaches a webhook, and sends nothing. Commands, and webhooks behind a proxy, always pass.
+pub(super) async fn probe(receiver: Receiver) -> Result<(), DeliveryError> {
+    let Receiver::Webhook { url, .. } = receiver else { return Ok(()) };
+    let is_set = |name: &str| std::env::var_os(name).is_some_and(|it| !it.is_empty());
+    let proxies = [format!("{}_proxy", url.scheme()), "all_proxy".to_owned()];
+    if proxies.iter().any(|it| is_set(it) || is_set(&it.to_uppercase())) {
+        return Ok(());
+    }
+    let port = url.port_or_known_default().unwrap_or_default();
+    let connect = async {
+        // One address that hangs must not hide another one that works.
+        let mut attempts = JoinSet::new();
+        for address in lookup_host((host(&url), port)).await? {
+            attempts.spawn(TcpStream::connect(address));
+        }
+        let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        while let Some(Ok(attempt)) = attempts.join_next().await {
+            match attempt {
+                Ok(_) => return Ok(()),
+                Err(failed) => error = failed,
+            }
+        }
+        Err::<(), io::Error>(error)
+    };
+    let connected = timeout(DELIVERY_TIMEOUT, connect).await;
+    connected.map_err(|_| DeliveryError::WebhookTimeout)?.map_err(|error| unreachable(&error, &url))
+}
+
+fn host(url: &Url) -> &str {
+    url.host_str().unwrap_or_default().trim_matches(['[', ']'])
+}
+
 /// Messages are rare, so no client and no certificates stay in memory.
 async fn client(url: &Url) -> Result<reqwest::Client, DeliveryError> {
     let mut roots = RootCertStore::empty();
@@ -82,7 +115,7 @@ async fn client(url: &Url) -> Result<reqwest::Client, DeliveryError> {
         .tls_backend_preconfigured(tls)
         .redirect(Policy::none())
         .user_agent(concat!("hedgerow/", env!("CARGO_PKG_VERSION")));
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let host = host(url);
     let is_here = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
     let builder = if is_here { builder.no_proxy() } else { builder };
     builder.build().map_err(|error| unreachable(&error, url))

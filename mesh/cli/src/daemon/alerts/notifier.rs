@@ -1,9 +1,17 @@
 //! The notifier of one target on one board: decides when to send a message, and records the result.
+//!
+//! A board that reaches no other board may have lost its own network. When the network returns, the target answers
+//! earlier than the mesh does, and would get a false alarm. So each attempt of such a board has three steps: it probes
+//! the path to the target, waits while the node dials its peers, and only then writes the message.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use hedgerow::control::schema::{MeshProblem, Status, ViewState};
+use hedgerow::control::schema::{BoardState, MeshProblem, Status, ViewState};
+use hedgerow_core::interface::findings::BoardFinding;
 use hedgerow_sys::clock::unix_now;
 
 use super::ledger::{Entry, Key, Ledger, Timers};
@@ -21,6 +29,12 @@ const NEW_FOR: u32 = 3;
 const ATTEMPTS_PER_ROUND: u32 = 3;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
+/// How long a board that is alone waits for its peers if the target has answered at once.
+const SEARCH_SHORT: Duration = Duration::from_secs(5);
+/// How long it waits if its network may just have returned. The node dials a peer at least every 10 s.
+const SEARCH_LONG: Duration = Duration::from_secs(20);
+/// A probe that takes this long has lost a packet.
+const PROBE_SLOW: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Notifier {
@@ -35,6 +49,21 @@ pub(super) struct Notifier {
     next_try: Instant,
     failures: u32,
     failure: Option<String>,
+    /// Whether this board reached no other board at the last poll.
+    is_alone: bool,
+    /// Until when this board waits for its peers. None: the next attempt needs a probe.
+    search_ends: Option<Instant>,
+    /// Whether this board is sick or about to reboot.
+    is_unfit: bool,
+}
+
+/// What the task must start.
+#[derive(Debug)]
+pub(super) enum Attempt {
+    /// A probe of the path to the target. Its result goes to [`Notifier::probed`].
+    Probe,
+    /// A delivery. Its result and the entries for the ledger go to [`Notifier::end`].
+    Deliver(Box<Message>, Vec<(Key, Entry)>),
 }
 
 /// The problems of the mesh at one moment.
@@ -65,22 +94,56 @@ impl<'a> Snapshot<'a> {
         Self { status, present: present.collect(), unconfirmed }
     }
 
+    fn has_problem(&self, code: &str, subject: &str) -> bool {
+        self.present.keys().any(|it| it.0 == code && it.1 == subject)
+    }
+
+    fn has_notice(&self, code: &str, subject: &str) -> bool {
+        self.status.notices.iter().any(|it| it.code == code && it.subject == subject)
+    }
+
+    fn is_isolated(&self) -> bool {
+        self.status.problems.iter().flatten().any(|it| it.code == "isolated" && it.board.is_none())
+    }
+
+    /// Whether this board misses other boards, and reaches none.
+    fn is_alone(&self) -> bool {
+        let has = |state| self.status.nodes.iter().any(|it| !it.me && it.board_state() == state);
+        self.is_isolated()
+            || !has(BoardState::Up) && (has(BoardState::Down) || has(BoardState::Suspect))
+    }
+
+    /// Whether this board should leave the sending to another one. Commands and certificates are read from its disk.
+    fn is_unfit(&self) -> bool {
+        [&self.status.name, &self.status.node.short()].into_iter().any(|me| {
+            self.has_problem("board-sick", me) || self.has_notice(BoardFinding::REBOOTING, me)
+        })
+    }
+
     /// Whether a problem that the status does not list may still be there.
     fn is_unknown(&self, key: &Key) -> bool {
         let (code, subject) = key;
-        let has_notice = |wanted| {
-            self.status.notices.iter().any(|it| it.code == wanted && it.subject == *subject)
-        };
-        let lacks_master = self.present.keys().any(|(code, _)| code == "no-master");
+        let has_notice = |wanted| self.has_notice(wanted, subject);
+        let entries = || self.status.problems.iter().flatten().chain(&self.status.notices);
+        let lacks_master = entries().any(|it| it.code == "no-master");
         let is_of_subject = |instance: &String| {
             instance == subject || instance.rsplit_once('.').is_some_and(|it| it.0 == subject)
         };
         let boards_down =
-            self.status.problems.iter().flatten().filter(|it| it.code == "board-down");
+            entries().filter(|it| it.code == "board-down" || it.code == BoardFinding::REBOOTING);
         let is_on_dead_board = boards_down.flat_map(|it| &it.instances).any(is_of_subject);
         match &**code {
             _ if !matches!(self.status.view, ViewState::Whole | ViewState::Alone) => true,
-            "board-down" => has_notice("suspect"),
+            _ if self.is_isolated() => true,
+            "board-down" => has_notice("suspect") || has_notice(BoardFinding::REBOOTING),
+            // A card that fails again and again is one problem.
+            "board-sick" => has_notice("board-recovering"),
+            // The worse finding replaces the warning in the status.
+            "disk-failing" => {
+                self.has_problem("board-sick", subject) || has_notice("board-recovering")
+            }
+            // It is only a notice while a board is down.
+            "no-capacity" if self.status.down > 0 && has_notice("no-capacity") => true,
             // The status counts the minutes from the start of this board.
             "service-stuck" if has_notice("under-way") => true,
             // Without a master, or with a dead board, the faults of services are part of that entry.
@@ -102,6 +165,9 @@ impl Notifier {
             next_try: now,
             failures: 0,
             failure: None,
+            is_alone: false,
+            search_ends: None,
+            is_unfit: false,
         }
     }
 
@@ -109,7 +175,8 @@ impl Notifier {
         SenderState {
             name: self.target.name(id),
             is_new: now - self.begun < self.target.after * NEW_FOR,
-            rounds: self.failures / ATTEMPTS_PER_ROUND,
+            // Older boards rank the senders by this number, too. So all boards agree on who sends.
+            rounds: self.failures / ATTEMPTS_PER_ROUND + u32::from(self.is_unfit),
             failure: self.failure.clone(),
             is_stuck: self.failure.is_some() && !self.due.is_empty(),
             digest: self.ledger.digest(),
@@ -127,6 +194,15 @@ impl Notifier {
         let present = snapshot.present.keys().filter(|key| **key != own).cloned().collect();
         let time = (now, self.target.after);
         self.due = self.timers.due(&self.ledger, &present, |key| snapshot.is_unknown(key), time);
+        let was_alone = std::mem::replace(&mut self.is_alone, snapshot.is_alone());
+        self.is_unfit = snapshot.is_unfit();
+        if was_alone && !self.is_alone && self.failure.is_some() {
+            // The network of this board explains the failure.
+            (self.next_try, self.failures, self.failure) = (now, 0, None);
+        }
+        if !self.is_alone || self.due.is_empty() {
+            self.search_ends = None;
+        }
         // The failures of a past outage must not decide who sends the next message.
         if self.due.is_empty() && !self.is_delivering {
             self.failures = 0;
@@ -134,19 +210,25 @@ impl Notifier {
         }
     }
 
-    /// The message to deliver now, and the entries for the ledger afterwards. Call it right after [`Notifier::track`].
+    /// The attempt to start now. Call it right after [`Notifier::track`].
     pub(super) fn begin(
         &mut self,
         snapshot: &Snapshot<'_>,
         is_sender: bool,
         now: Instant,
-    ) -> Option<(Message, Vec<(Key, Entry)>)> {
+    ) -> Option<Attempt> {
         self.sends_since = is_sender.then(|| self.sends_since.unwrap_or(now));
         let is_settled = now - self.sends_since? >= SETTLE;
         if !is_settled || self.is_delivering || now < self.next_try || self.due.is_empty() {
             return None;
         }
+        if self.search_ends.is_some_and(|end| now < end) {
+            return None;
+        }
         self.is_delivering = true;
+        if self.is_alone && self.search_ends.take().is_none() {
+            return Some(Attempt::Probe);
+        }
         let entries = self.ledger.toggled(self.due.clone(), unix_now());
         let keys =
             |is_wrong| entries.iter().filter(move |it| it.1.is_wrong == is_wrong).map(|it| &it.0);
@@ -156,7 +238,21 @@ impl Notifier {
         let open = self.ledger.open_problems().count() + opened.len() - resolved.len();
         let id_input = format!("{} {} {:?}", snapshot.status.mesh, self.ledger.digest(), self.due);
         let id = blake3::hash(id_input.as_bytes()).to_hex()[..16].to_owned();
-        Some((Message::new(snapshot.status, id, (opened, resolved), open), entries))
+        let message = Message::new(snapshot.status, id, (opened, resolved), open);
+        Some(Attempt::Deliver(Box::new(message), entries))
+    }
+
+    /// Records the result of a probe that [`Notifier::begin`] has started at `began`.
+    pub(super) fn probed(&mut self, began: Instant, failure: Option<String>, now: Instant) {
+        self.is_delivering = false;
+        if !self.is_alone {
+            return;
+        }
+        if failure.is_some() {
+            return self.end(Vec::new(), failure, now);
+        }
+        let was_away = self.failure.is_some() || now - began >= PROBE_SLOW;
+        self.search_ends = Some(now + if was_away { SEARCH_LONG } else { SEARCH_SHORT });
     }
 
     /// Records the result of a delivery that [`Notifier::begin`] has started.

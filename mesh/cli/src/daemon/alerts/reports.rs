@@ -91,7 +91,7 @@ pub(super) struct SenderState {
     pub(super) name: String,
     /// The board has just started. A board in a restart loop would never see a problem for long enough.
     pub(super) is_new: bool,
-    /// How many rounds of tries have failed since its last success.
+    /// How many rounds of tries have failed since its last success. One more if the board is sick or about to reboot.
     pub(super) rounds: u32,
     /// Why its last try has failed.
     pub(super) failure: Option<String>,

@@ -21,9 +21,9 @@ use tokio::time::{sleep_until, timeout};
 use self::settings_error::SettingsError;
 use self::store::{Store, Stored};
 use self::test_message::PendingTest;
-use super::deliver::deliver;
+use super::deliver::{deliver, probe};
 use super::ledger::{Entry, Key, Ledger};
-use super::notifier::{Notifier, Snapshot};
+use super::notifier::{Attempt, Notifier, Snapshot};
 use super::overview;
 use super::reports::{
     self, ENTRIES_MAX, Publication, Report, Reports, Schedule, is_alive, members,
@@ -78,6 +78,7 @@ struct Delivered {
 
 enum Purpose {
     Alert(Vec<(Key, Entry)>),
+    Probe { began: Instant },
     Test { call: u64 },
 }
 
@@ -158,14 +159,17 @@ impl Alerts {
         for (id, notifier) in &mut self.notifiers {
             let is_sender =
                 self.reports.senders(&self.status, id).first().is_some_and(|it| it.0.me);
-            if let Some((message, entries)) = notifier.begin(&snapshot, is_sender, now) {
-                let (target, delivery) =
-                    (id.clone(), deliver(notifier.target.receiver.clone(), message));
-                self.deliveries.spawn(async move {
-                    let failure = delivery.await.err().map(|it| it.to_string());
-                    Delivered { target, purpose: Purpose::Alert(entries), failure }
-                });
-            }
+            let Some(attempt) = notifier.begin(&snapshot, is_sender, now) else { continue };
+            let (target, receiver) = (id.clone(), notifier.target.receiver.clone());
+            self.deliveries.spawn(async move {
+                let (result, purpose) = match attempt {
+                    Attempt::Probe => (probe(receiver).await, Purpose::Probe { began: now }),
+                    Attempt::Deliver(message, entries) => {
+                        (deliver(receiver, *message).await, Purpose::Alert(entries))
+                    }
+                };
+                Delivered { target, purpose, failure: result.err().map(|it| it.to_string()) }
+            });
         }
         self.announce(now).await?;
         self.show();
@@ -190,9 +194,11 @@ impl Alerts {
     /// Reloads the settings. While the file has a mistake, no previous setting is removed.
     async fn read_settings(&mut self) -> Result<(), AskError> {
         let (home, pending) = (self.home.clone(), self.reading.take());
+        // Only the first poll waits for a stalled disk.
+        let wait = if pending.is_some() { Duration::ZERO } else { READ_WAIT };
         let mut reading =
             pending.unwrap_or_else(|| spawn_blocking(move || settings::alerts(&home)));
-        let Ok(ended) = timeout(READ_WAIT, &mut reading).await else {
+        let Ok(ended) = timeout(wait, &mut reading).await else {
             self.reading = Some(reading);
             return Ok(());
         };
@@ -376,10 +382,12 @@ impl Alerts {
             (Some(why), name) => {
                 tracing::warn!(target: LOG_TARGET, "a message to {name} has not arrived: {why}")
             }
+            (None, _) if matches!(purpose, Purpose::Probe { .. }) => {}
             (None, name) => tracing::info!(target: LOG_TARGET, "a message to {name} has arrived"),
         }
         match purpose {
             Purpose::Alert(entries) => notifier.end(entries, failure, Instant::now()),
+            Purpose::Probe { began } => notifier.probed(began, failure, Instant::now()),
             Purpose::Test { call } => {
                 notifier.tested(failure.clone(), Instant::now());
                 self.record_test(call, &target, self.status.node, failure.clone());
