@@ -43,7 +43,7 @@ export function boardView(mesh, name) {
 }
 
 /** @param {Board} board */
-function actions({ name, node, isDrained, state }) {
+function actions({ name, node, isDrained, state, label }) {
   const path = url`/v1/boards/${node}`;
   const drain = () =>
     confirm({
@@ -67,7 +67,7 @@ function actions({ name, node, isDrained, state }) {
   return [
     state === "asleep" && orderButton("Wake", wake, { icon: "start" }),
     isDrained ? orderButton("Undrain", undrain, { icon: "start" }) : orderButton("Drain", drain, { icon: "leave" }),
-    state === "down" && orderButton("Forget", forget, { icon: "remove", kind: "danger" }),
+    label === "down" && orderButton("Forget", forget, { icon: "remove", kind: "danger" }),
   ];
 }
 

@@ -56,10 +56,13 @@ const STATE_TONES = {
   running: "good",
   idle: "good",
   suspect: "warn",
+  unreachable: "warn",
+  sick: "bad",
   unknown: "warn",
   down: "bad",
   failing: "bad",
   restarting: "bad",
+  rebooting: "busy",
   starting: "busy",
   waiting: "busy",
   stopping: "busy",
@@ -100,7 +103,7 @@ function boardOf(member, status, stale) {
   const readings = store.telemetry?.boards.find((it) => it.node === member.node);
   const isUnique = !status.nodes.some((it) => it !== member && it.name === member.name && it.state !== "left");
   const isDrained = (status.notices ?? []).some((it) => it.code === "drained" && isAboutBoard(it, member));
-  const label = isDrained && member.state === "up" ? "drained" : member.state;
+  const label = boardLabel(member, status, isDrained);
   const isVoter = status.master?.voters.includes(member.name);
   return {
     ...member,
@@ -113,8 +116,19 @@ function boardOf(member, status, stale) {
     runs: [],
     standsBy: [],
     readings,
-    stale: stale || readings?.stale || (member.state === "down" ? "the board is down" : ""),
+    stale: stale || readings?.stale || (member.state === "down" ? `the board is ${label}` : ""),
   };
+}
+
+/** The state of a board for people. @param {Member} member @param {Status} status @param {boolean} isDrained */
+function boardLabel(member, { name, problems = [], notices = [] }, isDrained) {
+  const codes = [...problems, ...notices].filter((it) => isAboutBoard(it, member)).map((it) => it.code);
+  const isIsolated = problems.some((it) => it.code === "isolated" && it.subject === name);
+  if (codes.includes("rebooting")) return "rebooting";
+  if (isIsolated && ["suspect", "down"].includes(member.state)) return "unreachable";
+  if (member.state !== "up") return member.state;
+  if (isDrained) return "drained";
+  return codes.includes("board-sick") ? "sick" : "up";
 }
 
 /**

@@ -31,7 +31,7 @@ function entry(mesh, problem, isWrong) {
   const board = mesh.boards.find((it) => isAboutBoard(problem, it));
   const service = mesh.services.find((it) => it.instances.some(({ instance }) => instance === subject));
   const failing = code === "service-failing" && service && `${service.href}/logs`;
-  const href = code === "update-halted" ? "#/rollouts" : (code === "board-down" ? board : (service ?? board))?.href;
+  const href = code === "update-halted" ? "#/rollouts" : (code.startsWith("board-") ? board : (service ?? board))?.href;
   const name = href ? h("a", { href }, subject) : h("strong", subject);
   return h(
     "li.problem",

@@ -5,6 +5,7 @@
 
 mod accessors;
 mod capacity;
+mod clones;
 mod commands;
 mod compatibility;
 pub mod confirmation;
@@ -18,12 +19,14 @@ mod moves;
 mod neighbours;
 mod paths;
 mod power;
+mod reboot;
 mod recover;
 mod remote;
 mod retirement;
 mod routes;
 mod scaling;
 mod services;
+mod specs;
 mod stalls;
 mod states;
 mod view;
@@ -35,8 +38,8 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 
 pub use self::recover::RecoverError;
+use self::specs::{give_spec, keep_spec};
 use super::wire::Message;
-use super::wire::failover::Spec;
 use super::wire::hello::Refusal;
 use crate::base::id::{Incarnation, NodeId, OpId, Term};
 use crate::base::machine::{Time, Timeout};
@@ -48,28 +51,25 @@ use crate::parts::authority::Authority;
 use crate::parts::call_context::CallContext;
 use crate::parts::copies::Copies;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
+use crate::parts::membership::duplicate_key::DuplicateKeys;
 use crate::parts::membership::{Membership, Notice};
 use crate::parts::ops::{Ops, Purpose};
 use crate::parts::topics::Topics;
 use crate::parts::{copies, failover};
-use crate::service::networks::are_neighbours;
-use crate::service::order::SignedOrder;
 use crate::state::directory::Directory;
 use crate::state::holdings::Holdings;
 use crate::state::links::Links;
 use crate::state::members::Members;
-use crate::state::specs::{SpecHash, Specs};
-use crate::state::table::{Row, Table};
+use crate::state::specs::Specs;
 use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::OwnIdentity;
 use crate::trust::ticket::{Address, Bootstrap, Revoked};
 
 /// How long a peer is not dialled after a refusal, by this node or by the peer.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(60);
-/// The same pause where two boards have one key. It is short, because the members see from the repeated
-/// attempts that both boards still run.
+/// The same pause if a member below wire version 5 says that two boards have the key of this one.
 const DUPLICATE_KEY_PAUSE: Duration = Duration::from_secs(10);
-/// How long `status` shows that two boards have one key. Members repeat the refusal while both boards run.
+/// How long `status` shows that refusal. The member repeats it while both boards run.
 const DUPLICATE_KEY_SHOWN: Duration = Duration::from_secs(60);
 /// How long this node tries to reach a node that it noticed on the LAN, to find out whether it is a member.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -92,6 +92,8 @@ pub struct Node {
     members: Members,
     links: Links,
     membership: Membership,
+    duplicate_keys: DuplicateKeys,
+    is_known_clone: bool,
     topics: Topics,
     /// Peers whose `hello` on the present connection was accepted.
     admitted: BTreeSet<NodeId>,
@@ -141,6 +143,10 @@ enum Phase {
     /// The first records are not durable yet.
     Starting,
     Running,
+    /// Another board has this key. This one only reports that.
+    Clone {
+        report_at: Time,
+    },
     Leaving,
     Left,
     Halted(String),
@@ -161,6 +167,7 @@ impl Node {
                 }
             }
             Input::BuildCommit(commit) => self.on_build_commit(now, &commit, out),
+            Input::KnownClone => self.is_known_clone = true,
             Input::Paths(update) => self.on_paths(now, update, out),
             Input::Health(sample) => self.judge_health(now, Some(sample), out),
             Input::MemoryLimitFault(fault) => self.on_memory_limit_fault(now, fault, out),
@@ -236,7 +243,12 @@ impl Node {
                     }
                 }
             }
-            Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => {}
+            Phase::Clone { report_at } if now >= report_at => self.dial_as_clone(now, out),
+            Phase::Clone { .. }
+            | Phase::Starting
+            | Phase::Leaving
+            | Phase::Left
+            | Phase::Halted(_) => {}
         }
     }
 
@@ -280,6 +292,9 @@ impl Node {
         self.links.handle_timeout(now, &self.members, out);
         if due(self.health_timeout()) {
             self.judge_health(now, None, out);
+        }
+        if due(self.clones_timeout()) {
+            self.run_clones(now, out);
         }
         if due(self.departure_timeout()) {
             self.run_departure(now, out);
@@ -341,8 +356,10 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.power_timeout());
                 let parts = Timeout::earlier(parts, self.retirement_timeout());
                 let parts = Timeout::earlier(parts, self.health_timeout());
+                let parts = Timeout::earlier(parts, self.clones_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
+            Phase::Clone { report_at } => Some(Timeout { at: report_at, reason: "clone" }),
             Phase::Starting | Phase::Leaving | Phase::Left | Phase::Halted(_) => None,
         }
     }
@@ -384,23 +401,6 @@ impl Node {
         }
     }
 
-    fn on_connected(&mut self, now: Time, peer: NodeId, address: &Address, out: &mut Effects) {
-        let dialled = self.links.is_dialling(&peer);
-        self.links.on_connected(peer, address, now);
-        if self.phase == Phase::Running && dialled {
-            self.send_hello(peer, out);
-        }
-    }
-
-    fn on_disconnected(&mut self, now: Time, peer: NodeId, why: String, out: &mut Effects) {
-        self.admitted.remove(&peer);
-        self.refused.remove(&peer);
-        if self.links.on_disconnected(&peer, why, now) {
-            let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
-            membership.on_link_lost(&mut ctx, peer);
-        }
-    }
-
     fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects) {
         if self.phase != Phase::Running || self.refused.contains(&from) {
             return;
@@ -420,7 +420,10 @@ impl Node {
         if self.last_refusal.is_some_and(|last| !last.by_me && last.node == from) {
             self.last_refusal = None;
         }
-        self.pass_to_part(now, from, message, out);
+        self.duplicate_keys.on_heard(&from, now);
+        if !matches!(&message, Message::Facts(facts) if self.screen_facts(now, from, facts, out)) {
+            self.pass_to_part(now, from, message, out);
+        }
     }
 
     fn pass_to_part(&mut self, now: Time, from: NodeId, message: Message, out: &mut Effects) {
@@ -595,7 +598,7 @@ impl Node {
                 // The other members regard a sleeping board as down, and the board does not refute that.
                 Notice::Refute(_) if self.is_asleep() => {}
                 Notice::Refute(incarnation) => self.raise_incarnation(now, incarnation, out),
-                Notice::DuplicateKey(node) => self.drop_duplicate_keys(now, node, out),
+                Notice::DuplicateKey(_) => {}
                 Notice::CameTooLate(node, signed) => {
                     self.ops.persist(Record::Forget(node), Purpose::Memory, out);
                     self.expel(now, node, signed, Refusal::TicketRevoked, out);
@@ -739,62 +742,6 @@ struct Parts<'a> {
     failover: &'a mut Failover,
     copies: &'a mut Copies,
     topics: &'a mut Topics,
-}
-
-/// Answers a member that asks for the order with that hash.
-fn give_spec(ctx: &mut CallContext<'_>, authority: &Authority, to: NodeId, hash: &SpecHash) {
-    if let Some(order) = ctx.specs.order(hash).cloned()
-        && may_have_spec(ctx, authority, &to, hash)
-    {
-        ctx.send(to, Spec { order });
-    }
-}
-
-/// Whether a member may have the order with that hash. Orders hold passwords. The member must have a role in the
-/// service or in a service that shares a network with it, or be a voter or a future voter (rule
-/// `orders-for-their-boards`).
-fn may_have_spec(
-    ctx: &CallContext<'_>,
-    authority: &Authority,
-    node: &NodeId,
-    hash: &SpecHash,
-) -> bool {
-    let is_neighbour = |row: &Row| {
-        let both = ctx.specs.members(&row.spec).zip(ctx.specs.members(hash));
-        both.is_some_and(|(one, other)| are_neighbours(one, other))
-    };
-    let allows = |table: &Table| {
-        let mut own = table.rows.iter().filter(|row| row.boards().any(|it| it == *node));
-        let is_named = || table.rows.iter().any(|row| row.spec == *hash);
-        table.electorate().contains(node)
-            || own.any(|row| row.spec == *hash || (is_neighbour(row) && is_named()))
-    };
-    let announced = ctx.directory.newest().map(|newest| &newest.table);
-    // The table of a board that was a voter once is old.
-    let newest = |table: &&Table| table.version >= ctx.directory.version();
-    authority.is_learner(node) || authority.tables().filter(newest).chain(announced).any(allows)
-}
-
-/// Keeps an order that a peer has sent, if a row of the table names its hash.
-fn keep_spec(ctx: &mut CallContext<'_>, authority: &Authority, from: NodeId, order: SignedOrder) {
-    let hash = order.hash();
-    let announced = ctx.directory.newest().map(|newest| &newest.table);
-    let named = authority
-        .tables()
-        .chain(announced)
-        .any(|table| table.rows.iter().any(|row| row.spec == hash));
-    // Several boards were asked, and the order from the first answer may not be durable yet.
-    let is_pending = ctx.ops.any(|p| matches!(p, Purpose::Spec(written) if written.hash() == hash));
-    if !named || is_pending || ctx.specs.get(&hash).is_some() {
-        return;
-    }
-    match order.verify(&ctx.me.belonging.root, ctx.me.config().cell) {
-        Ok(_) => {
-            let record = Record::Spec(Box::new(order.clone()));
-            ctx.persist(record, Purpose::Spec(Box::new(order)));
-        }
-        Err(error) => ctx.misbehaved(from, error.to_string()),
-    }
 }
 
 fn answer_halted(input: Input, why: &str, out: &mut Effects) {

@@ -205,7 +205,12 @@ impl Client {
             return Err(AskError::bug());
         };
         let extended = self.query(|_, node| {
-            views.into_iter().map(|view| ExtendedNodeView::new(view, node.members())).collect()
+            let extend = |view| {
+                let mut view = ExtendedNodeView::new(view, node.members());
+                view.rebooting = node.is_rebooting(&view.base.node);
+                view
+            };
+            views.into_iter().map(extend).collect()
         });
         Ok(extended.await?)
     }

@@ -6,6 +6,7 @@
 //!
 //! This module is a pure function of the [`Facts`]. The codes are listed in docs/reference/status.md.
 
+mod absence;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -104,6 +105,18 @@ impl MeshProblem {
     fn with_next(self, next: String) -> Self {
         Self { next, ..self }
     }
+
+    /// Names the instances that miss the board of this entry.
+    fn with_impact(mut self, impact: Option<&Impact>) -> Self {
+        let Some(Impact { down, unprotected }) = impact else { return self };
+        for (instances, what) in [(down, "not running"), (unprotected, "without a standby")] {
+            if !instances.is_empty() {
+                self.text = format!("{}; {what}: {}", self.text, short_list(instances));
+                self.instances.extend_from_slice(instances);
+            }
+        }
+        self
+    }
 }
 
 impl Remark {
@@ -146,16 +159,29 @@ impl Diagnosis {
 impl Facts<'_> {
     pub(super) fn diagnose(&self) -> Diagnosis {
         let mut diagnosis = Diagnosis::default();
+        // A clone knows nothing about the mesh, so any other advice would be wrong.
+        if let Some(it) = self.findings.iter().find(|it| it.code == "is-clone") {
+            let entry = MeshProblem::new(it.code, &self.status.name, &it.text);
+            diagnosis.add(true, entry.with_next(it.next.clone()));
+            return diagnosis;
+        }
         let (services, impact) = self.services();
+        let is_cut_off = self.is_cut_off();
         self.view(&mut diagnosis);
-        if let Some(mut problem) = self.no_master() {
-            problem.instances = impact.without_master;
-            diagnosis.add(true, problem);
+        if !is_cut_off {
+            self.missing_master(&impact.without_master, &mut diagnosis);
+        } else if diagnosis.problems.is_empty() {
+            // Otherwise the view has the cause, such as a refusal.
+            self.cut_off(&impact, &mut diagnosis);
         }
         for board in &self.status.nodes {
-            self.board(board, impact.by_board.get(&board.node), &mut diagnosis);
+            let impact = impact.by_board.get(&board.node);
+            if board.me || !is_cut_off {
+                self.board(board, impact, &mut diagnosis);
+            }
             for it in self.findings.iter().filter(|it| it.node == board.node) {
-                let entry = MeshProblem::new(it.code, &self.name_of(board), &it.text);
+                let entry = MeshProblem::new(it.code, &self.name_of(board), &it.text)
+                    .with_impact(impact.filter(|_| it.code == BoardFinding::REBOOTING));
                 diagnosis.add(it.is_problem, entry.with_next(it.next.clone()));
             }
         }
@@ -189,6 +215,12 @@ impl Facts<'_> {
             ViewReason::RefusedBy(..) | ViewReason::Refuses(..) => {
                 ("refused", self.status.view != ViewState::Whole)
             }
+            ViewReason::Isolated { .. } if self.is_cut_off() => return,
+            ViewReason::AllGone
+                if self.status.nodes.iter().any(|it| self.is_rebooting(&it.node)) =>
+            {
+                return;
+            }
             ViewReason::Isolated { .. } => ("isolated", true),
             ViewReason::Doubts(_) => ("unsigned-table", true),
             ViewReason::NobodyJoined | ViewReason::AllGone => ("alone", false),
@@ -220,6 +252,11 @@ impl Facts<'_> {
         let name = self.name_of(board);
         let code = match reason {
             BoardReason::Down(seconds) => return self.down(board, *seconds, impact, diagnosis),
+            BoardReason::Resting(_)
+                if self.is_rebooting(&board.node) && self.drained.contains(&board.node) =>
+            {
+                return diagnosis.add(false, MeshProblem::new("drained", &name, "drained"));
+            }
             BoardReason::Left(_) | BoardReason::Revoked | BoardReason::Resting(_) => return,
             // `Facts::own` has a more detailed message for this board.
             BoardReason::Volatile if board.me => return,
@@ -247,22 +284,23 @@ impl Facts<'_> {
         if self.drained.contains(&board.node) && impact.is_none() {
             return diagnosis.add(false, MeshProblem::new("drained", &name, "drained, and off"));
         }
-        let (down, unprotected) =
-            impact.map_or((&[][..], &[][..]), |it| (&it.down, &it.unprotected));
-        let mut text = format!("down for {}", duration_text(seconds));
-        for (instances, what) in [(down, "not running"), (unprotected, "without a standby")] {
-            if !instances.is_empty() {
-                text = format!("{text}; {what}: {}", short_list(instances));
-            }
-        }
+        let (time, me) = (duration_text(seconds), &self.status.name);
+        let (text, check) = match self.reaches_nobody() {
+            true => (
+                format!("down for {time}, or {me} is cut off: it reaches no other board"),
+                "the power and network of both boards",
+            ),
+            false => (format!("down for {time}"), "its power and network"),
+        };
+        let mut problem = MeshProblem::new("board-down", &name, text).with_impact(impact);
         if let Some(master) =
             self.status.master.as_ref().filter(|it| it.voters.contains(&board.name))
             && matches!(master.why, Reason::Master(MasterReason::OneLossFromStop { .. }))
         {
-            text.push_str("; if one more voter fails, nothing can be changed");
+            problem.text.push_str("; if one more voter fails, nothing can be changed");
         }
         if let Some(power) = board.power.as_ref().filter(|it| it.phase != PowerPhase::Awake) {
-            text = format!("{text}; it {}", power.why);
+            problem.text = format!("{}; it {}", problem.text, power.why);
         }
         let forget = self.command(&format!("forget {}", quote(&name)));
         let is_lost = board.power.as_ref().is_some_and(|it| it.phase == PowerPhase::Lost);
@@ -270,10 +308,8 @@ impl Facts<'_> {
             true => format!(", and try {}", self.command(&format!("power {} wake", quote(&name)))),
             false => String::new(),
         };
-        let next =
-            format!("check its power and network{wake_hint}. If it is gone permanently: {forget}");
-        let problem = MeshProblem::new("board-down", &name, text).with_next(next);
-        diagnosis.add(true, MeshProblem { instances: [down, unprotected].concat(), ..problem });
+        let next = format!("check {check}{wake_hint}. If it is gone permanently: {forget}");
+        diagnosis.add(true, problem.with_next(next));
     }
 
     /// Reports a lack of spare capacity. Other risks of a board failure have their own entries, or follow from the number

@@ -41,17 +41,36 @@ pub(crate) async fn is_shutting_down() -> bool {
     if !listens() {
         return false;
     }
-    let mut ask = Command::new("systemctl");
-    ask.arg("is-system-running").env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-    let answer = timeout(ANSWER_TIMEOUT, ask.kill_on_drop(true).output()).await;
-    let Ok(Ok(answer)) = answer else {
+    let Some(answer) = systemctl(&["is-system-running"]).await else {
         tracing::warn!(
             target: LOG_TARGET,
             "`systemctl` does not say whether the computer shuts down: no service moves"
         );
         return false;
     };
-    answer.stdout.trim_ascii() == b"stopping"
+    answer.trim() == "stopping"
+}
+
+/// Whether systemd says that the computer stays off after this shutdown.
+pub(crate) async fn is_powering_off() -> bool {
+    listens()
+        && systemctl(&["list-jobs", "--no-legend", "--full"])
+            .await
+            .is_some_and(|it| has_power_off_job(&it))
+}
+
+/// Each line has the number, the unit, the type and the state of a job.
+fn has_power_off_job(jobs: &str) -> bool {
+    let words: Vec<&str> = jobs.split_whitespace().collect();
+    words.windows(2).any(|it| matches!(it, ["poweroff.target" | "halt.target", "start"]))
+}
+
+/// The output of the command. None: it has not answered.
+async fn systemctl(arguments: &[&str]) -> Option<String> {
+    let mut ask = Command::new("systemctl");
+    ask.args(arguments).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
+    let answer = timeout(ANSWER_TIMEOUT, ask.kill_on_drop(true).output()).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&answer.stdout).into_owned())
 }
 
 /// Keeps systemd from killing this process until `work` is done.
@@ -78,5 +97,21 @@ fn notify(messages: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(messages) {
         // systemd restarts the board if this continues.
         tracing::warn!(target: LOG_TARGET, %error, "systemd does not take a message");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_power_off_is_told_from_a_reboot() {
+        for (target, stays_off) in
+            [("poweroff", true), ("halt", true), ("reboot", false), ("kexec", false)]
+        {
+            let jobs =
+                format!("812 hedgerow.service stop  running\n790 {target}.target  start waiting\n");
+            assert_eq!(has_power_off_job(&jobs), stays_off, "{jobs}");
+        }
     }
 }

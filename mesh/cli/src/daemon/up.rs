@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use hedgerow::control::Control;
 use hedgerow::federation::Federation;
-use hedgerow::net::{Home, Node, Observed};
+use hedgerow::net::{Client, Home, Node, Observed};
 use hedgerow::workload::memory;
 use hedgerow_core::interface::io::Event;
+use hedgerow_core::interface::power::PowerEvent;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
 use tokio::time::{sleep, timeout};
@@ -28,14 +29,17 @@ use crate::base::{folder, settings, text};
 use crate::daemon::log_output::LogOutput;
 use crate::daemon::power::PowerTasks;
 use crate::daemon::signals::{Signals, is_shutdown};
-use crate::daemon::unattended::{TicketFiles, monitor};
+use crate::daemon::unattended::{TicketFiles, until_new_ticket};
 use crate::daemon::{alerts, gateway, launcher, systemd};
+use crate::operations::join;
 use crate::web;
 
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::up";
 /// How long the network may take to close its connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which gossip leaves this board. A board without a role would stop before that.
+const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 /// How often a board that has left checks whether its services have ended, and the pause between two checks.
 const RELEASE_TRIES: u32 = 40;
 const RELEASE_PAUSE: Duration = Duration::from_millis(500);
@@ -67,6 +71,7 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     flags.record.take_if(|file| launcher::is_repeated() && file.exists());
     let mut files = TicketFiles::new(flags.ticket_files.clone());
     loop {
+        join::clone::finish(&Home::at(&context.home))?;
         if files.can_wait() {
             let home = Home::open(&context.home)?;
             tokio::select! {
@@ -189,7 +194,7 @@ async fn run(
     let client = node.client();
     let (past, mut live) = client.events_so_far();
     let waits = files.can_wait();
-    let mut monitored = pin!(monitor(&client, files));
+    let mut monitored = pin!(until_new_ticket(home, &client, files));
     let mut notice = pin!(power.notice());
     let mut past = past.into_iter();
     loop {
@@ -200,7 +205,7 @@ async fn run(
                     tracing::info!(target: LOG_TARGET, signal = name, "stopping");
                     if is_shutdown(name).await {
                         tracing::info!(target: LOG_TARGET, "the computer shuts down: the services move or stop first");
-                        systemd::wait_for("the services move or stop", client.vacate()).await;
+                        systemd::wait_for("the services move or stop", shut_down(&client)).await;
                     } else {
                         client.prepare_restart().await;
                     }
@@ -250,6 +255,15 @@ async fn run(
             _ => {}
         }
     }
+}
+
+/// Prepares the shutdown of the computer. It counts as a reboot unless it is known to be a power-off.
+async fn shut_down(client: &Client) {
+    if !systemd::is_powering_off().await {
+        client.report_power(PowerEvent::Reboots).await;
+        sleep(GOSSIP_DELAY).await;
+    }
+    client.vacate().await;
 }
 
 fn announce(running: &Running) -> String {

@@ -19,11 +19,15 @@ pub struct BoardFinding {
 }
 
 impl BoardFinding {
+    /// The code of the notice about a board that has announced a reboot.
+    pub const REBOOTING: &str = "rebooting";
+
     pub(crate) fn problem(code: &'static str, node: NodeId, text: String, next: String) -> Self {
         Self { node, code, is_problem: true, text, next }
     }
 
-    pub(crate) fn notice(code: &'static str, node: NodeId, text: String) -> Self {
+    /// A finding that needs no operator.
+    pub fn notice(code: &'static str, node: NodeId, text: String) -> Self {
         Self { node, code, is_problem: false, text, next: String::new() }
     }
 }

@@ -22,6 +22,8 @@ pub enum PowerEvent {
         /// Why, for people. Every member sees this text.
         why: String,
     },
+    /// The computer is about to reboot.
+    Reboots,
 }
 
 #[doc(hidden)]

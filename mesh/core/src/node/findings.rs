@@ -8,8 +8,9 @@ impl Node {
     /// What this node knows to be wrong with the boards of its mesh, itself included.
     pub fn board_findings(&self, terms: &Terms) -> Vec<BoardFinding> {
         let table = self.directory.newest().map(|newest| &newest.table);
-        let mut findings = Vec::new();
+        let mut findings = self.clone_findings(terms);
         for (node, member) in self.members.iter().filter(|(it, _)| !self.members.has_left(it)) {
+            findings.extend(self.reboot_finding(node));
             // Operators drain a board in order to switch it off.
             if !self.members.is_up(node) && table.is_some_and(|it| it.is_drained(node)) {
                 continue;

@@ -72,6 +72,7 @@ impl Node {
                     (claims.abilities, claims.idle) = (abilities, None)
                 });
             }
+            PowerEvent::Reboots => self.announce_reboot(now, out),
             PowerEvent::Used(percent) => self.record_cpu_usage(now, percent, out),
             PowerEvent::Failed { task, why } => self.fail_switch(now, task, &why, out),
         }
@@ -309,7 +310,7 @@ impl Node {
     }
 
     /// Changes what the record of this board says about power, and announces that.
-    fn update_power_claims(
+    pub(super) fn update_power_claims(
         &mut self,
         now: Time,
         out: &mut Effects,

@@ -121,7 +121,7 @@ impl Node {
             missing.partition(|voter| self.members.has_left(voter));
         let named = |nodes: &[&NodeId]| nodes.iter().map(|node| self.name_of(node)).collect();
         let voters = voters.len();
-        let reason = if self.is_refused_as_duplicate() {
+        let reason = if self.is_clone() || self.is_refused_as_duplicate() {
             MasterReason::RefusedAsDuplicate
         } else if up * 2 <= voters {
             MasterReason::TooFewVoters { down: named(&down), left: named(&left) }
@@ -209,6 +209,10 @@ impl Node {
             Phase::Fresh | Phase::Starting => (ViewState::Starting, ViewReason::WaitsForDisk),
             Phase::Halted(why) => (ViewState::Halted, ViewReason::Halted(why.clone())),
             Phase::Leaving | Phase::Left => (ViewState::Left, ViewReason::Left),
+            Phase::Clone { .. } => (
+                ViewState::Isolated,
+                ViewReason::RefusedBy("the mesh".to_owned(), Refusal::DuplicateKey),
+            ),
             Phase::Running if !self.was_admitted => {
                 (ViewState::Joining, refused().unwrap_or(ViewReason::NobodyAnswers))
             }
@@ -296,6 +300,9 @@ impl Node {
             return Some(BoardReason::Resting(decided.map_or("sleeps".to_owned(), |it| it.why)));
         }
         match (member.standing, self.membership.suspicions().get(node)) {
+            (Liveness::Up, Some(_)) | (Liveness::Down, _) if self.is_rebooting(node) => {
+                return Some(BoardReason::Resting("is rebooting".to_owned()));
+            }
             (Liveness::Up, Some(suspicion)) => {
                 let by = suspicion.by.iter().map(|by| self.name_of(by)).collect();
                 return Some(BoardReason::Suspected(by));

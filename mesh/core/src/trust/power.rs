@@ -50,6 +50,9 @@ pub(crate) struct PowerClaims {
     pub(crate) is_asleep: bool,
     /// The computer shuts down on purpose.
     pub(crate) is_off: bool,
+    /// When the computer began to reboot, unix seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) reboot_began: Option<u64>,
 }
 
 impl Switched {
@@ -103,7 +106,12 @@ mod tests {
             switches: List::capped([Switched::new("pi", true, true); SWITCHED_MAX]),
             ..PowerAbilities::default()
         };
-        let claims = PowerClaims { abilities, idle: Some(100), ..PowerClaims::default() };
+        let claims = PowerClaims {
+            abilities,
+            idle: Some(100),
+            reboot_began: Some(u64::MAX),
+            ..PowerClaims::default()
+        };
         assert!(codec::encode(&claims).unwrap().len() <= EXTENSION_BYTES_MAX);
     }
 }

@@ -51,15 +51,19 @@ fn too_few_voters(
     left: &[String],
 ) -> fmt::Result {
     let (all_down, all_left) = (down.join(", "), left.join(", "));
+    let wait = format!("Wait for {all_down}: after a power cut, a board may need some minutes");
     let (until, gone) = match (down, left) {
         ([], _) => (String::new(), format!("{all_left} left")),
-        ([one], []) => (format!(" until {one} returns"), "If it is gone permanently".to_owned()),
-        (_, []) => {
-            (format!(" until one of {all_down} returns"), "If they are gone permanently".to_owned())
+        ([one], []) => {
+            (format!(" until {one} returns"), format!("{wait}. If it is gone permanently"))
         }
+        (_, []) => (
+            format!(" until one of {all_down} returns"),
+            format!("{wait}. If they are gone permanently"),
+        ),
         _ => (
             format!(" until {all_down} returns"),
-            format!("{all_left} left; if the other is gone permanently, too"),
+            format!("{wait}. {all_left} left; if the other is gone permanently, too"),
         ),
     };
     let dead: Vec<String> =
@@ -99,7 +103,7 @@ impl Explain for ViewReason {
             ),
             Self::AllGone => write!(
                 f,
-                "every other board is down or has left. If they are up with new addresses, run {invite} on one \
+                "no other board answers, or all have left. If they are up with new addresses, run {invite} on one \
                  of them and `{hedgerow} join TICKET` here",
             ),
             Self::Doubts(name) => write!(

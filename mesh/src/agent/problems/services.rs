@@ -59,7 +59,8 @@ pub(in crate::agent) fn is_in_transition(it: &Examined) -> bool {
 impl Facts<'_> {
     pub(super) fn services(&self) -> (Diagnosis, Impacts) {
         let (mut diagnosis, mut impacts) = (Diagnosis::default(), Impacts::default());
-        let has_master = self.status.master.is_some() && self.no_master().is_none();
+        let has_master =
+            self.status.master.is_some() && self.no_master().is_none() && !self.is_cut_off();
         for it in self.instances {
             self.instance(it, has_master, &mut diagnosis, &mut impacts);
             for Remark { code, is_problem, text } in &it.remarks {
@@ -88,16 +89,25 @@ impl Facts<'_> {
                 return impacts.without_master.push(name);
             }
             Assessment::Down => {
+                // A reboot is only a notice, which must not hide a service that does not run.
                 if let Some(board) = self.dead(Some(&view.active)) {
                     return impacts.by_board.entry(board).or_default().down.push(name);
                 }
             }
             Assessment::Unprotected => {
                 // Without a master, no standby is replaced.
-                if let Some(board) = self.dead_standby(view) {
+                if let Some(board) =
+                    self.dead_standby(view).or_else(|| self.rebooting_standby(view))
+                {
                     return impacts.by_board.entry(board).or_default().unprotected.push(name);
                 } else if !has_master {
                     return;
+                }
+            }
+            // A board that shuts down resigns as standby by reporting that it is unable.
+            Assessment::Problem("standby-unable") => {
+                if let Some(board) = self.rebooting_standby(view) {
+                    return impacts.by_board.entry(board).or_default().unprotected.push(name);
                 }
             }
             _ => {}
@@ -166,9 +176,13 @@ impl Facts<'_> {
         diagnosis.add(is_problem, new);
     }
 
-    /// The board with this name that is down. Without a name: any such board.
+    /// The board with this name that is down, and does not reboot. Without a name: any such board.
     fn dead(&self, name: Option<&str>) -> Option<NodeId> {
-        let mut down = self.status.nodes.iter().filter(|it| it.board_state() == BoardState::Down);
+        let mut down = self
+            .status
+            .nodes
+            .iter()
+            .filter(|it| it.board_state() == BoardState::Down && !self.is_rebooting(&it.node));
         let fits = |it: &&NodeView<Reason>| match name {
             Some(name) => it.name == name,
             None => !self.drained.contains(&it.node),
@@ -179,6 +193,16 @@ impl Facts<'_> {
     /// The board whose failure has left the instance without a standby.
     fn dead_standby(&self, view: &InstanceView) -> Option<NodeId> {
         self.dead(view.standby.as_deref()).filter(|board| !self.drained.contains(board))
+    }
+
+    /// The board whose reboot leaves the instance without a standby.
+    fn rebooting_standby(&self, view: &InstanceView) -> Option<NodeId> {
+        let named = self
+            .status
+            .nodes
+            .iter()
+            .filter(|it| view.standby.as_ref().is_none_or(|name| *name == it.name));
+        named.map(|it| it.node).find(|it| self.is_rebooting(it))
     }
 
     fn boards_for_services(&self) -> usize {

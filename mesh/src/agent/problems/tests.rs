@@ -13,6 +13,7 @@ struct Fixture {
     instances: Vec<Examined>,
     drained: Vec<NodeId>,
     records: BTreeMap<String, Record>,
+    findings: Vec<BoardFinding>,
 }
 
 fn id(number: u8) -> NodeId {
@@ -48,7 +49,13 @@ impl Fixture {
         .unwrap();
         let nodes = (0..boards).map(board).collect();
         let status = StatusView { nodes, ..status.map(&|_| Reason::Nothing) };
-        Self { status, instances: Vec::new(), drained: Vec::new(), records: BTreeMap::new() }
+        Self {
+            status,
+            instances: Vec::new(),
+            drained: Vec::new(),
+            records: BTreeMap::new(),
+            findings: Vec::new(),
+        }
     }
 
     fn with(mut self, name: &str, state: &'static str, reason: impl Into<Reason>) -> Self {
@@ -69,24 +76,48 @@ impl Fixture {
         self.status.master.as_mut().unwrap()
     }
 
-    /// Each problem as its code, its subject and its instances.
-    fn problems(&self) -> Vec<String> {
-        let Self { status, instances, drained, records } = self;
+    fn rebooting(self, number: u8) -> Self {
+        let mut this = self.without(number.into());
+        this.status.nodes[usize::from(number)].why = BoardReason::Resting(String::new()).into();
+        this.findings.push(BoardFinding::notice(
+            BoardFinding::REBOOTING,
+            id(number),
+            String::new(),
+        ));
+        this
+    }
+
+    /// Leaves `b0` as the only one of three voters that is up.
+    fn without_majority(mut self) -> Self {
+        let (master, voters) = (self.master(), ["b0", "b1", "b2"].map(String::from));
+        master.why =
+            MasterReason::TooFewVoters { down: voters[1..].to_vec(), left: Vec::new() }.into();
+        (master.voters, master.voters_up) = (voters.to_vec(), 1);
+        self
+    }
+
+    fn diagnose(&self) -> Diagnosis {
+        let Self { status, instances, drained, records, findings } = self;
         let (halted, terms) = (&BTreeMap::new(), Terms::COMMANDS);
         let facts = Facts {
             status,
             instances,
             drained,
             records,
-            findings: &[],
+            findings,
             own: &[],
             exceeded: &[],
             halted,
             terms,
         };
+        facts.diagnose()
+    }
+
+    /// Each problem as its code, its subject and its instances.
+    fn problems(&self) -> Vec<String> {
         let describe =
             |it: MeshProblem| [vec![it.code, it.subject], it.instances].concat().join(" ");
-        facts.diagnose().problems.into_iter().map(describe).collect()
+        self.diagnose().problems.into_iter().map(describe).collect()
     }
 }
 
@@ -165,4 +196,46 @@ fn a_failing_container_does_not_hide_that_nothing_is_copied() {
     let fixture =
         Fixture::of(3).with("a", "running", ServiceReason::ContainersFail { failing, logs, also });
     assert_eq!(fixture.problems(), ["service-failing a a", "not-copied a a"]);
+}
+
+#[test]
+fn a_reboot_is_a_problem_only_for_services_that_do_not_run() {
+    let mut fixture = Fixture::of(3).rebooting(1).with("a", "running", ServiceReason::StandbyAway);
+    assert_eq!(fixture.problems(), [""; 0]);
+    assert_eq!(fixture.diagnose().notices[0].instances, ["a"]);
+    fixture = fixture.with("b", "down", ServiceReason::Down("b1".into()));
+    fixture.instances[1].view.active = "b1".into();
+    assert_eq!(fixture.problems(), ["service-down b b"]);
+
+    let mut fixture = Fixture::of(3).rebooting(1).rebooting(2).without_majority();
+    assert_eq!(fixture.problems(), [""; 0]);
+    fixture = fixture.with("a", "starting", ended(&Exit::Fenced));
+    assert_eq!(fixture.problems(), ["no-master home a"]);
+    assert!(!fixture.diagnose().problems[0].text.contains("recover"));
+}
+
+#[test]
+fn a_board_that_reaches_nobody_blames_nobody_and_advises_to_wait() {
+    let fixture = Fixture::of(3).without(1).without(2).without_majority();
+    let mut fixture = fixture.with("a", "starting", ended(&Exit::Fenced));
+    assert_eq!(fixture.problems(), ["isolated b0 a"]);
+    let next = fixture.diagnose().problems.remove(0).next;
+    let steps = ["own network", "Wait for b1, b2", "recover"].map(|it| next.find(it).unwrap());
+    assert!(steps.is_sorted() && !next.contains("forget"), "{next}");
+
+    // The others are not declared down at the same moment.
+    fixture.status.nodes[2].state = "suspect";
+    assert_eq!(fixture.problems(), ["isolated b0 a"]);
+
+    // In a larger mesh, they are never declared down.
+    let mut large = Fixture::of(5).with("a", "starting", ended(&Exit::Fenced));
+    large.status.view_why = ViewReason::Isolated { silent: 4, of: 4 }.into();
+    assert_eq!(large.problems(), ["isolated b0 a"]);
+}
+
+#[test]
+fn one_of_two_boards_names_the_other_and_its_own_doubt() {
+    let fixture = Fixture::of(2).without(1);
+    assert_eq!(fixture.problems(), ["board-down b1"]);
+    assert!(fixture.diagnose().problems[0].text.contains("or b0 is cut off"));
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
-use hedgerow_core::interface::reason::Reason;
-use hedgerow_core::interface::views::{BoardState, FsyncState, ServiceState};
+use hedgerow_core::interface::reason::{BoardReason, Reason};
+use hedgerow_core::interface::views::{FsyncState, ServiceState};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
@@ -122,10 +122,9 @@ impl Client {
         let drained = drained.await?.unwrap_or_default();
         let instances = self.examined().await?;
         let views: Vec<InstanceView> = instances.iter().map(|it| it.view.clone()).collect();
-        let misses_board = status
-            .nodes
-            .iter()
-            .any(|it| it.board_state() == BoardState::Down && !drained.contains(&it.node));
+        let misses_board = status.nodes.iter().any(|it| {
+            matches!(it.why, Reason::Board(BoardReason::Down(_))) && !drained.contains(&it.node)
+        });
         let mut own: Vec<Remark> = [
             faults::clock(unix_now()).map(|it| Remark::problem("clock", it.with_fix())),
             cut_off.filter(|_| misses_board).map(|text| Remark::problem("no-relay", text)),

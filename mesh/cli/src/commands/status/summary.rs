@@ -169,8 +169,9 @@ fn boards(status: &Status) -> String {
         .collect();
     let text = match present.len() {
         0..=BOARDS_NAMED_MAX => {
-            let each =
-                present.iter().map(|it| format!("{} {}", tables::marked(it, status), it.state));
+            let each = present
+                .iter()
+                .map(|it| format!("{} {}", tables::marked(it, status), tables::state(it, status)));
             each.collect::<Vec<_>>().join(", ")
         }
         _ => format!("{}; {} answers", tables::counts(status), status.name),

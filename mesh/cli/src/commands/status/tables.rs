@@ -3,6 +3,7 @@
 use hedgerow::control::schema::{
     BoardState, ExtendedNodeView, InstanceView, NodeView, Status, ViewState,
 };
+use hedgerow_core::interface::findings::BoardFinding;
 
 use crate::base::output::{active, copy, wants_no_standby};
 use crate::base::text::{Table, WIDTH, ago, wrap};
@@ -12,6 +13,9 @@ const WORKLOADS_INDENT: usize = 11;
 
 /// How many letters of an id tell members with the same name apart.
 const ID_SHOWN: usize = 6;
+
+/// The state of the other boards, as a board shows it that reaches none of them.
+const UNREACHABLE: &str = "unreachable";
 
 /// The first line of `status`.
 pub(super) fn head(status: &Status) -> String {
@@ -44,7 +48,7 @@ pub(super) fn details(status: &Status) -> String {
     for node in sorted(&status.nodes) {
         table.row(vec![
             marked(node, status),
-            node.state.to_owned(),
+            state(node, status).to_owned(),
             format!("{:?}", node.class),
             status.network.paths.get(&node.node).map_or(node.path, |it| &it.path).to_owned(),
             node.rtt_us.map_or("-".to_owned(), round_trip),
@@ -66,6 +70,23 @@ pub(super) fn details(status: &Status) -> String {
 pub(super) fn marked(node: &NodeView, status: &Status) -> String {
     let is_master = status.master.as_ref().is_some_and(|master| master.node == node.node);
     unique_name(node, &status.nodes) + mark(node.me, " *") + mark(is_master, " M")
+}
+
+/// The state of a member for people. It is more exact than the state in JSON, whose values are released.
+pub(super) fn state(node: &NodeView, status: &Status) -> &'static str {
+    let is_rebooting = status.notices.iter().any(|it| {
+        it.code == BoardFinding::REBOOTING
+            && (it.subject == node.name || it.subject == node.node.short())
+    });
+    let is_isolated =
+        status.problems.iter().flatten().any(|it| it.code == "isolated" && it.board.is_none());
+    match node.board_state() {
+        BoardState::Up | BoardState::Suspect | BoardState::Down if is_rebooting => {
+            BoardFinding::REBOOTING
+        }
+        BoardState::Suspect | BoardState::Down if is_isolated => UNREACHABLE,
+        _ => node.state,
+    }
 }
 
 /// Whether the mesh survives the next failure.
@@ -129,7 +150,7 @@ pub(super) fn nodes(nodes: &[ExtendedNodeView]) -> String {
         table.row(vec![
             format!("{}{}", node.name, mark(node.me, " *")),
             node.node.short(),
-            node.state.to_owned(),
+            String::from(if node.rebooting { BoardFinding::REBOOTING } else { node.state }),
             format!("{:?}", node.class),
             node.version.clone(),
             node.addresses.join("\n"),
@@ -147,21 +168,14 @@ fn mark(shown: bool, mark: &'static str) -> &'static str {
 }
 
 pub(super) fn counts(status: &Status) -> String {
-    let by_state = [
-        (status.up, BoardState::Up),
-        (status.suspect, BoardState::Suspect),
-        (status.down, BoardState::Down),
-        (
-            status.nodes.iter().filter(|it| it.board_state() == BoardState::Asleep).count() as u32,
-            BoardState::Asleep,
-        ),
-        (status.left, BoardState::Left),
-    ];
-    let parts: Vec<String> = by_state
-        .iter()
-        .filter(|(count, state)| *count > 0 || *state == BoardState::Up)
-        .map(|(count, state)| format!("{count} {}", state.name()))
-        .collect();
+    let states: Vec<&str> = status.nodes.iter().map(|it| state(it, status)).collect();
+    let parts: Vec<String> =
+        ["up", "suspect", BoardFinding::REBOOTING, UNREACHABLE, "down", "asleep", "left"]
+            .into_iter()
+            .map(|state| (states.iter().filter(|it| **it == state).count(), state))
+            .filter(|(count, state)| *count > 0 || *state == "up")
+            .map(|(count, state)| format!("{count} {state}"))
+            .collect();
     let all = status.nodes.len();
     format!("{all} board{}: {}", if all == 1 { "" } else { "s" }, parts.join(", "))
 }

@@ -22,6 +22,9 @@ pub struct ExtendedNodeView {
     /// The Git commit from which its program was built. None: the member does not report one.
     #[serde(default)]
     pub commit: Option<String>,
+    /// Whether the member has announced a reboot, and is not overdue. `state` says whether it still answers.
+    #[serde(default)]
+    pub rebooting: bool,
     /// Why it cannot enforce memory limits.
     #[serde(default)]
     pub memory_limit_fault: MemoryLimitFault,
@@ -35,6 +38,7 @@ impl ExtendedNodeView {
         let commit = members.get(&base.node).and_then(|member| member.record.commit());
         Self {
             commit: commit.map(str::to_owned),
+            rebooting: false,
             memory_limit_fault: fault.unwrap_or_default(),
             base,
         }
@@ -43,7 +47,7 @@ impl ExtendedNodeView {
 
 impl From<NodeView> for ExtendedNodeView {
     fn from(base: NodeView) -> Self {
-        Self { base, commit: None, memory_limit_fault: MemoryLimitFault::None }
+        Self { base, commit: None, rebooting: false, memory_limit_fault: MemoryLimitFault::None }
     }
 }
 
