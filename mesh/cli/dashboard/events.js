@@ -15,8 +15,10 @@ const PAGE_ROWS = 100;
 const SIGNS = [
   ["bad", "member-down failing drill-failed halted isolated copy-failed unable split-ran recovered-twice"],
   ["warn", "ended job-ended reverted stalled refused refused-by misbehaved orphaned revoked lagged not-scaled"],
-  ["good", "member-up recovered admitted undrained"],
-  ["leave", "drained member-left left power"],
+  ["bad", "board-sick has-clone is-clone"],
+  ["warn", "disk-failing"],
+  ["good", "member-up cleared recovered admitted undrained"],
+  ["leave", "drained member-left left power rebooting"],
   ["move", "taken-over moved"],
   ["master", "master-is"],
   ["plus", "ordered"],

@@ -31,7 +31,7 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// How long a board that is alone waits for its peers if the target has answered at once.
 const SEARCH_SHORT: Duration = Duration::from_secs(5);
-/// How long it waits if its network may just have returned. The node dials a peer at least every 10 s.
+/// How long it waits if its network may just have returned. The node repeats a dial within 10 s.
 const SEARCH_LONG: Duration = Duration::from_secs(20);
 /// A probe that takes this long has lost a packet.
 const PROBE_SLOW: Duration = Duration::from_secs(1);
@@ -217,6 +217,8 @@ impl Notifier {
         is_sender: bool,
         now: Instant,
     ) -> Option<Attempt> {
+        // The mesh reports a clone. The clone shares no ledger, so nobody would report the end of its own message.
+        let is_sender = is_sender && !snapshot.present.keys().any(|(code, _)| code == "is-clone");
         self.sends_since = is_sender.then(|| self.sends_since.unwrap_or(now));
         let is_settled = now - self.sends_since? >= SETTLE;
         if !is_settled || self.is_delivering || now < self.next_try || self.due.is_empty() {

@@ -97,3 +97,10 @@ fn a_card_that_fails_repeatedly_is_reported_once_and_its_board_sends_last() {
     assert_eq!(titles, ["home: b0 disk-failing", "home: b0 board-sick", "home: all is well again"]);
     assert_eq!(bench.offer().rounds, 0);
 }
+
+#[test]
+fn a_clone_is_reported_by_the_mesh_and_not_by_itself() {
+    let sent = |code| Bench::new().run(300, &status("up", &[(code, "b0")], &[]));
+    assert_eq!(sent("has-clone"), ["home: b0 has-clone"]);
+    assert_eq!(sent("is-clone"), [""; 0]);
+}
