@@ -2,7 +2,7 @@
 
 use hedgerow::control::schema::MeshProblem;
 
-use crate::base::exit::Outcome;
+use crate::base::exit::{Exit, Outcome};
 use crate::base::settings::FILE;
 use crate::base::settings::alerts::AlertSettings;
 
@@ -28,7 +28,10 @@ impl SettingsError {
             }
             Err(failure) => Self {
                 details: format!("the former alerts and thresholds stay: {}", failure.message),
-                summary: format!("its {FILE} has a mistake, so the board would not start again"),
+                summary: format!(
+                    "its {FILE} {}, so the board would not start again",
+                    if failure.exit == Exit::Folder { "cannot be read" } else { "has a mistake" }
+                ),
             },
         })
     }
