@@ -214,7 +214,7 @@ impl Node {
         let node = head.node()?;
         let recorder = recorder(&settings, &head)?;
         let (ips, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
-        let swarm_config = swarm_config(&settings, identity.clone());
+        let swarm_config = swarm_config(&settings, &head.config);
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
         let sensors = start_sensors(&settings).map_err(thread_error)?;
@@ -263,7 +263,7 @@ impl Node {
             planner,
             remote: remote::Remote::new(calls, client.clone(), is_gateway),
             services,
-            state: driver::State::beginning_with(dates),
+            state: driver::State::beginning_with(dates, &home),
         };
         Ok(Self {
             id,
@@ -327,13 +327,14 @@ fn config(settings: &Settings, keypair: Keypair, board: Board) -> Config {
     Config { keypair, name, cell: CellId::default(), board, labels, ticket, membership, preset }
 }
 
-fn swarm_config(settings: &Settings, identity: Keypair) -> SwarmConfig {
+fn swarm_config(settings: &Settings, node: &Config) -> SwarmConfig {
     SwarmConfig {
-        identity,
+        identity: node.keypair.clone(),
         listen: settings.listen.clone(),
         mdns: settings.mdns,
         agent: concat!("hedgerow/", env!("CARGO_PKG_VERSION")).to_owned(),
     }
+    .with_boot(node.board.boot_id)
 }
 
 /// The boards of `Mesh::memory` measure nothing: a test must not depend on its computer.

@@ -1,6 +1,7 @@
 //! This computer: its data folder, its journal file, its operator, and what is known about its hardware and its faults.
 
 pub(crate) mod cgroups;
+pub(crate) mod clone;
 pub(crate) mod commit;
 #[cfg(feature = "containers")]
 pub(crate) mod encoding;

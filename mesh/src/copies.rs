@@ -15,6 +15,7 @@
 
 pub(crate) mod aside;
 pub(crate) mod capture;
+mod clone;
 pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;
@@ -96,7 +97,7 @@ impl Copies {
         let copies = Self {
             feeds: Feeds::new(store_workers.clone(), inputs.clone()),
             inboxes: Inboxes::new(store_workers.clone()),
-            server: Arc::new(Server::new(store_workers.clone())),
+            server: Arc::new(Server::new(store_workers.clone(), inputs.clone())),
             fetcher: Arc::new(Fetcher::new(store_workers.clone())),
             store_workers,
             fetching: BTreeMap::new(),

@@ -43,6 +43,10 @@ pub struct Board {
     pub id: NodeId,
     /// Number of new identities so far.
     generation: u64,
+    /// How often it has lost its power.
+    pub(crate) power_cuts: u32,
+    /// Its card records that it is a clone.
+    pub(crate) is_clone: bool,
     /// Its memory and class.
     pub hardware: Hardware,
     /// Its clocks.
@@ -162,6 +166,8 @@ impl Board {
             id: keypair.public(),
             keypair,
             generation: 0,
+            power_cuts: 0,
+            is_clone: false,
             hardware: plan.hardware_of(index),
             clock: clock(seed, index, 0, 0, ppm_max),
             disk: Disk::new(
@@ -202,6 +208,7 @@ impl Board {
     /// The disk with the identity is gone, so the board gets a new identity.
     pub fn new_identity(&mut self, seed: u64) {
         self.generation += 1;
+        self.is_clone = false;
         self.keypair = keypair(seed, self.index, self.generation);
         self.id = self.keypair.public();
     }

@@ -341,8 +341,11 @@ impl Evidence {
 
     pub(crate) fn up_among(&self, nodes: &[BoardIndex]) -> Result<(), String> {
         self.up_between(nodes, nodes)?;
+        // A clone has the id of its original.
+        let id = |board: &BoardIndex| self.ids[usize::from(*board)];
+        let is_other = |of: &BoardIndex| nodes.iter().all(|node| id(node) != id(of));
         for by in nodes {
-            for of in (0..self.ids.len() as BoardIndex).filter(|of| !nodes.contains(of)) {
+            for of in (0..self.ids.len() as BoardIndex).filter(is_other) {
                 if self.state(of, *by)? == "up" {
                     return Err(format!("n{by} shows n{of} as up"));
                 }

@@ -87,6 +87,8 @@ pub struct End {
     pub board: BoardIndex,
     /// The identity of the process.
     pub node: NodeId,
+    /// The boot of the board, as it tells the other end.
+    pub(crate) boot: [u8; 16],
     /// True if the process still uses the connection.
     pub open: bool,
     /// True if nothing from the other end can reach this end. `quiet_count` counts the changes of this flag.
@@ -244,6 +246,7 @@ impl Net {
         let end = |(board, node)| End {
             board,
             node,
+            boot: [0; 16],
             open: true,
             quiet: false,
             quiet_count: 0,

@@ -11,6 +11,7 @@
 //! - `process`: how processes start, stop and pause;
 //! - `injection`: how faults begin and end; `network_faults`: faults of the network; `board_faults`: faults of one board and
 //!   its disk; `rogue`: processes that send nonsense;
+//! - `sick_boards`: failing disks and memory pressure; `progress`: whether writes continue, and `status` is true;
 //! - `leadership`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
 //! - `write_log`: fsyncs of services, and the log that they wait for;
@@ -22,6 +23,7 @@
 
 mod board_faults;
 mod capacity;
+mod clones;
 mod copy;
 mod dial;
 mod driver;
@@ -36,11 +38,13 @@ mod power;
 mod prefill;
 mod process;
 mod program;
+mod progress;
 mod rogue;
 mod rules;
 mod scaling;
 mod serving;
 mod shim;
+mod sick_boards;
 mod task;
 mod trial;
 mod write_log;
@@ -105,6 +109,9 @@ pub struct World {
     voter_sets: leadership::VoterSets,
     scalers: scaling::Scalers,
     switches: power::Switches,
+    /// What is wrong with the boards that are sick, or were.
+    conditions: BTreeMap<BoardIndex, sick_boards::Condition>,
+    progress: progress::Progress,
     /// Time after the faults until all services ran, and until all had standbys.
     serving_after: Option<Nanos>,
     protected_after: Option<Nanos>,
@@ -183,6 +190,8 @@ impl World {
             voter_sets: Default::default(),
             scalers: Default::default(),
             switches: Default::default(),
+            conditions: BTreeMap::new(),
+            progress: Default::default(),
             serving_after: None,
             protected_after: None,
             watch,
@@ -259,6 +268,7 @@ impl World {
     }
 
     fn run(&mut self) {
+        self.run_with_progress_checks();
         self.run_until(self.plan.horizon);
         if !self.over && !self.watch.failed() {
             self.check_cues();
@@ -388,6 +398,9 @@ impl World {
     fn see(&mut self, board: BoardIndex, what: SimEvent<'_>) {
         if let SimEvent::Service(event) = what {
             self.record_service(board, event);
+        }
+        if let SimEvent::Fault(fault, _) = what {
+            self.progress.on_fault(self.now, fault);
         }
         if let Some(programs) = &mut self.programs {
             programs.see(board, &what);

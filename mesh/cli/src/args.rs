@@ -106,6 +106,9 @@ pub(crate) enum Command {
         /// Join as a client: this computer gives orders, and is no board. Needs a ticket of an operator.
         #[arg(long, conflicts_with = "up")]
         client: bool,
+        /// On a clone of another board: become a new member with this name and a new key. The copied data is set aside.
+        #[arg(long, value_name = "NAME", conflicts_with = "client")]
+        as_new: Option<crate::base::names::ShortName>,
         /// Start the board at once, as `up` does.
         #[arg(long)]
         up: bool,

@@ -94,6 +94,10 @@ fn run(context: &Context, command: Command) -> Outcome {
             init::init(context, &mesh, starter)?;
             start(context, starter, flags)
         }
+        Command::Join { ticket, as_new: Some(name), up: then_up, flags, .. } => {
+            let starter = Starter::of(context, then_up, &flags)?;
+            start(context, join::clone::join(context, &ticket, &name, starter)?, flags)
+        }
         Command::Join { ticket, up: then_up, flags, .. } => {
             let starter = Starter::of(context, then_up, &flags)?;
             join::join(context, &ticket, starter)?;

@@ -215,6 +215,7 @@ impl Node {
             Input::Dated { instance, states } => {
                 states.iter().for_each(|(id, unix)| self.holdings.date(&instance, *id, *unix));
             }
+            Input::Sending(to) => self.holdings.record_sending(&to, now),
             Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
             Input::DataElsewhere { instance, is_elsewhere } => {
                 self.on_data_elsewhere(now, &instance, is_elsewhere, out);

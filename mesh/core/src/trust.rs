@@ -1,6 +1,7 @@
 //! Who belongs to the mesh and who may give orders: tickets, node records, admission and secrets.
 
 pub mod admission;
+pub mod clones;
 pub mod effective_time;
 pub(crate) mod health;
 pub(crate) mod judge;

@@ -4,6 +4,7 @@
 //! sentence of each. The log, the command line and HTTP show the same sentence.
 
 mod capacity;
+pub(crate) mod clones;
 mod command;
 mod event;
 mod finding;

@@ -36,6 +36,7 @@ use crate::agent::error::RunError;
 use crate::board::cgroups::memory_limit_fault;
 use crate::board::commit::build_commit;
 use crate::board::health::Sensors;
+use crate::board::home::Home;
 use crate::board::journal::{Persisted, Worker};
 
 /// How often the wall clock and the network interfaces are read.
@@ -90,12 +91,16 @@ pub(crate) struct State {
     /// Whether the input that is being handled [is routine](Services::take_routine).
     is_routine: bool,
     halted: Option<String>,
+    /// The data folder, until it is marked as that of a clone.
+    unmarked: Option<Home>,
 }
 
 impl State {
     /// The driver gives the node these inputs first.
-    pub(crate) fn beginning_with(inputs: Vec<Input>) -> Self {
-        Self { backlog: inputs.into(), ..Self::default() }
+    pub(crate) fn beginning_with(mut inputs: Vec<Input>, home: &Home) -> Self {
+        let unmarked = (!home.is_clone()).then(|| home.clone());
+        inputs.extend(unmarked.is_none().then_some(Input::KnownClone));
+        Self { backlog: inputs.into(), unmarked, ..Self::default() }
     }
 }
 
@@ -267,8 +272,11 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
-        if matches!(event, Event::Left) || self.node.is_revoked() {
+        if matches!(event, Event::Left) || self.node.is_revoked() || self.node.is_clone() {
             self.services.stop_everywhere();
+        }
+        if let Some(home) = self.state.unmarked.take_if(|_| self.node.is_clone()) {
+            tokio::task::spawn_blocking(move || home.mark_as_clone());
         }
         if let Event::Halted { why } = &event {
             self.state.halted = Some(why.clone());

@@ -1,6 +1,7 @@
 //! The facts about this board, read once at the start.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::bounded::{List, Text};
@@ -36,7 +37,7 @@ pub(crate) fn read(home: &Home, configured: Hardware) -> Board {
         macs: macs(),
         arch: Text::capped(std::env::consts::ARCH),
         page_bytes: u32::try_from(rustix::param::page_size()).unwrap_or_default(),
-        boot_id: boot_id(),
+        boot_id: boot_id(home).unwrap_or_default(),
         version: Text::capped(env!("CARGO_PKG_VERSION")),
         wire: (WIRE_VERSION_MIN, WIRE_VERSION),
         memory_bytes,
@@ -78,10 +79,11 @@ pub(crate) fn bytes_in(text: &str, name: &str) -> Option<u64> {
     kib.map(|kib| kib * 1024)
 }
 
-fn boot_id() -> [u8; 16] {
-    let text = hedgerow_sys::clock::boot_id().unwrap_or_default().replace('-', "");
-    let bytes = data_encoding::HEXLOWER.decode(text.as_bytes()).unwrap_or_default();
-    bytes.try_into().unwrap_or_default()
+/// The folder is a part of the id, since two copies of it may run on one kernel.
+fn boot_id(home: &Home) -> Option<[u8; 16]> {
+    let (boot, folder) = (hedgerow_sys::clock::boot_id().ok()?, fs::metadata(home.path()).ok()?);
+    let all = format!("{boot} {} {}", folder.dev(), folder.ino());
+    blake3::hash(all.as_bytes()).as_bytes().first_chunk().copied()
 }
 
 fn macs() -> List<[u8; 6], 4> {

@@ -19,14 +19,19 @@ use crate::queue::BoardIndex;
 pub(super) struct Incarnations {
     /// The identity and the number of the process on each board.
     current: BTreeMap<BoardIndex, (NodeId, u32)>,
-    /// For each identity: the process that used each incarnation.
-    used: BTreeMap<NodeId, BTreeMap<u64, u32>>,
+    /// For each identity on each board: the process that used each incarnation. A clone counts by itself.
+    used: BTreeMap<(BoardIndex, NodeId), BTreeMap<u64, u32>>,
 }
 
 impl Incarnations {
     fn check_use(&mut self, seen: &Observation<'_>, incarnation: u64, findings: &mut Findings) {
         let Some((node, process)) = self.current.get(&seen.board) else { return };
-        let by = *self.used.entry(*node).or_default().entry(incarnation).or_insert(*process);
+        let by = *self
+            .used
+            .entry((seen.board, *node))
+            .or_default()
+            .entry(incarnation)
+            .or_insert(*process);
         if by != *process {
             let text = format!(
                 "process {process} of this board uses incarnation {incarnation}, which process {by} has already used"
@@ -82,7 +87,7 @@ impl Invariant for Incarnations {
             // With an old journal the board cannot know which incarnations it has used.
             SimEvent::SetBack => {
                 if let Some((node, _)) = self.current.get(&seen.board) {
-                    self.used.remove(node);
+                    self.used.remove(&(seen.board, *node));
                 }
             }
             SimEvent::Effect(Effect::Event(Event::Started { incarnation, .. })) => {

@@ -1,5 +1,4 @@
-//! A member is refused for a duplicate key only if two boards have the key, or if the member repeats old
-//! messages.
+//! A board stops as a clone only while another board has its key, and the last one of them never does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +7,15 @@ use hedgerow_core::interface::io::{Effect, Event};
 use hedgerow_core::wire::hello::Refusal;
 
 use super::Invariant;
-use crate::faults::Fault;
 use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 use crate::queue::BoardIndex;
 
 #[derive(Default)]
 pub(super) struct OneIdentity {
-    /// The identity that runs on each board.
-    alive: BTreeMap<BoardIndex, NodeId>,
-    /// Identities that two boards had at the same time.
-    duplicated: BTreeSet<NodeId>,
-    /// Identities of boards that repeat old messages, and these boards.
-    replaying_ids: BTreeSet<NodeId>,
-    replaying_boards: BTreeSet<BoardIndex>,
+    /// The last identity of each board.
+    identities: BTreeMap<BoardIndex, NodeId>,
+    /// The boards that have stopped as clones.
+    clones: BTreeSet<BoardIndex>,
 }
 
 impl Invariant for OneIdentity {
@@ -29,37 +24,28 @@ impl Invariant for OneIdentity {
     }
 
     fn means(&self) -> &'static str {
-        "A member is refused for a duplicate key only if two boards really have its key."
+        "A board stops as a clone only if another board with its key stays."
     }
 
     fn wants(&self) -> u16 {
-        kind::LIFECYCLE | kind::EFFECT | kind::FAULT
+        kind::LIFECYCLE | kind::EFFECT
     }
 
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
-            SimEvent::Boot(boot) => {
-                if self.alive.values().any(|node| *node == boot.node) {
-                    self.duplicated.insert(boot.node);
-                }
-                self.alive.insert(seen.board, boot.node);
-                if self.replaying_boards.contains(&seen.board) {
-                    self.replaying_ids.insert(boot.node);
-                }
-            }
-            SimEvent::Gone { .. } => drop(self.alive.remove(&seen.board)),
-            SimEvent::Fault(Fault::Replay { node, .. } | Fault::Flood { node, .. }, true) => {
-                self.replaying_boards.insert(*node);
-                self.replaying_ids.extend(self.alive.get(node));
-            }
-            SimEvent::Effect(Effect::Event(Event::Refused {
-                node,
+            SimEvent::Boot(boot) => drop(self.identities.insert(seen.board, boot.node)),
+            SimEvent::Effect(Effect::Admit { .. }) => drop(self.clones.remove(&seen.board)),
+            SimEvent::Effect(Effect::Event(Event::RefusedBy {
                 reason: Refusal::DuplicateKey,
-            })) if !self.duplicated.contains(node) && !self.replaying_ids.contains(node) => {
-                let text = format!(
-                    "believes that two boards have the key of {}, but only one has it",
-                    node.short()
-                );
+                ..
+            })) => {
+                self.clones.insert(seen.board);
+                let own = self.identities.get(&seen.board);
+                let mut same = self.identities.iter().filter(|(_, node)| Some(*node) == own);
+                if same.any(|(board, _)| !self.clones.contains(board)) {
+                    return;
+                }
+                let text = "stops as a clone, but no other board with its key stays".to_owned();
                 let (at, rule) = (seen.at, self.name());
                 findings.push(Finding { at, rule, board: Some(seen.board), text });
             }

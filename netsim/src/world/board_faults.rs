@@ -223,32 +223,6 @@ impl World {
         true
     }
 
-    /// Starts a copy of a board's SD card, without the states of services, on a board that was never on. Returns false,
-    /// because the fault has an effect only when a third board connects to both.
-    pub(super) fn clone_board(&mut self, from: BoardIndex, onto: BoardIndex) -> bool {
-        let original = &self.boards[usize::from(from)];
-        let (keypair, image, has_run) =
-            (original.keypair.clone(), original.disk.image(), original.process > 0);
-        let copy = self.board(onto);
-        if !has_run || copy.process > 0 {
-            return false;
-        }
-        (copy.id, copy.keypair, copy.is_member) = (keypair.public(), keypair, true);
-        copy.disk.put_back(image);
-        self.see(onto, SimEvent::SetBack);
-        self.switch_on(onto);
-        false
-    }
-
-    /// Switches the copy off forever. Its identity is not lost, because the original still has it.
-    pub(super) fn discard_clone(&mut self, board: BoardIndex) {
-        let seed = self.plan.seed;
-        let copy = self.board(board);
-        (copy.wanted, copy.is_member) = (false, false);
-        copy.disk.wipe();
-        copy.new_identity(seed);
-    }
-
     pub(super) fn mark_failed_disk_effect(&mut self, board: BoardIndex) {
         let faults = [Fault::FsyncError { node: board }, Fault::FullDisk { node: board }];
         self.mark_effect(|fault| faults.contains(fault));

@@ -177,6 +177,9 @@ impl World {
             self.net.on_outbound(self.now, board, dial.via.unwrap_or(peer), &mut self.queue);
         }
         let conn = self.net.connect((dial.from, dialler), (target, dial.peer), dial.via);
+        for (end, board) in [(0, dial.from), (1, target)] {
+            self.net.end_mut(conn, end).boot = self.boot_id(board);
+        }
         self.wake(target, Wake::Attach(conn, 1));
         self.wake(dial.from, Wake::Attach(conn, 0));
     }
@@ -230,7 +233,7 @@ impl World {
 
     /// Whether a handshake could pass: packets pass in both directions, the host has power, and its NAT, if
     /// any, lets the dial in.
-    fn passes(&self, a: BoardIndex, b: BoardIndex) -> bool {
+    pub(super) fn passes(&self, a: BoardIndex, b: BoardIndex) -> bool {
         self.net.powered[usize::from(b)]
             && self.net.nats.lets_dial(self.now, a, b)
             && !self.net.conditions.is_clogged(a, b)

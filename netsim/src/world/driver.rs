@@ -13,9 +13,9 @@ use hedgerow_core::wire::{self, Message};
 use super::World;
 use super::gate::HELLO_KINDS;
 use super::shim::Start;
+use super::sick_boards::DISK_RETRY;
 use super::task::Task;
 use crate::board::{self, Wake};
-use crate::faults::Fault;
 use crate::host::Capturing;
 use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, Due};
@@ -243,16 +243,7 @@ impl World {
         match event {
             Event::MemberDown { node, .. } => self.record_suspicion(board, node, true),
             Event::Suspected { node, .. } => self.record_suspicion(board, node, false),
-            Event::Refused { node, reason: Refusal::DuplicateKey } => {
-                let boards = &self.boards;
-                let has_key = |board: &BoardIndex| boards[usize::from(*board)].id == *node;
-                let clones: Vec<BoardIndex> = (0..self.plan.boards).filter(has_key).collect();
-                let both = |fault: &Fault| match fault {
-                    Fault::ClonedIdentity { node, onto } => clones == [*node, *onto],
-                    _ => false,
-                };
-                self.mark_effect(both);
-            }
+            Event::RefusedBy { reason: Refusal::DuplicateKey, .. } => self.mark_clone(board),
             Event::Topic { body, .. } => {
                 *self.delivered.entry(board).or_default() += 1;
                 let number: Option<[u8; 4]> = (&**body).try_into().ok();
@@ -296,6 +287,9 @@ impl World {
     }
 
     pub(super) fn disk_done(&mut self, board: BoardIndex, turn: u32) {
+        if self.journal_waits(board) {
+            return self.queue.push(self.now + DISK_RETRY, Due::Disk(board, turn));
+        }
         match self.board(board).disk.done(turn) {
             Ok((answers, next)) => {
                 for (op, result) in answers {

@@ -103,6 +103,7 @@ impl World {
         if !self.net.end(conn, end).open {
             return;
         }
+        self.separate_rival(board, conn, end);
         let other = self.net.end(conn, 1 - end);
         let roams = self.boards[usize::from(other.board)].roams;
         let (node, address) = (other.node, board::address(other.board, roams));

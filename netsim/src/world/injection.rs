@@ -25,6 +25,7 @@ impl World {
         }
         self.see(fault.boards().first().copied().unwrap_or(0), SimEvent::Fault(&fault, true));
         let effective = self.apply(number, &fault);
+        self.excuse_hidden_clones();
         if effective {
             self.effective.insert(number);
         }
@@ -52,16 +53,20 @@ impl World {
     /// Returns true if the fault had an effect at once.
     fn begin_extended(&mut self, fault: Extended) -> bool {
         match fault {
-            Extended::SickDisk { .. } | Extended::MemoryPressure { .. } => false,
+            Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
+                self.update_condition(node)
+            }
             Extended::TakeImage { .. } => false,
             Extended::BootImage { node } => self.cut_power(node),
-            Extended::Clone { node, onto } => self.clone_board(node, onto),
+            Extended::Clone { node, onto } => self.clone_running_board(node, onto),
         }
     }
 
     fn end_extended(&mut self, fault: Extended) {
         match fault {
-            Extended::SickDisk { .. } | Extended::MemoryPressure { .. } => {}
+            Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
+                self.update_condition(node);
+            }
             Extended::TakeImage { .. } => {}
             Extended::BootImage { node } => self.switch_on_if_wanted(node),
             Extended::Clone { onto, .. } => {
@@ -316,7 +321,7 @@ impl World {
     /// Sets or removes a defect of one board. The defect has an effect when the board next uses the defective part.
     fn set_defect(&mut self, fault: &Fault, on: bool) {
         match fault {
-            Fault::SlowFsync { node } => self.board(*node).disk.set_slow(on),
+            Fault::SlowFsync { node } => _ = self.update_condition(*node),
             Fault::FsyncError { node } => {
                 self.board(*node).disk.set_failure(on.then_some(Failure::Fsync));
             }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use hedgerow_core::interface::config::Config;
+use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::journal::Durable;
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::ticket::BOOTSTRAP_NODES_MAX;
@@ -62,6 +63,10 @@ impl World {
         if state.process != process || state.node.is_some() {
             return;
         }
+        if self.journal_waits(board) {
+            return self.cannot_start_yet(board, process);
+        }
+        let state = self.board(board);
         let durable = match state.disk.recover(state.id) {
             Ok((durable, _)) => durable,
             Err(CannotOpen::Fails) => return self.cannot_start_yet(board, process),
@@ -73,11 +78,12 @@ impl World {
             let text = "the journal does not name its board's key".to_owned();
             return self.report_violation("journal-survives", Some(board), text);
         }
-        let Some(config) = self.config(board, &durable) else {
+        let Some(mut config) = self.config(board, &durable) else {
             // No running board could be named by a ticket, so the operator waits.
             return self.queue.push(self.now + TICKET_RETRY, Due::Boot(board, process));
         };
         let (seed, now) = (self.plan.seed, self.now);
+        config.board.boot_id = self.boot_id(board);
         let entitled = !self.plan.strangers.contains(&board);
         let state = &mut self.boards[usize::from(board)];
         let boot = Boot { node: state.id, life: process, durable: &durable, entitled };
@@ -104,6 +110,9 @@ impl World {
             self.excuse_false_recovery(fault);
         }
         self.report_state_times(board, &held);
+        if self.board(board).is_clone {
+            self.wake(board, Wake::Input(Box::new(Input::KnownClone)));
+        }
         self.find_shims(board);
         self.wake(board, Wake::Addresses);
         self.report_abilities(board);
@@ -195,6 +204,7 @@ impl World {
         let state = self.board(board);
         // A start that was in progress is cancelled too.
         state.process += 1;
+        state.power_cuts += 1;
         state.disk.cut_power();
         state.host.store.cut_power();
         state.reset_clock(seed, now);

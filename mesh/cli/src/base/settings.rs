@@ -323,6 +323,28 @@ pub(crate) fn write_template(home: &Home) -> Outcome {
     write_durably(&path, TEMPLATE.as_bytes()).map_err(|e| exit::fault("write", &path, &e))
 }
 
+/// Sets `name` in the file, and keeps all other lines.
+///
+/// # Errors
+/// The file is wrong, or cannot be written.
+pub(crate) fn set_name(home: &Home, name: &ShortName) -> Outcome {
+    #[derive(Deserialize)]
+    struct Named {
+        name: Option<toml::Spanned<String>>,
+    }
+    write_template(home)?;
+    let path = home.path().join(FILE);
+    let mut text = fs::read_to_string(&path).map_err(|e| exit::fault("read", &path, &e))?;
+    let named: Named = toml::from_str(&text).map_err(|error| {
+        Failure::new(Exit::Config, "config", format!("{}: {error}", path.display()))
+    })?;
+    match named.name {
+        Some(old) => text.replace_range(old.span(), &format!("\"{name}\"")),
+        None => text.insert_str(0, &format!("name = \"{name}\"\n\n")),
+    }
+    write_durably(&path, text.as_bytes()).map_err(|e| exit::fault("write", &path, &e))
+}
+
 fn host_name() -> ShortName {
     ShortName::sanitize(&rustix::system::uname().nodename().to_string_lossy())
 }

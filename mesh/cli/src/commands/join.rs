@@ -4,6 +4,7 @@
 //! only warns about what it can see here.
 
 pub(crate) mod client;
+pub(crate) mod clone;
 
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 

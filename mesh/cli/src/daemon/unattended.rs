@@ -9,10 +9,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hedgerow::net::{Client, Home, faults};
+use hedgerow::net::{Client, Home, Observed, faults};
 use hedgerow_core::base::id::Digest16;
-use hedgerow_core::interface::io::{Command, Reply, StatusView, ViewState};
+use hedgerow_core::interface::io::{Command, Event, Reply, StatusView, ViewState};
 use hedgerow_core::trust::ticket::{TICKET_TEXT_BYTES_MAX, Ticket};
+use hedgerow_core::wire::hello::Refusal;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::base::exit::Outcome;
@@ -143,9 +144,31 @@ impl TicketFiles {
     }
 }
 
+/// Returns when the board must restart with another ticket, from a file or from `join --as-new`.
+pub(crate) async fn until_new_ticket(home: &Home, node: &Client, files: &mut TicketFiles) {
+    let requested = async {
+        // Other boards do not poll their disks, which may stall.
+        let (past, mut live) = node.events_so_far();
+        let is_verdict =
+            |it: &Event| matches!(it, Event::RefusedBy { reason: Refusal::DuplicateKey, .. });
+        let mut is_clone = past.iter().any(|it| is_verdict(&it.event)) || home.is_clone();
+        while !is_clone {
+            let Some(observed) = live.next().await else { return std::future::pending().await };
+            is_clone = matches!(observed, Observed::Event(it) if is_verdict(&it.event));
+        }
+        while !join::clone::is_requested(home) {
+            sleep(join::clone::POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = requested => {}
+        () = monitor(node, files) => {}
+    }
+}
+
 /// Reports the status to systemd, and removes the ticket file when the board is in the mesh. Returns when the board
 /// must restart with another ticket.
-pub(crate) async fn monitor(node: &Client, files: &mut TicketFiles) {
+async fn monitor(node: &Client, files: &mut TicketFiles) {
     if !systemd::listens() && !files.can_wait() {
         return std::future::pending().await;
     }

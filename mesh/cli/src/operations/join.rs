@@ -1,5 +1,7 @@
 //! Prepares a data folder to join a mesh at the next start.
 
+pub(crate) mod clone;
+
 use hedgerow::net::Home;
 use hedgerow::orders::Operator;
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketBody};

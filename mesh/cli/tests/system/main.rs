@@ -18,6 +18,7 @@ mod balancing;
 mod bundle;
 mod clients;
 mod clock;
+mod clones;
 mod conformance;
 mod containers;
 mod daily;

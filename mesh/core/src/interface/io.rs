@@ -185,6 +185,10 @@ pub enum Input {
     },
     /// The condition of this board. Given about once a second, and at once after an error. An unchanged one may be left out.
     Health(super::health::HealthSample),
+    /// A transfer of a state to this peer is at work. Given each second while it lasts.
+    Sending(NodeId),
+    /// An earlier process has found that this board is a clone. Given at the start.
+    KnownClone,
 }
 
 /// Something that the driver must do.

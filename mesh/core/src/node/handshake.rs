@@ -1,6 +1,6 @@
 //! Decides which peers are admitted. Everything else that a peer sends is ignored until its `hello` was accepted.
 
-use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, REFUSAL_BACKOFF};
+use super::{DUPLICATE_KEY_PAUSE, LastRefusal, Node, Parts, Phase, REFUSAL_BACKOFF};
 use crate::base::bounded::{List, Text};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
@@ -10,11 +10,43 @@ use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
 use crate::parts::ops::Purpose;
 use crate::trust::admission;
-use crate::trust::ticket::{Revocation, Ticket};
+use crate::trust::ticket::{Address, Revocation, Ticket};
 use crate::wire::gossip::{Fact, Facts};
 use crate::wire::hello::{Hello, Refusal, Refused, Welcome};
 
 impl Node {
+    pub(super) fn on_connected(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        address: &Address,
+        out: &mut Effects,
+    ) {
+        let dialled = self.links.is_dialling(&peer);
+        self.links.on_connected(peer, address, now);
+        if self.phase == Phase::Running && dialled {
+            self.send_hello(peer, out);
+        } else if self.is_clone() {
+            self.report_as_clone(peer, out);
+        }
+    }
+
+    pub(super) fn on_disconnected(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        why: String,
+        out: &mut Effects,
+    ) {
+        self.admitted.remove(&peer);
+        self.refused.remove(&peer);
+        self.end_rivalry(peer, out);
+        if self.links.on_disconnected(&peer, why, now) {
+            let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
+            membership.on_link_lost(&mut ctx, peer);
+        }
+    }
+
     /// Sends `hello` first, since this node has dialled (rule `strangers-prove-first`). The transport has authenticated
     /// the peer's key. If neither the member list nor a ticket has this key, the peer is untrusted. It then gets a bare
     /// `hello`, which only proves membership.
@@ -30,8 +62,8 @@ impl Node {
 
     pub(super) fn on_hello(&mut self, now: Time, peer: NodeId, hello: Hello, out: &mut Effects) {
         let is_bare = hello.record.peek().is_ok_and(|it| it.incarnation == Incarnation(0));
-        if !is_bare && self.membership.refuses(&peer, &hello.record, now) {
-            return self.refuse(now, peer, Refusal::DuplicateKey, out);
+        if self.screen_hello(now, peer, &hello, out) {
+            return;
         }
         if hello.wire.1 < self.wire_in_use() {
             return self.refuse(now, peer, Refusal::WireVersion, out);
@@ -67,6 +99,11 @@ impl Node {
         if self.last_refusal.is_some_and(|last| last.by_me && last.node == peer) {
             self.last_refusal = None;
         }
+        self.duplicate_keys.on_admitted(peer, record.board.boot(), now);
+        if self.links.usable().next().is_none() && self.me.record().board.boot().is_some() {
+            // The network has just come up. Rule `witnesses-first` does not wait long for the other members.
+            self.links.retry_now(now);
+        }
         self.links.on_admitted(peer, now);
         out.push(Effect::Admit { peer });
         if let Some(first) = first {
@@ -91,7 +128,7 @@ impl Node {
         out.push(Effect::Disconnect { peer });
         self.refused.insert(peer);
         out.push(Effect::Event(Event::Refused { node: peer, reason }));
-        if !self.was_admitted || reason == Refusal::DuplicateKey {
+        if !self.was_admitted {
             self.last_refusal = Some(LastRefusal { node: peer, reason, by_me: true, at: now });
         }
         self.back_off(now, &peer, reason);
@@ -104,12 +141,6 @@ impl Node {
             Refusal::DuplicateKey => self.links.put_off(peer, now + DUPLICATE_KEY_PAUSE),
             _ => self.links.block_dials(peer, now + REFUSAL_BACKOFF),
         }
-    }
-
-    /// Disconnects a peer whose key is used by two boards.
-    pub(super) fn drop_duplicate_keys(&mut self, now: Time, node: NodeId, out: &mut Effects) {
-        self.admitted.remove(&node);
-        self.refuse(now, node, Refusal::DuplicateKey, out);
     }
 
     pub(super) fn on_refused(
@@ -204,7 +235,6 @@ pub(super) mod tests {
     use crate::trust::myself::OwnIdentity;
     use crate::trust::ticket::{Address, Delegate, Revoked, Role, Ticket, TicketRequest};
     use crate::wire::Message;
-    use crate::wire::gossip::Probe;
 
     /// A running node that has admitted one member.
     pub(in crate::node) fn node() -> (Node, OwnIdentity) {
@@ -532,39 +562,5 @@ pub(super) mod tests {
         };
         assert_eq!(*who, stranger.id());
         assert!(node.last_refusal.is_none());
-    }
-
-    #[test]
-    fn two_boards_with_one_key_are_refused_until_only_one_connects_for_a_while() {
-        let (mut node, peer) = node();
-        let refuses = |effects: &[Effect]| {
-            effects.iter().any(|effect| {
-                matches!(
-                    effect,
-                    Effect::Event(Event::Refused { reason: Refusal::DuplicateKey, .. })
-                )
-            })
-        };
-        let mut refused = None;
-        for second in 1..20_u64 {
-            for seq in [500 + second, 100 + second] {
-                let probe = Probe { seq, view: 0 };
-                let effects = receive(&mut node, second * 1_000, peer.id(), probe.into());
-                refused = refused.or(refuses(&effects).then_some(second));
-            }
-        }
-        assert_eq!(refused, Some(5));
-        assert!(!node.admitted.contains(&peer.id()));
-        let disconnect = |node: &mut Node, ms| {
-            let gone = Input::Disconnected { peer: peer.id(), why: "closed".to_owned() };
-            node.handle_input(at(ms), gone, &mut Effects::default());
-        };
-        disconnect(&mut node, 20_000);
-        connect(&mut node, &peer, 20_100);
-        assert!(refuses(&receive(&mut node, 20_200, peer.id(), peer.hello(false).into())));
-        disconnect(&mut node, 45_500);
-        connect(&mut node, &peer, 46_000);
-        receive(&mut node, 46_100, peer.id(), peer.hello(false).into());
-        assert!(node.admitted.contains(&peer.id()));
     }
 }

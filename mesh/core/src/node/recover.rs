@@ -107,6 +107,8 @@ impl Node {
             members,
             links: Links::default(),
             membership,
+            duplicate_keys: Default::default(),
+            is_known_clone: false,
             topics: Topics::default(),
             admitted: BTreeSet::new(),
             refused: BTreeSet::new(),
@@ -213,7 +215,10 @@ impl Node {
         for peer in self.links.connected() {
             out.push(Effect::Disconnect { peer });
         }
-        self.dial_contacts(now);
+        match self.is_known_clone {
+            true => self.become_clone(now, out),
+            false => self.dial_contacts(now),
+        }
     }
 
     /// `refuser` reports that the ticket of this node is revoked. This node may have missed the revocation, so it

@@ -15,7 +15,7 @@
 //! - `left`: a member says that it leaves.
 //! - `sickness`: peers remind a restarted board that it was sick.
 //! - `forgotten`: an operator says that a member is gone permanently.
-//! - [`duplicate_key`]: finds two boards that use one key, and refuses both.
+//! - [`duplicate_key`]: tells two boards with one key apart.
 //!
 //! A node that gets answers from too few of the members that it observes is *isolated*. It then declares nobody down
 //! for a while, or for as long as no member answers at all. All of this is a hint: it never decides who may run a
@@ -43,7 +43,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use duplicate_key as twins;
 use rand_chacha::rand_core::Rng;
 
-use self::duplicate_key::DuplicateKeys;
 use self::outbox::Outbox;
 use self::rings::{FULL_MESH_MAX, Rings};
 use self::suspicion::Suspicions;
@@ -107,7 +106,6 @@ pub struct Membership {
     /// The last result of `slowness_now`.
     slowness: u32,
     random_compare_at: Time,
-    duplicate_keys: DuplicateKeys,
     earlier_sickness: Option<Sickness>,
     notices: Vec<Notice>,
 }
@@ -132,7 +130,7 @@ pub enum Notice {
     CameTooLate(NodeId, Box<Signed<Revocation>>),
     /// A newer table is known.
     Chosen,
-    /// Two boards use this peer's key.
+    /// Never given. It stays for programs that match on it.
     DuplicateKey(NodeId),
     /// Write this order to the journal, and stop counting on the board that it forgets. The order may be a
     /// wrapped leave (module `left`).
@@ -159,7 +157,6 @@ impl Membership {
             isolated: None,
             slowness: 1000,
             random_compare_at: now + timing.wander_interval / 4,
-            duplicate_keys: DuplicateKeys::default(),
             earlier_sickness: None,
             notices: Vec::new(),
         }
@@ -218,7 +215,6 @@ impl Membership {
         if let Some(watched) = self.watches.get_mut(&peer) {
             watched.watch.renew(ctx.now);
         }
-        self.duplicate_keys.begins(peer, ctx.now);
         // Over a new link, one side starts the comparison. With a new member both sides do, since both have much to
         // send.
         if !known || ctx.me.id() < peer {
@@ -226,22 +222,11 @@ impl Membership {
         }
     }
 
-    /// Whether this node refuses a peer that says hello with this record, because two boards use its key.
-    pub(crate) fn refuses(
-        &mut self,
-        peer: &NodeId,
-        record: &Signed<NodeRecord>,
-        now: Time,
-    ) -> bool {
-        self.duplicate_keys.refuses(peer, record, now)
-    }
-
     /// The last connection to `peer` was closed.
     pub(crate) fn on_link_lost(&mut self, ctx: &mut CallContext<'_>, peer: NodeId) {
         self.outbox.drop_link(&peer);
         self.compare.drop_link(&peer);
         self.tables_sent.remove(&peer);
-        self.duplicate_keys.ends(&peer);
         let asks = self.watches.get_mut(&peer).is_some_and(|w| w.watch.on_link_lost(ctx.now));
         if asks && ctx.members.is_up(&peer) {
             self.ask_others(ctx, peer);
@@ -249,10 +234,6 @@ impl Membership {
     }
 
     pub(crate) fn on_probe(&mut self, ctx: &mut CallContext<'_>, from: NodeId, probe: Probe) {
-        if self.duplicate_keys.on_probe(from, probe.seq, ctx.now) {
-            self.duplicate_keys.refuse(from, ctx.now);
-            return self.notices.push(Notice::DuplicateKey(from));
-        }
         let view = ctx.view_hash();
         ctx.send(from, ProbeAck { seq: probe.seq, view });
         self.on_view(ctx, from, probe.view);

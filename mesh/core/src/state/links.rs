@@ -111,6 +111,12 @@ impl Links {
         self.peers.iter().filter(|(_, link)| link.phase == Phase::Admitted).map(|(peer, _)| peer)
     }
 
+    /// For how long the oldest usable link has been usable.
+    pub(crate) fn oldest_age(&self, now: Time) -> Option<Duration> {
+        let usable = self.peers.values().filter(|link| link.phase == Phase::Admitted);
+        usable.map(|link| now.since(link.since)).max()
+    }
+
     /// The peers with a connection, whether they have passed `hello` or not.
     pub fn connected(&self) -> Vec<NodeId> {
         self.peers.iter().filter(|(_, link)| link.open()).map(|(peer, _)| *peer).collect()

@@ -3,6 +3,7 @@
 //! An incarnation must be durable before it is used (rule `reserved-incarnations`). They are reserved in
 //! blocks, so a refutation does not wait for a slow disk.
 
+use super::clones::Statement;
 use super::health::Health;
 use super::memory_limits::MemoryLimitFault;
 use super::power::PowerClaims;
@@ -198,19 +199,36 @@ impl OwnIdentity {
     /// The first message to a peer that may be a stranger: only the proof that this node is a member. The record in
     /// it has the incarnation 0, which no process uses.
     pub fn bare_hello(&self) -> Hello {
-        let record = NodeRecord {
+        Hello { record: self.bare_record(None), ..self.hello(false) }
+    }
+
+    /// Sets the clones that this node names. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
+    pub(crate) fn set_statement(&mut self, statement: Option<&Statement>) -> bool {
+        if self.record.statement().as_ref() == statement {
+            return false;
+        }
+        self.record.set_statement(statement);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
+    /// A record that tells only the boot of this node, and the statement.
+    pub(crate) fn bare_record(&self, statement: Option<&Statement>) -> Signed<NodeRecord> {
+        let Board { wire, boot_id, .. } = self.record.board;
+        let mut record = NodeRecord {
             node: self.id(),
             incarnation: Incarnation(0),
             cell: self.config.cell,
             name: Name::capped(&self.id().short()),
-            board: Board { wire: self.record.board.wire, ..Board::default() },
+            board: Board { wire, boot_id, ..Board::default() },
             addresses: List::new(),
             reachability: Reachability::Unknown,
             link_cost: 1,
             labels: List::new(),
             extensions: List::new(),
         };
-        Hello { record: seal(&self.config, &record), ..self.hello(false) }
+        record.set_statement(statement);
+        seal(&self.config, &record)
     }
 
     /// This node's record and credentials, for the other members.

@@ -107,7 +107,8 @@ pub struct Board {
     pub arch: Text<16>,
     /// The size of a memory page, bytes.
     pub page_bytes: u32,
-    /// The kernel's id of this boot.
+    /// Identifies this boot with this data folder. It is on no disk, so a clone has another one. A restart of the agent
+    /// keeps it. Zeros: unknown.
     pub boot_id: [u8; 16],
     /// The version of Hedgerow on the board.
     pub version: Text<32>,

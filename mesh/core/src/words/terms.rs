@@ -24,6 +24,7 @@ pub struct Terms {
     pub(super) ticket_expired: &'static str,
     pub(super) ticket_revoked: &'static str,
     pub(super) duplicate_key: &'static str,
+    pub(super) renew_clone: &'static str,
     pub(super) start_again: &'static str,
     pub(super) no_port: &'static str,
     pub(super) ask_for_less: &'static str,
@@ -51,8 +52,9 @@ impl Terms {
         ticket_revoked: "the ticket was revoked. Make a new one with `hedgerow ticket new`, stop `hedgerow up` \
                          on the board and run `hedgerow join` with the new ticket",
         duplicate_key: "two boards have the same key: one runs with a copy of the other's data folder. On the \
-                        copy, stop `hedgerow up`, move the data folder away and join with a new ticket. The \
-                        other board is let in again within a minute",
+                        copy, run `hedgerow join --as-new NAME TICKET`",
+        renew_clone: "make a ticket with `hedgerow ticket new` on a member. On the clone, run \
+                      `hedgerow join --as-new NAME TICKET`",
         start_again: "use `hedgerow start`",
         no_port: "its service file names no port",
         ask_for_less: "ask for less in the service file",
@@ -78,8 +80,8 @@ impl Terms {
         ticket_revoked: "the ticket was revoked. Make a new one with `Mesh::invite`, and start the board with \
                          `Builder::ticket`",
         duplicate_key: "two boards have the same key: one runs with a copy of the other's data folder. Start \
-                        the copy with an empty `Builder::data_dir` and a new ticket of `Mesh::invite`. The \
-                        other board is let in again within a minute",
+                        the copy with an empty `Builder::data_dir` and a new ticket of `Mesh::invite`",
+        renew_clone: "start the clone with an empty `Builder::data_dir` and a new ticket of `Mesh::invite`",
         start_again: "call `Service::start`",
         no_port: "it has no port: call `port(…)` before `host(…)`",
         ask_for_less: "ask for fewer labels",

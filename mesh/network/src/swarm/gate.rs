@@ -13,8 +13,9 @@
 //! connections are closed too, because we do not know whether the hello arrived. `Disconnected` then leads to a new
 //! attempt.
 
+mod boots;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -30,7 +31,8 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId};
 use tokio::sync::Semaphore;
 
-use super::handler::{Handler, Report};
+use self::boots::Boot;
+use super::handler::{Handler, MoveTo, Report};
 use super::limits::{BAN, Source, Verdict};
 use super::peers::{Hub, Peer};
 use super::protocol::StreamKind;
@@ -49,13 +51,14 @@ pub(super) struct Gate {
     /// Outgoing connections in their handshake, at most [`DIALS_MAX`].
     outgoing: BTreeSet<ConnectionId>,
     /// At most a few per connection: libp2p drains it before it polls the connections again.
-    queue: VecDeque<ToSwarm<SwarmEvent, Infallible>>,
+    queue: VecDeque<ToSwarm<SwarmEvent, MoveTo>>,
     waker: Option<Waker>,
 }
 
 struct Connection {
     peer_id: PeerId,
     peer: Arc<Peer>,
+    boot: Boot,
     /// None if this node has dialled.
     source: Option<Source>,
     /// Set when we decided to close the connection.
@@ -96,7 +99,7 @@ impl Gate {
         }
     }
 
-    fn push(&mut self, item: ToSwarm<SwarmEvent, Infallible>) {
+    fn push(&mut self, item: ToSwarm<SwarmEvent, MoveTo>) {
         self.queue.push_back(item);
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -147,7 +150,8 @@ impl Gate {
         }
 
         let peer = self.hub.attach(node, connection);
-        let entry = Connection { peer_id, peer: peer.clone(), source, closing: None };
+        let entry =
+            Connection { peer_id, peer: peer.clone(), boot: Boot::Awaited, source, closing: None };
         self.connections.insert(connection, entry);
         Ok(Handler::new(peer, connection, self.hello_timeout, source.map(|_| self.parking.clone())))
     }
@@ -194,7 +198,7 @@ impl Gate {
 
     fn on_established(&mut self, established: &ConnectionEstablished<'_>) {
         let Some(known) = self.connections.get(&established.connection_id) else { return };
-        if established.other_established > 0 {
+        if known.peer.is_held(established.connection_id) {
             return;
         }
         let peer = known.peer.id;
@@ -219,6 +223,7 @@ impl Gate {
                 self.close(other, "the connection that the hello went over closed".into());
             }
         }
+        self.sort_held(known.peer.id);
     }
 
     fn on_dial_failure(&mut self, failure: &DialFailure<'_>) {
@@ -328,7 +333,7 @@ impl NetworkBehaviour for Gate {
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<SwarmEvent, Infallible>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<SwarmEvent, MoveTo>> {
         match self.queue.pop_front() {
             Some(item) => Poll::Ready(item),
             None => {

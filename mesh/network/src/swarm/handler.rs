@@ -62,6 +62,15 @@ pub(super) enum Report {
     Drained,
 }
 
+/// The held connection belongs to this peer from now on, and may stay unadmitted for this long.
+pub(super) struct MoveTo(pub(super) Arc<Peer>, pub(super) Duration);
+
+impl std::fmt::Debug for MoveTo {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("MoveTo").field(&self.0.id).finish()
+    }
+}
+
 /// Why an outbound substream was asked for.
 pub(super) enum Purpose {
     /// To write this lane's frames.
@@ -270,7 +279,7 @@ impl Handler {
 }
 
 impl ConnectionHandler for Handler {
-    type FromBehaviour = Infallible;
+    type FromBehaviour = MoveTo;
     type ToBehaviour = Report;
     type InboundProtocol = Offer;
     type OutboundProtocol = Outbound;
@@ -288,8 +297,9 @@ impl ConnectionHandler for Handler {
         true
     }
 
-    fn on_behaviour_event(&mut self, event: Infallible) {
-        match event {}
+    fn on_behaviour_event(&mut self, MoveTo(peer, hello_timeout): MoveTo) {
+        (self.peer, self.hello_timeout) = (peer, Some(Box::pin(sleep(hello_timeout))));
+        self.bulk_in.clear();
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
@@ -301,6 +311,9 @@ impl ConnectionHandler for Handler {
         if let Poll::Ready(event) = self.poll_senders(peer_status.leaving, cx) {
             return Poll::Ready(event);
         }
+        if self.peer.is_held(self.connection) {
+            return Poll::Pending;
+        }
         if let Poll::Ready(event) = self.poll_bulk() {
             return Poll::Ready(event);
         }
@@ -309,6 +322,9 @@ impl ConnectionHandler for Handler {
 
     // The connection is closing. What has arrived on it is still delivered.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Report>> {
+        if self.peer.is_held(self.connection) {
+            return Poll::Ready(None);
+        }
         let admitted = self.peer.peer_status().admitted;
         match self.poll_inbound(admitted, cx) {
             Poll::Ready(report) => Poll::Ready(Some(report)),

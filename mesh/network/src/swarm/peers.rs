@@ -104,6 +104,8 @@ struct State {
     admitted: bool,
     leaving: bool,
     client: Option<Claim>,
+    /// The boot to which all connections lead that are not held.
+    boot: Option<u128>,
     primary: Option<ConnectionId>,
     links: BTreeMap<ConnectionId, Link>,
     hello: VecDeque<Vec<u8>>,
@@ -120,6 +122,9 @@ struct State {
 #[derive(Default)]
 struct Link {
     waker: Option<Waker>,
+    /// The connection carries nothing, because it may lead to another boot.
+    is_held: bool,
+    came_after_admission: bool,
     hellos_sent: usize,
     is_relayed: bool,
     read_at: Option<Instant>,
@@ -152,7 +157,7 @@ impl Hub {
         lock(&self.peers).values().cloned().collect()
     }
 
-    /// Adds a connection, and with the first one its peer.
+    /// Adds a connection, and with the first one its peer. A further connection is held until [`Peer::release`].
     pub(super) fn attach(&self, id: NodeId, connection: ConnectionId) -> Arc<Peer> {
         let peer = lock(&self.peers)
             .entry(id)
@@ -167,10 +172,9 @@ impl Hub {
             })
             .clone();
         let mut state = peer.lock();
-        state.links.insert(connection, Link::default());
-        // A peer that restarted connects again while its former connection still looks alive, and frames on the former
-        // one are lost. Before admission, the connection that sent our hello stays the primary.
-        if state.admitted || state.primary.is_none() {
+        let (is_held, came_after_admission) = (!state.links.is_empty(), state.admitted);
+        state.links.insert(connection, Link { is_held, came_after_admission, ..Link::default() });
+        if !is_held {
             state.primary = Some(connection);
         }
         drop(state);
@@ -219,6 +223,29 @@ impl Hub {
 }
 
 impl Peer {
+    /// Whether this is the boot of the peer. The first one that is claimed is.
+    pub(super) fn claim_boot(&self, boot: u128) -> bool {
+        *self.lock().boot.get_or_insert(boot) == boot
+    }
+
+    /// Whether the connection must carry nothing for this peer.
+    pub(super) fn is_held(&self, connection: ConnectionId) -> bool {
+        self.lock().links.get(&connection).is_none_or(|link| link.is_held)
+    }
+
+    /// Lets a held connection carry frames and streams.
+    pub(super) fn release(&self, connection: ConnectionId) {
+        let mut state = self.lock();
+        let Some(link) = state.links.get_mut(&connection) else { return };
+        link.is_held = false;
+        // A peer that restarted connects again while its former connection still looks alive, and frames on the former
+        // one are lost. Before admission, the connection that sent our hello stays the primary.
+        if link.came_after_admission || state.primary.is_none() {
+            state.primary = Some(connection);
+        }
+        self.wake_all(state);
+    }
+
     /// Admits the peer on all its present and future connections, as long as one is open. A client stays a client.
     pub(super) fn admit(&self) {
         let mut state = self.lock();
@@ -369,7 +396,7 @@ impl Peer {
         if !state.admitted || state.leaving {
             return Err(BulkError::NotAdmitted);
         }
-        if state.primary.is_none() {
+        if state.links.is_empty() {
             return Err(BulkError::Closed);
         }
         state.bulk_requests.retain(|(_, earlier)| !earlier.is_closed());
@@ -434,9 +461,9 @@ impl Peer {
         if was_primary {
             // The newest connection again. The oldest may lead to an earlier process of the peer: frames
             // written to it are lost until it times out.
-            state.primary = state.links.keys().next_back().copied();
+            state.primary = state.links.iter().rfind(|(_, link)| !link.is_held).map(|(id, _)| *id);
         }
-        if state.primary.is_none() {
+        if state.links.is_empty() {
             // Callers that wait for a bulk stream are notified now, even if an older stream keeps `self` alive.
             let inbound = std::mem::take(&mut state.inbound);
             *state = State { admitted: state.admitted, inbound, ..State::default() };
@@ -567,6 +594,9 @@ mod tests {
         hub.attach(id, second);
         hub.attach(id, third);
         assert!(peer.push(Lane::Control, vec![1]));
+        assert!(peer.has_frames(Lane::Control, old_process), "the others may lead to a clone");
+        peer.release(second);
+        peer.release(third);
         assert!(peer.has_frames(Lane::Control, third), "the newest one carries");
         hub.detach(&peer, third);
         assert!(peer.has_frames(Lane::Control, second));

@@ -369,6 +369,7 @@ impl Task {
                 self.paths.answer(peer, stream)
             }
             BehaviourEvent::Gate(event) => self.outbox.push_back(event),
+            BehaviourEvent::Identify(event) => self.swarm.behaviour_mut().gate.on_identify(&event),
             BehaviourEvent::Ping(ping::Event { connection, result: Err(failure), .. })
                 if !matches!(failure, ping::Failure::Unsupported) =>
             {

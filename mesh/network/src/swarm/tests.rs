@@ -219,7 +219,7 @@ async fn frames_wait_in_the_queue_until_written_and_move_to_the_next_primary() {
     let [first, second] = [7, 3].map(libp2p::swarm::ConnectionId::new_unchecked);
     let hub = Hub::default();
     let peer = hub.attach(id, first);
-    hub.attach(id, second);
+    hub.attach(id, second).release(second);
     peer.admit();
     assert!(peer.push(Lane::Control, vec![1]) && peer.push(Lane::Control, vec![2]));
 
@@ -442,6 +442,30 @@ async fn a_disconnect_delivers_the_last_hello_over_quic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disconnect_delivers_the_last_hello_over_tcp() {
     send_hello_then_disconnect(TCP).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_boot_is_a_peer_of_its_own_and_the_same_boot_takes_over() {
+    let mut member = Node::new(1, QUIC).await;
+    let mut boards = Vec::new();
+    for (boot, is_rival) in [(1, false), (2, true), (1, false)] {
+        let config = config(2, QUIC).with_boot([boot; 16]);
+        let id = config.identity.public();
+        let (swarm, events) = start_with(config, HELLO_TIMEOUT).await.unwrap();
+        let mut board = Node { id, swarm, events };
+        board.dial(&member);
+        board.connected().await;
+        assert!(board.swarm.send_hello(member.id, vec![boot]) && board.swarm.admit(member.id));
+        let sender = member.wait(|event| match event {
+            SwarmEvent::Hello { peer, .. } => Some(peer),
+            _ => None,
+        });
+        assert_eq!(sender.await != id, is_rival);
+        boards.push(board);
+        assert!(member.swarm.admit(id) && member.swarm.send_control(id, vec![boot]));
+        let receiver = if is_rival { boards.first_mut() } else { boards.last_mut() };
+        assert_eq!(receiver.unwrap().control().await, [boot]);
+    }
 }
 
 async fn dial_at_once(listen: &str) {

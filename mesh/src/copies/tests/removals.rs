@@ -63,6 +63,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("containers/src/signs.rs", 1, "a marker"),
     ("containers/src/texts.rs", 3, "texts of the order; edited ones are set aside"),
     ("containers/src/volumes.rs", 1, "a new volume gets its name"),
+    ("src/copies/clone.rs", 1, "a marker"),
     ("src/copies/emptied.rs", 1, "a marker"),
     ("src/copies/folder.rs", 6, "after `before_replacing`; writes that were not committed"),
     ("src/copies/folder/fallback.rs", 1, "kept memory: newer files are set aside or stored"),

@@ -1,250 +1,143 @@
-//! Finds two boards that use one key (rule `duplicate-key-refused`).
+//! Tells two boards with one key apart (rule `duplicate-key-refused`).
 //!
-//! A copy of a board's SD card or data folder makes two boards with one identity. Both can prove that identity, nobody
-//! can tell which board is the original, and a message to one board may reach the other. So both are refused with the
-//! reason, until only one of them has connected for a while.
-//!
-//! One process sends over one connection at a time, and its messages arrive in order. So the numbers of its
-//! probes rise, and start at one when it begins to observe a member again. If the numbers fall to other values
-//! repeatedly, two processes send them. (A full queue may lose messages, but that happens rarely.)
-//!
-//! While both are refused, they send no probes. Their signed records then show the difference: records of two boards
-//! alternate, and those of one board only get newer.
+//! A copy of a card has the key and the journal of the original, but another boot. A member talks to one boot of a key, the
+//! *holder*. Another boot, a *rival*, is either the same board after a reboot, or a second board. If the holder still
+//! answers, there are two. This module has the state and the decisions; `node/clones.rs` sends the messages.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use crate::base::id::{Digest16, Incarnation, NodeId};
-use crate::base::machine::Time;
-use crate::base::signed::Signed;
-use crate::trust::record::NodeRecord;
+use crate::base::id::NodeId;
+use crate::base::machine::{Time, Timeout};
+use crate::base::promises::{Preset, promised};
+use crate::state::links::PEERS_MAX;
+use crate::trust::clones::{Boot, Sighting};
 
-/// If a peer's probe numbers fall this often within [`DECREASES_WITHIN`], two boards send them.
-const DECREASES: u32 = 5;
-/// The time in which the falls are counted. Messages that a full queue loses cause fewer falls.
-const DECREASES_WITHIN: Duration = Duration::from_secs(30);
-/// The first numbers of a peer that begins again do not count as a fall, since the very first probe may be
-/// lost with its old connection. A board that crashes repeatedly has one probe a second, so it falls to
-/// `n` about once in `n` seconds. With numbers above this one, it hardly reaches [`DECREASES`] within
-/// [`DECREASES_WITHIN`]. Limit: a copy that crashes as often is noticed only when it stays up.
-const RESTART_SEQ_MAX: u64 = DECREASES_WITHIN.as_secs() / DECREASES as u64;
-/// Both boards are refused until only one of them has connected for this long.
-pub(super) const REFUSED_FOR: Duration = Duration::from_secs(40);
-/// The most refused identities. If there are more, the refusal that would end first is dropped.
+/// The most clones that one board remembers.
 pub const TWINS_MAX: usize = 64;
+/// The time between two reports of a clone.
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// A clone is named for this long after its last report. One report may be lost.
+const NAMED_FOR: Duration = Duration::from_secs(25);
+/// Boards whose first links are less than this apart have started together.
+const TOGETHER: Duration = Duration::from_secs(1);
 
 /// The name in release 0.1.0.
 #[doc(hidden)]
 pub type Twins = DuplicateKeys;
 
-/// Peers whose key two boards may use.
+/// Which boot holds each key, and which clones are known.
 #[derive(Debug, Default)]
 pub struct DuplicateKeys {
-    /// The probe numbers of peers with a link.
-    histories: BTreeMap<NodeId, ProbeHistory>,
-    refused: BTreeMap<NodeId, Refused>,
+    holders: BTreeMap<NodeId, Holder>,
+    /// The rival of each key that waits for the answer of the holder, and since when. Only linked holders are asked.
+    rivals: BTreeMap<NodeId, (Boot, Time)>,
+    /// Until when each clone is named.
+    clones: BTreeMap<Sighting, Time>,
 }
 
-/// The numbers of one peer's probes.
 #[derive(Clone, Copy, Debug)]
-struct ProbeHistory {
-    last: u64,
-    falls: u32,
-    since: Time,
-}
-
-/// An identity that two boards use.
-#[derive(Clone, Copy, Debug)]
-struct Refused {
-    until: Time,
-    newest: Incarnation,
-    last: Option<Digest16>,
+struct Holder {
+    boot: Boot,
+    heard: Time,
 }
 
 impl DuplicateKeys {
-    /// There is a link to a peer. There may have been one before.
-    pub(super) fn begins(&mut self, peer: NodeId, now: Time) {
-        self.histories.entry(peer).or_insert(ProbeHistory { last: 0, falls: 0, since: now });
+    /// A peer has passed `hello` with this boot.
+    pub(crate) fn on_admitted(&mut self, peer: NodeId, boot: Option<Boot>, now: Time) {
+        self.holders.remove(&peer);
+        if self.holders.len() >= PEERS_MAX {
+            let oldest = self.holders.values().map(|it| it.heard).min();
+            self.holders.retain(|_, it| Some(it.heard) > oldest);
+        }
+        self.holders.extend(boot.map(|boot| (peer, Holder { boot, heard: now })));
     }
 
-    /// The last connection to a peer was closed.
-    pub(super) fn ends(&mut self, peer: &NodeId) {
-        self.histories.remove(peer);
+    /// A message of an admitted peer has come.
+    pub(crate) fn on_heard(&mut self, peer: &NodeId, now: Time) {
+        if let Some(holder) = self.holders.get_mut(peer) {
+            holder.heard = now;
+        }
     }
 
-    /// A probe of a peer came. Returns whether two boards use the peer's key.
-    pub(super) fn on_probe(&mut self, peer: NodeId, seq: u64, now: Time) -> bool {
-        let Some(history) = self.histories.get_mut(&peer) else { return false };
-        let falls = RESTART_SEQ_MAX < seq && seq <= history.last;
-        history.last = seq;
-        if !falls {
-            return false;
-        }
-        if now.since(history.since) > DECREASES_WITHIN {
-            (history.falls, history.since) = (0, now);
-        }
-        history.falls += 1;
-        history.falls >= DECREASES
+    /// Whether a promise to another boot with this key may still bind this board (rule `promises-bind-to-boot`).
+    pub(crate) fn is_taken(&self, key: &NodeId, boot: Boot, preset: &Preset, now: Time) -> bool {
+        let is_other = self.holders.get(key).is_some_and(|holder| holder.boot != boot);
+        is_other && now < self.free_at(key, preset)
     }
 
-    /// Refuses `peer` from now on, because two boards use its key.
-    pub(super) fn refuse(&mut self, peer: NodeId, now: Time) {
-        if self.refused.len() >= TWINS_MAX && !self.refused.contains_key(&peer) {
-            let first = self.refused.iter().min_by_key(|(_, refused)| refused.until);
-            if let Some(first) = first.map(|(node, _)| *node) {
-                self.refused.remove(&first);
-            }
-        }
-        let refused =
-            Refused { until: now + REFUSED_FOR, newest: Incarnation::default(), last: None };
-        self.refused.insert(peer, refused);
+    /// Each promise answers a message, so all have ended one lease after the last message.
+    fn free_at(&self, key: &NodeId, preset: &Preset) -> Time {
+        self.holders.get(key).map_or(Time::default(), |it| it.heard + promised(preset.lease))
     }
 
-    /// Whether to refuse a peer that says hello with this record, because a second board may still use its
-    /// key.
-    pub(super) fn refuses(
-        &mut self,
-        peer: &NodeId,
-        record: &Signed<NodeRecord>,
-        now: Time,
-    ) -> bool {
-        let Some(refused) = self.refused.get_mut(peer) else { return false };
-        if now >= refused.until {
-            self.refused.remove(peer);
-            return false;
-        }
-        let Ok(incarnation) = record.peek().map(|record| record.incarnation) else { return true };
-        let digest = record.digest();
-        let other = refused.last.replace(digest).is_some_and(|last| last != digest);
-        if other && incarnation <= refused.newest {
-            refused.until = now + REFUSED_FOR;
-        }
-        refused.newest = refused.newest.max(incarnation);
-        true
+    /// The holder of `key` is asked about this rival.
+    pub(crate) fn on_rival(&mut self, key: NodeId, rival: Boot, now: Time) {
+        self.rivals.insert(key, (rival, now));
+    }
+
+    /// The rival that waits for the holder of `key`.
+    pub(crate) fn rival(&self, key: &NodeId) -> Option<Boot> {
+        self.rivals.get(key).map(|(boot, _)| *boot)
+    }
+
+    /// Ends the wait for the holder of `key`. Returns whether a rival has waited.
+    pub(crate) fn end_wait(&mut self, key: &NodeId) -> bool {
+        self.rivals.remove(key).is_some()
+    }
+
+    /// When each holder that was asked counts as gone.
+    pub(crate) fn deadlines(&self, preset: &Preset) -> impl Iterator<Item = (NodeId, Time)> {
+        self.rivals.iter().map(move |(key, (_, asked))| {
+            (*key, self.free_at(key, preset).max(*asked + preset.heartbeat))
+        })
+    }
+
+    /// A clone has reported. Returns whether it is new.
+    pub(crate) fn on_report(&mut self, clone: Sighting, now: Time) -> bool {
+        let fits = self.clones.len() < TWINS_MAX || self.clones.contains_key(&clone);
+        fits && self.clones.insert(clone, now + NAMED_FOR).is_none()
+    }
+
+    /// The clones that still report.
+    pub(crate) fn clones(&mut self, now: Time) -> Vec<Sighting> {
+        self.clones.retain(|_, until| now < *until);
+        self.clones.keys().cloned().collect()
+    }
+
+    pub(crate) fn poll_timeout(&self, preset: &Preset) -> Option<Timeout> {
+        let all = self.deadlines(preset).map(|(_, at)| at).chain(self.clones.values().copied());
+        all.min().map(|at| Timeout { at, reason: "clones" })
+    }
+}
+
+/// Whether this board is the clone, given the boot of each board and the age of its oldest link (rule
+/// `longer-linked-stays`).
+///
+/// Of two boards that start together, the lower boot stays. The two margins overlap, so that no error of measurement lets
+/// both stay. Within the overlap, the first board that is told stops, and then proves nothing against the other one.
+pub(crate) fn is_clone(own: (Boot, Option<Duration>), other: (Boot, Duration)) -> bool {
+    match own {
+        (_, None) => true,
+        (boot, Some(linked)) if boot < other.0 => linked + TOGETHER < other.1,
+        (_, Some(linked)) => linked < other.1.saturating_add(TOGETHER * 2),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parts::call_context::samples::board;
-    use crate::trust::myself::OwnIdentity;
-
-    fn at(seconds: u64) -> Time {
-        Time(seconds * 1_000_000_000)
-    }
-
-    /// The second in which the peer is found to be two boards. The probes are pairs of second and number.
-    fn found(probes: impl IntoIterator<Item = (u64, u64)>) -> Option<u64> {
-        let (mut duplicate_keys, peer) = (DuplicateKeys::default(), board(1, |_| ()).id());
-        duplicate_keys.begins(peer, at(0));
-        let mut is_duplicate =
-            |(second, seq): &(u64, u64)| duplicate_keys.on_probe(peer, *seq, at(*second));
-        probes.into_iter().find(|probe| is_duplicate(probe)).map(|(second, _)| second)
-    }
 
     #[test]
-    fn probe_numbers_that_fall_again_and_again_are_those_of_two_boards() {
-        let old_and_new = (1..60).flat_map(|second| [(second, 500 + second), (second, second)]);
-        assert_eq!(found(old_and_new), Some(11));
-        let started_together = (1..60).flat_map(|second| [(second, second), (second, second)]);
-        assert_eq!(found(started_together), Some(11));
-    }
-
-    #[test]
-    fn a_peer_that_begins_again_now_and_then_is_one_board() {
-        assert_eq!(found((1..600).map(|second| (second, second))), None);
-        let restarting = (1..600).map(|second| (second, 1 + second % 10));
-        assert_eq!(found(restarting), None);
-        let out_of_a_queue = (1..600).map(|number| (9, 1 + number % 10));
-        assert_eq!(found(out_of_a_queue), None);
-        let mut duplicate_keys = DuplicateKeys::default();
-        let peer = board(1, |_| ()).id();
-        let found = (0..100).any(|second| {
-            // A crash loop: each process says hello on its own connection.
-            duplicate_keys.begins(peer, at(second));
-            duplicate_keys.on_probe(peer, 1, at(second))
-                || duplicate_keys.on_probe(peer, 2, at(second))
-        });
-        assert!(!found);
-        let found = (100..200).any(|second| {
-            // Occasionally the first probes of a process are lost with its old connection.
-            duplicate_keys.begins(peer, at(second));
-            let lost = second % 4;
-            (1 + lost..4).any(|number| duplicate_keys.on_probe(peer, number, at(second)))
-        });
-        assert!(!found);
-        duplicate_keys.ends(&peer);
-        assert!(
-            (0..10).all(|_| !duplicate_keys.on_probe(peer, 2, at(100))),
-            "the peer has no link"
-        );
-    }
-
-    #[test]
-    fn two_boards_that_say_hello_again_and_again_are_found_too() {
-        let mut duplicate_keys = DuplicateKeys::default();
-        let peer = board(1, |_| ()).id();
-        let found = (1..60).find(|second| {
-            duplicate_keys.begins(peer, at(*second));
-            duplicate_keys.on_probe(peer, 500 + second, at(*second))
-                || duplicate_keys.on_probe(peer, *second, at(*second))
-        });
-        assert_eq!(found, Some(11));
-    }
-
-    /// That board, after this many changes of its record.
-    fn with_record(changes: u64, host: &str) -> OwnIdentity {
-        let mut one = board(1, |config| {
-            config.board.host = crate::base::bounded::Text::capped(host);
-        });
-        one.on_reserved(Incarnation(1_000));
-        one.rise_above(Incarnation(changes)).expect("it is reserved");
-        one
-    }
-
-    #[test]
-    fn both_boards_are_refused_until_only_one_has_come_for_a_while() {
-        let (mut duplicate_keys, peer) = (DuplicateKeys::default(), with_record(1, "a").id());
-        let mut refuses = |second, record: &OwnIdentity| {
-            if second == 0 {
-                duplicate_keys.refuse(peer, at(0));
-            }
-            duplicate_keys.refuses(&peer, record.signed(), at(second))
+    fn the_board_with_the_older_link_stays_and_never_both() {
+        let clones = |one_ms, two_ms| {
+            let [one, two] = [one_ms, two_ms].map(Duration::from_millis);
+            let (low, high) = ([1; 16], [2; 16]);
+            (is_clone((low, Some(one)), (high, two)), is_clone((high, Some(two)), (low, one)))
         };
-        let (one, other) = (with_record(5, "a"), with_record(5, "b"));
-        for second in (0..300).step_by(20) {
-            assert!(refuses(second, &one) && refuses(second + 10, &other), "{second}");
-        }
-        // The other board last connected at 290 s.
-        assert!(refuses(300, &one) && refuses(339, &one));
-        assert!(!refuses(340, &one));
-        assert!(!refuses(341, &other), "the refusal is forgotten");
-    }
-
-    #[test]
-    fn records_that_only_get_newer_are_those_of_one_board() {
-        let (mut duplicate_keys, peer) = (DuplicateKeys::default(), with_record(1, "a").id());
-        duplicate_keys.refuse(peer, at(0));
-        for second in 0..40 {
-            assert!(duplicate_keys.refuses(
-                &peer,
-                with_record(second + 1, "a").signed(),
-                at(second)
-            ));
-        }
-        assert!(!duplicate_keys.refuses(&peer, with_record(99, "a").signed(), at(40)));
-    }
-
-    #[test]
-    fn if_too_many_are_refused_the_one_that_is_free_first_is_forgotten() {
-        let mut duplicate_keys = DuplicateKeys::default();
-        let boards: Vec<OwnIdentity> = (0..=TWINS_MAX as u8).map(|nr| board(nr, |_| ())).collect();
-        for (second, board) in (0..).zip(&boards) {
-            duplicate_keys.refuse(board.id(), at(second));
-        }
-        let refused = |b: &&OwnIdentity| duplicate_keys.refused.contains_key(&b.id());
-        assert_eq!(boards.iter().filter(refused).count(), TWINS_MAX);
-        assert!(!refused(&&boards[0]));
+        assert_eq!(clones(9_000, 10), (false, true));
+        assert_eq!(clones(10, 9_000), (true, false));
+        assert_eq!((clones(10, 20), clones(20, 10)), ((false, true), (false, true)));
+        assert!((0..9_000).all(|ms| clones(4_000, ms) != (false, false)));
     }
 }

@@ -37,7 +37,7 @@ impl Peer {
     /// Lets this connection write our frames from now on.
     pub(in crate::swarm) fn set_primary(&self, connection: ConnectionId) {
         let mut state = self.lock();
-        if state.links.contains_key(&connection) {
+        if state.links.get(&connection).is_some_and(|link| !link.is_held) {
             state.primary = Some(connection);
             self.wake_all(state);
         }

@@ -21,6 +21,9 @@ use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
 /// How long one request keeps the link to a grantor open.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 
+/// The most boards that a start waits for: the standby, and the old and the new voters.
+const WITNESSES_MAX: usize = 8;
+
 /// A grant is remembered for this many leases: the next request to that grantor must confirm it.
 const GRANTS_KEPT: u32 = 8;
 
@@ -33,6 +36,8 @@ pub struct Lease {
     /// Until when a majority of the voters supports the instance (rule `voters-extend-lease`).
     supported_until: Time,
     pub(super) renew_at: Time,
+    /// Grants of requests up to this time do not count: they may have been returned.
+    discarded_at: Option<Time>,
     /// When the link to the standby last came up.
     linked: Option<Time>,
     /// When the newest request was sent that a master has granted.
@@ -55,6 +60,7 @@ impl Lease {
             supports: Default::default(),
             supported_until: Time::default(),
             renew_at: now,
+            discarded_at: None,
             linked: None,
             confirmed: None,
             lacks_data: None,
@@ -64,6 +70,11 @@ impl Lease {
     /// Until when the instance may run, by this board's clock.
     pub fn until(&self) -> Time {
         self.grants.values().map(|granted| granted.until).fold(self.supported_until, Time::max)
+    }
+
+    /// Forgets all grants, including those that are still in transit.
+    pub(super) fn discard(&mut self, now: Time) {
+        *self = Self { discarded_at: Some(now), lacks_data: self.lacks_data, ..Self::new(now) };
     }
 
     /// Counts the promise of one of these voters.
@@ -147,6 +158,10 @@ impl Failover {
         if !assignment.needs_lease(ctx.now) || ctx.now < assignment.lease.renew_at {
             return;
         }
+        if !assignment.has_shim() && awaits_witness(ctx, &assignment.row) {
+            assignment.lease.renew_at = ctx.now + heartbeat / 4;
+            return;
+        }
         let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
         let is_urgent =
             standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
@@ -158,7 +173,7 @@ impl Failover {
             false => next_beat(ctx.now, heartbeat),
         };
         // An instance that is being given up needs no lease, and no board is to promise one.
-        if assignment.handover.is_some_and(|handover| !handover.can_be_undone()) {
+        if assignment.is_giving_way() || assignment.handover.is_some_and(|it| !it.can_be_undone()) {
             return;
         }
         let needs_master = assignment.lease.needs_master(ctx, &assignment.row);
@@ -215,6 +230,37 @@ impl Failover {
                 ctx,
                 WantSupport { instance: instance.clone(), epoch, sent: ctx.now.0, lease_ms },
             );
+        }
+    }
+
+    /// Frees all grantors from their promises (rule `returned-lease-is-void`). The instance must have ended, and its
+    /// grants must be discarded.
+    pub(super) fn return_leases(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+    ) {
+        let Some(it) = self.assignments.get(instance) else { return };
+        let Some(discarded_at) = it.lease.discarded_at else { return };
+        let returned = Renew {
+            instance: instance.clone(),
+            epoch: it.row.epoch,
+            sent: discarded_at.0,
+            acked: 0,
+            left_ms: 0,
+            life: ctx.me.record().incarnation,
+            lease_ms: 0,
+            confirmed: 0,
+        };
+        let masters = snapshot.masters();
+        let standby = it.row.standby.filter(|node| !masters.contains(node));
+        for grantor in masters.into_iter().chain(standby) {
+            if grantor == ctx.me.id() {
+                self.on_renew(ctx, snapshot, grantor, returned.clone());
+            } else {
+                ctx.send(grantor, returned.clone());
+            }
         }
     }
 
@@ -291,6 +337,10 @@ impl Failover {
         if sent > ctx.now {
             return ctx.misbehaved(from, "a grant of a request that was never made");
         }
+        // An earlier process may have returned its grants, too.
+        if Some(sent) <= assignment.lease.discarded_at || sent < self.started_at {
+            return;
+        }
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
         // While the standby is too old for `master-confirms-dataless`, its grants count as confirmations. So the rule
@@ -335,6 +385,25 @@ impl Failover {
         }
         self.hand_over(ctx, instance);
     }
+}
+
+/// Whether a board that may grant leases to another board with this key has yet to admit this one (rule
+/// `witnesses-first`). Asks for the missing links.
+fn awaits_witness(ctx: &mut CallContext<'_>, row: &Row) -> bool {
+    let is_new =
+        ctx.links.oldest_age(ctx.now).is_some_and(|age| age < ctx.me.config().preset.lease);
+    if !is_new || ctx.me.record().board.boot().is_none() {
+        return false;
+    }
+    let may_grant =
+        |node: &NodeId| row.standby == Some(*node) || ctx.directory.voters().may_vote(node);
+    let others = ctx.members.up().map(|(node, _)| *node).filter(|node| *node != ctx.me.id());
+    let witnesses = others.filter(may_grant).take(WITNESSES_MAX);
+    let missing: Vec<NodeId> = witnesses.filter(|node| !ctx.links.is_usable(node)).collect();
+    for node in &missing {
+        ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
+    }
+    !missing.is_empty()
 }
 
 /// The next multiple of `heartbeat`. All instances of a board renew at these moments, so the board wakes up once for all of

@@ -563,28 +563,3 @@ fn when_the_isolation_ends_suspicions_of_that_time_are_dropped() {
     assert_eq!(bench.membership.suspicions.subjects().count(), 0);
     assert!(!bench.membership.watches[&one].watch.is_silent(), "the watch starts anew");
 }
-
-/// A copy of a peer's SD card: the probes of two boards arrive under one identity.
-#[test]
-fn a_peer_whose_key_two_boards_use_is_reported_and_gets_no_answer() {
-    let mut bench = Fixture::new(1);
-    let peer = bench.peers[0];
-    let (record, joined) = (board(1, |_| ()).record().clone(), board(1, |_| ()).joined());
-    bench.act(1_000, |m, ctx| m.on_admitted(ctx, peer, record.clone(), joined.clone()));
-    bench.membership.take_notices();
-    let view = bench.test_board.ctx(0).view_hash();
-    let mut answered = 0;
-    for nr in 1..=5_u64 {
-        for seq in [900 + nr, 100 + nr] {
-            let probe = Probe { seq, view };
-            answered += bench.sent(2_000, |m, ctx| m.on_probe(ctx, peer, probe)).len();
-        }
-    }
-    assert_eq!(answered, 9);
-    assert_eq!(bench.membership.take_notices(), [Notice::DuplicateKey(peer)]);
-    let signed = board(1, |_| ()).signed().clone();
-    assert!(bench.membership.refuses(&peer, &signed, at(3_000)));
-    assert!(!bench.membership.refuses(&bench.me.clone(), &signed, at(3_000)));
-    let later = at(2_000) + duplicate_key::REFUSED_FOR;
-    assert!(!bench.membership.refuses(&peer, &signed, later), "only one has come since");
-}
