@@ -1,7 +1,7 @@
 //! The measurements that need real boards. Most of them need root, and say which programs they lack.
 //!
 //! `cargo bench -p hedgerow-cli --bench figures -- NAME…` runs the measurements whose names begin with a `NAME`, one after
-//! the other. Without a name it runs all of them, for about half an hour.
+//! the other. Without a name it runs all of them, for over an hour.
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the measurement")]
 
@@ -19,18 +19,21 @@ mod large;
 mod memory;
 mod peers;
 mod rolling;
+mod sick_cards;
 
 use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 16] = [
+const MEASUREMENTS: [(&str, fn()); 18] = [
     ("backup", backup::versus_restic),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
     ("floating", floating::versus_keepalived),
     ("forwarding", forwarding::versus_docker),
     ("rolling", rolling::agents),
+    ("sick-cards", sick_cards::faults),
+    ("busy-cards", sick_cards::soak),
     ("client", gateway::commands),
     ("stacks-blog", large::blog),
     ("stacks-sensors", large::sensors),

@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test program uses a part")]
 
 pub(crate) mod containers;
+pub(crate) mod database;
 pub(crate) mod demo;
 pub(crate) mod docker;
 pub(crate) mod floating;

@@ -7,12 +7,14 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use hedgerow_lab::{Board, Host, Lab, Link, Nat, Site, until};
 use hedgerow_testkit::{get, skip};
 use serde_json::Value;
+
+use crate::harness::database::find_postgres;
 
 const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -63,16 +65,6 @@ pub(crate) struct Programs {
     traefik: PathBuf,
     /// The folder with the programs of PostgreSQL.
     postgres: PathBuf,
-}
-
-/// The folder with the programs of PostgreSQL. Skips the test if there is none.
-pub(crate) fn find_postgres() -> Option<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let found = versions.map(|it| it.path().join("bin")).find(|it| it.join("initdb").exists());
-    if found.is_none() {
-        skip("postgresql is not installed");
-    }
-    found
 }
 
 impl Programs {

@@ -6,7 +6,7 @@ use std::path::Path;
 use hedgerow_testkit::until;
 
 use crate::harness::containers::Home;
-use crate::proxy::find_postgres;
+use crate::harness::database::find_postgres;
 use crate::revisions::{command, push};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy");

@@ -1,0 +1,120 @@
+//! How long a database pauses when a card fails, and whether it stays when cards are only busy.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use hedgerow_testkit::{Health, Lan, until_within};
+
+use crate::harness::database::CardFault::{self, Errors, Full, ReadOnly, Stalled};
+use crate::harness::database::{Cluster, Engine, IMAGE, SLOW};
+
+const SOAK: Duration = Duration::from_secs(20 * 60);
+
+/// Each fault in each role. `HEDGEROW_ONLY` chooses the runs whose name contains its text.
+pub(crate) fn faults() {
+    let only = std::env::var("HEDGEROW_ONLY").unwrap_or_default();
+    for engine in [Engine::Sqlite, Engine::Postgres] {
+        for role in ["active", "standby", "master"] {
+            for fault in [ReadOnly, Errors, Full, Stalled] {
+                let name = format!("{engine:?}-{role}-{fault:?}");
+                if name.contains(&only) {
+                    let Some(figures) = measure(engine, role, fault) else { return };
+                    println!("{name}: {figures}");
+                }
+            }
+        }
+    }
+}
+
+fn measure(engine: Engine, role: &str, fault: CardFault) -> Option<String> {
+    let cluster = Cluster::new()?;
+    let writer = cluster.run_database("db", engine)?;
+    let (roles, master) = (cluster.until_protected("db", 0, |_| true), cluster.master());
+    let sick = match role {
+        "active" => roles.active,
+        "standby" => roles.standby,
+        _ => master,
+    };
+    let (card, healthy) = (cluster.mesh.card(sick), (sick + 1) % 3);
+    if matches!(fault, Stalled) {
+        for health in [Health::Stalled, Health::Good] {
+            card.set_health(health);
+            sleep(Duration::from_secs(5));
+        }
+        assert_eq!(cluster.until_protected("db", 0, |_| true), roles, "after a short stall");
+    }
+    fault.begin(card);
+    let start = Instant::now();
+    until_within("a healthy board runs the service", SLOW, || {
+        let row = cluster.service("db", healthy);
+        row["state"] == "running" && row["active"] != format!("pi-{sick}")
+    });
+    let running = start.elapsed();
+    cluster.until_protected("db", healthy, |roles| roles.idle == sick);
+    let protected = start.elapsed();
+    // An idle board writes nothing, so it may not notice the fault.
+    if sick != roles.idle {
+        cluster.until_replaced("db", sick);
+    }
+    let rows = writer.assert_nothing_lost(healthy);
+    Some(format!(
+        "runs after {running:.1?}, no commit for {:.1?}, protected after {protected:.1?}, \
+         0 of {rows} rows lost (active {}, standby {}, master {master})",
+        writer.longest_gap(start),
+        roles.active,
+        roles.standby
+    ))
+}
+
+/// Uploads, image pulls and a memory leak beside two databases. No database may move or restart.
+pub(crate) fn soak() {
+    let Some(cluster) = Cluster::new() else { return };
+    let Some(postgres) = cluster.run_database("postgres", Engine::Postgres) else { return };
+    let sqlite = cluster.run_database("sqlite", Engine::Sqlite).unwrap();
+    let store = "dd of=/data/upload bs=1M count=50 iflag=fullblock conv=fsync && echo stored";
+    let keys = format!("command: nc -ll -p 7002 -e sh -c '{store}', ports: ['7002:7002']");
+    cluster.run("files", &format!("image: {IMAGE}, {keys}, volumes: [data:/data]"), &[]);
+    cluster.until_protected("files", 0, |_| true);
+    let observe = || {
+        ["postgres", "sqlite", "files"].map(|name| {
+            let row = cluster.service(name, 0);
+            let init = ["exec", name, "--", "busybox", "cut", "-d ", "-f22", "/proc/1/stat"];
+            let start_time: u64 = cluster.mesh.boards[0].text(&init).out.trim().parse().unwrap();
+            (row["active"].clone(), row["epoch"].clone(), start_time)
+        })
+    };
+    let before = observe();
+    // `tail` keeps a line in memory, and this line never ends.
+    let leak = "while sleep 1; do head -c 10000000 /dev/zero; done | tail";
+    let place = format!("constraints: ['node.hostname == {}']", before[0].0.as_str().unwrap());
+    let keys = format!("command: sh -c '{leak}', deploy: {{ placement: {{ {place} }} }}");
+    cluster.run("leak", &format!("image: {IMAGE}, {keys}"), &[]);
+
+    let (start, mut rounds) = (Instant::now(), 0);
+    while start.elapsed() < SOAK {
+        rounds += 1;
+        let upload = format!("head -c 50M /dev/urandom | busybox nc {} 7002", Lan::address(0));
+        assert!(cluster.mesh.lan.shell(3, &upload).contains("stored"));
+        pull_new_image(&cluster, rounds);
+        assert_eq!(observe(), before, "a service has moved or restarted");
+        eprintln!("round {rounds} after {:.0?}", start.elapsed());
+    }
+    println!("{rounds} uploads and image pulls; the leak: {}", cluster.service("leak", 0)["why"]);
+    for (name, writer) in [("PostgreSQL", postgres), ("SQLite", sqlite)] {
+        let (rows, gap) = (writer.assert_nothing_lost(0), writer.longest_gap(start));
+        println!("{name}: 0 of {rows} rows lost, longest pause {gap:.1?}");
+    }
+}
+
+/// Gives a service an image with 30 MB that no board has.
+fn pull_new_image(cluster: &Cluster, tag: u32) {
+    let image = format!("127.0.0.1:5000/large:{tag}");
+    let script = format!(
+        "set -e; cd {}/tools; head -c 30M /dev/urandom >noise
+        umoci insert --image image:new --tag large noise /noise
+        skopeo copy -q --dest-tls-verify=false oci:image:large docker://{image}",
+        cluster.dir.path().display()
+    );
+    cluster.mesh.lan.shell(0, &script);
+    cluster.run("large", &format!("image: {image}, command: sleep 9999"), &[]);
+}
