@@ -27,6 +27,9 @@ use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_spa
 
 /// The name in the folder of the store. The store skips names that begin with a dot.
 const NAME: &str = ".mirror";
+/// A small state with this many files has a mirror, too. An SD card syncs about 100 files a second, and an empty
+/// PostgreSQL database has 1,000.
+const MANY_ENTRIES: usize = 500;
 
 /// A dedicated thread writes the mirror: on a slow disk that takes minutes, and the store must confirm states meanwhile.
 #[derive(Debug)]
@@ -75,7 +78,8 @@ impl StoreWorker {
         // On a small disk, the store has priority over the mirror.
         let needed = state_bytes(&to).saturating_mul(if from.is_some() { 1 } else { 2 });
         let fits = !is_own_link(link) && is_own_folder(&self.service, link);
-        if !is_large(&to) || !fits || lacks_space(self.folder(), needed) {
+        let saves_time = is_large(&to) || to.entries.len() >= MANY_ENTRIES;
+        if !saves_time || !fits || lacks_space(self.folder(), needed) {
             self.remove_mirror();
             return Ok(());
         }
