@@ -241,7 +241,7 @@ impl Site {
             return Err(failed("the program on this board does not have that command"));
         }
         let mut command = Command::new(&self.program);
-        hedgerow_shim::memory::raise_oom_score_of(&mut command);
+        hedgerow_shim::memory::raise_oom_score_of(command.as_std_mut());
         match &self.shim {
             Some((files, shim)) => command.arg(ENTERS).arg(files.dir()).arg(shim.to_string()),
             None => command.arg(INSIDE),
