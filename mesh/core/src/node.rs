@@ -14,6 +14,7 @@ mod findings;
 mod handshake;
 mod health;
 mod jobs;
+mod lineage;
 mod log;
 mod moves;
 mod neighbours;
@@ -40,6 +41,7 @@ use rand_chacha::ChaCha8Rng;
 pub use self::recover::RecoverError;
 use self::specs::{give_spec, keep_spec};
 use super::wire::Message;
+use super::wire::direct::Direct;
 use super::wire::hello::Refusal;
 use crate::base::id::{Incarnation, NodeId, OpId, Term};
 use crate::base::machine::{Time, Timeout};
@@ -124,6 +126,7 @@ pub struct Node {
     /// The time of the last call.
     called_at: Time,
     stalls: stalls::Stalls,
+    notes: lineage::Notes,
     rng: ChaCha8Rng,
 }
 
@@ -171,6 +174,7 @@ impl Node {
             Input::Paths(update) => self.on_paths(now, update, out),
             Input::Health(sample) => self.judge_health(now, Some(sample), out),
             Input::MemoryLimitFault(fault) => self.on_memory_limit_fault(now, fault, out),
+            Input::Lineage(report) => _ = self.on_lineage(now, report),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
             Input::Connected { peer, address } => self.on_connected(now, peer, &address, out),
@@ -297,6 +301,9 @@ impl Node {
         if due(self.clones_timeout()) {
             self.run_clones(now, out);
         }
+        if due(self.lineage_timeout()) {
+            self.run_lineages(now, out);
+        }
         if due(self.departure_timeout()) {
             self.run_departure(now, out);
         }
@@ -358,6 +365,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.retirement_timeout());
                 let parts = Timeout::earlier(parts, self.health_timeout());
                 let parts = Timeout::earlier(parts, self.clones_timeout());
+                let parts = Timeout::earlier(parts, self.lineage_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Clone { report_at } => Some(Timeout { at: report_at, reason: "clone" }),
@@ -440,9 +448,10 @@ impl Node {
             Message::News(update) => membership.on_facts(&mut ctx, from, update.known()),
             Message::Summary(summary) => membership.on_summary(&mut ctx, from, &summary),
             Message::Entries(entries) => membership.on_entries(&mut ctx, from, &entries),
-            Message::Publication(publication) => {
-                topics.on_publication(&mut ctx, from, publication);
-            }
+            Message::Publication(publication) => match Direct::inside(&publication) {
+                Some(Direct::Comparison(theirs)) => self.on_comparison(now, from, &theirs, out),
+                None => topics.on_publication(&mut ctx, from, publication),
+            },
             Message::PreVote(question) => authority.on_pre_vote(&mut ctx, from, question),
             Message::PreVoteOk(ok) => authority.on_pre_vote_ok(&mut ctx, from, ok),
             Message::Vote(request) => authority.on_vote(&mut ctx, from, request),
@@ -582,11 +591,14 @@ impl Node {
             match notice {
                 Notice::Chosen => {
                     let (Parts { authority, failover, copies, .. }, mut ctx) = self.ctx(now, out);
+                    authority.recall_signed_table(&mut ctx);
                     authority.on_announced(&mut ctx);
                     failover.on_table(&mut ctx);
+                    failover.follow_lineages(&mut ctx);
                     copies.on_table(&mut ctx);
                     self.follow_power(now, out);
                     self.follow_retirements(now);
+                    self.run_lineages(now, out);
                 }
                 Notice::Remember(joined) => {
                     self.ops.persist(Record::Member(joined), Purpose::Memory, out);
@@ -598,7 +610,10 @@ impl Node {
                 }
                 // The other members regard a sleeping board as down, and the board does not refute that.
                 Notice::Refute(_) if self.is_asleep() => {}
-                Notice::Refute(incarnation) => self.raise_incarnation(now, incarnation, out),
+                Notice::Refute(incarnation) => {
+                    self.check_incarnation(now, incarnation, out);
+                    self.raise_incarnation(now, incarnation, out)
+                }
                 Notice::DuplicateKey(_) => {}
                 Notice::CameTooLate(node, signed) => {
                     self.ops.persist(Record::Forget(node), Purpose::Memory, out);

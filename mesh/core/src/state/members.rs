@@ -136,9 +136,15 @@ impl Members {
         self.list.get(node).is_some_and(|member| member.record.health().sickness.is_some())
     }
 
-    /// Whether a member is up, and reports no fault of a disk.
+    /// Whether a member is up, and has no fault.
+    pub(crate) fn works(&self, node: &NodeId) -> bool {
+        self.is_up(node) && self.fault(node).is_none()
+    }
+
+    /// Whether a member is up, and can write its journal. On a full disk, the journal uses its reserve.
     pub(crate) fn can_write(&self, node: &NodeId) -> bool {
-        self.is_up(node) && matches!(self.fault(node), None | Some(HealthFault::Memory))
+        self.is_up(node)
+            && matches!(self.fault(node), None | Some(HealthFault::Full | HealthFault::Memory))
     }
 
     /// Whether a majority of the voters could store the next version of this table.

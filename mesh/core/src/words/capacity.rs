@@ -74,7 +74,7 @@ impl Survival {
         if !self.needed_voters.is_empty() {
             let voters = self.needed_voters.join(" or ");
             gaps.push(format!(
-                "without {voters}, too few voters are left to decide (three boards must be up)"
+                "without {voters}, too few voters are left to decide (three boards must be up and healthy)"
             ));
         }
         if !self.without_standby.is_empty() {

@@ -196,9 +196,7 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
     ) {
         // An active with a fault fills no other board, and may need its standby at once.
-        let can_fill = |row: &&Row| {
-            !row.lost && ctx.members.is_up(&row.active) && ctx.members.fault(&row.active).is_none()
-        };
+        let can_fill = |row: &&Row| !row.lost && ctx.members.works(&row.active);
         for row in free_rows(ctx, snapshot).filter(can_fill) {
             let Some(standby) = row.standby.filter(|it| ctx.members.is_sick(it)) else { continue };
             // The active aborts the replacement of a working standby that is not ready yet.
