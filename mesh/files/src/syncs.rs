@@ -3,7 +3,7 @@
 //! The worker that got the request does the sync, so the only other thread in a commit is that of the agent's
 //! connection. No thread blocks for an acknowledgement.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -23,6 +23,8 @@ pub(crate) struct Syncs {
     disk: Mutex<Disk>,
     /// The fsyncs that are done locally but not acknowledged, by sequence number (`ticket`).
     unanswered: Mutex<BTreeMap<u64, ReplyEmpty>>,
+    /// The fsyncs that have failed while an earlier one was pending.
+    failed: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Default)]
@@ -61,6 +63,7 @@ pub(crate) fn fsync(
         let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
         let result = sync(file);
         if result.is_err() {
+            syncs.withdraw(ticket);
             // The backing file may have lost writes that are in the log.
             server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
         }
@@ -75,7 +78,13 @@ pub(crate) fn fsync(
 
 impl Syncs {
     pub(crate) fn new(waits: bool, tickets: Arc<Tickets>) -> Syncs {
-        Syncs { waits, tickets, disk: Mutex::default(), unanswered: Mutex::default() }
+        Syncs {
+            waits,
+            tickets,
+            disk: Mutex::default(),
+            unanswered: Mutex::default(),
+            failed: Mutex::default(),
+        }
     }
 
     pub(crate) fn answer(&self, ticket: u64) {
@@ -87,6 +96,22 @@ impl Syncs {
         let answered = std::mem::replace(&mut *unanswered, later);
         drop(unanswered);
         answered.into_values().for_each(ReplyEmpty::ok);
+    }
+
+    /// Counts a failed fsync as answered, so that the agent does not wait for other boards on its behalf. That must not
+    /// acknowledge an earlier fsync.
+    fn withdraw(&self, ticket: u64) {
+        let mut failed = lock(&self.failed);
+        let mut answered = self.tickets.answered.load(Ordering::SeqCst);
+        failed.insert(ticket);
+        while failed.contains(&(answered + 1)) {
+            answered += 1;
+        }
+        failed.retain(|it| *it > answered);
+        if failed.len() > FAILED_MAX {
+            failed.pop_last();
+        }
+        self.tickets.answered.fetch_max(answered, Ordering::SeqCst);
     }
 
     /// Replies as soon as the agent has acknowledged the fsync with this sequence number.
@@ -103,3 +128,20 @@ impl Syncs {
 
 /// How many files are synced at once.
 pub(crate) const PARALLEL_MAX: usize = 6;
+/// How many failed fsyncs are remembered. Further ones stay pending for the agent.
+const FAILED_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_fsync_counts_as_answered_but_acknowledges_no_other() {
+        let syncs = Syncs::new(true, Arc::default());
+        let answered = [2, 4, 1].map(|ticket| {
+            syncs.withdraw(ticket);
+            syncs.tickets.answered.load(Ordering::SeqCst)
+        });
+        assert_eq!(answered, [0, 0, 2]);
+    }
+}

@@ -61,7 +61,7 @@ pub struct Progress {
     pub end: Option<Position>,
     /// The sequence number of the newest fsync, from 1. All changes before that fsync are logged before `end`.
     pub ticket: u64,
-    /// The sequence number of the newest acknowledged fsync.
+    /// All fsyncs up to this sequence number are acknowledged, or have failed.
     pub answered: u64,
     /// Grows with each change, logged or not.
     pub changes: u64,

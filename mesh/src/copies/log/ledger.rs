@@ -35,7 +35,7 @@ pub(super) struct Ledger {
     /// None while no file server is connected.
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
-    receipts: BTreeMap<NodeId, Position>,
+    pub(super) receipts: BTreeMap<NodeId, Position>,
     /// When the receipt of each of these boards has advanced last.
     advanced: BTreeMap<NodeId, Instant>,
     /// The boards at whose position the log does not continue.
@@ -90,6 +90,9 @@ impl Ledger {
             let since = joined.map_or(now, |it| it.since);
             server.waiting.push_back(Waiting { ticket: progress.ticket, at: end, since });
         }
+        // The server itself answers an fsync that has failed.
+        let ended = server.waiting.partition_point(|it| it.ticket <= progress.answered);
+        server.waiting.drain(..ended);
     }
 
     /// The file server has ended, and its fsyncs with it.
@@ -270,6 +273,15 @@ mod tests {
         assert_eq!(ledger.take_answer(), None);
         ledger.on_receipt(board(1), at(2, 0), Instant::now());
         assert_eq!(ledger.take_answer(), Some(2));
+    }
+
+    #[test]
+    fn an_fsync_that_has_failed_waits_no_longer() {
+        let mut ledger = needing(&[1]);
+        sync(&mut ledger, 1, None);
+        let failed = Progress { ticket: 1, answered: 1, ..Progress::default() };
+        ledger.on_progress(&failed, Instant::now());
+        assert_eq!(ledger.report(Instant::now()).waits_ms, 0);
     }
 
     #[test]
