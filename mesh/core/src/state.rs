@@ -1,10 +1,12 @@
 //! What a node knows about the mesh. The parts share this data, and each piece has one writer.
 
 pub mod change;
+pub(crate) mod copy_progress;
 pub mod directory;
 pub mod holdings;
 pub mod hosting;
 pub mod jobs;
+pub(crate) mod lineage;
 pub mod links;
 pub mod members;
 pub(crate) mod order_id;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::COPIES_MAX;
+use hedgerow_core::interface::io::{COPIES_MAX, Input};
 use hedgerow_core::service::order::Instance;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::BulkStream;
@@ -23,7 +23,7 @@ use hedgerow_replication::delta::{DeltaError, Index};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::{ManifestHash, SealedManifest, Store};
 use hedgerow_sys::clock;
-use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 
 use super::compression::Compression;
@@ -39,6 +39,8 @@ pub(super) const SERVED_MAX: usize = 8;
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The interval of keep-alive messages while a transfer is packed.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the node learns that a transfer is at work.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes written at once. A heartbeat may always have to wait for this many.
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -93,6 +95,7 @@ pub(super) struct Server {
     /// The last transfer of each instance to each of those boards.
     transfers: Mutex<BTreeMap<(Instance, NodeId), Transfer>>,
     slots: Semaphore,
+    inputs: mpsc::Sender<Input>,
     pub(super) compression: Compression,
 }
 
@@ -104,13 +107,14 @@ struct Transfer {
 }
 
 impl Server {
-    pub(super) fn new(store_workers: StoreWorkers) -> Self {
+    pub(super) fn new(store_workers: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
         let slots = Semaphore::new(SERVED_MAX);
         Self {
             store_workers,
             served: Mutex::default(),
             transfers: Mutex::default(),
             slots,
+            inputs,
             compression: Compression::new(),
         }
     }
@@ -171,10 +175,30 @@ impl Server {
                 }
                 Err(error) => return Err(error),
             };
-            match while_waiting(&mut outgoing, self.admit(peer, &want)).await? {
-                Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await?,
-                Err(why) => refuse(&mut outgoing, &why).await?,
+            let answer = async {
+                match while_waiting(&mut outgoing, self.admit(peer, &want)).await? {
+                    Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await,
+                    Err(why) => refuse(&mut outgoing, &why).await,
+                }
+            };
+            self.while_reporting(peer, answer).await?;
+        }
+    }
+
+    /// Waits for a transfer, and reports it to the node meanwhile. A transfer fails if the peer consumes nothing for
+    /// [`SILENCE_TIMEOUT`]. So one that lasts makes progress, or waits for this board.
+    async fn while_reporting(
+        &self,
+        peer: NodeId,
+        transfer: impl Future<Output = Result<(), WireError>>,
+    ) -> Result<(), WireError> {
+        tokio::pin!(transfer);
+        loop {
+            if let Ok(ended) = timeout(REPORT_INTERVAL, &mut transfer).await {
+                return ended;
             }
+            // If the queue is full, the next report follows soon.
+            let _ = self.inputs.try_send(Input::Sending(peer));
         }
     }
 

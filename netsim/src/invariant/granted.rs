@@ -7,7 +7,7 @@
 //! grants leases to itself; these are not messages, and bind no other board.
 //!
 //! A promise does not count once its holder has a record on disk that it gave the epoch up (rule
-//! `planned-move`).
+//! `planned-move`), or has returned the lease (rule `returned-lease-is-void`).
 
 use std::collections::BTreeMap;
 
@@ -30,6 +30,8 @@ pub(super) struct Promised {
     pub(super) epoch: u64,
     /// The promise binds at least until this true time, ns.
     pub(super) until: Nanos,
+    /// The time of the newest granted request, on the clock of the holder.
+    sent: u64,
 }
 
 /// The kinds of observation that [`Promises`] needs.
@@ -45,6 +47,8 @@ pub(super) struct Promises {
     /// disk yet.
     released: BTreeMap<(NodeId, Instance), u64>,
     pending: BTreeMap<(usize, OpId), (Instance, u64)>,
+    /// The epoch and the request up to which each holder has returned its leases.
+    returned: BTreeMap<(NodeId, Instance), (u64, u64)>,
 }
 
 impl Promises {
@@ -54,6 +58,7 @@ impl Promises {
             made: BTreeMap::new(),
             released: BTreeMap::new(),
             pending: BTreeMap::new(),
+            returned: BTreeMap::new(),
         }
     }
 
@@ -72,8 +77,12 @@ impl Promises {
         let of = instance.clone();
         self.unexpired(by, instance, at).filter(move |promised| {
             // A board that gives up an epoch runs none of the earlier epochs either.
-            let given_up = self.released.get(&(promised.to, of.clone()));
-            given_up.is_none_or(|upto| promised.epoch > *upto)
+            let holder = (promised.to, of.clone());
+            self.released.get(&holder).is_none_or(|upto| promised.epoch > *upto)
+                && self
+                    .returned
+                    .get(&holder)
+                    .is_none_or(|upto| (promised.epoch, promised.sent) > *upto)
         })
     }
 
@@ -128,9 +137,19 @@ impl Promises {
                 let made = self.made.entry((node, grant.instance.clone())).or_default();
                 made.retain(|promised| promised.until > seen.at);
                 match made.iter_mut().find(|known| known.to == *to && known.epoch == epoch) {
-                    Some(known) => known.until = known.until.max(until),
-                    None => made.push(Promised { to: *to, epoch, until }),
+                    Some(known) => {
+                        (known.until, known.sent) =
+                            (known.until.max(until), known.sent.max(grant.sent))
+                    }
+                    None => made.push(Promised { to: *to, epoch, until, sent: grant.sent }),
                 }
+            }
+            SimEvent::Sent(Effect::Send { message: Message::Renew(renew), .. }, _)
+                if renew.lease_ms == 0 =>
+            {
+                let Some(node) = self.nodes[board] else { return };
+                let upto = self.returned.entry((node, renew.instance.clone())).or_default();
+                *upto = (renew.epoch.0, renew.sent).max(*upto);
             }
             // The placement table row of that epoch is removed next, so a later instance with the same name is a new
             // instance.

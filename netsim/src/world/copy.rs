@@ -47,6 +47,8 @@ pub(super) struct Fetch {
     peer: BoardIndex,
     peer_process: u32,
     deadline: Nanos,
+    /// When the other board tells its node next that the transfer is at work.
+    report_at: Nanos,
     /// Bytes that the other board has not sent yet.
     left: u64,
     stage: Stage,
@@ -103,6 +105,10 @@ impl World {
             Some(capturing) if capturing.id == id => (capturing.freeze, capturing.unless),
             _ => return,
         };
+        if let Some(error) = self.write_error(board) {
+            self.on_store_error(board, &instance, id, &error);
+            return self.capture_ends(board, instance, id, Err(error.to_string()));
+        }
         if let Err(why) = self.program_checkpoints(board, &instance, id, freezes) {
             return self.capture_ends(board, instance, id, Err(why));
         }
@@ -165,10 +171,10 @@ impl World {
         if !self.is_same_agent(board, process) {
             return;
         }
-        let now = self.now;
+        let (now, error) = (self.now, self.write_error(board));
         let host = &mut self.board(board).host;
         let frozen = host.captures.remove(&instance).is_some_and(|capturing| capturing.freeze);
-        let captured = host.store.capture(&instance, id, point);
+        let captured = error.map_or_else(|| host.store.capture(&instance, id, point), Err);
         let run = host.shims.get_mut(&instance).and_then(|shim| shim.run.as_mut());
         let run = run.filter(|run| run.number == point.run);
         let result = match captured {
@@ -255,6 +261,7 @@ impl World {
             peer,
             peer_process: 0,
             deadline: now + FETCH_TIMEOUT,
+            report_at: now + SECOND,
             left: 0,
             stage,
         };
@@ -267,6 +274,14 @@ impl World {
         if !self.is_same_agent(board, fetch.process) || !newest {
             return;
         }
+        if self.disk_stalls(board) {
+            return self.later(now + POLL_INTERVAL, Task::Fetch(Box::new(fetch)));
+        }
+        if !matches!(fetch.stage, Stage::AlreadyStored | Stage::Request(_))
+            && let Some(error) = self.write_error(board)
+        {
+            return self.fetch_ends(fetch, Err(Failure::Local(error)));
+        }
         match fetch.stage {
             Stage::AlreadyStored => return self.fetch_ends(fetch, Ok(())),
             Stage::Synced if self.uses_deltas(&fetch) => return self.finish_delta(fetch),
@@ -278,7 +293,7 @@ impl World {
         }
         let cut = self.net.is_copy_blocked(board, peer);
         let paused = self.net.paused[usize::from(peer)] || self.net.paused[usize::from(board)];
-        if cut || paused || !self.net.powered[usize::from(peer)] {
+        if cut || paused || !self.net.powered[usize::from(peer)] || self.disk_stalls(peer) {
             self.mark_cut_effect_between(board, peer);
             if now >= fetch.deadline {
                 return self.fetch_refused(fetch, "nothing came for too long");
@@ -329,7 +344,12 @@ impl World {
 
     /// The other board sends the next piece: as much as it can send in [`PIECE`]. The piece arrives after that time and
     /// `transit`.
-    fn send_part(&mut self, fetch: Fetch, transit: Nanos) {
+    fn send_part(&mut self, mut fetch: Fetch, transit: Nanos) {
+        if self.now >= fetch.report_at {
+            fetch.report_at = self.now + SECOND;
+            let input = Input::Sending(self.board(fetch.board).id);
+            self.wake(fetch.peer, Wake::Input(Box::new(input)));
+        }
         let per_second = match self.plan.link {
             LinkModel::Wan => 1_000_000,
             LinkModel::Lan => 20_000_000,

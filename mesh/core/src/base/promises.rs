@@ -96,7 +96,7 @@ pub fn nested(left: Duration) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).expect("less than a minute"))
 }
 
-/// A grantor's promise: until it ends, the grantor supports no other board. It is only ever extended.
+/// A grantor's promise: until it ends, the grantor supports no other board. Only its holder can shorten it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Promise {
     until: Time,
@@ -112,6 +112,11 @@ impl Promise {
     /// `issued-lease-binds`), or the node has restarted and may have forgotten a promise.
     pub fn hold_until(&mut self, until: Time) {
         self.until = self.until.max(until);
+    }
+
+    /// The holder has returned its lease.
+    pub(crate) fn end(&mut self, now: Time) {
+        self.until = self.until.min(now);
     }
 
     /// Whether the promise still binds.

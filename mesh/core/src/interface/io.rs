@@ -189,6 +189,8 @@ pub enum Input {
     Sending(NodeId),
     /// An earlier process has found that this board is a clone. Given at the start.
     KnownClone,
+    /// How far the data on this board has got.
+    Lineage(super::lineage::LineageReport),
 }
 
 /// Something that the driver must do.

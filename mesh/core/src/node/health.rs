@@ -14,9 +14,14 @@ impl Node {
         sample: Option<HealthSample>,
         out: &mut Effects,
     ) {
+        if let Some(sample) = &sample {
+            self.failover.on_sample(sample);
+        }
         let health = self.health.judge(now, sample);
         if self.me.set_health(&health) && self.phase == Phase::Running {
             self.raise_incarnation(now, Incarnation(0), out);
+            let (parts, ctx) = self.ctx(now, out);
+            parts.failover.expedite_moves(&ctx);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::base::bounded::List;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::interface::effects::Effects;
+use crate::interface::health::HealthFault;
 use crate::interface::io::{Effect, Event};
 use crate::interface::journal::Record;
 use crate::policy::placement::meets_conditions;
@@ -57,6 +58,11 @@ impl CallContext<'_> {
         self.members.get(node).is_some_and(|member| member.record.board.wire.1 >= version)
     }
 
+    /// Whether this board and a member both speak this wire version.
+    pub(crate) fn both_speak(&self, node: &NodeId, version: u16) -> bool {
+        self.me.record().board.wire.1 >= version && self.speaks(node, version)
+    }
+
     /// Whether a board is known to run a release without the write log.
     pub(crate) fn lacks_log(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some() && !self.speaks(node, WIRE_LOG)
@@ -90,6 +96,16 @@ impl CallContext<'_> {
             && !is_excluded(&row.active)
             && self.members.below(WIRE_PLACES).next().is_none();
         self.wants_standby(row) && !must_go
+    }
+
+    /// The fault of a member, if it is one of a disk.
+    pub(crate) fn disk_fault(&self, node: &NodeId) -> Option<HealthFault> {
+        self.members.fault(node).filter(|fault| *fault != HealthFault::Memory)
+    }
+
+    /// Whether a disk of a member has a worse fault than a lack of space.
+    pub(crate) fn has_failed_disk(&self, node: &NodeId) -> bool {
+        self.disk_fault(node).is_some_and(|fault| fault != HealthFault::Full)
     }
 
     /// Decides which instances are protected.
@@ -192,7 +208,6 @@ pub(crate) mod samples {
     use crate::base::id::{CellId, Incarnation, Keypair};
     use crate::base::promises::Preset;
     use crate::interface::config::{Config, Enrollment, MembershipTiming};
-    use crate::interface::health::HealthFault;
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;

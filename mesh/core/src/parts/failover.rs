@@ -21,6 +21,7 @@
 //! - [`grantor`]: the standby and the master grant leases.
 //! - [`claims`]: what an active or a standby reports to the master about its row.
 //! - `keys`, `neighbours`: fetch the keys for secrets, and the orders of services on the same network.
+//! - `lineage`: the active and the boards with copies notice a board that went back in time.
 //! - `preparation`: a board gets ready for a new version while the old one runs.
 //! - `forwarded`, `executed`, `recoveries`: a board executes an order for the master.
 //!
@@ -34,6 +35,7 @@ mod executed;
 mod forwarded;
 pub mod grantor;
 mod keys;
+mod lineage;
 mod master;
 mod neighbours;
 mod preparation;
@@ -107,6 +109,10 @@ pub struct Failover {
     recoveries: recoveries::Recoveries,
     /// Whether the computer shuts down, so that nothing starts.
     is_closed: bool,
+    /// Whether this process has seen no table yet. Its first rows may be newer than its disk.
+    awaits_first_table: bool,
+    /// How long an essential disk of this board had completed nothing, at the last sample.
+    disk_stall: Duration,
     watched: without_data::Watched,
     serving_since: rolling::ServingSince,
     repairs: repair::Repairs,
@@ -256,6 +262,8 @@ impl Failover {
             preparations: BTreeMap::new(),
             recoveries: Default::default(),
             is_closed: false,
+            awaits_first_table: false,
+            disk_stall: Duration::ZERO,
             watched: without_data::Watched::default(),
             serving_since: BTreeMap::new(),
             repairs: repair::Repairs::default(),

@@ -25,7 +25,7 @@ pub enum FsyncStatus {
     /// The standby may lack synced data, even if the row marks it as ready: the instance is on trial, or the standby
     /// has not caught up yet.
     Alone,
-    /// Fsyncs are blocked until another board has the data.
+    /// Fsyncs wait for another board, or for the disk of their own board.
     Waiting,
     /// Fsyncs never wait for another board.
     Local,

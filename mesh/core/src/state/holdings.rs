@@ -5,13 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::copy_progress::CopyProgress;
+use super::lineage::{Extent, Lineage, Setback};
 use super::table::{CheckpointId, Generation, Row};
-use crate::base::id::NodeId;
+use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
 use crate::service::order::Instance;
 
 /// The most instances that one board runs, stands by for, or grants leases to.
 pub const INSTANCES_MAX: usize = 1024;
+
+/// After a restart, states are numbered from the incarnation shifted by this many bits. So no number is used
+/// twice.
+pub(crate) const INCARNATION_SHIFT: u32 = 32;
 
 /// The most pinned states of one instance on one board.
 pub const PINNED_MAX: usize = 4;
@@ -30,12 +36,17 @@ pub struct Holding {
     seen: Option<Generation>,
     /// Boards that cannot store states, and since when.
     unable: BTreeMap<NodeId, Time>,
+    progress: CopyProgress,
 }
 
 /// The states of all instances, as far as this board knows.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Holdings {
     instances: BTreeMap<Instance, Holding>,
+    /// `failover` writes these.
+    pub(crate) lineages: BTreeMap<Instance, Lineage>,
+    /// Each with the time when it was noticed.
+    pub(crate) setbacks: BTreeMap<Setback, Time>,
 }
 
 /// The states that a driver finds in its store at the start.
@@ -50,7 +61,7 @@ impl Holdings {
             let own = own.into_iter().map(|id| (id, 0)).collect();
             (instance, Holding { own, pinned, ..Holding::default() })
         });
-        Self { instances: instances.collect() }
+        Self { instances: instances.collect(), ..Self::default() }
     }
 
     /// A table of this generation has a row for the instance.
@@ -145,6 +156,21 @@ impl Holdings {
         self.instances.get(instance)?.unable.get(node).copied()
     }
 
+    pub(crate) fn progress(&self, instance: &Instance) -> Option<&CopyProgress> {
+        Some(&self.instances.get(instance)?.progress)
+    }
+
+    pub(crate) fn progress_mut(&mut self, instance: &Instance) -> Option<&mut CopyProgress> {
+        Some(&mut self.entry(instance)?.progress)
+    }
+
+    /// A transfer to `node` is at work. That counts for all instances, because their transfers wait for each other.
+    pub(crate) fn record_sending(&mut self, node: &NodeId, now: Time) {
+        let awaited =
+            self.instances.values_mut().filter_map(|it| it.progress.awaited.get_mut(node));
+        awaited.for_each(|it| it.sent_at = now);
+    }
+
     /// Records that another board cannot store states. Returns whether this is new.
     pub(crate) fn record_unable(&mut self, instance: &Instance, node: NodeId, now: Time) -> bool {
         let Some(holding) = self.entry(instance) else { return false };
@@ -206,12 +232,47 @@ impl Holdings {
         if let Some(holding) = self.instances.get_mut(instance) {
             holding.confirmed.clear();
             holding.unable.clear();
+            holding.progress = CopyProgress::default();
         }
     }
 
     /// Forgets instances that no longer exist and of which this board has no state.
     pub(crate) fn retain(&mut self, exists: impl Fn(&Instance) -> bool) {
         self.instances.retain(|instance, holding| !holding.own.is_empty() || exists(instance));
+    }
+
+    /// The lineage of an instance, which is created if there is space.
+    pub(crate) fn lineage(&mut self, instance: &Instance) -> Option<&mut Lineage> {
+        let fits = self.lineages.len() < INSTANCES_MAX || self.lineages.contains_key(instance);
+        fits.then(|| self.lineages.entry(instance.clone()).or_default())
+    }
+
+    /// How much of an instance's data this board has.
+    pub(crate) fn extent(&self, instance: &Instance) -> Extent {
+        let newest = self.own(instance).next_back().unwrap_or_default();
+        self.lineages.get(instance).unwrap_or(&Lineage::default()).extent(newest)
+    }
+
+    /// See [`Lineage::floor`].
+    pub(crate) fn floor(&self, instance: &Instance, epoch: Epoch) -> Option<u64> {
+        self.lineages.get(instance)?.floor(epoch)
+    }
+
+    /// See [`Lineage::is_locked`].
+    pub(crate) fn is_locked(&self, instance: &Instance) -> bool {
+        self.lineages.get(instance).is_some_and(|it| it.is_locked)
+    }
+
+    /// Whether this board lacks writes of the row's epoch that it has confirmed (rule `old-standby-is-not-ready`).
+    pub(crate) fn is_outdated(&self, row: &Row) -> bool {
+        let lacks = self.lineages.get(&row.instance()).and_then(|it| it.note.lacks);
+        lacks.is_some_and(|lacks| lacks > self.extent(&row.instance()).end)
+    }
+
+    pub(crate) fn record_setback(&mut self, setback: Setback, now: Time) {
+        if self.setbacks.len() < INSTANCES_MAX {
+            self.setbacks.insert(setback, now);
+        }
     }
 
     fn entry(&mut self, instance: &Instance) -> Option<&mut Holding> {

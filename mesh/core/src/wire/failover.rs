@@ -126,6 +126,9 @@ pub struct Moves {
 }
 
 /// The active asks a grantor (its standby or the master) for a new lease.
+///
+/// With a `lease_ms` of 0, it returns the leases of all its requests up to `sent`. `life` is then its own incarnation.
+/// Boards below wire version 5 ignore that.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Renew {
     /// The instance.

@@ -351,9 +351,10 @@ fn fsyncs(view: &InstanceView) -> Option<Remark> {
     let runs_here = view.starts.is_some();
     match view.fsync_state()? {
         _ if view.service_state() != ServiceState::Running => None,
-        FsyncState::Waiting => {
-            Some(Remark::problem("fsyncs-wait", "its fsyncs wait for another board"))
-        }
+        FsyncState::Waiting => Some(Remark::problem(
+            "fsyncs-wait",
+            "its fsyncs wait for another board or for its disk",
+        )),
         FsyncState::Off if runs_here => Some(Remark::notice(
             "no-write-log",
             format!("a takeover can lose what it has synced: {}", write_log::why_off()),

@@ -72,7 +72,13 @@ impl Board {
     }
 
     async fn outcome(&mut self) -> Input {
-        timeout(TIMEOUT, self.outcomes.recv()).await.expect("an outcome in time").unwrap()
+        loop {
+            match timeout(TIMEOUT, self.outcomes.recv()).await.expect("an outcome in time").unwrap()
+            {
+                Input::Sending(_) => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     /// The result of the last fetch.

@@ -111,7 +111,7 @@ pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
     let behind = |unknown: &str| age.map_or(unknown.to_owned(), |age| format!("the last {age}"));
     Some(match instance.fsync_state()? {
         _ if instance.service_state() != ServiceState::Running => return None,
-        FsyncState::Waiting => "fsyncs wait for a standby".to_owned(),
+        FsyncState::Waiting => "fsyncs wait for a standby or for the disk".to_owned(),
         _ if instance.unable => "unprotected: a death of its board stops it".to_owned(),
         FsyncState::Protected if instance.ready => {
             "a death loses nothing that was synced".to_owned()

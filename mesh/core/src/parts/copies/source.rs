@@ -1,5 +1,8 @@
 //! The active's side of copying: when to capture, which board gets an offer, when a commit is answered.
 
+mod commits;
+mod progress;
+
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -13,13 +16,11 @@ use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, Replicate};
+use crate::state::holdings::INCARNATION_SHIFT;
 use crate::state::hosting::{HostedLog, Hosting};
 use crate::state::table::CheckpointId;
 use crate::wire::copies::{Offer, Stored, Unstorable};
 
-/// After a restart, states are numbered from the incarnation shifted by this many bits. So no number is used
-/// twice.
-const INCARNATION_SHIFT: u32 = 32;
 /// Commits of one instance that wait at the same time. Its shim allows 16 connections.
 pub const COMMITS_MAX: usize = 64;
 /// Commands that wait for a capture of one instance at the same time.
@@ -41,8 +42,9 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(30);
 const REPORT_AFTER_FAILURES: u32 = 3;
 /// How the driver's reason begins if the next capture will fail too. Other failures also happen to a healthy service: it
 /// starts or ends, its freeze is slow, or a file changes.
-const LASTING_FAILURES: [&str; 4] =
-    ["the folder does not fit", "manifest ", "disk full", "the store stopped writing"];
+const LASTING_FAILURES: [&str; 2] = ["the folder does not fit", "manifest "];
+/// The lasting failures that another board would not have.
+const STORE_FAILURES: [&str; 2] = ["disk full", "the store stopped writing"];
 /// How long the next capture waits until the successor of a ready standby holds the last state.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time between two such waits.
@@ -317,7 +319,8 @@ impl Source {
     /// Whether all members must learn of a failed capture, so that the protection ends and no move begins.
     fn must_announce(&self, why: &str) -> bool {
         let is_copied = self.hosting.runs && !self.hosting.targets.is_empty();
-        let is_lasting = LASTING_FAILURES.iter().any(|it| why.starts_with(it));
+        let is_lasting =
+            LASTING_FAILURES.iter().chain(&STORE_FAILURES).any(|it| why.starts_with(it));
         is_copied && is_lasting || self.failed >= REPORT_AFTER_FAILURES
     }
 
@@ -542,9 +545,7 @@ impl Copies {
         id: CheckpointId,
         result: Result<Capture, String>,
     ) {
-        if result.as_ref().is_ok_and(|capture| !capture.unchanged) {
-            ctx.holds(instance, id);
-        }
+        progress::record_capture(ctx, instance, id, &result);
         let Some(source) = self.sources.get_mut(instance) else {
             self.left_over.remove(instance);
             return self.keep_what_the_row_needs(ctx, instance);
@@ -695,6 +696,8 @@ impl Copies {
         let due =
             source.capturing.is_none() && source.wants_capture() && source.capture_at() <= ctx.now;
         if due && !source.waits_for_successor(confirmed, ctx.now) {
+            let forked = ctx.holdings.floor(instance, source.hosting.epoch);
+            source.seq = source.seq.max(forked.unwrap_or(0));
             source.seq += 1;
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
             let last = source.closing;
@@ -739,6 +742,7 @@ impl Copies {
                 ctx.send(*target, Offer { instance: instance.clone(), id });
             }
         }
+        source.record_progress(ctx, instance);
         self.keep_what_the_row_needs(ctx, instance);
     }
 
@@ -755,54 +759,5 @@ impl Copies {
             source.hosting.targets.iter().filter_map(|node| ctx.holdings.confirmed(instance, node));
         let newest = source.newest.map(|(id, _)| id);
         offered.chain(confirmed).chain(newest).chain(source.hosting.restoring).collect()
-    }
-
-    /// Answers the commits whose state is on every required board.
-    fn answer_commits(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
-        let Some(source) = self.sources.get_mut(instance) else { return };
-        let epoch = source.hosting.epoch;
-        let held = source
-            .hosting
-            .required
-            .iter()
-            .map(|node| ctx.holdings.confirmed(instance, node).filter(|id| id.epoch == epoch))
-            .min()
-            .flatten();
-        let Some(held) = held else { return };
-        source.commits.retain(|commit| {
-            let done = commit.capture_seq.is_some_and(|part| part <= held.seq);
-            if done {
-                let (instance, ticket) = (instance.clone(), commit.ticket);
-                let outcome = CommitOutcome::Ok(held.seq);
-                ctx.out.push(Effect::Commit { instance, ticket, outcome });
-            }
-            !done
-        });
-    }
-
-    fn give_up_late_commits(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
-        let Some(source) = self.sources.get_mut(instance) else { return };
-        let outcome = match source.hosting.required.is_empty() {
-            true => CommitOutcome::Unprotected,
-            false => CommitOutcome::Unknown,
-        };
-        let now = ctx.now;
-        source.commits.retain(|commit| {
-            let late = commit.until.is_some_and(|until| until <= now);
-            if late {
-                let (instance, ticket) = (instance.clone(), commit.ticket);
-                ctx.out.push(Effect::Commit { instance, ticket, outcome });
-            }
-            !late
-        });
-    }
-
-    /// The epoch ended, so this board cannot know whether the commits are kept.
-    fn end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, outcome: CommitOutcome) {
-        let Some(source) = self.sources.get_mut(instance) else { return };
-        for commit in core::mem::take(&mut source.commits) {
-            let (instance, ticket) = (instance.clone(), commit.ticket);
-            ctx.out.push(Effect::Commit { instance, ticket, outcome });
-        }
     }
 }

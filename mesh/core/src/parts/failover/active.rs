@@ -10,18 +10,24 @@
 //! - [`renewal`]: asks for leases.
 //! - `serving`: announces where the service can be reached.
 //! - [`handover`]: gives the epoch up, for a planned move or because the service does not start.
+//! - `giving_way`: lets the standby take over from a board with a sick disk.
+//! - `delays`: whether this board or a target delays the copies.
 //! - `trial`: tries a new specification, and rolls it back if it fails.
 //! - `restart`: restarts an instance at an operator's request.
 //! - `stopped`: copies the last state of a stopped instance.
 //! - `fsyncs`: which boards the fsyncs of a service with the write log need.
 //! - `jobs`: a job claims each due time in the placement table before it runs.
+//! - `proof`: after a restart, the active shows that it has all that its standby has.
 //! - `peak`: the measured memory of an instance.
 
 pub(super) mod assignment;
+mod delays;
 mod fsyncs;
+mod giving_way;
 pub mod handover;
 pub(super) mod jobs;
 mod peak;
+pub(super) mod proof;
 pub mod renewal;
 mod restart;
 mod serving;
@@ -33,6 +39,7 @@ use core::time::Duration;
 pub use self::assignment::{Assignment, Run};
 use self::handover::Handover;
 use self::jobs::Phase;
+use self::proof::Proof;
 use self::trial::Trial;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
@@ -174,6 +181,7 @@ impl Failover {
         if moved {
             assignment.reset_for_epoch(row.clone(), now);
             assignment.log.is_recovered = is_recovered;
+            assignment.require_proof(self.awaits_first_table);
             // A power cut may have removed the records "assigned" and "began" of this epoch.
             assignment.reload_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
@@ -183,6 +191,7 @@ impl Failover {
         let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
         let was_stopped = assignment.row.retiring && !row.retiring;
         let thaws = assignment.handover.take_if(ends).is_some() || was_stopped || was_saving;
+        assignment.count_replaced_targets(ctx, &row);
         assignment.row = row;
         assignment.follow_protection(ctx, known.as_ref());
         assignment.forget_last_copy();
@@ -241,6 +250,7 @@ impl Failover {
             ctx.out.push(Effect::Stop { instance, kill: true });
             return;
         }
+        assignment.proof = Proof::Settled;
         assignment.record_began(ctx, &instance);
         // The former agent may have died during a handover: the service may still be frozen.
         ctx.out.push(Effect::Thaw { instance: instance.clone() });
@@ -296,7 +306,7 @@ impl Failover {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let kept = assignment.durable.assigned == Some(assignment.row.epoch);
         let idle =
-            kept && !self.is_closed && assignment.run == Run::Idle && assignment.handover.is_none();
+            kept && !self.is_closed && assignment.run == Run::Idle && !assignment.is_moving();
         // Twice the kill bound: once to kill the service, and once as a useful time to run.
         let lease_until = assignment.lease.until();
         if !idle || !assignment.should_run() || lease_until < ctx.now + self.preset.kill_bound * 2 {
@@ -309,6 +319,9 @@ impl Failover {
         let resumes = assignment.data.began == Some(assignment.row.epoch);
         let bound = bound_to.is_some_and(|to| Some(to) != assignment.row.given_up_by());
         if !resumes && (bound || (silent && !assignment.row.released)) {
+            return;
+        }
+        if assignment.proof != Proof::Settled {
             return;
         }
         if self.keys.wait(ctx, &assignment.row) {
@@ -444,6 +457,10 @@ impl Failover {
                 Some(ran) if ran.found.epoch == epoch => ran.exit = Some(exit),
                 _ => self.on_ended(ctx, instance, exit),
             },
+            // The folder may be back when the disk works again.
+            Report::Lost { .. } if ctx.has_failed_disk(&ctx.me.id()) => {
+                self.on_missing(ctx, instance, "its disk has failed".to_owned());
+            }
             Report::Lost { .. } => {
                 if let Some(assignment) = self.assignments.get_mut(instance) {
                     // If the instance was to stop, the next start looks for a state again.
@@ -578,7 +595,7 @@ impl Failover {
         let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
         // With the write log, the folder may hold answered fsyncs that no state has.
         assignment.data.only_base_state_left =
-            assignment.keeps_failing() && !captured && !assignment.log.is_used;
+            assignment.has_unusable_folder(ctx) && !captured && !assignment.log.is_used;
         let must_resign = !stopping && assignment.should_resign(restart);
         let epoch = assignment.row.epoch.0;
         ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
@@ -647,7 +664,8 @@ impl Failover {
 
     /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
     pub(super) fn notify_copies(&mut self, instance: &Instance) {
-        let Some(assignment) = self.assignments.get(instance) else { return };
+        let proven = self.assignments.get(instance).filter(|it| it.proof == Proof::Settled);
+        let Some(assignment) = proven else { return };
         let row = &assignment.row;
         // Both boards must confirm from the moment when both hold everything, even while the switch is still
         // being persisted: otherwise an acknowledged write might be on the former standby alone. If that

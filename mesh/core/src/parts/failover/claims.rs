@@ -22,6 +22,8 @@ use crate::wire::failover::{Claim, Claimed};
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 /// After this time, a board whose disk stores no state counts as useless as a standby.
 const UNSTORABLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A future standby with a fault is kept for this long. An older master may name it again at once.
+const FAULTY_FILL_DELAY: Duration = Duration::from_secs(5);
 
 impl Failover {
     /// Another board holds a newer state of an instance: a claim may be due, or a handover may continue.
@@ -45,6 +47,9 @@ impl Failover {
             return;
         }
         assignment.claim_at = next_beat(ctx.now, heartbeat);
+        if assignment.awaits_proof() {
+            return;
+        }
         assignment.report_protection(ctx);
         let row = assignment.row.clone();
         let is_cooldown_over = ctx.now >= assignment.moves.not_before;
@@ -53,6 +58,7 @@ impl Failover {
             let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
             drained(&ctx.me.id()) && !row.standby.is_some_and(|standby| drained(&standby))
         });
+        let moves = moves || assignment.should_move_for_health(ctx);
         // A job finishes its run first.
         let moves = moves && !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
         if is_cooldown_over && (moves || assignment.standby_should_try(ctx.now)) {
@@ -60,10 +66,11 @@ impl Failover {
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
         self.advance_log(ctx, instance);
+        self.advance_giving_way(ctx, snapshot, instance);
         self.advance_last_copy(ctx, instance);
         self.switch_if_copied(ctx, snapshot, instance);
         self.advance_job(ctx, snapshot, instance);
-        self.announce_fsync_status(ctx, instance);
+        self.announce_delays(ctx, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
         if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment) {
             self.claim(ctx, snapshot, &row, claimed);
@@ -83,6 +90,9 @@ impl Failover {
         // An older master does not know that claim, but it can replace the standby.
         let is_understood = master.is_none_or(|master| !ctx.lacks_log(&master));
         if !has_switched && is_understood && assignment.gives_standby_up(ctx, &self.preset) {
+            return Some(Claimed::Unready);
+        }
+        if is_understood && assignment.outdated_standby.is_some() && !assignment.lost {
             return Some(Claimed::Unready);
         }
         // A stopped instance goes back too, once it has ended.
@@ -147,6 +157,9 @@ impl Failover {
     ) -> Option<Claimed> {
         let row = &assignment.row;
         let instance = row.instance();
+        if assignment.is_giving_way() {
+            return None;
+        }
         // If only this board has lost contact with the standby, this board's own link may be broken. So it waits twice
         // as long as for a standby that was declared down. A standby that is not ready protects nothing, and is
         // replaced sooner.
@@ -158,10 +171,7 @@ impl Failover {
             false => self.preset.heartbeat * 4,
         };
         let silent = |since: Time| ctx.now.since(since.max(assignment.learnt)) > timeout;
-        let unable = |node: &NodeId| {
-            let since = ctx.holdings.unable_since(&instance, node);
-            since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_TIMEOUT)
-        };
+        let unable = |node: &NodeId| takes_no_copies(ctx, assignment, *node);
         // A board that left on purpose does not come back: there is no silence to wait for.
         let left = |node: &NodeId| ctx.members.has_left(node);
         let standby = row.standby;
@@ -204,7 +214,8 @@ impl Failover {
             return assignment.may_claim_ready().then_some(Claimed::Ready);
         }
         let useless = useless(&standby);
-        if !useless && !row.retiring && assignment.needs_another(ctx.now) {
+        let is_healthy = !ctx.members.is_sick(&ctx.me.id());
+        if !useless && !row.retiring && is_healthy && assignment.needs_another(ctx.now) {
             return Some(Claimed::NeedAnother);
         }
         useless.then_some(Claimed::NeedStandby)
@@ -285,6 +296,16 @@ impl Failover {
             }
         }
     }
+}
+
+/// Whether a target reports a fault, cannot store states, or makes no progress.
+fn takes_no_copies(ctx: &CallContext<'_>, assignment: &Assignment, node: NodeId) -> bool {
+    let since = ctx.holdings.unable_since(&assignment.row.instance(), &node);
+    let is_new =
+        assignment.row.fill == Some(node) && ctx.now.since(assignment.learnt) < FAULTY_FILL_DELAY;
+    ctx.members.fault(&node).is_some() && !is_new
+        || since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_TIMEOUT)
+        || assignment.is_stalled(ctx, node)
 }
 
 #[cfg(test)]

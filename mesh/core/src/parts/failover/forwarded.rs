@@ -126,6 +126,9 @@ impl Failover {
         instance: &Instance,
         (order, pace): (&Order, Pace),
     ) -> Progress {
+        if !matches!(order.action, Action::Run(_)) {
+            self.give_way(ctx, instance);
+        }
         let Some(assignment) = self.assignments.get(instance) else { return Progress::Silent };
         if assignment.is_moving() {
             return Progress::Working;
@@ -135,6 +138,14 @@ impl Failover {
         if has_failed {
             // Each further attempt would stop the service again.
             return Progress::Failed(CommandError::NotMoved(instance.to_string()));
+        }
+        // For a sick active, the master leaves this check to that board.
+        let row = &assignment.row;
+        let fault = ctx.disk_fault(&row.active).and(ctx.protection().copy_fault(row));
+        if let Some((why, standby)) = fault.zip(row.standby) {
+            let (board, why) =
+                (ctx.name_of(&standby), format!("its state cannot be copied: {why}"));
+            return Progress::Failed(CommandError::NotMovedThere(instance.to_string(), board, why));
         }
         // After an error, the master sends the order again.
         if self.begin_handover(ctx, instance, pace).is_ok()

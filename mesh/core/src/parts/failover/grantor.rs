@@ -30,18 +30,31 @@ pub struct Granted {
     pub(super) heard: Time,
     /// The last [`Renew::confirmed`] since the promise began to bind.
     confirmed: u64,
+    /// The highest [`Renew::sent`] that was granted.
+    sent: u64,
+    /// Whether the active has returned all these grants.
+    pub(super) is_returned: bool,
 }
 
 impl Granted {
     fn begin(renew: &Renew, to: NodeId, now: Time, promise: Promise) -> Self {
-        Self { promise, to, epoch: renew.epoch, acked: renew.acked, heard: now, confirmed: 0 }
+        Self {
+            promise,
+            to,
+            epoch: renew.epoch,
+            acked: renew.acked,
+            heard: now,
+            confirmed: 0,
+            sent: 0,
+            is_returned: false,
+        }
     }
 
     /// Whether `renew` starts a new series of grants. It does for another active or epoch. It also does when
     /// the promise has been over for so long that the standby had its chance to take over.
     fn starts_new_series(&self, renew: &Renew, from: NodeId, now: Time, lease: Duration) -> bool {
         let other = self.to != from || self.epoch != renew.epoch;
-        other || now >= self.promise.until() + lease
+        other || self.is_returned || now >= self.promise.until() + lease
     }
 }
 
@@ -63,6 +76,9 @@ impl Failover {
                 self.notices.push(super::Notice::Tell(from));
             }
             return;
+        }
+        if renew.lease_ms == 0 {
+            return self.on_return(ctx, from, &renew);
         }
         let asked = Duration::from_millis(u64::from(renew.lease_ms)).min(self.preset.lease);
         // The epoch may be about to change. Then no board gets a longer lease for the old one (rule
@@ -103,6 +119,21 @@ impl Failover {
             self.on_grant(ctx, snapshot, from, &grant);
         } else {
             ctx.send(from, grant);
+        }
+    }
+
+    /// The active has killed its instance, and returns its lease (rule `returned-lease-is-void`).
+    fn on_return(&mut self, ctx: &CallContext<'_>, from: NodeId, returned: &Renew) {
+        let Some(granted) = self.granted.get_mut(&returned.instance) else { return };
+        // After a reboot, the times of two processes cannot be compared.
+        let is_current = ctx.incarnation_of(&from).is_some_and(|known| known <= returned.life);
+        let is_holder = (granted.to, granted.epoch) == (from, returned.epoch);
+        if is_holder && is_current && granted.sent <= returned.sent && !granted.is_returned {
+            granted.promise.end(ctx.now);
+            granted.is_returned = true;
+            if let Some(watch) = self.standby_watches.get_mut(&returned.instance) {
+                watch.poll_at = ctx.now;
+            }
         }
     }
 
@@ -148,6 +179,7 @@ impl Failover {
             granted.confirmed = renew.confirmed;
         }
         granted.promise.extend(now, lease);
+        granted.sent = granted.sent.max(renew.sent);
         true
     }
 
@@ -156,8 +188,16 @@ impl Failover {
     pub(super) fn has_promised(&mut self, instance: &Instance, to: NodeId, until: Time) {
         let mut promise = Promise::default();
         promise.hold_until(until);
-        let granted =
-            Granted { promise, to, epoch: Epoch(1), acked: 0, heard: Time(0), confirmed: 0 };
+        let granted = Granted {
+            promise,
+            to,
+            epoch: Epoch(1),
+            acked: 0,
+            heard: Time(0),
+            confirmed: 0,
+            sent: 0,
+            is_returned: false,
+        };
         self.granted.insert(instance.clone(), granted);
     }
 

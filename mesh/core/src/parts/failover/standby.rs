@@ -108,6 +108,7 @@ impl Failover {
             let free_at = self.may_take_at(&row);
             let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
             let own = ctx.holdings.take_from(&row);
+            let own = own.filter(|_| row.lost || !ctx.holdings.is_outdated(&row));
             let from = if stateless { Some(CheckpointId::default()) } else { own };
             let heartbeat = self.preset.heartbeat;
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
@@ -121,6 +122,8 @@ impl Failover {
             }
             let may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
             let waits = may_return && self.unable(&instance).is_some();
+            // This board could neither start the service nor pass it on, and the active may come back.
+            let waits = waits || ctx.has_failed_disk(&ctx.me.id());
             let Some(from) = from.filter(|_| row.ready && !waits) else { continue };
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
             if watch.asked.replace(ctx.now).is_none() {
@@ -162,12 +165,12 @@ impl Failover {
     }
 
     /// When this board last had contact with the active, or became its standby. `NEVER` if this board is not the
-    /// standby.
+    /// standby. Contact for a lease that was returned does not count.
     fn last_contact(&self, row: &Row) -> Time {
         let instance = row.instance();
         let learnt = self.standby_watches.get(&instance).map_or(Time::NEVER, |watch| watch.learnt);
         let granted = self.granted.get(&instance);
-        let mine = granted.filter(|g| g.to == row.active && g.epoch == row.epoch);
+        let mine = granted.filter(|g| g.to == row.active && g.epoch == row.epoch && !g.is_returned);
         mine.map_or(learnt, |granted| granted.heard.max(learnt))
     }
 

@@ -3,10 +3,13 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use super::delays::Delays;
 use super::fsyncs::Log;
+use super::giving_way::GivingWay;
 use super::handover::Handover;
 use super::jobs::JobState;
 use super::peak::Peak;
+use super::proof::Proof;
 use super::renewal::Lease;
 use super::stopped::LastCopy;
 use super::trial::Trial;
@@ -64,6 +67,9 @@ pub struct Assignment {
     pub(in crate::parts::failover) trial: Trial,
     pub(in crate::parts::failover) job: JobState,
     pub(in crate::parts::failover) log: Log,
+    pub(in crate::parts::failover) proof: Proof,
+    /// A standby that the row calls ready, although it went back in time.
+    pub(in crate::parts::failover) outdated_standby: Option<NodeId>,
     /// Whether the row names a forgotten board, so that a claim is due even while the service is stopped.
     pub(in crate::parts::failover) names_forgotten: bool,
     pub(super) last_copy: LastCopy,
@@ -81,6 +87,8 @@ pub struct Assignment {
     pub(in crate::parts::failover) switch: StandbySwitch,
     pub(in crate::parts::failover) moves: MoveHistory,
     pub(super) failures: Failures,
+    pub(super) delays: Delays,
+    pub(super) giving_way: GivingWay,
 }
 
 /// The processes or containers of the last start.
@@ -200,6 +208,8 @@ impl Assignment {
                 ..MoveHistory::default()
             },
             failures: Failures::default(),
+            delays: Delays::default(),
+            giving_way: GivingWay::default(),
             row,
             run: Run::Idle,
             last_exit: None,
@@ -213,6 +223,8 @@ impl Assignment {
             trial: Trial::None,
             job: JobState::default(),
             log: Log::default(),
+            proof: Proof::Settled,
+            outdated_standby: None,
             names_forgotten: false,
             last_copy: LastCopy::default(),
             is_protection_new: false,
@@ -323,9 +335,11 @@ impl Assignment {
         self.is_unused() && self.failures.count >= FAILURES_MAX && self.was_just_handed_over(now)
     }
 
-    /// Whether the instance is down after repeated failures, and waits for the next try.
-    pub(super) fn keeps_failing(&self) -> bool {
-        self.failures.count >= FAILURES_MAX && matches!(self.run, Run::Idle | Run::Waiting(_))
+    /// Whether the instance is down after repeated failed starts. On a sick board, they say nothing about the folder.
+    pub(super) fn has_unusable_folder(&self, ctx: &CallContext<'_>) -> bool {
+        self.failures.count >= FAILURES_MAX
+            && !self.has_shim()
+            && !ctx.members.is_sick(&ctx.me.id())
     }
 
     /// Whether the present standby has handed the instance back without starting it. The instance cannot run on that
@@ -359,6 +373,9 @@ impl Assignment {
 
     /// Whether the instance needs a lease at this time: it is to run, or it was asked to end and may save its data.
     pub(in crate::parts::failover) fn needs_lease(&self, now: Time) -> bool {
+        if matches!(self.proof, Proof::Yielding(_)) {
+            return false;
+        }
         self.should_run() || self.row.retiring && self.is_saving(now)
     }
 

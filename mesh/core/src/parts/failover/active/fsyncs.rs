@@ -22,7 +22,7 @@ use crate::base::promises::Preset;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
-use crate::parts::failover::{Failover, Notice};
+use crate::parts::failover::Failover;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::fsync::{Fsync, FsyncStatus};
 use crate::service::order::Instance;
@@ -68,6 +68,8 @@ pub(in crate::parts::failover) struct Log {
     /// Since when fsyncs need the present boards.
     need_since: Time,
     earlier: EarlierFsyncs,
+    /// Whether a process has run in a plain folder.
+    was_off: bool,
 }
 
 /// Whether a ready standby has the data of earlier fsyncs, which did not wait for it. A row stays ready through a
@@ -112,15 +114,15 @@ impl Log {
         self.report.waits_ms = 0;
     }
 
-    fn waits(&self) -> Duration {
+    pub(super) fn waits(&self) -> Duration {
         Duration::from_millis(u64::from(self.report.waits_ms))
     }
 
-    fn behind_ms(&self, node: NodeId) -> Option<u32> {
+    pub(super) fn behind_ms(&self, node: NodeId) -> Option<u32> {
         self.report.behind.iter().find(|(it, _)| *it == node).map(|(_, ms)| *ms)
     }
 
-    fn is_close(&self, node: NodeId) -> bool {
+    pub(super) fn is_close(&self, node: NodeId) -> bool {
         self.behind_ms(node).is_some_and(|ms| ms < JOIN_LAG_MS_MAX)
     }
 
@@ -255,9 +257,12 @@ impl Assignment {
         let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
         let is_dead =
             !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
+        let is_dead = is_dead || ctx.disk_fault(&standby).is_some();
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
-        let is_late = is_fresh && log.waits() >= (preset.lease + preset.grace) * 2;
+        let is_late = is_fresh && self.is_fsync_late(ctx.now, preset);
+        // This board could answer no fsync alone, and any standby is the better chance.
+        let may = may && !ctx.has_failed_disk(&ctx.me.id()) && !self.is_giving_way();
         may && self.may_write() && (is_late || is_dead && log.report.waits_ms > 0)
     }
 
@@ -281,31 +286,31 @@ impl Assignment {
     }
 
     /// The board that is to become ready next, if it must join for that.
-    fn candidate(&self) -> Option<NodeId> {
+    fn candidate(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
         let row = &self.row;
         row.fill
             .or(row.standby.filter(|_| !row.ready))
-            .filter(|_| self.should_run() && !self.is_plain())
+            .filter(|node| self.should_run() && !self.is_plain() && ctx.disk_fault(node).is_none())
     }
 
     /// Stops waiting for a board that is no candidate any more, or that stalls fsyncs.
-    fn end_joining(&mut self, now: Time, preset: &Preset) {
+    fn end_joining(&mut self, ctx: &CallContext<'_>, preset: &Preset) {
         let Some(Joining { node, .. }) = self.log.joining else { return };
         let (log, takeover) = (&self.log, preset.lease + preset.grace);
         let stalls = !log.is_close(node) && log.waits() >= takeover
             || !self.row.ready && log.waits() >= takeover * 2;
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
         if stalls {
-            self.log.record_stall(node, now);
+            self.log.record_stall(node, ctx.now);
         }
-        if stalls || has_left || self.candidate() != Some(node) {
+        if stalls || has_left || self.candidate(ctx) != Some(node) {
             self.log.joining = None;
         }
     }
 
     /// Lets fsyncs wait for the candidate from now on, unless that would stall the service.
     fn begin_joining(&mut self, ctx: &CallContext<'_>) {
-        let Some(node) = self.candidate().filter(|_| self.log.joining.is_none()) else { return };
+        let Some(node) = self.candidate(ctx).filter(|_| self.log.joining.is_none()) else { return };
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
         let held = held.filter(|id| self.belongs_to_epoch(ctx.holdings, *id));
         let log = &self.log;
@@ -370,12 +375,24 @@ impl Assignment {
         }
     }
 
+    /// Whether a ready standby certainly has each answered fsync. `None`: the fsyncs do not wait for it.
+    pub(super) fn standby_has_fsyncs(&self) -> Option<bool> {
+        let has_all = match self.log.earlier {
+            EarlierFsyncs::Held => true,
+            // After a planned move, fsyncs have needed the standby from the start.
+            EarlierFsyncs::Unknown => !self.data.resumed,
+            EarlierFsyncs::Bypassing | EarlierFsyncs::Lacking(_) => false,
+        };
+        (self.log.waits_for_boards() && (has_all || !self.log.was_off)).then_some(has_all)
+    }
+
     /// The fsync status of the instance. `None`: it has no write log.
     pub(crate) fn fsync_status(&self) -> Option<FsyncStatus> {
         let fsync = self.log.fsync?;
         let lacks_board = fsync == Fsync::Strict && self.fsync_need(fsync) == FsyncNeed::Wait;
         Some(match fsync {
             _ if self.log.report.off => FsyncStatus::Off,
+            _ if self.run == Run::Running && self.delays.is_disk_blocked => FsyncStatus::Waiting,
             Fsync::Local => FsyncStatus::Local,
             _ if self.trial.is_pending() => FsyncStatus::Alone,
             _ if self.run == Run::Running && lacks_board => FsyncStatus::Waiting,
@@ -404,6 +421,7 @@ impl Failover {
         let assignment = self.assignments.get_mut(instance);
         let Some(it) = assignment.filter(|it| it.row.epoch == epoch) else { return };
         let gave_up = it.gives_standby_up(ctx, &self.preset);
+        it.log.was_off |= report.off;
         (it.log.report, it.log.reported_at) = (report, ctx.now);
         if !it.may_write() {
             it.log.forget_waiting();
@@ -462,13 +480,14 @@ impl Failover {
             it.log.follow(spec);
         }
         it.follow_earlier(ctx.now);
+        it.observe_delays(ctx, self.disk_stall, &self.preset);
         if !it.log.is_used {
             return;
         }
         if let Some(standby) = it.row.standby.filter(|_| it.gives_standby_up(ctx, &self.preset)) {
             it.log.record_stall(standby, ctx.now);
         }
-        it.end_joining(ctx.now, &self.preset);
+        it.end_joining(ctx, &self.preset);
         it.begin_joining(ctx);
         it.persist_ready_intent(ctx);
         let hosted = it.hosted_log();
@@ -478,23 +497,6 @@ impl Failover {
         }
         if core::mem::replace(&mut it.log.reported, hosted) != it.log.reported {
             self.notify_copies(instance);
-        }
-    }
-
-    /// Announces the fsync status of an instance, if it differs from what the members know.
-    pub(in crate::parts::failover) fn announce_fsync_status(
-        &mut self,
-        ctx: &CallContext<'_>,
-        instance: &Instance,
-    ) {
-        let status = self.assignments.get(instance).and_then(Assignment::fsync_status);
-        // This report must not make another report of the same moment look outdated, whether that report comes before
-        // or after.
-        let is_quiet = || !self.notices.iter().any(|it| matches!(it, Notice::Serving(_)));
-        let stamp = ctx.now.0.saturating_sub(1);
-        let reported = ctx.directory.serving(instance).filter(|reported| reported.stamp < stamp);
-        if reported.is_some_and(|reported| reported.later.fsync != status) && is_quiet() {
-            self.amend_serving(ctx, instance, |it| (it.later.fsync, it.stamp) = (status, stamp));
         }
     }
 }

@@ -78,13 +78,16 @@ impl Handover {
 impl Assignment {
     /// Whether the instance is moving to its standby.
     pub(crate) fn is_moving(&self) -> bool {
-        self.handover.is_some()
+        self.handover.is_some() || self.is_giving_way()
     }
 
     /// The board to which a handover could begin now, or the reason why there is none.
     fn successor(&self) -> Result<NodeId, &'static str> {
-        if self.handover.is_some() || !self.should_run() {
+        if self.is_moving() || !self.should_run() {
             return Err("it is being moved already");
+        }
+        if self.awaits_proof() {
+            return Err("its board has restarted, and waits for its standby");
         }
         if self.trial.is_pending() {
             // The next board would not know which order to roll back to.
@@ -125,7 +128,12 @@ impl Assignment {
     }
 
     /// Whether the standby has granted a lease within that time, and can store states.
-    fn is_taking_copies(&self, ctx: &CallContext<'_>, standby: NodeId, within: Duration) -> bool {
+    pub(super) fn is_taking_copies(
+        &self,
+        ctx: &CallContext<'_>,
+        standby: NodeId,
+        within: Duration,
+    ) -> bool {
         let answers = self.lease.sent(&standby).is_some_and(|sent| ctx.now.since(sent) <= within);
         answers && ctx.holdings.unable_since(&self.row.instance(), &standby).is_none()
     }
@@ -147,6 +155,9 @@ impl Failover {
         };
         let to = assignment.successor()?;
         let gap = ctx.protection().of(&assignment.row).err();
+        if matches!(gap, Some(Gap::Sick(_))) {
+            return Err("its standby is sick");
+        }
         if assignment.has_shim()
             && matches!(gap, Some(Gap::NotCaptured(_) | Gap::DrillFailed(_) | Gap::OtherFormat(_)))
         {
@@ -206,7 +217,7 @@ impl Failover {
         let _ = self.begin_handover(ctx, instance, Pace::Graceful);
     }
 
-    /// This board is leaving: checks at once which instances must move.
+    /// This board is leaving, or its health has changed: checks at once which instances must move.
     pub(crate) fn expedite_moves(&mut self, ctx: &CallContext<'_>) {
         for assignment in self.assignments.values_mut().filter(|a| a.should_run()) {
             assignment.claim_at = assignment.claim_at.min(ctx.now);
@@ -237,7 +248,7 @@ impl Failover {
         // newest earlier capture is all that is left.
         let counts = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
         let newest = ctx.holdings.own(instance).rev().find(counts);
-        let is_unusable = state.is_none() && assignment.keeps_failing();
+        let is_unusable = state.is_none() && assignment.has_unusable_folder(ctx);
         let state = state.or(newest.filter(|_| is_unusable && !assignment.log.is_used));
         let Some(handover) = &mut assignment.handover else { return };
         if is_unusable && assignment.log.is_used && handover.stage == Stage::Capturing {
@@ -321,7 +332,7 @@ impl Failover {
         self.enter_stage(instance, stage);
     }
 
-    fn give_up_handover(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+    pub(super) fn give_up_handover(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         if let Some(handover) = assignment.handover.take_if(|handover| handover.can_be_undone()) {
             let exponent = assignment.moves.failed_stops.min(BACKOFF_EXPONENT_MAX);

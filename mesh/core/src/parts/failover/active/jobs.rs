@@ -54,7 +54,7 @@ pub(in crate::parts::failover) struct JobState {
     /// The result that the table lacks.
     result: Option<RunResult>,
     /// When the newest state was captured that another board holds.
-    copied: Option<Time>,
+    pub(super) copied: Option<Time>,
     asked_at: Option<Time>,
     calendar: Option<(Question, Result<DueTimes, String>)>,
     /// Whether the members know that the job is ready for its due times.
@@ -218,6 +218,9 @@ impl Assignment {
         };
         let (outcome, why) = match outcome_of(exit) {
             (Outcome::Stopped, why) if is_late => (Outcome::TimedOut, why),
+            (Outcome::Stopped, _) if self.is_giving_way() => {
+                (Outcome::CutOff, "its disk failed".to_owned())
+            }
             other => other,
         };
         self.job.result = Some(RunResult { outcome, why, took: now.since(since), at: now });

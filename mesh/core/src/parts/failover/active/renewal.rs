@@ -408,7 +408,7 @@ fn awaits_witness(ctx: &mut CallContext<'_>, row: &Row) -> bool {
 
 /// The next multiple of `heartbeat`. All instances of a board renew at these moments, so the board wakes up once for all of
 /// them, and their messages share packets.
-pub(in crate::parts::failover) fn next_beat(now: Time, heartbeat: Duration) -> Time {
+pub(crate) fn next_beat(now: Time, heartbeat: Duration) -> Time {
     let beat = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
     Time(now.0 - now.0 % beat) + heartbeat
 }

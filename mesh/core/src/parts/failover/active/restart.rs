@@ -22,7 +22,7 @@ impl Failover {
         if it.row.retiring {
             return Err(CommandError::Stopped(name()));
         }
-        if !it.should_run() || it.handover.is_some() || it.trial.is_pending() {
+        if !it.should_run() || it.is_moving() || it.trial.is_pending() {
             let why =
                 format!("`{instance}` is being moved or updated: wait until that has finished");
             return Err(CommandError::Refused(why));

@@ -23,8 +23,38 @@ use crate::wire::failover::Drilled;
 
 /// The minimum time between two announcements that a standby can trigger.
 const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
+/// The fault that is announced for a stalled standby.
+const STANDBY_STALLS: &str =
+    "its standby makes no progress. Check the disk and the network of that board";
 
 impl Failover {
+    /// Announces the fsync status of an instance and a stalled standby, if the members know something else.
+    pub(in crate::parts::failover) fn announce_delays(
+        &mut self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+    ) {
+        // This report must not make another report of the same moment look outdated, whether that report comes before
+        // or after.
+        let is_quiet = || !self.notices.iter().any(|it| matches!(it, Notice::Serving(_)));
+        let stamp = ctx.now.0.saturating_sub(1);
+        let reported = ctx.directory.serving(instance).filter(|reported| reported.stamp < stamp);
+        let Some((assignment, reported)) = self.assignments.get(instance).zip(reported) else {
+            return;
+        };
+        let status = assignment.fsync_status();
+        let why = match &*reported.why {
+            "" | STANDBY_STALLS if assignment.has_stalled_standby(ctx) => STANDBY_STALLS,
+            STANDBY_STALLS => "",
+            other => other,
+        };
+        if (reported.later.fsync != status || *reported.why != *why) && is_quiet() {
+            self.amend_serving(ctx, instance, |it| {
+                (it.later.fsync, it.why, it.stamp) = (status, Text::capped(why), stamp);
+            });
+        }
+    }
+
     /// Announces why the state of a local instance is not copied. An empty reason clears the fault.
     pub(crate) fn on_copy_fault(&mut self, ctx: &CallContext<'_>, instance: &Instance, why: &str) {
         if let Some(assignment) = self.assignments.get_mut(instance) {

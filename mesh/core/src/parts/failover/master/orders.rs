@@ -338,7 +338,9 @@ impl Failover {
         for (id, passed) in self.order_queue.passed() {
             match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
                 Some(row) if row.epoch == passed.epoch => self.order_queue.record_row(id, row),
-                Some(row) if passed.is_done(row) => self.order_queue.close(ctx, id, Ok(())),
+                Some(row) if passed.is_done(row) || passed.has_given_way(ctx, row) => {
+                    self.order_queue.close(ctx, id, Ok(()))
+                }
                 _ => {
                     let error = CommandError::Conflict(Conflict::Moved);
                     self.order_queue.close(ctx, id, Err(error));

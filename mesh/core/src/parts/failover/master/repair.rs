@@ -79,7 +79,8 @@ impl Failover {
         if row.standby == Some(to) && row.able == Some(false) {
             return Err(CommandError::StandbyUnable(board, instance.to_string()));
         }
-        if let Err(Gap::NotCaptured(why)) = ctx.protection().of(row) {
+        let may_give_way = row.standby == Some(to) && ctx.disk_fault(&row.active).is_some();
+        if !may_give_way && let Err(Gap::NotCaptured(why)) = ctx.protection().of(row) {
             return Err(cannot(&format!("its state cannot be copied: {why}")));
         }
         // Checked only once: the report of a drill ends with the epoch.

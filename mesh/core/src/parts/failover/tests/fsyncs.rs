@@ -1,5 +1,7 @@
 //! The write log: which boards an fsync needs, and when another board may become ready.
 
+mod sick;
+
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};

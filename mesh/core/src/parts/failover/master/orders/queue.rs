@@ -128,6 +128,12 @@ pub(in crate::parts::failover) enum Done {
 }
 
 impl Forwarded {
+    /// Whether a move has ended in a takeover, because the active is sick.
+    pub(super) fn has_given_way(&self, ctx: &CallContext<'_>, row: &Row) -> bool {
+        let is_wanted = [Done::Moved, Done::MovedTo(row.active)].contains(&self.done);
+        is_wanted && row.active != self.by && ctx.members.is_sick(&self.by)
+    }
+
     pub(super) fn is_done(&self, row: &Row) -> bool {
         let by_hand = row.previous == Epoch::default();
         match self.done {

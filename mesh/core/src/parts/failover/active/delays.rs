@@ -1,0 +1,146 @@
+//! Who delays the copies of an instance: this board, or a target.
+//!
+//! A wait that this board causes never counts against a target (rule `own-fault-blames-nobody`). A target that makes
+//! no progress is replaced, whatever it reports (rule `stalled-target-replaced`).
+
+use core::time::Duration;
+
+use super::Assignment;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::base::promises::Preset;
+use crate::interface::health::HealthSample;
+use crate::parts::call_context::CallContext;
+use crate::parts::failover::Failover;
+use crate::state::table::Row;
+
+/// A capture or a pause of the disk that lasts this long may be what an fsync waits for.
+const OWN_DELAY_MIN: Duration = Duration::from_secs(1);
+/// How long that explains a wait on a board without a fault. A folder that no board could capture must not stop its
+/// service forever.
+const OWN_DELAY_MAX: Duration = Duration::from_secs(30);
+/// A pause of the disk that lasts this long is shown to users.
+const DISK_STALL_SHOWN: Duration = Duration::from_secs(3);
+/// How long a target of a small service may be without progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
+/// A target shows no progress while it verifies and syncs a state. It gets the time for that at this speed.
+const STORED_BYTES_PER_SECOND: u64 = 2 << 20;
+const STORE_SECONDS_MAX: u64 = 600;
+/// The timeout doubles with each stalled target, this many times.
+const BACKOFF_EXPONENT_MAX: u32 = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Delays {
+    /// When this board has last delayed fsyncs itself.
+    own_at: Option<Time>,
+    /// When this board has last had a fault of a disk.
+    fault_at: Time,
+    /// Whether an fsync would wait for the disk of this board, or fail there.
+    pub(super) is_disk_blocked: bool,
+    /// A standby that has stalled an fsync at this time, and has not caught up since.
+    lagging: Option<(NodeId, Time)>,
+    /// How many stalled targets were replaced under this epoch.
+    replaced: u32,
+}
+
+impl Failover {
+    /// A stall matters here some seconds before it becomes a fault.
+    pub(crate) fn on_sample(&mut self, sample: &HealthSample) {
+        let essential = sample.disks.iter().filter(|it| it.is_essential);
+        self.disk_stall = essential.map(|it| it.stalled_for).max().unwrap_or_default();
+    }
+}
+
+impl Assignment {
+    /// Call it for each report of the log, and at least once in a heartbeat.
+    pub(super) fn observe_delays(
+        &mut self,
+        ctx: &CallContext<'_>,
+        disk_stall: Duration,
+        preset: &Preset,
+    ) {
+        let (me, now) = (ctx.me.id(), ctx.now);
+        let has_fault = ctx.disk_fault(&me).is_some();
+        let awaits_capture = self.awaits_own_capture(ctx);
+        let awaits_journal = self.has_shim() && self.durable.began < Some(self.row.epoch);
+        let is_slow = awaits_capture || disk_stall >= OWN_DELAY_MIN;
+        if has_fault || awaits_journal || is_slow && self.log.waits() < OWN_DELAY_MAX {
+            self.delays.own_at = Some(now);
+        }
+        if has_fault {
+            self.delays.fault_at = now;
+        }
+        self.delays.is_disk_blocked = ctx.has_failed_disk(&me) || disk_stall >= DISK_STALL_SHOWN;
+        let lags =
+            |node: &NodeId| self.needs_followers() && !awaits_capture && !self.log.is_close(*node);
+        let standby = self.row.standby.filter(lags);
+        let known = self.delays.lagging.filter(|(node, _)| Some(*node) == standby);
+        let stalls = self.row.ready && self.is_fsync_late(now, preset);
+        self.delays.lagging = known.or(standby.filter(|_| stalls).map(|node| (node, now)));
+    }
+
+    /// Whether the standby can continue only with a state that this board has not made yet.
+    fn awaits_own_capture(&self, ctx: &CallContext<'_>) -> bool {
+        let progress = ctx.holdings.progress(&self.row.instance());
+        let Some((standby, progress)) = self.row.standby.zip(progress) else { return false };
+        let is_long = progress.capturing_since.is_some_and(|at| ctx.now.since(at) >= OWN_DELAY_MIN);
+        let has_work =
+            self.log.behind_ms(standby).is_some() || progress.awaited.contains_key(&standby);
+        (is_long || progress.has_capture_failed) && !has_work
+    }
+
+    /// Whether an fsync waits for a state that the store of this board cannot take. That happens before the disk is full.
+    pub(super) fn is_blocked_by_store(&self, ctx: &CallContext<'_>) -> bool {
+        self.log.waits() >= OWN_DELAY_MIN
+            && self.awaits_own_capture(ctx)
+            && ctx.holdings.progress(&self.row.instance()).is_some_and(|it| it.is_store_blocked)
+    }
+
+    /// Whether an fsync has waited for other boards for 2 (L + t).
+    pub(super) fn is_fsync_late(&self, now: Time, preset: &Preset) -> bool {
+        let limit = (preset.lease + preset.grace) * 2;
+        self.log.waits() >= limit && self.delays.own_at.is_none_or(|at| now.since(at) >= limit)
+    }
+
+    /// Whether a target has had work for too long without any progress.
+    pub(in crate::parts::failover) fn is_stalled(
+        &self,
+        ctx: &CallContext<'_>,
+        node: NodeId,
+    ) -> bool {
+        let Some(progress) = ctx.holdings.progress(&self.row.instance()) else { return false };
+        // A standby with the whole log protects the service, however long a state takes.
+        if self.row.ready && self.row.standby == Some(node) && self.log.is_close(node) {
+            return false;
+        }
+        let awaited = progress.awaited.get(&node);
+        let lagging = self.delays.lagging.filter(|(it, _)| *it == node).map(|(_, since)| since);
+        let Some(since) = awaited.map(|it| it.since).into_iter().chain(lagging).min() else {
+            return false;
+        };
+        let advanced = awaited.map_or(since, |it| it.sent_at.max(since)).max(self.delays.fault_at);
+        let seconds = progress.state_bytes.unwrap_or(u64::MAX) / STORED_BYTES_PER_SECOND;
+        let timeout = PROGRESS_TIMEOUT + Duration::from_secs(seconds.min(STORE_SECONDS_MAX));
+        ctx.now.since(advanced) > timeout * (1 << self.delays.replaced)
+    }
+
+    /// Whether the standby is stalled, and no other report tells the members why.
+    pub(super) fn has_stalled_standby(&self, ctx: &CallContext<'_>) -> bool {
+        self.row.standby.is_some_and(|node| {
+            self.is_stalled(ctx, node)
+                && ctx.members.works(&node)
+                && self.row.able != Some(false)
+                && ctx.holdings.unable_since(&self.row.instance(), &node).is_none()
+        })
+    }
+
+    /// Call it before `next` replaces the row. If all boards are slow, the next target must get more time.
+    pub(super) fn count_replaced_targets(&mut self, ctx: &CallContext<'_>, next: &Row) {
+        let is_dropped =
+            |node: &NodeId| next.targets().all(|it| it != *node) && ctx.members.works(node);
+        let was_stalled =
+            self.row.targets().filter(is_dropped).any(|node| self.is_stalled(ctx, node));
+        self.delays.replaced =
+            BACKOFF_EXPONENT_MAX.min(self.delays.replaced + u32::from(was_stalled));
+    }
+}

@@ -1,0 +1,110 @@
+//! An active with a sick disk, and the leases that it returns.
+
+use super::*;
+use crate::interface::health::{DiskSample, HealthFault, HealthSample};
+use crate::state::directory::Announcement;
+use crate::state::table::Table;
+
+/// At 2 s, `one` is a ready and able standby, and `two` is the only voter.
+fn protected(fsync: Fsync) -> (Fixture, Row) {
+    let (mut bench, row) = running(fsync);
+    let (one, master) = (bench.one, bench.two);
+    let row = Row { ready: true, able: Some(true), revision: row.revision + 1, ..row };
+    let mut table =
+        Table { rows: vec![row.clone()], voters: List::capped([master]), ..Table::default() };
+    table.version.number = 2;
+    assert!(bench.test_board.directory.put(Announcement { master, table }));
+    bench.act(100, |f, ctx, _| f.on_table(ctx));
+    report_log(&mut bench, 100, 0, &[(one, 0)]);
+    bench.grant(2_000, one, &row);
+    (bench, row)
+}
+
+fn kills(effects: &[Effect]) -> bool {
+    effects.iter().any(|it| matches!(it, Effect::Stop { kill: true, .. }))
+}
+
+fn gives_way(bench: &mut Fixture, fault: HealthFault) -> bool {
+    bench.test_board.set_sick(bench.me, fault, false);
+    kills(&bench.act(2_000, Failover::handle_timeout))
+}
+
+/// The lengths of the leases that this board asks for.
+fn requests(bench: &mut Fixture, ms: u64) -> Vec<u32> {
+    let sent = bench.sent(ms, Failover::handle_timeout).into_iter();
+    sent.filter_map(|(_, it)| if let Message::Renew(it) = it { Some(it.lease_ms) } else { None })
+        .collect()
+}
+
+#[test]
+fn leases_are_returned_after_the_kill_and_a_restart_needs_a_new_one() {
+    let (mut bench, row) = protected(Fsync::Standby);
+    assert!(gives_way(&mut bench, HealthFault::ReadOnly));
+    assert!(requests(&mut bench, 2_500).is_empty(), "the service may still run");
+    assert_eq!(starts(&bench.report(2_600, ended(Exit::Stopped))), 0);
+    assert_eq!(requests(&mut bench, 2_600), [0, 0]);
+    bench.grant(2_000, bench.one, &row);
+    assert_eq!(bench.failover.assignments[&kv()].lease.until(), at(0), "a late grant is void");
+    assert!(bench.claims(9_000).is_empty() && bench.claims(9_500).is_empty());
+    assert_eq!(starts(&bench.grant(9_600, bench.one, &row)), 1, "nobody has taken over");
+}
+
+#[test]
+fn an_active_stays_if_a_takeover_is_impossible_or_worse_than_its_fault() {
+    assert!(gives_way(&mut protected(Fsync::Standby).0, HealthFault::Full));
+    assert!(gives_way(&mut protected(Fsync::Local).0, HealthFault::Stalled));
+    assert!(!gives_way(&mut protected(Fsync::Local).0, HealthFault::Full));
+    for is_voter in [false, true] {
+        let (mut bench, _) = protected(Fsync::Standby);
+        let other = if is_voter { bench.two } else { bench.one };
+        bench.test_board.set_sick(other, HealthFault::Errors, false);
+        assert!(!gives_way(&mut bench, HealthFault::Stalled));
+    }
+}
+
+#[test]
+fn an_active_stays_while_its_standby_lacks_the_fsyncs_of_a_trial() {
+    let (mut bench, row) = protected(Fsync::Standby);
+    for trial in [Trial::Open(row.spec), Trial::None] {
+        bench.failover.assignments.get_mut(&kv()).unwrap().trial = trial;
+        report_log(&mut bench, 2_000, 0, &[]);
+    }
+    assert!(!gives_way(&mut bench, HealthFault::Stalled));
+}
+
+#[test]
+fn only_an_operator_moves_a_service_from_a_full_disk_to_a_recovering_board() {
+    let (mut bench, _) = protected(Fsync::Standby);
+    bench.test_board.set_sick(bench.one, HealthFault::Full, true);
+    assert!(!gives_way(&mut bench, HealthFault::Full));
+    assert!(kills(&execute(&mut bench, 2_100, &order(7, Action::Move(kv().service)))));
+}
+
+#[test]
+fn a_wait_for_this_board_does_not_count_against_the_standby() {
+    for is_capture in [false, true] {
+        let (mut bench, _) = protected(Fsync::Standby);
+        let mut disk = DiskSample::new("card".to_owned(), !is_capture);
+        disk.stalled_for = Duration::from_secs(4);
+        bench.failover.on_sample(&HealthSample::new(vec![disk], 0));
+        bench.test_board.holdings.progress_mut(&kv()).unwrap().has_capture_failed = is_capture;
+        report_log(&mut bench, 30_000, 28_000, &[]);
+        assert!(!claims(&mut bench, 30_000, Claimed::Unready));
+        report_log(&mut bench, 34_000, 32_000, &[]);
+        assert!(claims(&mut bench, 34_000, Claimed::Unready), "this board has no fault");
+    }
+}
+
+#[test]
+fn a_late_return_ends_no_newer_promise() {
+    let mut bench = Fixture::new();
+    let (one, row) = (bench.one, row("kv", bench.one, Some(bench.me)));
+    bench.learn_table(0, vec![row.clone()]);
+    for (sent, lease_ms, binds) in [(20, 1_500, true), (10, 0, true), (20, 0, false)] {
+        let (instance, epoch, life) = (kv(), row.epoch, Incarnation(u64::MAX));
+        let renew =
+            Renew { instance, epoch, sent, acked: 0, left_ms: 0, life, lease_ms, confirmed: 0 };
+        bench.act(100, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew));
+        assert_eq!(bench.failover.promise(&kv()).unwrap().1 > at(100), binds);
+    }
+}
