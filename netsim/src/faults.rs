@@ -192,7 +192,7 @@ pub enum Fault {
         /// The board.
         node: BoardIndex,
     },
-    /// A copy of the board's card, without states of services, starts on a board that was never on. Both
+    /// A copy of the board's card starts on a board that was never on. Both
     /// boards have the same key and the same journal. When the fault ends the copy is switched off, and its
     /// card is gone.
     ClonedIdentity {

@@ -8,7 +8,6 @@ use hedgerow_core::trust::clones::rival_id;
 
 use super::World;
 use crate::faults::Fault;
-use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, ConnIndex};
 
 impl World {
@@ -51,16 +50,14 @@ impl World {
 
     /// Starts a copy of a board's card on a board that was never on. Returns whether it has.
     pub(super) fn clone_board(&mut self, from: BoardIndex, onto: BoardIndex) -> bool {
-        let original = &self.boards[usize::from(from)];
-        let (keypair, image, has_run) =
-            (original.keypair.clone(), original.disk.image(), original.process > 0);
+        let Some(card) = self.read_card(from) else { return false };
+        let keypair = self.board(from).keypair.clone();
         let copy = self.board(onto);
-        if !has_run || copy.process > 0 {
+        if copy.process > 0 {
             return false;
         }
         (copy.id, copy.keypair, copy.is_member) = (keypair.public(), keypair, true);
-        copy.disk.put_back(image);
-        self.see(onto, SimEvent::SetBack);
+        self.write_card(onto, &card);
         self.switch_on(onto);
         true
     }
