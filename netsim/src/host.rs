@@ -11,6 +11,7 @@ use std::time::Duration;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Begin, Exit};
+use hedgerow_core::interface::lineage::Position;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Fsync;
 use hedgerow_core::state::table::CheckpointId;
@@ -69,6 +70,10 @@ pub struct Host {
     pub(crate) senders: BTreeMap<Instance, Sender>,
     /// The write logs that this host has received.
     pub(crate) inboxes: BTreeMap<Instance, Inbox>,
+    /// The ends of the write logs that were written here in this boot.
+    pub(crate) segments: BTreeMap<Instance, Position>,
+    /// The stored notes of the node.
+    pub(crate) notes: Vec<u8>,
 }
 
 /// The folder of one instance.
@@ -188,6 +193,8 @@ impl Host {
             fsyncs: Stream::new(seed, Purpose::Store, board, 0),
             senders: BTreeMap::new(),
             inboxes: BTreeMap::new(),
+            segments: BTreeMap::new(),
+            notes: Vec::new(),
         }
     }
 

@@ -12,6 +12,7 @@
 //! - `injection`: how faults begin and end; `network_faults`: faults of the network; `board_faults`: faults of one board and
 //!   its disk; `rogue`: processes that send nonsense;
 //! - `sick_boards`: failing disks and memory pressure; `progress`: whether writes continue, and `status` is true;
+//! - `images`: boards that boot from an old image of their card;
 //! - `leadership`: which boards believe that they are master, and whether the mesh has a master again;
 //! - `shim`: services on hosts; `copy`: their states; `operator`: orders; `task`: what these parts do later;
 //! - `write_log`: fsyncs of services, and the log that they wait for;
@@ -28,6 +29,7 @@ mod copy;
 mod dial;
 mod driver;
 mod gate;
+mod images;
 mod injection;
 mod jobs;
 mod judge;
@@ -124,6 +126,7 @@ pub struct World {
     waiting: Vec<u32>,
     /// Images of journals that a fault will restore: the identity, and the content of the journal.
     images: BTreeMap<u32, (NodeId, Vec<u8>)>,
+    cards: images::Cards,
     /// `flap` faults whose board is cut off at this moment.
     flapped: BTreeSet<u32>,
     /// True if the schedule has faults that delay messages.
@@ -200,6 +203,7 @@ impl World {
             active: BTreeSet::new(),
             waiting: Vec::new(),
             images: BTreeMap::new(),
+            cards: images::Cards::default(),
             flapped: BTreeSet::new(),
             has_delays: plan.schedule.iter().any(|timed| timed.fault.sort() == Sort::Weather),
             delivered: BTreeMap::new(),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{FsyncNeed, LogReport};
+use hedgerow_core::interface::lineage::Position;
 use hedgerow_core::state::table::CheckpointId;
 
 use crate::service::Point;
@@ -45,11 +46,18 @@ pub(crate) struct Stream {
 }
 
 /// The log that a target has synced. It survives a power cut.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Inbox {
     /// For each state: the point that a replay of the log from that state reaches.
     pub(crate) tails: BTreeMap<CheckpointId, Point>,
     /// How often the inbox was sealed, which happens at each start of the service here. A batch that arrived before a
     /// seal gets no receipt after the seal.
     pub(crate) seals: u32,
+}
+
+impl Inbox {
+    /// The end of the log.
+    pub(crate) fn end(&self) -> Option<Position> {
+        self.tails.last_key_value().map(|(id, end)| Position::new(*id, end.writes))
+    }
 }

@@ -8,6 +8,7 @@ pub mod findings;
 pub mod health;
 pub mod io;
 pub mod journal;
+pub mod lineage;
 mod log;
 pub mod neighbours;
 pub mod power;

@@ -12,6 +12,7 @@
 
 pub mod authority;
 pub mod copies;
+pub(crate) mod direct;
 pub mod failover;
 pub mod gossip;
 pub mod hello;
@@ -22,6 +23,7 @@ use self::authority::{
     Withdrawal,
 };
 use self::copies::{AskStates, Offer, States, Stored, Unstorable};
+pub use self::direct::is_direct;
 use self::failover::{
     AskMoves, Claim, Drilled, Grant, JobClaim, Key, Moves, Pass, Prepare, Renew, Shift, Spec,
     Submit, Submitted, Support, WantKey, WantSpec, WantSupport, Working,
@@ -68,6 +70,8 @@ pub(crate) const WIRE_COPIES_STOPPED: u16 = 5;
 pub const WIRE_TRIES_IN_PLACE: u16 = 5;
 /// The first version in which the uploaded states of a `run` order also replace the data of existing instances.
 pub const WIRE_REPLACES: u16 = 5;
+/// From this version on, boards compare their copies to notice an old image.
+pub(crate) const WIRE_COMPARES: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

@@ -15,6 +15,7 @@ pub mod plain;
 mod power;
 pub(crate) mod scaling;
 pub(crate) mod service;
+pub(crate) mod setback;
 pub mod shell;
 mod terms;
 

@@ -9,6 +9,7 @@ mod confirm;
 mod data;
 mod findings;
 mod folders;
+mod lineage;
 mod local;
 mod memory_limits;
 mod monitor;
@@ -32,6 +33,7 @@ use std::sync::Arc;
 
 use hedgerow_core::base::id::{Epoch, Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::interface::power::Switch;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -98,6 +100,7 @@ pub(super) struct Services {
     copied: mpsc::Receiver<Input>,
     updates: Updates,
     sweeper: Sweeper,
+    lineage: lineage::LineageDriver,
     assignments: Assignments,
     upload_fetcher: uploads::UploadFetcher,
     policies: Policies,
@@ -164,6 +167,7 @@ impl Services {
             copied,
             updates,
             sweeper,
+            lineage: lineage::LineageDriver::new(home),
             assignments: Assignments::default(),
             upload_fetcher: uploads::UploadFetcher::default(),
             policies,
@@ -259,6 +263,9 @@ impl Services {
                 {
                     self.workloads.on_fetched(instance, id.epoch, swarm);
                     self.sweeper.on_fetched(instance, id.epoch);
+                }
+                if matches!(input, Input::Lineage(LineageReport::Preserved(..))) {
+                    self.sweeper.schedule_sweep();
                 }
                 self.copies.before(&input);
                 (Some(input), false)
@@ -389,6 +396,7 @@ impl Services {
     pub(super) fn watch(&mut self, node: &Node) {
         self.workloads.workers().follow_trials(node);
         self.sweeper.watch(node);
+        self.lineage.watch(node, &self.copies);
         self.assignments.watch(node);
         self.upload_fetcher.watch(node);
     }
@@ -433,14 +441,15 @@ async fn open_inbox(
     opened.inspect_err(|error| tracing::warn!(%error, "a write log cannot be received")).ok()
 }
 
-/// Opens the stores on a blocking thread: there may be much to read. Returns the stores, their states, and the time at
-/// which each state was stored.
+/// Opens the stores on a blocking thread: there may be much to read. Returns the stores, their states, and the first
+/// inputs for the node.
 pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>), StartError> {
     let home = home.to_owned();
     let open = move || {
         let (store_workers, held) = StoreWorkers::open(&home)?;
-        let dates = store_workers.dates();
-        Ok::<_, StoreWorkerError>((store_workers, held, dates))
+        let mut inputs = store_workers.dates();
+        inputs.extend(lineage::first_inputs(&home, &store_workers));
+        Ok::<_, StoreWorkerError>((store_workers, held, inputs))
     };
     let opened = tokio::task::spawn_blocking(open).await;
     let failed = |source| StartError::System { what: "the stores of copies", source };

@@ -10,6 +10,7 @@
 //! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
 //! See `docs/design/fsync.md`.
 
+mod ends;
 mod feed;
 mod inbox;
 mod ledger;

@@ -210,7 +210,7 @@ impl StoreWorkers {
     }
 
     /// The queues of all stores but those that `is_left_out` names.
-    pub(super) fn except(&self, is_left_out: impl Fn(&Instance) -> bool) -> Vec<Queue> {
+    pub(crate) fn except(&self, is_left_out: impl Fn(&Instance) -> bool) -> Vec<Queue> {
         self.all().values().filter(|queue| !is_left_out(&queue.instance)).cloned().collect()
     }
 

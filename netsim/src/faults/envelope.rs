@@ -42,6 +42,9 @@ const BROKEN_BY_FALSE_RECOVERY: &[&str] = &[
 ];
 
 impl Fault {
+    /// A voter that has forgotten its votes, and that no peer tells, is like a second board with its key.
+    pub(crate) const BROKEN_BY_FORGOTTEN_VOTES: &[&str] = BROKEN_BY_CLONE;
+
     /// The invariants that this fault may break. `recover-mesh` may break them only if a board that was declared gone
     /// still runs, or comes back later and cannot learn of the recovery.
     pub fn may_break(&self) -> &'static [&'static str] {

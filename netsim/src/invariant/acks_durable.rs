@@ -69,6 +69,7 @@ impl Invariant for AcksDurable {
                 findings.push(Finding { at, rule, board: Some(board), text });
             }
             SimEvent::Boot(boot) => self.on_restart(board, boot.durable),
+            SimEvent::SetBack => self.durable_starts.retain(|(of, _), _| *of != board),
             SimEvent::Durable(op) => {
                 if let Some((instance, epoch)) = self.writing.remove(&(board, op)) {
                     self.durable_starts.insert((board, instance), epoch);

@@ -167,6 +167,7 @@ impl World {
         state.load.2 += count as u64;
         let in_this_second = state.load.1 + state.load.2;
         self.see(board, SimEvent::Called { effects: count, in_this_second });
+        self.follow_lineage(board);
         self.report_master_lease(board);
         self.arm(board);
     }

@@ -56,8 +56,8 @@ impl World {
             Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
                 self.update_condition(node)
             }
-            Extended::TakeImage { .. } => false,
-            Extended::BootImage { node } => self.cut_power(node),
+            Extended::TakeImage { node } => self.save_card(node),
+            Extended::BootImage { node } => self.restore_card(node),
             Extended::Clone { node, onto } => self.clone_running_board(node, onto),
         }
     }

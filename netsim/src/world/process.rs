@@ -109,6 +109,7 @@ impl World {
         for fault in self.recovered.clone() {
             self.excuse_false_recovery(fault);
         }
+        self.report_card(board);
         self.report_state_times(board, &held);
         if self.board(board).is_clone {
             self.wake(board, Wake::Input(Box::new(Input::KnownClone)));
@@ -207,6 +208,7 @@ impl World {
         state.power_cuts += 1;
         state.disk.cut_power();
         state.host.store.cut_power();
+        state.host.segments.clear();
         state.reset_clock(seed, now);
         self.net.changed(now, &mut self.queue);
         true

@@ -43,6 +43,7 @@ impl World {
             let text = format!("starts {instance}, although a shim on this board already runs it");
             return self.report_violation("starts-what-does-not-run", Some(board), text);
         }
+        self.excuse_unprovable_start(board, &instance);
         let now = self.now;
         self.serial += 1;
         let serial = self.serial;
@@ -122,7 +123,12 @@ impl World {
         }
         let (epoch, begin) = (shim.epoch, shim.begin);
         let replays = shim.replays && shim.fsync.is_some() && matches!(begin, Begin::From(_));
-        if state.host.barren || state.host.empty {
+        let cannot_start = state.host.barren || state.host.empty;
+        if let Some(error) = self.write_error(board) {
+            let exit = Exit::Failed { why: error.to_string() };
+            return self.shim_ends(board, instance, "its disk fails", Some(exit));
+        }
+        if cannot_start {
             if replays {
                 let Some((_, from)) = self.initial_state(board, instance, epoch, begin) else {
                     return;
@@ -439,9 +445,15 @@ impl World {
             let ends = ServiceEvent::Ends { instance, run: run.number, left, how };
             self.see(board, SimEvent::Service(&ends));
         }
-        if let Some(exit) = exit {
-            self.report(board, instance, Report::Ended { epoch: shim.epoch, exit });
+        let Some(exit) = exit else { return };
+        let report = Report::Ended { epoch: shim.epoch, exit };
+        if self.disk_stalls(board) {
+            // The service runs no more instructions, but its process stays until its I/O completes.
+            let process = self.board(board).process;
+            return self
+                .later(now, Task::Ended(board, process, instance.clone(), Box::new(report)));
         }
+        self.report(board, instance, report);
     }
 
     /// The host has lost its power.
@@ -479,12 +491,13 @@ impl World {
         }
         let now = self.now;
         let (commit_id, busy_gap) = (self.commit_ids + 1, self.busy_gap(instance));
+        let hangs = self.services_hang(board);
         let state = self.board(board);
         let has_agent = state.node.is_some();
         let gap = busy_gap.unwrap_or(state.host.draws.between(COMMIT_GAP_MIN, COMMIT_GAP_MAX));
         let Some(shim) = state.host.shim(instance, serial) else { return };
         let Some(run) = &mut shim.run else { return };
-        let asks = has_agent && !run.frozen && run.asked.len() < COMMITS_MAX;
+        let asks = has_agent && !hangs && !run.frozen && run.asked.len() < COMMITS_MAX;
         if asks {
             let writes = run.point(now).writes;
             run.asked.insert(commit_id, writes);

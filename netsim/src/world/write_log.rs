@@ -8,6 +8,7 @@
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport};
+use hedgerow_core::interface::lineage::{LineageReport, Position};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Fsync;
 use hedgerow_core::state::table::CheckpointId;
@@ -68,6 +69,7 @@ impl World {
             return;
         }
         let (now, busy_gap) = (self.now, self.busy_gap(instance));
+        let (hangs, fails) = (self.services_hang(board), self.write_error(board).is_some());
         let host = &mut self.board(board).host;
         let gap = busy_gap.unwrap_or(host.draws.between(FSYNC_GAP_MIN, FSYNC_GAP_MAX));
         let run = host.shim(instance, serial).and_then(|shim| shim.run.as_mut());
@@ -75,9 +77,15 @@ impl World {
         let writes = run.point(now).writes;
         if let Some(log) = run.log.as_mut().filter(|log| log.waiting.len() < FSYNCS_MAX)
             && !run.frozen
+            && !hangs
         {
-            log.waiting.push((writes, now));
-            run.safe = run.safe.max(writes);
+            if fails {
+                // The service gets its error at once. The file server withdraws the ticket, so nothing waits.
+                log.cuts.clear();
+            } else {
+                log.waiting.push((writes, now));
+                run.safe = run.safe.max(writes);
+            }
         }
         self.later(now + gap, Task::Fsync(board, instance.clone(), serial));
         self.push_log(board, instance);
@@ -151,6 +159,9 @@ impl World {
                 due.push(target);
             }
         }
+        if let Some(cut) = cuts.last().filter(|_| !due.is_empty()) {
+            self.record_written(board, instance, Position::new(*cut, end.writes));
+        }
         for target in due {
             let Some(peer) = self.directory.get(&target).copied() else { continue };
             let to = (peer, self.board(peer).process);
@@ -170,7 +181,7 @@ impl World {
                     || self.net.paused[usize::from(peer)]
                     || is_off
             }
-            Stage::Synced(_) => self.net.paused[usize::from(peer)],
+            Stage::Synced(_) => self.net.paused[usize::from(peer)] || self.disk_stalls(peer),
             Stage::Answered(_) => {
                 self.net.is_copy_blocked(peer, board) || self.net.paused[usize::from(board)]
             }
@@ -204,6 +215,9 @@ impl World {
     /// Puts a batch into the inbox. Returns whether the board can now replay up to the end of the batch.
     fn store_batch(&mut self, batch: &LogBatch, seals: u32) -> bool {
         let ((peer, process), instance) = (batch.to, &batch.instance);
+        if self.write_error(peer).is_some() {
+            return false;
+        }
         let same_agent = self.is_same_agent(peer, process);
         let host = &mut self.board(peer).host;
         let held: Vec<CheckpointId> = host.store.ids(instance).collect();
@@ -215,6 +229,9 @@ impl World {
         for id in &batch.cuts[first..] {
             let tail = inbox.tails.entry(*id).or_insert(batch.end);
             *tail = batch.end.max(*tail);
+        }
+        if let Some(end) = inbox.end() {
+            self.report_lineage(peer, LineageReport::Received(instance.clone(), end));
         }
         for id in batch.cuts.iter().filter(|id| held.contains(id)) {
             let logged =
@@ -233,6 +250,13 @@ impl World {
         let sender = sender.filter(|sender| sender.epoch == batch.epoch);
         let Some(stream) = sender.and_then(|it| it.streams.get_mut(&batch.target)) else { return };
         (stream.is_busy, stream.receipt) = (false, is_kept.then_some(batch.end));
+        if let Some(cut) = batch.cuts.last().filter(|_| is_kept) {
+            let at = Position::new(*cut, batch.end.writes);
+            self.report_lineage(
+                board,
+                LineageReport::Confirmed(instance.clone(), batch.target, at),
+            );
+        }
         self.answer_fsyncs(board, instance);
         if is_kept && self.server(board, instance).is_some_and(|log| !log.waiting.is_empty()) {
             self.push_log(board, instance);
@@ -256,7 +280,9 @@ impl World {
         let is_local = host.shims.get(instance).is_some_and(|it| it.fsync == Some(Fsync::Local));
         let Some(log) = self.server(board, instance) else { return };
         let answered = log.waiting.extract_if(.., |(writes, _)| *writes <= upto.writes).last();
-        if let Some((writes, _)) = answered.filter(|_| !is_local) {
+        if let Some((writes, _)) =
+            answered.filter(|_| !is_local && self.condition(board).can_write())
+        {
             let point = Point { writes, ..end };
             self.see(
                 board,

@@ -8,7 +8,7 @@ use hedgerow_netsim::exam::mutants;
 use crate::repository::root;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 11] = [
     "design/membership",
     "design/authority",
     "design/failover",
@@ -19,6 +19,7 @@ const PAGES: [&str; 10] = [
     "design/jobs",
     "design/power",
     "design/security",
+    "design/old-images",
 ];
 
 /// Rules that no change of one place in the core can break, and why.

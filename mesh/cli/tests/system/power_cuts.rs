@@ -2,6 +2,8 @@
 //! acknowledged write.
 
 use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -42,6 +44,27 @@ fn a_blackout_with_torn_writes_loses_no_acknowledged_write() {
     test.boot_and_verify(&[standby, OBSERVER]);
     test.mesh.boot(active);
     test.until_protected();
+}
+
+#[test]
+fn a_board_from_an_old_card_image_replaces_no_newer_data() {
+    let Some(mut test) = Setup::new() else { return };
+    let (active, standby) = test.until_protected();
+    test.go_back_in_time(active, [active, standby]);
+    // Without a proof, the active would resume as soon as it has a master.
+    test.boot_and_verify(&[active, standby, OBSERVER]);
+    test.until_set_aside(active, "older");
+
+    let (active, standby) = test.until_protected();
+    let acknowledged = test.go_back_in_time(standby, [active, standby]);
+    let starts = test.report("found").len();
+    [standby, OBSERVER].into_iter().for_each(|index| test.mesh.boot(index));
+    until("the old standby takes over", || test.report("found").len() > starts);
+    test.mesh.boot(active);
+    let kept = test.until_set_aside(active, "newer");
+    assert!(kept["bytes"].as_u64().unwrap() >= acknowledged * RECORD_BYTES, "{kept}");
+    let problems = test.mesh.boards[active].status().unwrap()["problems"].to_string();
+    assert!(problems.contains("newer-data"), "{problems}");
 }
 
 /// Three boards with simulated SD cards, and a writing service whose active and standby are two of these boards.
@@ -99,11 +122,52 @@ impl Setup {
         );
     }
 
+    /// Takes an image of a running board, and writes it back in a later blackout. Returns the number of acknowledged records.
+    fn go_back_in_time(&mut self, board: usize, [active, standby]: [usize; 2]) -> u64 {
+        let (card, image) = (self.mesh.card(board), self.reports.path().join("image"));
+        card.set_health(Health::Stalled);
+        copy_image(&card.image(), &image);
+        card.set_health(Health::Good);
+        assert_eq!(self.until_protected(), (active, standby));
+        self.mesh.boards[active].json(&["checkpoint", "writer"]);
+        // The second change begins after the first one is durable.
+        let notes = self.mesh.boards[active].home.join(".hedgerow-lineage/notes");
+        for _ in 0..2 {
+            let before = fs::read(&notes).ok();
+            until("the active notes its progress", || fs::read(&notes).ok() != before);
+        }
+        self.mesh.cut_power(&[OBSERVER, active, standby], Unflushed::Lost);
+        copy_image(&image, &self.mesh.card(board).image());
+        self.report("acknowledged").pop().unwrap()
+    }
+
+    /// Waits until this board has set data aside for this reason, and returns the entry.
+    fn until_set_aside(&self, board: usize, reason: &str) -> Value {
+        let mut found = None;
+        until("the data is set aside", || {
+            let listed = self.mesh.boards[board].json(&["prune", "--dry-run"]);
+            found = listed["items"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|it| it["reason"] == reason)
+                .cloned();
+            found.is_some()
+        });
+        found.unwrap()
+    }
+
     fn report(&self, name: &str) -> Vec<u64> {
         let text = fs::read_to_string(self.reports.path().join(name)).unwrap_or_default();
         text.lines().map(|line| line.parse().unwrap()).collect()
     }
 }
 
+fn copy_image(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("--sparse=always").args([from, to]).status().unwrap().success());
+}
+
+/// The size of a record of the writer.
+const RECORD_BYTES: u64 = 3000;
 /// The board that votes, but never has a copy of the data.
 const OBSERVER: usize = 0;

@@ -17,6 +17,7 @@ impl Node {
             }
             findings.extend(words::health::findings(member, &self.members, table, terms));
         }
+        findings.extend(self.setback_findings(terms));
         findings
     }
 }

@@ -120,6 +120,7 @@ impl Node {
         membership.on_admitted(&mut ctx, peer, record, joined);
         failover.on_linked(peer, now);
         copies.on_linked(&peer, now);
+        self.compare_again(now, &peer, out);
     }
 
     pub(super) fn refuse(&mut self, now: Time, peer: NodeId, reason: Refusal, out: &mut Effects) {

@@ -15,7 +15,7 @@ impl Node {
     pub fn takes_log(&self, instance: &Instance, epoch: Epoch, from: NodeId) -> bool {
         let me = Some(self.me.id());
         let row = self.directory.newest().and_then(|newest| newest.table.row(instance));
-        row.is_some_and(|row| {
+        row.filter(|_| !self.holdings.is_locked(instance)).is_some_and(|row| {
             row.epoch == epoch && row.active == from && (row.standby == me || row.fill == me)
         })
     }

@@ -131,6 +131,7 @@ impl Node {
             questions: Default::default(),
             called_at: now,
             stalls: Default::default(),
+            notes: Default::default(),
             rng: ChaCha8Rng::from_seed(seed),
         };
         node.reload(durable.members.into_values(), durable.forgotten.into_values(), now);
@@ -150,6 +151,7 @@ impl Node {
         for known in assignments {
             failover.reload(&mut ctx, known);
         }
+        failover.require_proofs(&mut ctx);
     }
 
     /// Whether this node founded the mesh.

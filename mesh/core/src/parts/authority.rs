@@ -20,6 +20,7 @@
 //! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
 //! - `fitness`: a board that is sick, or that stores no table, gives up its vote and its role as master.
 //! - [`rank`]: the order in which boards ask for votes.
+//! - `setback`: a voter that boots from an old image catches up.
 //! - `recovery`: an operator says that a majority of the voters is gone permanently.
 //!
 //! Votes and leases alone decide here; [`promises`](crate::base::promises) has their arithmetic. Gossip is only a
@@ -33,6 +34,7 @@ mod govern;
 mod leadership;
 pub mod rank;
 mod recovery;
+mod setback;
 mod succession;
 mod support;
 mod voter;

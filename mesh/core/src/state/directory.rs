@@ -223,6 +223,11 @@ impl Directory {
         self.newest.as_ref().map(|newest| Fact::Table(Box::new(newest.clone())))
     }
 
+    /// The newest announcement with its signatures.
+    pub(crate) fn newest_signed(&self) -> Option<&SignedTable> {
+        self.newest.as_ref()
+    }
+
     /// The version of the newest announcement, or the lowest version if there is none.
     pub fn version(&self) -> Version {
         self.newest().map_or_else(Version::default, |newest| newest.table.version)

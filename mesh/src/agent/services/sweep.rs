@@ -142,7 +142,7 @@ impl Sweeper {
         }
     }
 
-    fn schedule_sweep(&self) {
+    pub(super) fn schedule_sweep(&self) {
         self.is_due.store(true, Ordering::Relaxed);
     }
 
@@ -223,6 +223,10 @@ impl Sweep {
                 }
                 None => last_run.is_some_and(|it| it <= last),
             };
+            if epoch.is_some() && Superseded::Older.recorded_epoch(&folder) == epoch {
+                // The standby is about to take over.
+                self.is_due.store(true, Ordering::Relaxed);
+            }
             adopt_earlier(&folder);
             if let Ok(stores) = &stores {
                 for Instance { service, ordinal } in shown_as(&instance.to_string()) {

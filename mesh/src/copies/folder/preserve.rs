@@ -5,7 +5,7 @@
 //! | the folder is not an older version, because | this board knows it from |
 //! |---|---|
 //! | its service was removed | the table, see [`StoreWorker::retire`] |
-//! | an operator has chosen an older state, or it was written in isolation | a note beside the folder, see [`Superseded`] |
+//! | an operator has chosen an older state, it was written in isolation, or a board went back in time | a note beside the folder, see [`Superseded`] |
 //! | the service file names another folder, or no service has begun in it | the marker |
 //! | one of these happened while the board was off | the table during the epoch of a recovery, or the attribute [`SINCE`] of the state |
 
@@ -16,6 +16,7 @@ use std::path::{Component, Path};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::STATES_KEPT_MAX;
+use hedgerow_core::interface::lineage::Preserve;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::log::segments;
 use hedgerow_replication::{SealedManifest, place};
@@ -56,6 +57,10 @@ pub(crate) enum Superseded {
     Trial,
     /// They were made in a trial that has not passed, see [`trial`](crate::copies::trial).
     Unpassed,
+    /// This board went back in time, and its standby continues.
+    Older,
+    /// The standby went back in time, and has taken over.
+    Newer,
 }
 
 /// A state folder, from which parts can be set aside.
@@ -69,7 +74,7 @@ pub(crate) struct OpenState {
 }
 
 impl Superseded {
-    const ALL: [Self; 2] = [Self::Split, Self::Restored];
+    const ALL: [Self; 4] = [Self::Split, Self::Restored, Self::Older, Self::Newer];
 
     /// Records that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
     pub(crate) fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
@@ -98,6 +103,8 @@ impl Superseded {
             Self::Restored => ".hedgerow-restored",
             Self::Trial => ".hedgerow-trial",
             Self::Unpassed => ".hedgerow-unpassed",
+            Self::Older => ".hedgerow-older",
+            Self::Newer => ".hedgerow-newer",
         }
     }
 
@@ -112,6 +119,8 @@ impl Superseded {
                 Why::new("trial", "the files of a version that has not passed its trial")
             }
             Self::Restored => Why::new("restored", "the files that an older state has replaced"),
+            Self::Older => Why::new("older", "the files of a board that came back with old data"),
+            Self::Newer => Why::new("newer", "files with confirmed writes that the service lacks"),
         }
     }
 }
@@ -136,6 +145,28 @@ impl OpenState {
 }
 
 impl StoreWorker {
+    /// Keeps data that the service does not continue from, because a board went back in time.
+    pub(crate) fn preserve(&mut self, what: Preserve) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let note = |kind: Superseded, epoch: Epoch| match EpochMarker::read(&service)? {
+            Some(mark) if mark.epoch <= epoch => {
+                kind.note(&service, epoch).map_err(failed(&service))
+            }
+            _ => Ok(()),
+        };
+        let (id, why) = match what {
+            Preserve::OlderFolder(epoch) => return note(Superseded::Older, epoch),
+            Preserve::NewerFolder(epoch) => return note(Superseded::Newer, epoch),
+            Preserve::NewerCopy(id) => (id, Superseded::Newer.why()),
+            Preserve::DoubtfulCopy(id) => {
+                let about = "a copy from before a power cut, needed only if the active got an old image then";
+                (id, Why::new("unproven", about))
+            }
+            _ => return Ok(()),
+        };
+        if self.stored_states()?.contains(&id) { self.unpack(id, why, false) } else { Ok(()) }
+    }
+
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
     /// newer than `base`.
     pub(crate) fn before_restore(

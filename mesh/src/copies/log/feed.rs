@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_files::wire::{self, Progress, Request};
 use hedgerow_network::swarm::Swarm;
@@ -20,6 +21,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
+use super::ends::for_node;
 use super::ledger::Ledger;
 use super::push::Push;
 use super::{LogFolder, is_absent};
@@ -127,6 +129,19 @@ impl Feeds {
         feed.started.notify_one();
     }
 
+    /// The end of each log, and the receipts of its targets.
+    pub(crate) fn positions(&self) -> Vec<LineageReport> {
+        let mut all = Vec::new();
+        for (of, Entry { feed, .. }) in &self.by_instance {
+            let ledger = &feed.shared().ledger;
+            all.extend(ledger.end().map(|end| LineageReport::Written(of.clone(), for_node(end))));
+            for (by, at) in &ledger.receipts {
+                all.push(LineageReport::Confirmed(of.clone(), *by, for_node(*at)));
+            }
+        }
+        all
+    }
+
     /// New streams are opened with this swarm.
     pub(crate) fn use_swarm(&self, swarm: &Swarm) {
         self.swarm.send_replace(Some(swarm.clone()));
@@ -223,13 +238,9 @@ impl Feed {
                         it.ledger.on_server_end();
                         (it.server, it.unsent) = (None, None);
                     });
-                    if let Some(CkptId { epoch, seq }) =
-                        self.end.send_replace(None).map(|it| it.state)
-                    {
-                        // The next server has higher segment numbers, and removes any segments that are left now.
-                        let (segments, next) =
-                            (self.folder.segments(), CkptId { epoch, seq: seq + 1 });
-                        drop(spawn_blocking(move || log::remove_before(&segments, next)));
+                    if let Some(end) = self.end.send_replace(None) {
+                        let folder = self.folder.clone();
+                        drop(spawn_blocking(move || folder.close_at(end)));
                     }
                     // Reconnect: the server may still run, and its fsyncs would wait forever.
                     tokio::select! {

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
@@ -20,6 +21,7 @@ use hedgerow_sys::files::sync_folder;
 use tokio::sync::watch;
 
 use super::LogFolder;
+use super::ends::for_node;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::copies::store_worker::{StoreWorker, StoreWorkers, ckpt};
 
@@ -121,6 +123,15 @@ impl Inboxes {
             mailbox.held = mailbox.held.max(Some(ckpt(id)));
             session.posted.notify_one();
         }
+    }
+
+    /// The synced end of each log.
+    pub(crate) fn positions(&self) -> Vec<LineageReport> {
+        let report = |(of, session): (&Instance, &Arc<Session>)| {
+            let synced = session.receipt.borrow().synced?;
+            Some(LineageReport::Received(of.clone(), for_node(synced)))
+        };
+        self.sessions().iter().filter_map(report).collect()
     }
 
     /// Closes the session. No receipt for this instance is sent until the node allows a new session.

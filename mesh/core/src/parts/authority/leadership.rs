@@ -36,7 +36,7 @@ pub(super) struct Leadership {
     /// The latest end of any lease that this master had. It binds this board after it steps down (rule
     /// `issued-lease-binds`).
     issued: Time,
-    peers: BTreeMap<NodeId, Peer>,
+    pub(super) peers: BTreeMap<NodeId, Peer>,
     own_progress: Progress,
     /// Since when this board is listed as drained or leaving.
     pub(super) drained_or_leaving_since: Option<Time>,

@@ -32,9 +32,8 @@ impl Copies {
     pub(crate) fn on_offer(&mut self, ctx: &mut CallContext<'_>, from: NodeId, offer: Offer) {
         let Offer { instance, id } = offer;
         self.early.retain(|of, (.., at)| *of != instance && ctx.now < *at + OFFER_RETRY);
-        if !is_wanted(ctx, &instance, id, from) {
-            // The row of the placement table may still be in transit. Commits would wait until the active repeats the
-            // offer.
+        if !is_wanted(ctx, &instance, id, from) || ctx.holdings.is_locked(&instance) {
+            // The row or the comparison may still be in transit. Commits would wait until the active repeats the offer.
             if self.early.len() < super::FETCHES_MAX {
                 self.early.insert(instance, (id, from, ctx.now));
             }
@@ -162,6 +161,8 @@ impl Copies {
         let mut wanted = self.kept_by_source(ctx, instance);
         wanted.push(row.base);
         wanted.extend(ctx.holdings.pinned(instance));
+        let is_locked = ctx.holdings.is_locked(instance);
+        wanted.extend(ctx.holdings.own(instance).next_back().filter(|_| is_locked));
         wanted.extend(older);
         wanted.extend(ctx.holdings.start_of(&row));
         // Keep the last two states of the present and the previous epoch. If the newest state cannot be used, there is

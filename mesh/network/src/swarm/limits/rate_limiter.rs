@@ -48,7 +48,7 @@ pub(in crate::swarm) enum Traffic {
 impl Traffic {
     pub(in crate::swarm) fn of(frame: &[u8]) -> Self {
         match wire::name_of(frame) {
-            Some("Publication") => Self::Topic,
+            Some("Publication") if !wire::is_direct(frame) => Self::Topic,
             Some("Ask" | "Answer" | "Facts" | "News") => Self::Gossip,
             _ => Self::Own,
         }

@@ -1,0 +1,56 @@
+//! What a node and its driver tell each other to notice a board that went back in time.
+//!
+//! The driver reports positions in the write log, stores one file of notes, and sets data aside. The node compares and
+//! decides. See `docs/design/old-images.md`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{Epoch, NodeId};
+use crate::service::order::Instance;
+use crate::state::table::CheckpointId;
+
+/// A position in the writes of an instance. A greater position is later.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Position {
+    pub(crate) state: CheckpointId,
+    offset: u64,
+}
+
+impl Position {
+    /// This far into the write log after `state`. Offset 0 is the state itself.
+    pub fn new(state: CheckpointId, offset: u64) -> Self {
+        Self { state, offset }
+    }
+}
+
+/// A report of the driver. Positions are given at the start, and within a second after they have grown.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LineageReport {
+    /// At the start, before all positions: the stored [notes](crate::node::Node::lineage_notes).
+    Notes(Vec<u8>),
+    /// The service has written at least this far on this board.
+    Written(Instance, Position),
+    /// At the start: the service has written exactly this far, because no power cut has shortened its log.
+    WrittenExactly(Instance, Position),
+    /// This board has received and synced the log up to here.
+    Received(Instance, Position),
+    /// That board has sent a receipt for this position.
+    Confirmed(Instance, NodeId, Position),
+    /// This data is set aside, or is marked so that nothing replaces it.
+    Preserved(Instance, Preserve),
+}
+
+/// Data on this board that the service does not continue from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Preserve {
+    /// The folder of this epoch is older than the copy of the standby.
+    OlderFolder(Epoch),
+    /// The folder of this epoch has confirmed writes that the next active lacks.
+    NewerFolder(Epoch),
+    /// This state and the log after it have writes that the active lacks.
+    NewerCopy(CheckpointId),
+    /// The log after this state has writes that the active may lack. A power cut also causes that doubt.
+    DoubtfulCopy(CheckpointId),
+}

@@ -1,0 +1,149 @@
+//! Drives the comparison of copies, and decides when the driver stores its notes.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use super::{Node, Parts};
+use crate::base::bounded::List;
+use crate::base::codec;
+use crate::base::id::{Incarnation, NodeId};
+use crate::base::machine::{Time, Timeout};
+use crate::interface::effects::Effects;
+use crate::interface::findings::BoardFinding;
+use crate::interface::lineage::{LineageReport, Preserve};
+use crate::parts::failover::renewal::next_beat;
+use crate::service::order::Instance;
+use crate::state::holdings::INSTANCES_MAX;
+use crate::state::lineage::Note;
+use crate::wire::direct::Comparison;
+use crate::words::{self, Terms};
+
+/// Mere progress is stored at most this often, to spare the card.
+const STORE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long `status` shows that a board went back in time.
+const SETBACK_SHOWN: Duration = Duration::from_secs(86_400);
+/// A higher incarnation that appears later than this after the start comes from a clone, and not from the past.
+const FIRST_CONTACT_TIME: Duration = Duration::from_secs(120);
+
+/// The notes that were last given to the driver.
+#[derive(Debug, Default)]
+pub(super) struct Notes {
+    stored: BTreeMap<Instance, Note>,
+    /// A hash, and then `stored`. Empty until the first change.
+    bytes: Vec<u8>,
+    store_at: Time,
+    poll_at: Option<Time>,
+}
+
+impl Node {
+    /// The driver stores these bytes whenever they change. Nothing waits for that. Empty: there is nothing to store yet.
+    pub fn lineage_notes(&self) -> &[u8] {
+        &self.notes.bytes
+    }
+
+    /// The data that the driver must set aside. It answers with [`LineageReport::Preserved`].
+    pub fn to_preserve(&self) -> impl Iterator<Item = (&Instance, Preserve)> {
+        self.holdings.lineages.iter().filter_map(|(of, it)| Some((of, it.note.preserve?)))
+    }
+
+    pub(super) fn on_lineage(&mut self, now: Time, report: LineageReport) -> Option<()> {
+        match report {
+            LineageReport::Notes(bytes) => {
+                let (hash, body) = bytes.split_first_chunk::<{ blake3::OUT_LEN }>()?;
+                (blake3::hash(body) == *hash).then_some(())?;
+                let notes: List<(Instance, Note), INSTANCES_MAX> = codec::decode(body).ok()?;
+                for (instance, note) in notes {
+                    self.holdings.lineage(&instance)?.note = note.clone();
+                    self.notes.stored.insert(instance, note);
+                }
+            }
+            LineageReport::Written(instance, end) => {
+                let note = &mut self.holdings.lineage(&instance)?.note;
+                note.written = note.written.max(end);
+            }
+            LineageReport::WrittenExactly(instance, end) => {
+                self.holdings.lineage(&instance)?.exact_end = Some(end);
+                self.on_lineage(now, LineageReport::Written(instance, end));
+            }
+            LineageReport::Received(instance, end) => {
+                self.holdings.lineage(&instance)?.received = end
+            }
+            LineageReport::Confirmed(instance, by, at) => {
+                self.failover.assignment(&instance).filter(|it| it.row.standby == Some(by))?;
+                self.holdings.lineage(&instance)?.note.confirm(by, at);
+            }
+            LineageReport::Preserved(instance, what) => {
+                self.holdings.lineage(&instance)?.note.preserve.take_if(|it| *it == what);
+                self.notes.poll_at = Some(now);
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn on_comparison(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        theirs: &Comparison,
+        out: &mut Effects,
+    ) {
+        let (Parts { failover, copies, .. }, mut ctx) = self.ctx(now, out);
+        failover.on_comparison(&mut ctx, from, theirs);
+        // An offer or a removal may have waited for this.
+        copies.on_table(&mut ctx);
+        self.store_notes(now);
+    }
+
+    /// A peer knows this incarnation of this board.
+    pub(super) fn check_incarnation(&mut self, now: Time, known: Incarnation, out: &mut Effects) {
+        if known > self.me.record().incarnation && now < self.started_at + FIRST_CONTACT_TIME {
+            let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+            authority.abstain(&mut ctx);
+        }
+    }
+
+    pub(super) fn setback_findings(&self, terms: &Terms) -> Vec<BoardFinding> {
+        let recent =
+            self.holdings.setbacks.iter().filter(|(_, at)| self.called_at < **at + SETBACK_SHOWN);
+        let name = self.name_of(&self.id());
+        recent.map(|(it, _)| words::setback::finding(it, self.id(), &name, terms)).collect()
+    }
+
+    /// A new link may lead to a new process, with another disk.
+    pub(super) fn compare_again(&mut self, now: Time, peer: &NodeId, out: &mut Effects) {
+        self.authority.on_linked(peer);
+        for lineage in self.holdings.lineages.values_mut() {
+            lineage.compared.remove(peer);
+        }
+        self.run_lineages(now, out);
+    }
+
+    pub(super) fn lineage_timeout(&self) -> Option<Timeout> {
+        self.notes.poll_at.map(|at| Timeout { at, reason: "lineage" })
+    }
+
+    pub(super) fn run_lineages(&mut self, now: Time, out: &mut Effects) {
+        let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+        let is_busy = failover.advance_lineages(&mut ctx);
+        let interval = if is_busy { self.me.config().preset.heartbeat } else { STORE_INTERVAL };
+        self.notes.poll_at = (!self.holdings.lineages.is_empty()).then(|| next_beat(now, interval));
+        self.store_notes(now);
+    }
+
+    fn store_notes(&mut self, now: Time) {
+        let (notes, empty) = (&mut self.notes, Note::default());
+        let is_due = self.holdings.lineages.iter().any(|(instance, lineage)| {
+            let stored = notes.stored.get(instance).unwrap_or(&empty);
+            lineage.note.differs_much(stored) || now >= notes.store_at && lineage.note != *stored
+        });
+        if !is_due {
+            return;
+        }
+        let all = self.holdings.lineages.iter().map(|(of, it)| (of.clone(), it.note.clone()));
+        let all: List<_, INSTANCES_MAX> = List::capped(all);
+        if let Ok(body) = codec::encode(&all) {
+            notes.bytes = [blake3::hash(&body).as_bytes().as_slice(), &body].concat();
+        }
+        (notes.stored, notes.store_at) = (all.into_iter().collect(), now + STORE_INTERVAL);
+    }
+}

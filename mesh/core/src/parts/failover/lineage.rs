@@ -1,0 +1,217 @@
+//! The active and each board with a copy compare their data, once for each link between them.
+//!
+//! No board can see by itself that its card was overwritten with an old image. So a restarted active waits for the
+//! comparison (`active/proof.rs`), and no copy is replaced before it. See `docs/design/old-images.md`.
+
+use core::time::Duration;
+
+use super::Failover;
+use super::active::proof::Proof;
+use crate::base::id::NodeId;
+use crate::interface::lineage::{Position, Preserve};
+use crate::parts::call_context::CallContext;
+use crate::service::order::Instance;
+use crate::state::lineage::{Fork, Setback};
+use crate::state::table::Row;
+use crate::wire::WIRE_COMPARES;
+use crate::wire::direct::{Comparison, Direct};
+
+/// How long one request keeps the link to its receiver open.
+const LINK_HOLD_TIME: Duration = Duration::from_secs(5);
+
+impl Failover {
+    /// This process has just begun. The assignments in its journal and in its first table need a proof.
+    pub(crate) fn require_proofs(&mut self, ctx: &mut CallContext<'_>) {
+        self.awaits_first_table = true;
+        for (instance, assignment) in &mut self.assignments {
+            if has_state(ctx, &assignment.row) {
+                assignment.proof = Proof::Awaited(None);
+                ctx.holdings.lineage(instance);
+            }
+        }
+    }
+
+    /// Follows a newer table. Call it after [`Self::on_table`].
+    pub(crate) fn follow_lineages(&mut self, ctx: &mut CallContext<'_>) {
+        let is_first_table = core::mem::take(&mut self.awaits_first_table);
+        let (me, Some(newest)) = (ctx.me.id(), ctx.directory.newest()) else { return };
+        for it in self.assignments.values_mut() {
+            it.outdated_standby.take_if(|node| !it.row.ready || it.row.standby != Some(*node));
+        }
+        ctx.holdings.lineages.retain(|instance, _| newest.table.row(instance).is_some());
+        for row in &newest.table.rows {
+            let (instance, has_role) = (row.instance(), row.boards().any(|it| it == me));
+            let has_data = ctx.holdings.own(&instance).next().is_some();
+            if !(has_data || has_role && has_state(ctx, row)) {
+                ctx.holdings.lineages.remove(&instance);
+                continue;
+            }
+            let from = ctx.holdings.extent(&instance).end;
+            let Some(lineage) = ctx.holdings.lineage(&instance) else { continue };
+            if core::mem::replace(&mut lineage.has_role, has_role) && !has_role {
+                // The active may have resumed while this board was cut off.
+                lineage.compared.clear();
+            }
+            let is_unchecked =
+                row.active == me && !core::mem::replace(&mut lineage.is_checked, true);
+            if is_unchecked && row.is_taken_over() && !is_first_table {
+                lineage.fork(Fork::TakenOver { by: me, from, ended: row.previous });
+            }
+        }
+        // The locks must be set before `copies` follows the table.
+        for instance in Vec::from_iter(ctx.holdings.lineages.keys().cloned()) {
+            if let Some(row) = self.row(ctx, &instance) {
+                update(ctx, &row);
+            }
+        }
+    }
+
+    /// Decides proofs, and asks for the comparisons that are missing. Returns whether to call it at the next heartbeat.
+    pub(crate) fn advance_lineages(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        let unproven = self.assignments.iter().filter(|(_, it)| it.proof != Proof::Settled);
+        for instance in Vec::from_iter(unproven.map(|(instance, _)| instance.clone())) {
+            self.advance_proof(ctx, &instance);
+        }
+        let mut is_busy = !self.assignments.is_empty();
+        for instance in Vec::from_iter(ctx.holdings.lineages.keys().cloned()) {
+            let Some(row) = self.row(ctx, &instance) else { continue };
+            update(ctx, &row);
+            for peer in uncompared(ctx, &row) {
+                if ctx.members.is_up(&peer) {
+                    ctx.links.want_until(peer, ctx.now + LINK_HOLD_TIME, ctx.now);
+                    is_busy = true;
+                }
+                send_comparison(ctx, &instance, peer, false);
+            }
+        }
+        is_busy
+    }
+
+    /// A peer reports how much data it has.
+    pub(crate) fn on_comparison(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        theirs: &Comparison,
+    ) {
+        let instance = &theirs.instance;
+        // A row from the journal may be as old as the image.
+        let row = self.row(ctx, instance).filter(|_| ctx.directory.newest().is_some());
+        let Some(row) = row.filter(|row| [from, ctx.me.id()].contains(&row.active)) else { return };
+        if ctx.holdings.lineage(instance).is_none() {
+            return;
+        }
+        update(ctx, &row);
+        let has_news = match row.active == from {
+            true => check_own_copy(ctx, &row, theirs),
+            false => self.check_other_copy(ctx, from, theirs),
+        };
+        if let Some(lineage) = ctx.holdings.lineages.get_mut(instance) {
+            lineage.compared.insert(from, theirs.extent);
+        }
+        self.advance_proof(ctx, instance);
+        update(ctx, &row);
+        // A fork must reach the peer before the first state that follows it.
+        let asks_again = uncompared(ctx, &row).contains(&from);
+        if has_news || asks_again || !theirs.is_answer {
+            send_comparison(ctx, instance, from, !asks_again);
+        }
+    }
+
+    /// As active: handles the report of a board with a copy. Returns whether that board must be told more.
+    fn check_other_copy(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        from: NodeId,
+        theirs: &Comparison,
+    ) -> bool {
+        let (instance, state) = (&theirs.instance, theirs.extent.state);
+        let Some(assignment) = self.assignments.get_mut(instance) else { return false };
+        if theirs.is_outdated && assignment.row.standby == Some(from) {
+            ctx.holdings.forget_confirmed(instance);
+            assignment.outdated_standby = assignment.row.ready.then_some(from);
+            assignment.claim_at = ctx.now;
+        }
+        // The names of the forgotten states may go beyond those that the fork has skipped.
+        let floor = ctx.holdings.floor(instance, state.epoch);
+        let is_beyond = state.epoch == assignment.row.epoch
+            && assignment.proof == Proof::Settled
+            && floor.is_some_and(|floor| state.seq > floor)
+            && ctx.holdings.lineages.get(instance).is_some_and(|it| state > it.note.captured);
+        if is_beyond {
+            assignment.fork(ctx, state.seq);
+        }
+        is_beyond
+    }
+}
+
+/// As a board with a copy: handles the report of the active. Returns whether the active must be told more.
+fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> bool {
+    let (me, instance) = (ctx.me.id(), &theirs.instance);
+    let own = ctx.holdings.extent(instance);
+    let Some(lineage) = ctx.holdings.lineages.get_mut(instance) else { return false };
+    let mut unknown = theirs.forks.iter().filter(|it| !lineage.note.forks.contains(it));
+    let left_out = unknown.find_map(|fork| lineage.left_out_by(fork, &own));
+    lineage.note.forks = theirs.forks.clone();
+    lineage.note.preserve = lineage.note.preserve.or(left_out.map(|(what, _)| what));
+    // Only the first extent of a process is exact. Later, receipts leave before the node learns of them.
+    let is_first = !core::mem::replace(&mut lineage.is_checked, true);
+    let is_due = is_first && row.standby == Some(me) && theirs.confirmed.state.epoch == row.epoch;
+    let is_outdated = is_due && theirs.confirmed > own.end;
+    if is_outdated {
+        lineage.note.lacks = Some(theirs.confirmed);
+        ctx.holdings.record_setback(Setback::Own, ctx.now);
+    }
+    if let Some((Preserve::NewerCopy(_) | Preserve::NewerFolder(_), by)) = left_out {
+        let setback = Setback::LostWrites { instance: instance.clone(), by: ctx.name_of(&by) };
+        ctx.holdings.record_setback(setback, ctx.now);
+    }
+    is_outdated
+}
+
+/// Brings the note and the lock of an instance up to date.
+fn update(ctx: &mut CallContext<'_>, row: &Row) {
+    let (instance, is_active) = (row.instance(), row.active == ctx.me.id());
+    let own = ctx.holdings.extent(&instance);
+    let stored = row.standby.and_then(|it| Some((it, ctx.holdings.confirmed(&instance, &it)?)));
+    let is_compared = uncompared(ctx, row).is_empty();
+    let Some(lineage) = ctx.holdings.lineages.get_mut(&instance) else { return };
+    let note = &mut lineage.note;
+    if is_active && own.state.epoch == row.epoch {
+        note.captured = note.captured.max(own.state);
+    }
+    if let Some((standby, state)) = stored.filter(|_| is_active) {
+        note.confirm(standby, Position::new(state, 0));
+    }
+    note.lacks.take_if(|lacks| *lacks <= own.end || lacks.state.epoch < row.epoch);
+    lineage.is_locked = !is_active && (!is_compared || note.preserve.is_some());
+}
+
+/// The boards with which this one still has to compare an instance.
+fn uncompared(ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
+    let Some(lineage) = ctx.holdings.lineages.get(&row.instance()) else { return Vec::new() };
+    let mut peers =
+        if row.active == ctx.me.id() { row.targets().collect() } else { vec![row.active] };
+    peers.retain(|it| !lineage.compared.contains_key(it) && ctx.both_speak(it, WIRE_COMPARES));
+    peers
+}
+
+fn send_comparison(ctx: &mut CallContext<'_>, instance: &Instance, to: NodeId, is_answer: bool) {
+    let Some(note) = ctx.holdings.lineages.get(instance).map(|it| &it.note) else { return };
+    let confirmed = note.confirmed.filter(|(by, _)| *by == to);
+    let comparison = Comparison {
+        instance: instance.clone(),
+        extent: ctx.holdings.extent(instance),
+        confirmed: confirmed.map(|(_, at)| at).unwrap_or_default(),
+        forks: note.forks.clone(),
+        is_outdated: note.lacks.is_some(),
+        is_answer,
+    };
+    if let Some(message) = Direct::Comparison(comparison).wrap() {
+        ctx.send(to, message);
+    }
+}
+
+fn has_state(ctx: &CallContext<'_>, row: &Row) -> bool {
+    ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some())
+}

@@ -1,0 +1,27 @@
+//! Sentences about a board that went back in time.
+
+use super::Terms;
+use crate::base::id::NodeId;
+use crate::interface::findings::BoardFinding;
+use crate::state::lineage::Setback;
+
+/// The finding of the board `me`, which is called `name`.
+pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) -> BoardFinding {
+    match setback {
+        Setback::Own => {
+            let text = format!(
+                "{name} came back with older data than its peers had seen, as from an old image of its card. \
+                 Their newer data counts"
+            );
+            BoardFinding::notice("went-back", me, text)
+        }
+        Setback::LostWrites { instance, by } => {
+            let text = format!(
+                "{instance} lacks confirmed writes: it continued on {by} with older data, as from an old image of \
+                 its card. {name} has the newer data, and sets it aside"
+            );
+            let next = format!("{} prune --dry-run {}", terms.hedgerow, instance.service);
+            BoardFinding::problem("newer-data", me, text, next)
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Where the logs on this board end. The node compares that with its peers after a restart.
+
+use std::fs;
+
+use hedgerow_core::interface::lineage::{self, LineageReport};
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{self, Position};
+
+use super::LogFolder;
+use super::messages::BATCH_BYTES;
+use crate::copies::folder::EpochMarker;
+use crate::copies::store_worker::{StoreWorker, ckpt, to_checkpoint_id};
+
+/// The file with the last position of a file server whose segments are removed.
+const END: &str = "end";
+
+impl LogFolder {
+    /// Removes the segments of a file server that has ended at `end`, and keeps that position. Blocks.
+    pub(super) fn close_at(&self, end: Position) {
+        // Without the position, the standby continues after a restart. The next server removes leftover segments.
+        let _ = serde_json::to_vec(&end).map(|json| fs::write(self.path().join(END), json));
+        let _ =
+            log::remove_before(&self.segments(), CkptId { seq: end.state.seq + 1, ..end.state });
+    }
+
+    /// The end of the received log after the state `id`.
+    fn received_after(&self, id: CkptId) -> Position {
+        let (inbox, mut end) = (self.inbox(), Position::of(id));
+        let limit = Position::of(CkptId { seq: u64::MAX, ..id });
+        while let Ok(Some((_, next))) = log::read(&inbox, end, limit, BATCH_BYTES)
+            && next > end
+        {
+            end = next;
+        }
+        end
+    }
+}
+
+impl StoreWorker {
+    /// Reads the ends of the logs that an earlier agent has left.
+    pub(crate) fn log_ends(&mut self) -> Vec<LineageReport> {
+        let newest = self.stored_states().unwrap_or_default().pop();
+        let (folder, instance) = (self.log_folder(), &self.instance);
+        let received = newest.map(|id| folder.received_after(ckpt(id)));
+        let closed = fs::read(folder.path().join(END)).ok();
+        let closed = closed.and_then(|json| serde_json::from_slice::<Position>(&json).ok());
+        let open = log::segments(&folder.segments()).unwrap_or_default().pop();
+        // A record is in its segment before it is sent, but segments are never synced.
+        let written = match EpochMarker::read(&self.service) {
+            Ok(Some(mark)) if !mark.lost_power() => LineageReport::WrittenExactly,
+            _ => LineageReport::Written,
+        };
+        let reports = [
+            received.map(|end| LineageReport::Received(instance.clone(), for_node(end))),
+            closed.map(|end| LineageReport::Written(instance.clone(), for_node(end))),
+            open.map(|(state, offset)| {
+                written(instance.clone(), for_node(Position { state, offset }))
+            }),
+        ];
+        reports.into_iter().flatten().collect()
+    }
+}
+
+pub(super) fn for_node(position: Position) -> lineage::Position {
+    lineage::Position::new(to_checkpoint_id(position.state), position.offset)
+}

@@ -1,0 +1,191 @@
+//! Images of a whole card, and the driver's part in noticing a board that boots from an old one.
+//!
+//! An image excuses a rule only if no peer that knows better can answer.
+
+use std::collections::BTreeMap;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::interface::journal;
+use hedgerow_core::interface::lineage::{LineageReport, Position};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+
+use super::World;
+use crate::board::Wake;
+use crate::faults::Fault;
+use crate::host::Folder;
+use crate::observe::SimEvent;
+use crate::queue::BoardIndex;
+use crate::service::{Found, Point, ServiceEvent};
+use crate::time::SECOND;
+use crate::write_log::Inbox;
+
+/// A start from an old image breaks these rules if the other board of the service does not answer.
+const BROKEN_WITHOUT_PEER: &[&str] = &["acknowledged-commits-are-kept", "answered-fsyncs-are-kept"];
+
+/// All that a board has on its card.
+#[derive(Clone, Debug)]
+pub(super) struct Card {
+    id: NodeId,
+    journal: Vec<u8>,
+    folders: BTreeMap<Instance, Folder>,
+    states: Vec<(Instance, CheckpointId, Point)>,
+    inboxes: BTreeMap<Instance, Inbox>,
+    notes: Vec<u8>,
+}
+
+/// The images of all boards.
+#[derive(Debug, Default)]
+pub(super) struct Cards {
+    taken: BTreeMap<BoardIndex, Card>,
+    /// The image that each board got last.
+    written: BTreeMap<BoardIndex, Card>,
+    /// For each board that has forgotten a term or a table: the other voters that it knew.
+    witnesses: BTreeMap<BoardIndex, Vec<NodeId>>,
+}
+
+impl World {
+    /// Copies the card of a board, which may run. `None` if it has no usable journal.
+    pub(super) fn read_card(&self, board: BoardIndex) -> Option<Card> {
+        let state = &self.boards[usize::from(board)];
+        let (host, journal) = (&state.host, state.disk.image());
+        journal::scan(&journal).ok()?.durable.belonging.filter(|_| !state.rotten)?;
+        let mut folders = host.folders.clone();
+        for (instance, folder) in &mut folders {
+            if let Some(run) = host.shims.get(instance).and_then(|shim| shim.run.as_ref()) {
+                (folder.state, folder.lost_power) = (Some(run.point(self.now)), true);
+            }
+        }
+        let mut states = Vec::new();
+        for (instance, ids) in host.store.held() {
+            for id in ids {
+                if let Found::State(point) = host.store.read(&instance, id) {
+                    states.push((instance.clone(), id, point));
+                }
+            }
+        }
+        let (inboxes, notes) = (host.inboxes.clone(), host.notes.clone());
+        Some(Card { id: state.id, journal, folders, states, inboxes, notes })
+    }
+
+    /// Overwrites the card of a board that has no power.
+    pub(super) fn write_card(&mut self, board: BoardIndex, card: &Card) {
+        self.lose_state(board);
+        let state = self.board(board);
+        state.disk.put_back(card.journal.clone());
+        state.host.folders.clone_from(&card.folders);
+        state.host.inboxes.clone_from(&card.inboxes);
+        state.host.notes.clone_from(&card.notes);
+        self.see(board, SimEvent::SetBack);
+        for (instance, id, point) in card.states.iter().cloned() {
+            if self.board(board).host.store.capture(&instance, id, point).is_ok() {
+                let kept = ServiceEvent::Kept { instance, id, point: Some(point) };
+                self.see(board, SimEvent::Service(&kept));
+            }
+        }
+        self.board(board).host.store.close();
+    }
+
+    /// Fault `take-image`.
+    pub(super) fn save_card(&mut self, board: BoardIndex) -> bool {
+        let Some(card) = self.read_card(board) else { return false };
+        self.cards.taken.insert(board, card);
+        true
+    }
+
+    /// Fault `boot-image` begins: cuts the power, and writes the newest image of this identity.
+    pub(super) fn restore_card(&mut self, board: BoardIndex) -> bool {
+        self.cut_power(board);
+        let state = &self.boards[usize::from(board)];
+        let fits = |card: &&Card| card.id == state.id && state.wanted && !state.rotten;
+        let Some(card) = self.cards.taken.get(&board).filter(fits).cloned() else { return false };
+        let votes =
+            |file: &[u8]| journal::scan(file).ok().map(|it| (it.durable.voter, it.durable.table));
+        let last =
+            votes(&state.disk.image()).filter(|it| Some(it) != votes(&card.journal).as_ref());
+        if let Some((_, Some(table))) = last {
+            let others = table.electorate().into_iter().filter(|it| *it != card.id);
+            self.cards.witnesses.insert(board, others.collect());
+        }
+        self.write_card(board, &card);
+        self.cards.written.insert(board, card);
+        true
+    }
+
+    /// Tells a starting agent what its card says about the logs.
+    pub(super) fn report_card(&mut self, board: BoardIndex) {
+        self.excuse_forgotten_votes(board);
+        let host = &self.boards[usize::from(board)].host;
+        let notes = (!host.notes.is_empty()).then(|| LineageReport::Notes(host.notes.clone()));
+        let written =
+            host.segments.iter().map(|(of, end)| LineageReport::WrittenExactly(of.clone(), *end));
+        let received = host.inboxes.iter().filter(|(of, _)| host.store.has_any(of));
+        let received = received
+            .filter_map(|(of, inbox)| Some(LineageReport::Received(of.clone(), inbox.end()?)));
+        for report in Vec::from_iter(notes.into_iter().chain(written).chain(received)) {
+            self.report_lineage(board, report);
+        }
+    }
+
+    /// Queues a report. The agent handles it before its next input.
+    pub(super) fn report_lineage(&mut self, board: BoardIndex, report: LineageReport) {
+        self.board(board).inbox.push_back(Wake::Input(Box::new(Input::Lineage(report))));
+    }
+
+    /// The log of a service ends here. Its segment outlasts the agent, but no power cut.
+    pub(super) fn record_written(&mut self, board: BoardIndex, instance: &Instance, end: Position) {
+        if self.board(board).host.segments.insert(instance.clone(), end) != Some(end) {
+            self.report_lineage(board, LineageReport::Written(instance.clone(), end));
+        }
+    }
+
+    /// After a call of the node: stores its notes, and sets aside what it names.
+    pub(super) fn follow_lineage(&mut self, board: BoardIndex) {
+        let state = self.board(board);
+        let Some(node) = &state.node else { return };
+        if !node.lineage_notes().is_empty() {
+            node.lineage_notes().clone_into(&mut state.host.notes);
+        }
+        let next = node.to_preserve().next().filter(|_| state.inbox.is_empty());
+        if let Some(report) = next.map(|(of, what)| LineageReport::Preserved(of.clone(), what)) {
+            self.report_lineage(board, report);
+        }
+    }
+
+    /// A service starts. If its data here is that of an image, only its other board can know better.
+    pub(super) fn excuse_unprovable_start(&mut self, board: BoardIndex, instance: &Instance) {
+        let Some(card) = self.cards.written.get(&board) else { return };
+        let state = &self.boards[usize::from(board)];
+        let imaged = card.states.iter().filter(|(of, ..)| of == instance).map(|(_, id, _)| *id);
+        if state.host.store.ids(instance).next_back() > imaged.max() {
+            return;
+        }
+        let table = state.node.as_ref().and_then(|node| node.directory().newest());
+        let row = table.and_then(|newest| newest.table.row(instance));
+        // A standby that is not ready may lack what the active has forgotten.
+        let is_resumed = |epoch| state.host.began.get(instance) == Some(&epoch);
+        let peer =
+            row.filter(|row| row.ready || !is_resumed(row.epoch.0)).and_then(|row| row.standby);
+        if !peer.is_some_and(|peer| state.peers.contains_key(&peer) && self.can_testify(&peer)) {
+            self.watch.excuse(BROKEN_WITHOUT_PEER);
+        }
+    }
+
+    /// A voter that has forgotten its votes acts like a second board with its key, unless the other voters tell it.
+    fn excuse_forgotten_votes(&mut self, board: BoardIndex) {
+        let Some(others) = self.cards.witnesses.remove(&board) else { return };
+        if others.is_empty() || !others.iter().all(|voter| self.can_testify(voter)) {
+            self.watch.excuse(Fault::BROKEN_BY_FORGOTTEN_VOTES);
+        }
+    }
+
+    /// Whether a board has had time to answer, and has lost no data itself.
+    fn can_testify(&self, node: &NodeId) -> bool {
+        let board = self.boards.iter().find(|it| it.id == *node && it.node.is_some());
+        self.active.is_empty()
+            && board.is_some_and(|it| {
+                !it.has_lost && !it.is_older && it.running_since + SECOND <= self.now
+            })
+    }
+}
