@@ -94,6 +94,7 @@ impl Assignment {
             |node: &NodeId| ctx.members.works(node) && ctx.protection().reads_data(row, node);
         row.standby
             .filter(|_| self.should_run() && row.ready && row.able == Some(true))
+            .filter(|_| self.outdated_standby.is_none() && !self.awaits_proof())
             .filter(is_fit)
     }
 

@@ -215,14 +215,8 @@ impl Failover {
             })
             .collect();
         for (at, (grantor, renew)) in renews.iter().enumerate() {
-            if renews[..at].iter().any(|(asked, _)| asked == grantor) {
-                continue;
-            }
-            if *grantor == ctx.me.id() {
-                self.on_renew(ctx, snapshot, *grantor, renew.clone());
-            } else {
-                ctx.links.want_until(*grantor, ctx.now + LINK_HOLD_TIME, ctx.now);
-                ctx.send(*grantor, renew.clone());
+            if renews[..at].iter().all(|(asked, _)| asked != grantor) {
+                self.send_renew(ctx, snapshot, *grantor, renew.clone());
             }
         }
         if needs_voters {
@@ -256,11 +250,22 @@ impl Failover {
         let masters = snapshot.masters();
         let standby = it.row.standby.filter(|node| !masters.contains(node));
         for grantor in masters.into_iter().chain(standby) {
-            if grantor == ctx.me.id() {
-                self.on_renew(ctx, snapshot, grantor, returned.clone());
-            } else {
-                ctx.send(grantor, returned.clone());
-            }
+            self.send_renew(ctx, snapshot, grantor, returned.clone());
+        }
+    }
+
+    fn send_renew(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        grantor: NodeId,
+        renew: Renew,
+    ) {
+        if grantor == ctx.me.id() {
+            self.on_renew(ctx, snapshot, grantor, renew);
+        } else {
+            ctx.links.want_until(grantor, ctx.now + LINK_HOLD_TIME, ctx.now);
+            ctx.send(grantor, renew);
         }
     }
 
