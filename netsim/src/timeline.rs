@@ -9,6 +9,7 @@ use std::io::Write;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Effect, Event, FsyncNeed, Input, Reply};
 use hedgerow_core::interface::journal::Record;
+use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::state::table::{Row, Version};
 use hedgerow_core::wire::Message;
 use hedgerow_core::wire::copies::{Offer, Stored};
@@ -131,6 +132,9 @@ impl Words {
             }
             Input::DialFailed { peer, why } => format!("cannot dial {}: {why}", self.who(peer)),
             Input::Garbled { from, what } => format!("garbled from {}: {what}", self.who(from)),
+            Input::Lineage(LineageReport::Preserved(instance, what)) => {
+                format!("sets aside {what:?} of {instance}")
+            }
             Input::Spoilt { instance, states } => {
                 let states: Vec<String> =
                     states.iter().map(|id| format!("{}/{}", id.epoch.0, id.seq)).collect();
