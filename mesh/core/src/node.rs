@@ -183,13 +183,7 @@ impl Node {
                 self.links.on_failure(&peer, why, now, &mut self.rng);
             }
             Input::Received { from, message } => self.on_message(now, from, message, out),
-            Input::Garbled { from, .. } if self.refused.contains(&from) => {}
-            Input::Garbled { from, what } => {
-                out.push(Effect::Event(Event::Misbehaved { node: from, what }));
-                if !self.admitted.contains(&from) {
-                    self.refuse(now, from, Refusal::Garbled, out);
-                }
-            }
+            Input::Garbled { from, what } => self.on_garbled(now, from, what, out),
             Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
             Input::Workload { instance, report: Report::Commit { ticket } } => {
                 let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
@@ -407,6 +401,16 @@ impl Node {
         self.links.learn(node, address);
         if self.members.get(&node).is_none() {
             self.links.want_until(node, now + DISCOVERY_TIMEOUT, now);
+        }
+    }
+
+    fn on_garbled(&mut self, now: Time, from: NodeId, what: String, out: &mut Effects) {
+        if self.refused.contains(&from) {
+            return;
+        }
+        out.push(Effect::Event(Event::Misbehaved { node: from, what }));
+        if !self.admitted.contains(&from) {
+            self.refuse(now, from, Refusal::Garbled, out);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::interface::health::{DiskSample, HealthFault, HealthSample};
+use crate::state::copy_progress::AwaitedState;
 use crate::state::directory::Announcement;
 use crate::state::table::Table;
 
@@ -107,4 +108,18 @@ fn a_late_return_ends_no_newer_promise() {
         bench.act(100, |f, ctx, snapshot| f.on_renew(ctx, snapshot, one, renew));
         assert_eq!(bench.failover.promise(&kv()).unwrap().1 > at(100), binds);
     }
+}
+
+#[test]
+fn a_target_is_stalled_only_when_its_transfer_has_stopped() {
+    let (mut bench, _) = running(Fsync::Standby);
+    let progress = bench.test_board.holdings.progress_mut(&kv()).unwrap();
+    progress.state_bytes = Some(20 << 20);
+    progress
+        .awaited
+        .insert(bench.one, AwaitedState { id: state(3, 2), since: at(0), sent_at: at(0) });
+    bench.test_board.holdings.record_sending(&bench.one, at(100_000));
+    let it = &bench.failover.assignments[&kv()];
+    assert!(!it.is_stalled(&bench.test_board.ctx(130_000), bench.one));
+    assert!(it.is_stalled(&bench.test_board.ctx(130_001), bench.one));
 }
