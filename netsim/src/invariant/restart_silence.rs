@@ -95,6 +95,8 @@ impl Invariant for RestartSilence {
                     asked: BTreeMap::new(),
                 };
             }
+            // An image may be older than the first promise. Writing a real card takes longer than any lease.
+            SimEvent::SetBack => self.confirmed.retain(|node, _| Some(*node) != voter.node),
             SimEvent::Received(Input::Received { from, message: Message::App(app) }, _) => {
                 let asked = voter.asked.entry(*from).or_default();
                 *asked = (*asked).max(app.lease_ms);
