@@ -99,6 +99,9 @@ pub enum KeyFile {
     Operator,
 }
 
+/// The folder with what this board and its peers have confirmed to each other.
+#[cfg(feature = "net")]
+pub(crate) const LINEAGE: &str = ".hedgerow-lineage";
 /// The folder of the second node of a gateway, and the file there that says why that node does not run.
 #[cfg(feature = "net")]
 pub(crate) const FEDERATION: &str = ".hedgerow-federation";

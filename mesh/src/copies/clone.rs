@@ -6,7 +6,7 @@ use std::path::Path;
 use hedgerow_sys::beneath::Folder;
 
 use super::aside::{Aside, LOST_AND_FOUND, Why};
-use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, SERVICES};
+use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, LINEAGE, SERVICES};
 
 impl Home {
     /// Sets the data and the identity of a [clone](Home::is_clone) aside, so that the folder can join as a new board. Does
@@ -32,8 +32,8 @@ impl Home {
             }
         }
         let home = Folder::open(self.path())?;
-        for path in [self.path().join(FEDERATION), self.key_path(KeyFile::Identity), self.journal()]
-        {
+        let folders = [FEDERATION, LINEAGE].map(|name| self.path().join(name));
+        for path in folders.into_iter().chain([self.key_path(KeyFile::Identity), self.journal()]) {
             let name = path.file_name().unwrap_or_default();
             if home.has(name) {
                 self.take_copied("board", (&home, Path::new(name)), &name.to_string_lossy())?;

@@ -15,11 +15,10 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_sys::files::{sync_folder, write_durably};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use crate::board::home::LINEAGE;
 use crate::copies::Copies;
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 
-/// The folder in the data folder. Its name begins with [`hedgerow_sys::files::RESERVED`], so services do not see it.
-const FOLDER: &str = ".hedgerow-lineage";
 const NOTES: &str = "notes";
 const NOTES_BYTES_MAX: u64 = 2 * DECODE_BYTES_MAX as u64;
 /// The shortest time between two reports of the positions.
@@ -41,7 +40,7 @@ pub(super) struct LineageDriver {
 impl LineageDriver {
     pub(super) fn new(home: &Path) -> Self {
         Self {
-            folder: home.join(FOLDER),
+            folder: home.join(LINEAGE),
             stored: Vec::new(),
             storing: None,
             reported: Vec::new(),
@@ -92,7 +91,7 @@ impl LineageDriver {
 /// What the node must know before it starts. Blocks.
 pub(super) fn first_inputs(home: &Path, stores: &StoreWorkers) -> Vec<Input> {
     let mut notes = Vec::new();
-    let file = File::open(home.join(FOLDER).join(NOTES));
+    let file = File::open(home.join(LINEAGE).join(NOTES));
     let read = file.and_then(|file| file.take(NOTES_BYTES_MAX).read_to_end(&mut notes));
     let notes = read.is_ok().then_some(LineageReport::Notes(notes));
     let queues = stores.except(|_| false).into_iter();
