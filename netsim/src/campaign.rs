@@ -10,7 +10,7 @@ use crate::plan::{Outcome, Plan};
 use crate::queue::BoardIndex;
 use crate::replay::Replay;
 use crate::stats::{CampaignStats, RunStats};
-use crate::swarm::{self, Schedule};
+use crate::swarm::{self, Family, Schedule};
 use crate::tally::Tally;
 use crate::time::{Nanos, PPM_MAX, SECOND, Seconds};
 use crate::world;
@@ -93,7 +93,16 @@ pub(crate) fn caught(run: impl FnOnce() -> Outcome) -> Outcome {
 
 impl Campaign {
     /// Runs all seeds, or as many as the budget allows.
-    pub fn run(&self, mut on_failure: impl FnMut(&Replay, &[Finding])) -> Summary {
+    pub fn run(&self, on_failure: impl FnMut(&Replay, &[Finding])) -> Summary {
+        self.run_family(Family::Basic(self.schedule), on_failure)
+    }
+
+    /// Like [`Self::run`], with `family` in place of the field `schedule`.
+    pub fn run_family(
+        &self,
+        family: Family,
+        mut on_failure: impl FnMut(&Replay, &[Finding]),
+    ) -> Summary {
         let mut summary = Summary::default();
         let (began, cpu) = (Instant::now(), cpu_time());
         for seed in self.seeds.clone() {
@@ -101,8 +110,8 @@ impl Campaign {
                 break;
             }
             let nodes = self.nodes.unwrap_or_else(|| swarm::boards(seed));
-            let replay = Replay::swarm(seed, nodes, self.schedule);
-            let plan = swarm::plan(seed, nodes, self.schedule);
+            let replay = Replay::drawn(seed, nodes, family);
+            let plan = family.plan(seed, nodes);
             let mut outcome = run(&plan, None);
             if self.twice && outcome.findings.is_empty() {
                 let again = run(&plan, None);

@@ -18,7 +18,7 @@ use hedgerow_netsim::replay::Replay;
 use hedgerow_netsim::report::Report;
 use hedgerow_netsim::scenario::{self, BOARDS_MAX};
 use hedgerow_netsim::shrink::{self, Shrunk};
-use hedgerow_netsim::swarm::Schedule;
+use hedgerow_netsim::swarm::{Family, Schedule};
 use hedgerow_netsim::time::{SECOND, Seconds};
 use hedgerow_netsim::timeline::Timeline;
 use hedgerow_netsim::{flight, golden, stats};
@@ -75,8 +75,9 @@ enum Command {
         nodes: Option<BoardIndex>,
         /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. fsync: swarm with the
         /// write log. scale: swarm with services that scale. power: as scale, and boards sleep, wake and are cycled.
+        /// sick: swarm with sick disks, old images and clones.
         #[arg(long, default_value = "swarm", value_parser = schedule)]
-        schedule: Schedule,
+        schedule: Family,
         /// Continues after a failure.
         #[arg(long)]
         keep_going: bool,
@@ -135,7 +136,7 @@ struct Exam {
     only: Option<String>,
     /// Lets random schedules notice each, swarm or chaos, instead of what its file names.
     #[arg(long, value_parser = schedule)]
-    schedule: Option<Schedule>,
+    schedule: Option<Family>,
     /// Which seeds, the second one excluded.
     #[arg(long, default_value = "0..1000", value_parser = seeds, requires = "schedule")]
     seeds: Range<u64>,
@@ -204,8 +205,9 @@ fn execute(command: Command) -> Result<bool> {
             exam::hunt(&mutant, &args)
         }
         Command::Campaign { seeds, budget, nodes, schedule, keep_going, twice, mutant: None } => {
+            let (family, schedule) = (schedule, Schedule::default());
             let campaign = Campaign { seeds, nodes, schedule, budget, keep_going, twice };
-            let summary = campaign.run(print_failure);
+            let summary = campaign.run_family(family, print_failure);
             outln!("{}", summary.text());
             if summary.runs == 0 {
                 bail!("no run was made: give a longer --budget or more --seeds");
@@ -237,7 +239,7 @@ fn examine(arguments: Exam) -> Result<bool> {
         let Exam { sample: size, seed, results, .. } = arguments;
         return sampled::run(&Sample { list, size, seed, shard, results }, only.as_deref());
     }
-    let campaign = |schedule: Schedule| {
+    let campaign = |schedule: Family| {
         let seeds = format!("{}..{}", seeds.start, seeds.end);
         let (kind, limit) = (schedule.name(), budget.as_str());
         let args = ["campaign", "--seeds", &seeds, "--schedule", kind, "--budget", limit];
@@ -469,9 +471,10 @@ fn seeds(text: &str) -> Result<Range<u64>> {
     Ok(from..to)
 }
 
-fn schedule(text: &str) -> Result<Schedule> {
-    Schedule::named(text)
-        .with_context(|| format!("{text}: the schedules are swarm, chaos, fsync, scale and power"))
+fn schedule(text: &str) -> Result<Family> {
+    Family::named(text).with_context(|| {
+        format!("{text}: the schedules are swarm, chaos, fsync, scale, power and sick")
+    })
 }
 
 /// Checks the time, and returns the text as it was given.

@@ -21,7 +21,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
-use crate::swarm::Schedule;
+use crate::swarm::{Family, Schedule};
 use crate::{scenario, swarm};
 
 /// The keys of all kinds of lines.
@@ -37,7 +37,7 @@ pub struct Replay {
 
 #[derive(Clone, Debug)]
 enum Source {
-    Swarm { nodes: BoardIndex, family: Schedule },
+    Swarm { nodes: BoardIndex, family: Family },
     Scenario { file: PathBuf },
     Plan(Box<Plan>),
 }
@@ -45,6 +45,10 @@ enum Source {
 impl Replay {
     /// A swarm run.
     pub fn swarm(seed: u64, nodes: BoardIndex, family: Schedule) -> Self {
+        Self::drawn(seed, nodes, Family::Basic(family))
+    }
+
+    pub(crate) fn drawn(seed: u64, nodes: BoardIndex, family: Family) -> Self {
         Self { source: Source::Swarm { nodes, family }, seed: Some(seed), drop: Vec::new() }
     }
 
@@ -64,9 +68,7 @@ impl Replay {
     /// The scenario file cannot be read or is wrong.
     pub fn plan(&self) -> Result<Plan> {
         let mut plan = match &self.source {
-            Source::Swarm { nodes, family } => {
-                swarm::plan(self.seed.unwrap_or_default(), *nodes, *family)
-            }
+            Source::Swarm { nodes, family } => family.plan(self.seed.unwrap_or_default(), *nodes),
             Source::Scenario { file } => {
                 let text = std::fs::read_to_string(file)
                     .with_context(|| format!("cannot read the scenario {}", file.display()))?;
@@ -91,7 +93,7 @@ impl Replay {
 impl fmt::Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.source {
-            Source::Swarm { nodes, family: Schedule::Swarm } => {
+            Source::Swarm { nodes, family: Family::Basic(Schedule::Swarm) } => {
                 write!(f, "swarm/1 nodes={nodes}")?;
             }
             Source::Swarm { nodes, family } => {
@@ -147,12 +149,12 @@ impl FromStr for Replay {
             bail!("nodes={nodes}: give 1 to {}", scenario::BOARDS_MAX);
         }
         let family = match values.remove("schedule") {
-            Some(name) => Schedule::named(name).with_context(|| {
+            Some(name) => Family::named(name).with_context(|| {
                 format!(
-                    "there is no schedule {name}: known are swarm, chaos, fsync, scale and power"
+                    "there is no schedule {name}: known are swarm, chaos, fsync, scale, power and sick"
                 )
             })?,
-            None => Schedule::default(),
+            None => Family::Basic(Schedule::default()),
         };
         Ok(Self { source: Source::Swarm { nodes, family }, seed, drop })
     }
@@ -207,6 +209,7 @@ mod tests {
         for line in [
             "swarm/1 nodes=5 seed=42 drop=3,7",
             "swarm/1 nodes=5 schedule=chaos seed=1",
+            "swarm/1 nodes=5 schedule=sick seed=1",
             "scenario/1 file=a/b.toml",
             "scenario/1 file=my files/b c.toml seed=3 drop=1",
             "swarm/1 nodes=9 seed=0",

@@ -29,6 +29,8 @@
 //! [`Schedule::Scale`] lets them scale (`scaling`).
 //!
 //! [`Schedule::Power`] has five minutes with faults, at least five boards, and hooks with which they sleep (`power`).
+//!
+//! [`Family::Sick`] adds sick boards, old images and clones to a swarm run (`sick`).
 
 mod copies;
 mod cued;
@@ -41,6 +43,7 @@ mod relays;
 mod scaling;
 mod services;
 mod shutdowns;
+mod sick;
 
 use crate::distribution::LinkModel;
 use crate::faults::{Fault, Timed};
@@ -101,6 +104,39 @@ impl Schedule {
             Self::Fsync => "fsync",
             Self::Scale => "scale",
             Self::Power => "power",
+        }
+    }
+}
+
+/// Any family of plans. [`Schedule`] is exhaustive, so new families go here.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Family {
+    /// One that [`Schedule`] names.
+    Basic(Schedule),
+    /// As `Swarm` or `Fsync`, with sick disks, memory pressure, old images and clones.
+    Sick,
+}
+
+impl Family {
+    /// The family with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Schedule::named(name).map(Self::Basic).or((name == "sick").then_some(Self::Sick))
+    }
+
+    /// Its name.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Basic(schedule) => schedule.name(),
+            Self::Sick => "sick",
+        }
+    }
+
+    /// The plan of a seed.
+    pub fn plan(self, seed: u64, boards: BoardIndex) -> Plan {
+        match self {
+            Self::Basic(schedule) => plan(seed, boards, schedule),
+            Self::Sick => sick::plan(seed, boards),
         }
     }
 }

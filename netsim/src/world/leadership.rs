@@ -54,7 +54,7 @@ impl VoterSets {
     }
 
     /// Whether a majority of the voters is there for each table that may be the newest one left.
-    fn can_decide(&self, present: impl Fn(&NodeId) -> bool) -> bool {
+    pub(super) fn can_decide(&self, present: impl Fn(&NodeId) -> bool) -> bool {
         let has_majority = |side: &BTreeSet<NodeId>| {
             side.iter().filter(|node| present(node)).count() > side.len() / 2
         };

@@ -1,7 +1,7 @@
 //! The rules that `World` itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 29] = [
+pub const RULES: [(&str, &str); 33] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -56,6 +56,22 @@ pub const RULES: [(&str, &str); 29] = [
     (
         "survival-is-true",
         "Once all faults are over, `status` says that the mesh survives the next death only if it does.",
+    ),
+    (
+        "writes-continue",
+        "If a service has a healthy ready standby, and most voters are healthy, its writes continue within a known time.",
+    ),
+    (
+        "protection-returns",
+        "If a healthy board has capacity, a service gets a working standby within a known time.",
+    ),
+    (
+        "status-is-true",
+        "If the writes of a service have stopped, `status` does not say that all is well.",
+    ),
+    (
+        "no-moves-in-circles",
+        "While no fault begins or ends, a service returns to a board at most once.",
     ),
     ("starts-what-does-not-run", "A node does not start a service that already runs on its board."),
     (

@@ -1,5 +1,6 @@
 //! Scheduled work of hosts and operators. The event queue holds only the number of a task.
 
+use hedgerow_core::interface::io::Report;
 use hedgerow_core::interface::power::Switch;
 use hedgerow_core::service::job::Question;
 use hedgerow_core::service::order::Instance;
@@ -8,6 +9,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::copy::Fetch;
+use super::sick_boards::DISK_RETRY;
 use super::write_log::LogBatch;
 use crate::queue::{BoardIndex, Due};
 use crate::service::Point;
@@ -26,6 +28,10 @@ pub(super) enum Task {
     Deadline(BoardIndex, Instance, u64),
     /// A service that was asked to stop has stopped.
     Stopped(BoardIndex, Instance, u64),
+    /// A killed service has left its last system call, and the agent's process with this number learns that.
+    Ended(BoardIndex, u32, Instance, Box<Report>),
+    /// The sensors of a sick board take a sample.
+    Health(BoardIndex),
     /// A version that fails ends by itself.
     Exit(BoardIndex, Instance, u64),
     /// A version passes its trial.
@@ -69,6 +75,18 @@ pub(super) enum Task {
 }
 
 impl Task {
+    /// The board whose disk the task waits for.
+    fn disk(&self) -> Option<BoardIndex> {
+        match self {
+            Self::Check(board, ..)
+            | Self::Begin(board, ..)
+            | Self::Ended(board, ..)
+            | Self::Snapshot(board, ..)
+            | Self::Captured(board, ..) => Some(*board),
+            _ => None,
+        }
+    }
+
     /// The board whose host runs the task.
     fn host(&self) -> Option<BoardIndex> {
         match self {
@@ -77,6 +95,7 @@ impl Task {
             | Self::Begin(board, ..)
             | Self::Deadline(board, ..)
             | Self::Stopped(board, ..)
+            | Self::Ended(board, ..)
             | Self::Exit(board, ..)
             | Self::Passes(board, ..)
             | Self::Done(board, ..)
@@ -90,6 +109,7 @@ impl Task {
             | Self::LogBatch(_)
             | Self::Order(_)
             | Self::Scale
+            | Self::Health(_)
             | Self::Fail(..)
             | Self::TimeSlice(..)
             | Self::Flap(..)
@@ -115,7 +135,14 @@ impl World {
         {
             return sleep.tasks.push(number);
         }
+        if self.tasks.get(&number).and_then(Task::disk).is_some_and(|it| self.disk_stalls(it)) {
+            return self.queue.push(self.now + DISK_RETRY, Due::Task(number));
+        }
         match self.tasks.remove(&number) {
+            Some(Task::Health(board)) => self.sample_health(board),
+            Some(Task::Ended(board, process, of, report)) => {
+                _ = self.is_same_agent(board, process).then(|| self.report(board, &of, *report));
+            }
             Some(Task::Check(board, process, instance, order)) => {
                 self.service_checked(board, process, &instance, order);
             }

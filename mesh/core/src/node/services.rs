@@ -34,6 +34,17 @@ impl Node {
         rows.chain(self.remembered_states().map(|known| self.view_of_state(known))).collect()
     }
 
+    /// The views of the mesh and of one instance. The simulator reads them without an input, which would change its run.
+    #[doc(hidden)]
+    pub fn status_of(
+        &self,
+        now: Time,
+        instance: &Instance,
+    ) -> Option<(crate::interface::views::StatusView<Reason>, InstanceView<Reason>)> {
+        let row = self.directory.newest()?.table.row(instance)?;
+        Some((self.status(now), self.instance_view(now, row)))
+    }
+
     /// Before a master has sent a table: the instances of which the store has a state, and the journal no row.
     pub(super) fn remembered_states(&self) -> impl Iterator<Item = &Instance> {
         let rows = self.rows();
