@@ -14,6 +14,7 @@ pub mod neighbours;
 pub mod power;
 pub mod reason;
 pub mod recording;
+mod reply;
 pub mod report;
 pub mod scaling;
 mod transfer;
