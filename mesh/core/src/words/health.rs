@@ -25,7 +25,9 @@ pub(crate) fn findings(
             warning.take_if(|(_, disk)| *disk == it.disk);
             let is_needed = !members.can_write(&node)
                 && table.is_some_and(|it| it.voters.contains(&node) && !members.can_change(it));
-            findings.push(sick(member, it, is_needed, terms));
+            let mut rows = table.into_iter().flat_map(|it| &it.rows);
+            let is_active = rows.any(|row| row.active == node && !row.retiring);
+            findings.push(sick(member, it, is_needed, is_active, terms));
         }
         Some(it) if member.standing == Liveness::Up => {
             let text = format!(
@@ -53,14 +55,39 @@ pub(crate) fn findings(
 }
 
 /// `is_needed`: the board is a voter, and the others are no majority.
-fn sick(member: &Member, sickness: &Sickness, is_needed: bool, terms: &Terms) -> BoardFinding {
+fn sick(
+    member: &Member,
+    sickness: &Sickness,
+    is_needed: bool,
+    is_active: bool,
+    terms: &Terms,
+) -> BoardFinding {
     let mut text = fault(sickness.fault, &sickness.disk);
     if member.standing != Liveness::Up {
         text = format!("its last report was that {text}");
     } else if is_needed {
         text.push_str("; too few healthy voters are left, so services cannot move");
     }
-    BoardFinding::problem("board-sick", member.record.node, text, advice(sickness.fault, terms))
+    let mut next = advice(sickness.fault, terms);
+    if is_active && member.standing == Liveness::Up {
+        next.push_str(&advice_for_services(sickness.fault, is_needed, terms));
+    }
+    BoardFinding::problem("board-sick", member.record.node, text, next)
+}
+
+/// Only the active knows why a service stays, so this advice must be safe for each reason.
+fn advice_for_services(fault: HealthFault, is_needed: bool, terms: &Terms) -> String {
+    let hedgerow = terms.hedgerow;
+    let failover = format!("; if a service stays there, try `{hedgerow} failover SERVICE`");
+    let last_resort = format!(
+        "; if the disk does not work again, copy the data that it still has, switch the board off, \
+         and follow `{hedgerow} status` on another board, which may lack the newest writes"
+    );
+    match fault {
+        HealthFault::Full | HealthFault::Memory => failover,
+        _ if is_needed => last_resort,
+        _ => format!("{failover}{last_resort}"),
+    }
 }
 
 fn fault(fault: HealthFault, name: &str) -> String {
@@ -93,4 +120,21 @@ fn advice(fault: HealthFault, terms: &Terms) -> String {
 /// The name comes from another board, and is printed on a terminal.
 fn disk(name: &str) -> String {
     format!("its disk {}", name.replace(char::is_control, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_for_a_service_that_stays_risks_data_only_on_a_failed_disk() {
+        for (fault, is_needed, expected) in [
+            (HealthFault::Full, false, [true, false]),
+            (HealthFault::ReadOnly, false, [true, true]),
+            (HealthFault::Stalled, true, [false, true]),
+        ] {
+            let text = advice_for_services(fault, is_needed, Terms::COMMANDS);
+            assert_eq!(["failover", "switch the board off"].map(|it| text.contains(it)), expected);
+        }
+    }
 }
