@@ -25,6 +25,7 @@ pub struct DiskSample {
     /// How long requests have waited while none has completed. A busy disk is not stalled.
     pub stalled_for: Duration,
     /// The time that the disk has lately needed for one request, without the wait in its queue. Zero if it is idle.
+    /// A large request counts as one for each 64 KiB.
     pub latency: Duration,
     /// The I/O errors since the driver started. A lack of space does not count.
     pub errors: u64,

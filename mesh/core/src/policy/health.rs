@@ -28,6 +28,11 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
 /// A disk is slow while it needs this long for one request, or pauses for `SLOW_PAUSE`.
 const SLOW_LATENCY: Duration = Duration::from_millis(500);
 const SLOW_PAUSE: Duration = Duration::from_secs(2);
+/// A disk is also slow while it needs this many times its mean latency, and at least `WORN_LATENCY_MIN`.
+const WORN_FACTOR: u32 = 5;
+const WORN_LATENCY_MIN: Duration = Duration::from_millis(15);
+/// The mean latency covers about this many samples: a week of use.
+const MEAN_SAMPLES_MAX: u32 = 7 * 24 * 3600;
 /// A disk is reported when its slow time adds up to this. Other time is subtracted, divided by `SLOW_DECAY`.
 const SLOW_TIME_MAX: Duration = Duration::from_secs(60);
 const SLOW_DECAY: u32 = 10;
@@ -49,6 +54,9 @@ pub(crate) struct Assessment {
 struct DiskHistory {
     errors: u64,
     slow_time: Duration,
+    /// The sum and the number of the latencies that make up the mean.
+    latency_sum: Duration,
+    latency_count: u32,
     /// The present warnings, and when each ends.
     warnings: BTreeMap<Warning, Time>,
 }
@@ -132,12 +140,28 @@ impl Assessment {
 }
 
 impl DiskHistory {
+    /// Returns whether the latency is far above the mean. Slow samples count for the mean too, so the fast reads of a
+    /// boot do not become the standard for all later writes.
+    fn observe_latency(&mut self, latency: Duration) -> bool {
+        if latency.is_zero() {
+            return false;
+        }
+        if self.latency_count == MEAN_SAMPLES_MAX {
+            self.latency_sum /= 2;
+            self.latency_count /= 2;
+        }
+        self.latency_sum += latency.min(SLOW_LATENCY);
+        self.latency_count += 1;
+        latency >= WORN_LATENCY_MIN.max(self.latency_sum / self.latency_count * WORN_FACTOR)
+    }
+
     fn observe(&mut self, disk: &DiskSample, now: Time, elapsed: Duration) {
         self.warnings.retain(|_, until| now < *until);
         if disk.errors > core::mem::replace(&mut self.errors, disk.errors) {
             self.warnings.insert(Warning::Errors, now + REMEMBERED_FOR);
         }
-        self.slow_time = match is_slow(disk) {
+        let is_worn = self.observe_latency(disk.latency);
+        self.slow_time = match is_worn || is_slow(disk) {
             true => (self.slow_time + elapsed).min(SLOW_TIME_MAX),
             false => self.slow_time.saturating_sub(elapsed / SLOW_DECAY),
         };

@@ -43,7 +43,8 @@ impl Device {
             [0, 4, 11, 15].into_iter().filter_map(|at: usize| fields.get(at)).sum();
         let (in_flight, busy_ms) = (*fields.get(8)?, *fields.get(9)?);
         let is_counted = completed > 0 && number(&self.disk.join("queue/iostats")) != Some(0);
-        is_counted.then_some(Requests { completed, in_flight, busy_ms })
+        let sectors = fields.get(2)?.saturating_add(*fields.get(6)?);
+        is_counted.then_some(Requests { completed, in_flight, busy_ms, sectors })
     }
 
     /// The errors since the file system was last checked.

@@ -6,6 +6,8 @@ use std::time::Duration;
 const STEP_MAX: Duration = Duration::from_secs(2);
 /// Without the counters of a device, only the agent's own calls are known. On a busy disk, one of them can take this long.
 const BUSY_CALL_MAX: Duration = Duration::from_secs(50);
+/// 64 KiB. A larger request counts as several, so that an upload does not look like a worn card.
+const REQUEST_SECTORS: u64 = 128;
 
 /// The requests to a device, or the agent's own calls to a disk.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,6 +15,8 @@ pub(super) struct Requests {
     pub(super) completed: u64,
     pub(super) in_flight: u64,
     pub(super) busy_ms: u64,
+    /// Read and written, of 512 bytes each.
+    pub(super) sectors: u64,
 }
 
 /// What follows from the last readings.
@@ -37,7 +41,9 @@ impl Progress {
         let allowed = if device.is_some() { Duration::ZERO } else { BUSY_CALL_MAX };
         self.stalled_for = self.waited.saturating_sub(allowed);
         let busy_us = now.busy_ms.saturating_sub(before.busy_ms).saturating_mul(1000);
-        let each_us = busy_us.checked_div(now.completed.saturating_sub(before.completed));
+        let by_size = now.sectors.saturating_sub(before.sectors) / REQUEST_SECTORS;
+        let each_us =
+            busy_us.checked_div(now.completed.saturating_sub(before.completed).max(by_size));
         self.latency = Duration::from_micros(each_us.unwrap_or(0));
     }
 }
@@ -48,13 +54,24 @@ mod tests {
 
     /// The stall after a minute. `device` gives the completed and the waiting requests of each second.
     fn stalled_seconds(own_calls: u64, device: fn(u64) -> Option<(u64, u64)>) -> u64 {
-        let requests = |(completed, in_flight)| Requests { completed, in_flight, busy_ms: 0 };
+        let requests =
+            |(completed, in_flight)| Requests { completed, in_flight, ..Requests::default() };
         let mut progress = Progress::default();
         for second in 0..=60 {
             let (device, own) = (device(second).map(requests), requests((0, own_calls)));
             progress.update(Duration::from_secs(1), device, own);
         }
         progress.stalled_for.as_secs()
+    }
+
+    #[test]
+    fn large_requests_do_not_raise_the_latency() {
+        for (sectors, expected_ms) in [(25 * 8, 40), (25 * 1024, 5)] {
+            let device = Requests { completed: 25, in_flight: 1, busy_ms: 1000, sectors };
+            let mut progress = Progress::default();
+            progress.update(Duration::from_secs(1), Some(device), Requests::default());
+            assert_eq!(progress.latency.as_millis(), expected_ms);
+        }
     }
 
     #[test]

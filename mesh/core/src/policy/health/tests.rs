@@ -97,6 +97,24 @@ fn a_slow_or_faulty_disk_is_reported_and_a_busy_one_is_not() {
 }
 
 #[test]
+fn a_disk_that_is_much_slower_than_before_is_reported() {
+    for (seconds_before, before_ms, now_ms, is_reported) in
+        [(900, 2, 20, true), (900, 20, 40, false), (900, 1, 10, false), (30, 2, 20, false)]
+    {
+        let mut it = Fixture::default();
+        let mut health = Health::default();
+        for second in 0..seconds_before + 70 {
+            let ms = if second < seconds_before { before_ms } else { now_ms };
+            health = it.assessment.judge(
+                Time(second * 1_000_000_000),
+                Some(card(|it| it.latency = Duration::from_millis(ms))),
+            );
+        }
+        assert_eq!(health.warning.is_some(), is_reported, "{before_ms} ms, then {now_ms} ms");
+    }
+}
+
+#[test]
 fn the_largest_verdict_fits_into_a_record() {
     let sample = card(|it| (it.name, it.errors, it.writes_fail) = ("x".repeat(999), 1, true));
     let health = Fixture::default().after(0, sample);
