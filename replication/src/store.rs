@@ -172,6 +172,11 @@ impl Store {
         self.save_space(saves)
     }
 
+    /// Whether a sync has failed. The store can still be read, but must be opened again for the next write.
+    pub fn is_stopped(&self) -> bool {
+        self.disk.check().is_err()
+    }
+
     /// What [`Store::open`] found.
     pub fn report(&self) -> &OpenReport {
         &self.report

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::disk::Disk;
 #[cfg(feature = "net")]
-pub(crate) use self::disk::is_disk_fault;
+pub(crate) use self::disk::{is_disk_fault, probe};
 use self::mounts::Mount;
 use super::facts::bytes_in;
 

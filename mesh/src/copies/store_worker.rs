@@ -37,7 +37,7 @@ use super::log::LogFolder;
 use super::mirror::Mirror;
 use super::pinned::Pins;
 use super::snapshots::{SnapshotJob, StateSnapshots};
-use crate::board::health::is_disk_fault;
+use crate::board::health::{is_disk_fault, probe};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
 
@@ -53,6 +53,8 @@ const FREE_BYTES_MIN: u64 = 100 << 20;
 const FREE_PART_MIN: u64 = 10;
 /// The interval between two reports to the node that the disk is nearly full.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between two probes of the disk of a stopped store.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 type Job = Box<dyn FnOnce(&mut StoreWorker) + Send>;
 
@@ -139,6 +141,8 @@ pub(crate) struct StoreWorker {
     pub(super) pins: Pins,
     /// When the nearly full disk was last reported to the node.
     reported_full_at: Option<Instant>,
+    /// When the disk was last probed because the store had stopped.
+    probed_at: Option<Instant>,
     inputs: InputSender,
 }
 
@@ -246,6 +250,7 @@ impl StoreWorkers {
             without_ancestor: false,
             pins: Pins::default(),
             reported_full_at: None,
+            probed_at: None,
             inputs: self.inputs.clone(),
         }
     }
@@ -261,7 +266,11 @@ impl StoreWorkers {
         let lock = self.lock.clone();
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
-                if catch_unwind(AssertUnwindSafe(|| job(&mut worker))).is_err() {
+                let run = || {
+                    worker.reopen_if_stopped();
+                    job(&mut worker);
+                };
+                if catch_unwind(AssertUnwindSafe(run)).is_err() {
                     // The panic hook has already printed the panic. The data in memory may be wrong, so the store is opened
                     // again from the disk.
                     (worker.store, worker.previous, worker.snapshots) = (None, None, None);
@@ -490,6 +499,22 @@ impl StoreWorker {
         self.store().map(drop)
     }
 
+    /// Opens the store again after a failed sync, once the disk takes writes. Until then the stopped store stays, because
+    /// other boards can still fetch its states.
+    fn reopen_if_stopped(&mut self) {
+        let was_probed = self.probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
+        if was_probed || !self.store.as_ref().is_some_and(Store::is_stopped) {
+            return;
+        }
+        if probe(&self.folder).is_ok() {
+            (self.store, self.previous) = (None, None);
+            if let Err(error) = self.make() {
+                tracing::error!(instance = %self.instance, %error, "a store cannot be used");
+            }
+        }
+        self.probed_at = Some(Instant::now());
+    }
+
     fn open(&self) -> Result<Store, StoreWorkerError> {
         let folder = &self.folder;
         let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
@@ -499,7 +524,7 @@ impl StoreWorker {
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
         let store = match open() {
-            Err(StoreWorkerError::Store(error)) if !is_caused_by_disk(&error) => {
+            Err(StoreWorkerError::Store(error)) if !is_caused_by_disk(&error, folder) => {
                 let aside = folder.with_file_name(format!(
                     "{}.{}~broken-{}",
                     self.instance.service,
@@ -527,8 +552,10 @@ impl StoreWorker {
 }
 
 /// Whether the disk has failed, and the store may be intact.
-fn is_caused_by_disk(error: &StoreError) -> bool {
+fn is_caused_by_disk(error: &StoreError, folder: &Path) -> bool {
     match error {
+        // A bad sector on a disk that works would keep the store closed forever.
+        StoreError::Io { .. } if error.is_loss() && probe(folder).is_ok() => false,
         StoreError::Io { source, .. } => is_disk_fault(source),
         other => matches!(other, StoreError::DiskFull { .. } | StoreError::Stopped),
     }
@@ -598,7 +625,33 @@ fn lock_with_timeout(file: File) -> io::Result<File> {
 mod tests {
     use std::os::unix::fs::MetadataExt;
 
+    use hedgerow_replication::vfs::MemVfs;
+
     use super::*;
+
+    #[test]
+    fn a_store_writes_again_after_a_failed_sync() {
+        let home = hedgerow_testkit::temp_dir();
+        let (workers, _) = StoreWorkers::open(home.path()).unwrap();
+        let queue = workers.of(&instance_of("a.0").unwrap()).unwrap();
+        let disk = MemVfs::new(1);
+        let mut store = Store::open(Arc::new(disk.clone()), StoreConfig::default()).unwrap();
+        disk.fail_sync_at_step(0);
+        assert!(store.begin(STATES).is_err());
+        assert!(store.is_stopped());
+        queue.wait(|worker| worker.store = Some(store)).unwrap();
+        assert!(queue.wait(|worker| worker.store().unwrap().begin(STATES).is_ok()).unwrap());
+    }
+
+    #[test]
+    fn a_bad_sector_on_a_disk_that_works_is_damage_of_the_store() {
+        let folder = hedgerow_testkit::temp_dir();
+        for (doing, is_disk) in [("read", false), ("sync", true)] {
+            let source = rustix::io::Errno::IO.into();
+            let error = StoreError::Io { doing, path: String::new(), source };
+            assert_eq!(is_caused_by_disk(&error, folder.path()), is_disk, "{doing}");
+        }
+    }
 
     #[test]
     fn the_name_of_an_empty_folder_is_not_trusted_and_no_other_is_touched() {

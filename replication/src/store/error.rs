@@ -29,7 +29,7 @@ pub enum StoreError {
     },
     /// An earlier sync failed, so the content of the disk is unknown.
     #[error(
-        "the store stopped writing because a sync failed: check the disk, then restart the board \
+        "the store stopped writing because a sync failed: check the disk, and restart the board if this lasts \
          (the store checks itself when opened)"
     )]
     Stopped,

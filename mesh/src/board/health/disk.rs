@@ -168,7 +168,7 @@ impl State {
 }
 
 /// Writes and syncs one block, and leaves no file. An error that says nothing about the disk counts as success.
-fn probe(folder: &Path) -> io::Result<()> {
+pub(crate) fn probe(folder: &Path) -> io::Result<()> {
     let written = unnamed_file(folder).and_then(|mut file| {
         file.write_all(&[0xa5; 4096])?;
         file.sync_all()
