@@ -80,6 +80,28 @@ struct Shared {
     is_running: bool,
     /// Whether the service runs, and has no file server.
     is_off: bool,
+    /// Whether the present run has had a file server, which has ended.
+    has_server_ended: bool,
+}
+
+impl Shared {
+    fn set_running(&mut self, is_running: bool) {
+        self.is_running = is_running;
+        self.is_off &= is_running;
+        self.has_server_ended &= is_running;
+    }
+
+    fn on_server_end(&mut self) {
+        self.ledger.on_server_end();
+        (self.server, self.unsent) = (None, None);
+        self.has_server_ended = self.is_running;
+    }
+
+    /// A run ends with its file server, but a sick disk delays the report of that end. Such a run has answered no
+    /// fsync without the log.
+    fn on_server_absent(&mut self, was_running: bool) {
+        self.is_off = was_running && self.is_running && !self.has_server_ended;
+    }
 }
 
 impl std::fmt::Debug for Feeds {
@@ -125,7 +147,7 @@ impl Feeds {
         };
         let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
         let is_running = self.running.contains(instance);
-        feed.update(|it| (it.is_running, it.is_off) = (is_running, it.is_off && is_running));
+        feed.update(|it| it.set_running(is_running));
         feed.started.notify_one();
     }
 
@@ -234,10 +256,7 @@ impl Feed {
                     self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
                     let Err(error) = self.follow(&server).await;
                     tracing::debug!(instance = %self.instance, %error, "its file server has ended");
-                    self.update(|it| {
-                        it.ledger.on_server_end();
-                        (it.server, it.unsent) = (None, None);
-                    });
+                    self.update(Shared::on_server_end);
                     if let Some(end) = self.end.send_replace(None) {
                         let folder = self.folder.clone();
                         drop(spawn_blocking(move || folder.close_at(end)));
@@ -249,7 +268,7 @@ impl Feed {
                     }
                 }
                 Err(error) if is_absent(&error) => {
-                    self.update(|it| it.is_off = was_running && it.is_running);
+                    self.update(|it| it.on_server_absent(was_running));
                     self.started.notified().await;
                 }
                 Err(error) => {
@@ -325,4 +344,22 @@ fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::R
         keep = id;
     }
     log::remove_before(&folder.segments(), keep)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_is_off_only_for_a_run_that_never_had_a_file_server() {
+        let mut shared = Shared::default();
+        shared.set_running(true);
+        shared.on_server_end();
+        shared.on_server_absent(true);
+        assert!(!shared.is_off, "the end of the run is not reported yet");
+        shared.set_running(false);
+        shared.set_running(true);
+        shared.on_server_absent(true);
+        assert!(shared.is_off);
+    }
 }
