@@ -235,6 +235,11 @@ impl Everywhere {
         all
     }
 
+    /// The specs of the instances on this board.
+    pub(crate) fn local_specs(&self) -> Vec<ServiceSpec> {
+        self.all().into_iter().map(|(wanted, _)| wanted.spec).collect()
+    }
+
     /// The instances on this board, for `ps`.
     pub(crate) fn instances(&self) -> impl Iterator<Item = InstanceView> {
         self.all().into_iter().map(|(Wanted { spec, digest, .. }, observed)| {

@@ -61,6 +61,15 @@ fn run_and_status_name_a_board_that_ignores_a_memory_limit() {
     for text in [run.err, board.status().unwrap()["notices"].to_string()] {
         assert_eq!(text.contains("its memory limit has no effect on "), has_fault, "{text}");
     }
+
+    let text = fs::read_to_string(&file).unwrap().replace("'idle'", "'all'\neverywhere = true");
+    fs::write(&file, text).unwrap();
+    board.json(&["run", file.to_str().unwrap()]);
+    until("a service on every board has the same notice", || {
+        board.ps().iter().any(|it| {
+            it["instance"] == "all" && it["why"].to_string().contains("no effect on ") == has_fault
+        })
+    });
 }
 
 /// A file in `/proc` of each process with this name. The processes of a weak board share a time namespace.

@@ -66,7 +66,8 @@ impl Client {
         let mut all = self.coded_instances().await?;
         let local = self.remarks_for(all.iter().map(|it| it.view.clone()).collect()).await;
         let without_log = self.query(|_, node| image_volumes_without_log(node)).await?;
-        let unlimited = self.query(|_, node| Unlimited::all(node)).await?;
+        let everywhere = self.services.updates.everywhere.local_specs();
+        let unlimited = self.query(move |_, node| Unlimited::all(node, everywhere)).await?;
         for (Examined { view, remarks, .. }, local) in all.iter_mut().zip(local) {
             *remarks = local;
             Unlimited::add_notice(&unlimited, &view.instance, remarks);
