@@ -66,7 +66,7 @@ fn run_and_status_name_a_board_that_ignores_a_memory_limit() {
     fs::write(&file, text).unwrap();
     board.json(&["run", file.to_str().unwrap()]);
     until("a service on every board has the same notice", || {
-        board.ps().iter().any(|it| {
+        board.ps().as_array().unwrap().iter().any(|it| {
             it["instance"] == "all" && it["why"].to_string().contains("no effect on ") == has_fault
         })
     });
