@@ -497,6 +497,8 @@ fn expires_as_usual(expires: &Nanos) -> bool {
 
 /// The highest loss at which a stream is simulated, per cent.
 pub const LOSS_PERCENT_MAX: u8 = 50;
+/// The highest loss at which progress is checked, per cent.
+pub(crate) const CALM_LOSS_PERCENT_MAX: u8 = 5;
 
 /// The longest delay, jitter, interval of a crash loop and so on, milliseconds.
 pub const MILLISECONDS_MAX: u64 = 600_000;

@@ -45,6 +45,17 @@ impl Fault {
     /// A voter that has forgotten its votes, and that no peer tells, is like a second board with its key.
     pub(crate) const BROKEN_BY_FORGOTTEN_VOTES: &[&str] = BROKEN_BY_CLONE;
 
+    /// Whether a service may stay down after this fault until an operator helps.
+    pub(crate) fn needs_operator(&self) -> bool {
+        !self.may_break().is_empty()
+            || matches!(
+                self,
+                Self::RestoredSnapshot { .. }
+                    | Self::RevokeOperator
+                    | Self::Update { fails: true, .. }
+            )
+    }
+
     /// The invariants that this fault may break. `recover-mesh` may break them only if a board that was declared gone
     /// still runs, or comes back later and cannot learn of the recovery.
     pub fn may_break(&self) -> &'static [&'static str] {

@@ -5,7 +5,7 @@
 //! progress and of `status`.
 
 use super::{START, Schedule};
-use crate::faults::{Extended, Sickness, Timed};
+use crate::faults::{CALM_LOSS_PERCENT_MAX, Extended, Sickness, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::seed::{Purpose, Stream};
@@ -17,12 +17,22 @@ pub(super) fn plan(seed: u64, boards: BoardIndex) -> Plan {
     let mut plan = super::plan(seed, boards, base);
     plan.older.clear();
     let until = plan.heal_at.unwrap_or(plan.horizon);
+    allow_calm(&mut plan, until);
     plan.heal_at = Some(until + PAUSE + LONG_SICKNESS);
     plan.horizon += PAUSE + LONG_SICKNESS;
     add_sickness(&mut plan, until, &mut stream(1));
     add_image(&mut plan, until, &mut stream(2));
     add_clone(&mut plan, until, &mut stream(3));
     plan
+}
+
+/// Removes or ends whatever would suspend the checks of progress in the last phase.
+fn allow_calm(plan: &mut Plan, until: Nanos) {
+    plan.loss_percent = plan.loss_percent.min(CALM_LOSS_PERCENT_MAX);
+    plan.schedule.retain(|timed| !timed.fault.needs_operator());
+    for timed in plan.schedule.iter_mut().filter(|timed| !timed.fault.is_moment()) {
+        timed.lasts = timed.lasts.or(Some(until.saturating_sub(timed.at) + SECOND));
+    }
 }
 
 fn add_sickness(plan: &mut Plan, until: Nanos, rng: &mut Stream) {

@@ -14,7 +14,7 @@ use hedgerow_core::state::table::{Row, Table};
 
 use super::World;
 use crate::board::Board;
-use crate::faults::{Extended, Fault, Sickness};
+use crate::faults::{CALM_LOSS_PERCENT_MAX, Extended, Fault, Sickness};
 use crate::queue::BoardIndex;
 use crate::service::Service;
 use crate::time::{Nanos, SECOND};
@@ -57,13 +57,7 @@ struct Subject<'a> {
 impl Progress {
     /// A fault begins or ends.
     pub(super) fn on_fault(&mut self, now: Nanos, fault: &Fault) {
-        self.is_excused |= !fault.may_break().is_empty()
-            || matches!(
-                fault,
-                Fault::RestoredSnapshot { .. }
-                    | Fault::RevokeOperator
-                    | Fault::Update { fails: true, .. }
-            );
+        self.is_excused |= fault.needs_operator();
         let keeps_successor = is_sickness(fault) && now >= self.disturbed_at + CLAIMS_END_WITHIN;
         for history in self.instances.values_mut() {
             let successor = history.successor.filter(|_| keeps_successor);
@@ -95,6 +89,10 @@ impl World {
             self.progress.disturbed_at = self.now;
             return;
         };
+        if self.wanted.iter().any(|order| order.fault.is_some() && order.outcome.is_none()) {
+            // Orders wait for each other, so the operator may move a service long after the fault has begun.
+            before.values_mut().for_each(|history| history.actives.clear());
+        }
         let healthy = self.healthy_majority(table);
         let (mut after, mut broken) = (BTreeMap::new(), Vec::new());
         for row in table.rows.iter().filter(|row| !row.retiring) {
@@ -111,7 +109,7 @@ impl World {
                 ("writes-continue", self.check_writes(&it, &mut history)),
                 ("protection-returns", self.check_protection(&it, &mut history)),
                 ("status-is-true", self.check_status(&it, &mut history)),
-                ("no-moves-in-circles", check_moves(row, &mut history)),
+                ("no-moves-in-circles", check_moves(row.active, &mut history)),
             ];
             for (rule, text) in verdicts {
                 broken.extend(text.map(|text| (rule, format!("{instance} {text}"))));
@@ -202,7 +200,7 @@ impl World {
             // An older release has no rules for sick boards.
             _ => is_sickness(fault) && self.plan.older.is_empty(),
         };
-        self.net.loss_percent <= CALM_LOSS_PERCENT_MAX
+        self.net.loss_percent <= u64::from(CALM_LOSS_PERCENT_MAX)
             && self
                 .active
                 .iter()
@@ -245,11 +243,11 @@ impl World {
     }
 }
 
-fn check_moves(row: &Row, history: &mut History) -> Option<String> {
-    if history.actives.last() != Some(&row.active) {
-        history.actives.push(row.active);
+fn check_moves(active: NodeId, history: &mut History) -> Option<String> {
+    if history.actives.last() != Some(&active) {
+        history.actives.push(active);
     }
-    let visits = history.actives.iter().filter(|node| **node == row.active).count();
+    let visits = history.actives.iter().filter(|node| **node == active).count();
     (visits > VISITS_MAX)
         .then(|| format!("has been on one board {visits} times, although no fault began or ended"))
 }
@@ -271,4 +269,17 @@ const UNTRUE_SECONDS_MAX: u64 = 40;
 const VISITS_MAX: usize = 2;
 /// For this time after a fault, a standby may still become not ready because of that fault.
 const CLAIMS_END_WITHIN: Nanos = 20 * SECOND;
-const CALM_LOSS_PERCENT_MAX: u64 = 5;
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::PublicKey;
+
+    use super::*;
+
+    #[test]
+    fn the_second_return_to_a_board_is_a_circle() {
+        let mut history = History::default();
+        let is_circle = |board: u8| check_moves(PublicKey([board; 32]), &mut history).is_some();
+        assert_eq!([1, 1, 1, 2, 1, 2, 1].into_iter().position(is_circle), Some(6));
+    }
+}
