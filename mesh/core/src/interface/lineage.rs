@@ -39,6 +39,8 @@ pub enum LineageReport {
     Confirmed(Instance, NodeId, Position),
     /// This data is set aside, or is marked so that nothing replaces it.
     Preserved(Instance, Preserve),
+    /// The data could not be set aside. The driver tries again.
+    NotPreserved(Instance),
 }
 
 /// Data on this board that the service does not continue from.

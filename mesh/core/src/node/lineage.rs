@@ -14,22 +14,25 @@ use crate::interface::lineage::{LineageReport, Preserve};
 use crate::parts::failover::renewal::next_beat;
 use crate::service::order::Instance;
 use crate::state::holdings::INSTANCES_MAX;
-use crate::state::lineage::Note;
+use crate::state::lineage::{Note, Setback};
 use crate::wire::direct::Comparison;
 use crate::words::{self, Terms};
 
 /// Mere progress is stored at most this often, to spare the card.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long `status` shows that a board went back in time.
-const SETBACK_SHOWN: Duration = Duration::from_secs(86_400);
+const HOUR: Duration = Duration::from_secs(3600);
 /// A higher incarnation that appears later than this after the start comes from a clone, and not from the past.
 const FIRST_CONTACT_TIME: Duration = Duration::from_secs(120);
+
+/// The reports of lost writes, and for how many more hours `status` shows each.
+type Losses = List<(Setback, u8), INSTANCES_MAX>;
 
 /// The notes that were last given to the driver.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     stored: BTreeMap<Instance, Note>,
-    /// A hash, and then `stored`. Empty until the first change.
+    losses: Losses,
+    /// A hash, and then `stored` and `losses`. Empty until the first change.
     bytes: Vec<u8>,
     store_at: Time,
     poll_at: Option<Time>,
@@ -51,7 +54,12 @@ impl Node {
             LineageReport::Notes(bytes) => {
                 let (hash, body) = bytes.split_first_chunk::<{ blake3::OUT_LEN }>()?;
                 (blake3::hash(body) == *hash).then_some(())?;
-                let notes: List<(Instance, Note), INSTANCES_MAX> = codec::decode(body).ok()?;
+                let (notes, losses): (List<(Instance, Note), INSTANCES_MAX>, Losses) =
+                    codec::decode(body).ok()?;
+                self.notes.losses = losses.clone();
+                for (loss, hours) in losses {
+                    self.holdings.setbacks.insert(loss, now + HOUR * u32::from(hours));
+                }
                 for (instance, note) in notes {
                     self.holdings.lineage(&instance)?.note = note.clone();
                     self.notes.stored.insert(instance, note);
@@ -72,8 +80,14 @@ impl Node {
                 self.failover.assignment(&instance).filter(|it| it.row.standby == Some(by))?;
                 self.holdings.lineage(&instance)?.note.confirm(by, at);
             }
+            LineageReport::NotPreserved(instance) => {
+                let lineage = self.holdings.lineages.get_mut(&instance)?;
+                lineage.cannot_preserve = lineage.note.preserve.is_some();
+            }
             LineageReport::Preserved(instance, what) => {
-                self.holdings.lineage(&instance)?.note.preserve.take_if(|it| *it == what);
+                let lineage = self.holdings.lineage(&instance)?;
+                lineage.cannot_preserve = false;
+                lineage.note.preserve.take_if(|it| *it == what);
                 self.notes.poll_at = Some(now);
             }
         }
@@ -103,10 +117,11 @@ impl Node {
     }
 
     pub(super) fn setback_findings(&self, terms: &Terms) -> Vec<BoardFinding> {
-        let recent =
-            self.holdings.setbacks.iter().filter(|(_, at)| self.called_at < **at + SETBACK_SHOWN);
-        let name = self.name_of(&self.id());
-        recent.map(|(it, _)| words::setback::finding(it, self.id(), &name, terms)).collect()
+        let (me, name) = (self.id(), self.name_of(&self.id()));
+        let stuck = self.holdings.lineages.iter().filter(|(_, it)| it.cannot_preserve);
+        let stuck = stuck.map(|(of, _)| words::setback::not_preserved(of, me, &name));
+        let recent = self.holdings.setbacks.iter().filter(|(_, until)| self.called_at < **until);
+        stuck.chain(recent.map(|(it, _)| words::setback::finding(it, me, &name, terms))).collect()
     }
 
     /// A new link may lead to a new process, with another disk.
@@ -126,24 +141,78 @@ impl Node {
         let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
         let is_busy = failover.advance_lineages(&mut ctx);
         let interval = if is_busy { self.me.config().preset.heartbeat } else { STORE_INTERVAL };
-        self.notes.poll_at = (!self.holdings.lineages.is_empty()).then(|| next_beat(now, interval));
+        let has_notes = !self.holdings.lineages.is_empty() || !self.notes.losses.is_empty();
+        self.notes.poll_at = has_notes.then(|| next_beat(now, interval));
         self.store_notes(now);
     }
 
+    fn losses(&self, now: Time) -> Losses {
+        let all = self.holdings.setbacks.iter();
+        let shown = all.filter(|(it, until)| **it != Setback::Own && now < **until);
+        List::capped(shown.map(|(it, until)| {
+            let hours = (1..u8::MAX).find(|hours| now + HOUR * u32::from(*hours) >= *until);
+            (it.clone(), hours.unwrap_or(u8::MAX))
+        }))
+    }
+
     fn store_notes(&mut self, now: Time) {
+        let losses = self.losses(now);
         let (notes, empty) = (&mut self.notes, Note::default());
         let is_due = self.holdings.lineages.iter().any(|(instance, lineage)| {
             let stored = notes.stored.get(instance).unwrap_or(&empty);
             lineage.note.differs_much(stored) || now >= notes.store_at && lineage.note != *stored
         });
-        if !is_due {
+        if !is_due && losses == notes.losses {
             return;
         }
         let all = self.holdings.lineages.iter().map(|(of, it)| (of.clone(), it.note.clone()));
         let all: List<_, INSTANCES_MAX> = List::capped(all);
-        if let Ok(body) = codec::encode(&all) {
+        notes.losses = losses;
+        if let Ok(body) = codec::encode(&(&all, &notes.losses)) {
             notes.bytes = [blake3::hash(&body).as_bytes().as_slice(), &body].concat();
         }
         (notes.stored, notes.store_at) = (all.into_iter().collect(), now + STORE_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::bounded::Text;
+    use crate::node::handshake::tests::node;
+    use crate::parts::call_context::samples::at;
+    use crate::state::table::CheckpointId;
+
+    fn shop() -> Instance {
+        Instance { service: Text::capped("shop"), ordinal: 0 }
+    }
+
+    fn has_problem(node: &Node) -> bool {
+        node.setback_findings(Terms::COMMANDS).iter().any(|it| it.is_problem)
+    }
+
+    #[test]
+    fn lost_writes_are_shown_for_a_day_across_restarts() {
+        let mut board = node().0;
+        let loss = Setback::LostWrites { instance: shop(), by: "b".to_owned() };
+        board.holdings.record_setback(loss, at(0));
+        for is_shown in [true, false] {
+            board.store_notes(at(0) + HOUR * 13);
+            let notes = board.lineage_notes().to_vec();
+            board = node().0;
+            board.on_lineage(at(0), LineageReport::Notes(notes)).unwrap();
+            assert_eq!(has_problem(&board), is_shown);
+        }
+    }
+
+    #[test]
+    fn a_copy_that_cannot_be_set_aside_is_a_problem() {
+        let (mut board, what) = (node().0, Preserve::DoubtfulCopy(CheckpointId::default()));
+        board.holdings.lineage(&shop()).unwrap().note.preserve = Some(what);
+        assert!(!has_problem(&board));
+        board.on_lineage(at(5), LineageReport::NotPreserved(shop()));
+        assert!(has_problem(&board));
+        board.on_lineage(at(6), LineageReport::Preserved(shop(), what));
+        assert!(!has_problem(&board));
     }
 }

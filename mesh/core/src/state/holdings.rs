@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::copy_progress::CopyProgress;
-use super::lineage::{Extent, Lineage, Setback};
+use super::lineage::{Extent, Lineage, SETBACK_SHOWN, Setback};
 use super::table::{CheckpointId, Generation, Row};
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
@@ -45,7 +45,7 @@ pub struct Holdings {
     instances: BTreeMap<Instance, Holding>,
     /// `failover` writes these.
     pub(crate) lineages: BTreeMap<Instance, Lineage>,
-    /// Each with the time when it was noticed.
+    /// Until when `status` shows each setback.
     pub(crate) setbacks: BTreeMap<Setback, Time>,
 }
 
@@ -271,7 +271,7 @@ impl Holdings {
 
     pub(crate) fn record_setback(&mut self, setback: Setback, now: Time) {
         if self.setbacks.len() < INSTANCES_MAX {
-            self.setbacks.insert(setback, now);
+            self.setbacks.insert(setback, now + SETBACK_SHOWN);
         }
     }
 

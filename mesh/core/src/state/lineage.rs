@@ -2,6 +2,7 @@
 //!
 //! `failover` writes it. `copies` reads it to know whether it may replace a copy, and which names of states are free.
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,8 @@ use crate::service::order::Instance;
 
 /// The most forks of one instance that are remembered.
 pub(crate) const FORKS_MAX: usize = 4;
+/// How long `status` shows that a board went back in time.
+pub(crate) const SETBACK_SHOWN: Duration = Duration::from_secs(86_400);
 
 /// What this board knows about the history of one instance.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -31,6 +34,8 @@ pub(crate) struct Lineage {
     pub(crate) has_role: bool,
     /// Whether the newest copy here must stay as it is (rule `newer-copy-is-kept`).
     pub(crate) is_locked: bool,
+    /// Whether the driver has failed to set aside what the note names.
+    pub(crate) cannot_preserve: bool,
 }
 
 /// The part of a [`Lineage`] that survives a restart. It is stored lazily, so its positions are lower bounds.
@@ -79,7 +84,7 @@ pub(crate) enum Fork {
 }
 
 /// What an operator must know about a board that went back in time.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum Setback {
     /// This board went back, and its peers have told it in time.
     Own,

@@ -3,6 +3,7 @@
 use super::Terms;
 use crate::base::id::NodeId;
 use crate::interface::findings::BoardFinding;
+use crate::service::order::Instance;
 use crate::state::lineage::Setback;
 
 /// The finding of the board `me`, which is called `name`.
@@ -24,4 +25,15 @@ pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) 
             BoardFinding::problem("newer-data", me, text, next)
         }
     }
+}
+
+/// The board `me` cannot set its data of an instance aside.
+pub(crate) fn not_preserved(instance: &Instance, me: NodeId, name: &str) -> BoardFinding {
+    let text = format!(
+        "its data of {instance} may have writes that the service lacks, and cannot be set aside. {name} keeps \
+         that data, and takes no new copies of {instance}"
+    );
+    let next =
+        format!("free space on {name} for one more copy of {instance}; its log has the error");
+    BoardFinding::problem("newer-data", me, text, next)
 }

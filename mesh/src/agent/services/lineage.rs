@@ -114,6 +114,7 @@ fn preserve(copies: &Copies, instance: &Instance, what: Preserve) {
         Ok(()) => drop(inputs.blocking_send(Input::Lineage(LineageReport::Preserved(instance, what)))),
         Err(error) => {
             tracing::error!(%instance, %error, "this board takes no copies until its data is set aside");
+            drop(inputs.blocking_send(Input::Lineage(LineageReport::NotPreserved(instance))));
         }
     });
 }

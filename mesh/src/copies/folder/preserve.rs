@@ -167,14 +167,7 @@ impl StoreWorker {
         if !self.stored_states()?.contains(&id) {
             return Ok(());
         }
-        match self.unpack(id, why, false) {
-            // Otherwise an ordinary power cut would leave a large service without its standby.
-            Err(error) if matches!(what, Preserve::DoubtfulCopy(_)) => {
-                tracing::warn!(instance = %self.instance, %error, "its copy from before the power cut is not kept");
-                Ok(())
-            }
-            unpacked => unpacked,
-        }
+        self.unpack(id, why, false)
     }
 
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is

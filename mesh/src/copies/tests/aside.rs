@@ -80,6 +80,19 @@ async fn a_state_that_could_not_be_unpacked_is_resumed_from_its_store() {
 }
 
 #[tokio::test]
+async fn a_doubtful_copy_counts_as_preserved_only_when_it_is_set_aside() {
+    let home = Home::new();
+    let (_stores, queue) = with_newer_folder(&home).await;
+    let what = hedgerow_core::interface::lineage::Preserve::DoubtfulCopy(id(3, 1));
+    let obstacle = home.0.join(crate::board::home::SET_ASIDE);
+    fs::write(&obstacle, "").unwrap();
+    assert!(on(&queue, move |worker| worker.preserve(what)).await.is_err());
+    fs::remove_file(obstacle).unwrap();
+    on(&queue, move |worker| worker.preserve(what)).await.unwrap();
+    assert_eq!(set_aside(&home, "unproven"), ["old"]);
+}
+
+#[tokio::test]
 async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
