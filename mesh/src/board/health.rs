@@ -65,7 +65,9 @@ pub(crate) struct Health {
 impl Sensors {
     /// Starts the threads. `find` gets the data folder, and returns the folders with states, without links. It may block.
     pub(crate) fn start(home: &Path, find: fn(&Path) -> Vec<PathBuf>) -> io::Result<Self> {
-        let (disks, folder) = (Arc::<Disks>::default(), fs::canonicalize(home)?);
+        let disks = Arc::<Disks>::default();
+        // A path into another mount namespace, through `/proc`, has no canonical form.
+        let folder = fs::canonicalize(home).unwrap_or_else(|_| home.to_owned());
         let (sender, samples) = watch::channel(HealthSample::default());
         let sampler = repeat("hedgerow-health", SAMPLE_INTERVAL, &disks, move |disks| {
             let new = sample(disks);
