@@ -129,7 +129,7 @@ impl Setup {
         copy_image(&card.image(), &image);
         card.set_health(Health::Good);
         assert_eq!(self.until_protected(), (active, standby));
-        self.mesh.boards[active].json(&["checkpoint", "writer"]);
+        self.mesh.boards[OBSERVER].json(&["checkpoint", "writer"]);
         // The second change begins after the first one is durable.
         let notes = self.mesh.boards[active].home.join(".hedgerow-lineage/notes");
         for _ in 0..2 {
