@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::time::Duration;
 
+use hedgerow::control::schema::Status;
 use hedgerow::net::Home;
 use toml::{Table, Value};
 
@@ -62,6 +63,7 @@ pub(crate) async fn run(context: &Context, command: AlertCommand) -> Outcome {
         AlertCommand::Add(args) => add(context, args).await,
         AlertCommand::Ls => {
             let targets = context.client().get("/v1/alerts").await.map_err(update_first)?;
+            note_mistakes(context).await;
             show(context, targets)
         }
         AlertCommand::Test { all } => test(context, all).await,
@@ -75,6 +77,7 @@ async fn test(context: &Context, all: bool) -> Outcome {
         .post_with_timeout(&path, Vec::new(), TEST_WAIT)
         .await
         .map_err(update_first)?;
+    note_mistakes(context).await;
     if targets.is_empty() {
         return Err(Failure::new(Exit::NotFound, "no-target", no_target(context)));
     }
@@ -95,6 +98,14 @@ async fn test(context: &Context, all: bool) -> Outcome {
             let message = format!("a test message has not arrived: {}", failures.join("; "));
             Err(Failure::new(Exit::Failed, "alert-failed", message))
         }
+    }
+}
+
+/// A target with a mistake is missing from the list.
+async fn note_mistakes(context: &Context) {
+    let Ok(status) = context.client().get::<Status>("/v1/status").await else { return };
+    for it in status.problems.iter().flatten().filter(|it| it.code == "settings") {
+        context.note(&format!("WARNING: {}: {}. {}", it.subject, it.text, it.next));
     }
 }
 
@@ -139,7 +150,7 @@ fn last_message(board: &SenderView) -> String {
 fn no_target(context: &Context) -> String {
     let command = context.command("alert add URL");
     format!(
-        "no board has a target, so nobody is notified of a problem: run `{command}` on two boards"
+        "no board has a valid target, so nobody is notified of a problem: run `{command}` on two boards"
     )
 }
 

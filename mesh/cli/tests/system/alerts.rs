@@ -276,6 +276,8 @@ fn a_board_starts_with_a_wrong_alert_and_reports_it_to_the_valid_one() {
     board.up("pi-0");
     until("it is told", || receiver.notifications().contains_key("settings pi-0"));
     assert!(has_problem(&board, "settings pi-0"));
+    let listed = board.text(&["alert", "ls"]);
+    assert!(listed.err.contains("pi-0: line 3"), "{listed:?}");
     assert!(board.log().contains("hedgerow.toml:3:"), "{}", board.log());
 }
 
