@@ -7,6 +7,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use futures::FutureExt as _;
 use hedgerow_core::base::codec::DECODE_BYTES_MAX;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::lineage::{LineageReport, Preserve};
@@ -25,13 +26,17 @@ const NOTES_BYTES_MAX: u64 = 2 * DECODE_BYTES_MAX as u64;
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Data that could not be set aside is tried again after this time. The node keeps it unchanged meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The pause after a failed write of the notes.
+const REWRITE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Follows the node after each round of inputs.
 pub(super) struct LineageDriver {
     folder: PathBuf,
     stored: Vec<u8>,
     /// One write at a time, so that a stalled disk holds one thread.
-    storing: Option<JoinHandle<()>>,
+    storing: Option<JoinHandle<io::Result<()>>>,
+    /// Set if the last write has failed.
+    rewrite_at: Option<Instant>,
     reported: Vec<LineageReport>,
     reported_at: Instant,
     preserving: BTreeMap<Instance, (Preserve, Instant)>,
@@ -43,6 +48,7 @@ impl LineageDriver {
             folder: home.join(LINEAGE),
             stored: Vec::new(),
             storing: None,
+            rewrite_at: None,
             reported: Vec::new(),
             reported_at: Instant::now(),
             preserving: BTreeMap::new(),
@@ -62,16 +68,20 @@ impl LineageDriver {
     }
 
     fn store_notes(&mut self, notes: &[u8]) {
-        if self.stored == notes || self.storing.as_ref().is_some_and(|it| !it.is_finished()) {
+        if let Some(storing) = &mut self.storing {
+            let Some(result) = storing.now_or_never() else { return };
+            self.storing = None;
+            if let Ok(Err(error)) = result {
+                tracing::debug!(%error, "the progress of the services is not stored");
+                self.rewrite_at = Some(Instant::now() + REWRITE_PAUSE);
+            }
+        }
+        if self.stored == notes && self.rewrite_at.is_none_or(|at| Instant::now() < at) {
             return;
         }
-        self.stored = notes.to_vec();
+        (self.stored, self.rewrite_at) = (notes.to_vec(), None);
         let (folder, notes) = (self.folder.clone(), notes.to_vec());
-        self.storing = Some(spawn_blocking(move || {
-            if let Err(error) = write_notes(&folder, &notes) {
-                tracing::debug!(%error, "the progress of the services is not stored");
-            }
-        }));
+        self.storing = Some(spawn_blocking(move || write_notes(&folder, &notes)));
     }
 
     fn report_positions(&mut self, copies: &Copies) {
@@ -117,4 +127,26 @@ fn preserve(copies: &Copies, instance: &Instance, what: Preserve) {
             drop(inputs.blocking_send(Input::Lineage(LineageReport::NotPreserved(instance))));
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unchanged_notes_are_written_again_after_a_failure() {
+        let home = tempfile::tempdir().unwrap();
+        let mut driver = LineageDriver::new(home.path());
+        fs::write(&driver.folder, "not a folder").unwrap();
+        driver.store_notes(b"notes");
+        while driver.storing.is_some() {
+            tokio::task::yield_now().await;
+            driver.store_notes(b"notes");
+        }
+        fs::remove_file(&driver.folder).unwrap();
+        *driver.rewrite_at.as_mut().unwrap() = Instant::now();
+        driver.store_notes(b"notes");
+        driver.storing.take().unwrap().await.unwrap().unwrap();
+        assert_eq!(fs::read(driver.folder.join(NOTES)).unwrap(), b"notes");
+    }
 }

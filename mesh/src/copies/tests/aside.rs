@@ -90,6 +90,7 @@ async fn a_doubtful_copy_counts_as_preserved_only_when_it_is_set_aside() {
     fs::remove_file(obstacle).unwrap();
     on(&queue, move |worker| worker.preserve(what)).await.unwrap();
     assert_eq!(set_aside(&home, "unproven"), ["old"]);
+    assert!(crate::board::home::Home::at(&home.0).set_aside(None) > 0, "the status notes it");
 }
 
 #[tokio::test]
