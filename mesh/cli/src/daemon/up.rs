@@ -5,7 +5,7 @@
 
 use std::io::IsTerminal as _;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hedgerow::control::Control;
 use hedgerow::federation::Federation;
@@ -43,6 +43,8 @@ const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 /// How often a board that has left checks whether its services have ended, and the pause between two checks.
 const RELEASE_TRIES: u32 = 40;
 const RELEASE_PAUSE: Duration = Duration::from_millis(500);
+/// QUIC keeps the socket of a stopped node until its last connection has ended. This is longer than their idle timeout.
+const REBIND_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the board until it ends.
 ///
@@ -70,6 +72,7 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
     // A recording holds one run of the agent, and an earlier agent has used the file.
     flags.record.take_if(|file| launcher::is_repeated() && file.exists());
     let mut files = TicketFiles::new(flags.ticket_files.clone());
+    let mut stopped_at: Option<Instant> = None;
     loop {
         join::clone::finish(&Home::at(&context.home))?;
         if files.can_wait() {
@@ -82,16 +85,27 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
                 ready = files.wait_for_mesh(&home) => ready?,
             }
         }
-        if !serve(context, flags.clone(), &mut signals, &mut files).await? {
-            return Ok(());
+        match serve(context, &mut flags, &mut signals, &mut files).await {
+            Ok(true) => (stopped_at, flags.record) = (Some(Instant::now()), None),
+            Err(failure) if may_be_own_socket(&failure, stopped_at.map(|at| at.elapsed())) => {
+                if timeout(RELEASE_PAUSE, signals.next()).await.is_ok() {
+                    return Ok(());
+                }
+            }
+            end => return end.map(drop),
         }
     }
+}
+
+/// Whether the previous node of this process may still hold the port.
+fn may_be_own_socket(failure: &Failure, since_stop: Option<Duration>) -> bool {
+    failure.exit == Exit::Listen && since_stop.is_some_and(|it| it < REBIND_TIMEOUT)
 }
 
 /// Runs the board once. Returns whether it should start again.
 async fn serve(
     context: &Context,
-    flags: UpArgs,
+    flags: &mut UpArgs,
     signals: &mut Signals,
     files: &mut TicketFiles,
 ) -> Outcome<bool> {
@@ -101,11 +115,11 @@ async fn serve(
     }
     let home = Home::open(&context.home)?;
     let ticket = folder::pending_ticket(&home)?;
-    let hardware = settings::hardware(&home, &flags)?;
+    let hardware = settings::hardware(&home, flags)?;
     let power = settings::power(&home)?;
     // Before the node starts, so that no published port takes the address.
-    let api = bind_api(context, &home, &flags)?;
-    let settings = settings::resolve(&home, flags, ticket)?;
+    let api = bind_api(context, &home, flags)?;
+    let settings = settings::resolve(&home, flags.clone(), ticket)?;
     let (announce, federation) = (settings.announce.clone(), Federation::default());
     let mut node =
         Node::start_on(hardware, settings, settings::nat(&home)?, Some(launcher::installed()))
@@ -122,6 +136,9 @@ async fn serve(
     let gateway = gateway::start(gateway::Board { home: path, client, announce, federation });
     let power = PowerTasks::start(power, &node.client());
     let end = run(context, &home, (&mut node, &power), signals, files, served).await;
+    if join::clone::is_requested(&home) && flags.name.take().is_some() {
+        tracing::warn!(target: LOG_TARGET, "this board gets a new name: remove --name or HEDGEROW_NAME before its next start");
+    }
     if !matches!(end, Ok(End::Halted(_))) {
         power.disarm();
     }
@@ -321,4 +338,18 @@ fn log_to_stderr(verbose: u8) -> Outcome {
     // An error means that logging is already set up.
     let _ = format.try_init();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_awaited_only_shortly_after_a_node_has_stopped() {
+        let in_use = Failure::new(Exit::Listen, "cannot-listen", "the port is in use");
+        assert!(may_be_own_socket(&in_use, Some(Duration::ZERO)));
+        assert!(!may_be_own_socket(&in_use, Some(REBIND_TIMEOUT)));
+        assert!(!may_be_own_socket(&in_use, None));
+        assert!(!may_be_own_socket(&Failure::failed("another cause"), Some(Duration::ZERO)));
+    }
 }

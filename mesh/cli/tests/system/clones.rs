@@ -27,7 +27,7 @@ fn problem(board: &Board, code: &str) -> Option<Value> {
 
 fn start_clone(clone: &mut Board) {
     let mut command = up_command(clone, CLONE_ADDRESS);
-    clone.spawn(command.stdout(Stdio::null()));
+    clone.spawn(command.args(["--name", "copied"]).stdout(Stdio::null()));
     until("the clone knows what it is", || {
         problem(clone, "is-clone").is_some() && clone.home.join(".hedgerow-clone").exists()
     });
@@ -68,8 +68,9 @@ fn a_clone_of_the_active_runs_nothing_is_named_and_becomes_a_new_member() {
     start_clone(&mut clone);
     for board in &boards {
         until("each board names the clone", || {
-            problem(board, "has-clone")
-                .is_some_and(|it| it["text"].to_string().contains(CLONE_ADDRESS))
+            problem(board, "has-clone").is_some_and(|it| {
+                it["text"].to_string().contains(&format!("was seen at /ip4/{CLONE_ADDRESS}"))
+            })
         });
     }
     clone.kill();
@@ -77,7 +78,13 @@ fn a_clone_of_the_active_runs_nothing_is_named_and_becomes_a_new_member() {
     assert_eq!((starts(original), starts(&clone)), (copied.clone(), copied.clone()));
     assert_eq!(service(&boards[0])["epoch"], before["epoch"]);
 
+    for command in ["status", "ps"] {
+        let text = clone.text(&[command]).prose();
+        assert!(text.contains("`hedgerow ticket new` on a member"), "{text}");
+    }
     let ticket = boards[0].ticket();
+    let taken = if before["active"] == "pi-1" { "pi-2" } else { "pi-1" };
+    clone.try_json(&["join", "--as-new", taken, &ticket]).failure(1, "name-taken");
     let renew = ["join", "--as-new", "pi-new", &ticket];
     original.try_json(&renew).failure(7, "not-a-clone");
     clone.json(&renew);

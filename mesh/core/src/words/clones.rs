@@ -16,6 +16,9 @@ pub(crate) fn is_clone(node: NodeId, terms: &Terms) -> BoardFinding {
 /// What the members say about the original.
 pub(crate) fn has_clones(node: NodeId, addresses: BTreeSet<String>, terms: &Terms) -> BoardFinding {
     let addresses = Vec::from_iter(addresses).join(" and at ");
-    let text = format!("a clone with the same key is at {addresses}. The clone runs nothing");
+    let text = format!(
+        "a clone with the same key was seen at {addresses}. A clone runs nothing. This message ends about 30 s \
+         after it has joined as a new board or is switched off"
+    );
     BoardFinding::problem("has-clone", node, text, terms.renew_clone.to_owned())
 }

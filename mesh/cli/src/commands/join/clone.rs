@@ -1,12 +1,14 @@
 //! `hedgerow join --as-new`: makes a clone a new member, whether its agent runs or not.
 
+use hedgerow::control::schema::NodeView;
 use hedgerow::net::Home;
 
 use crate::base::clock::now;
 use crate::base::context::Context;
-use crate::base::exit::Outcome;
+use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::Prepared;
+use crate::base::runtime::block_on;
 use crate::base::text;
 use crate::commands::starter::Starter;
 use crate::operations::join::clone;
@@ -14,7 +16,7 @@ use crate::operations::join::clone;
 /// Returns who starts the new board.
 ///
 /// # Errors
-/// The board is no clone, the ticket is for another mesh, or the folder cannot be written.
+/// The board is no clone, the name is taken, the ticket is for another mesh, or the folder cannot be written.
 pub(crate) fn join(
     context: &Context,
     ticket: &str,
@@ -22,6 +24,9 @@ pub(crate) fn join(
     starter: Starter,
 ) -> Outcome<Starter> {
     let (ticket, home) = (super::read(ticket)?, Home::at(&context.home));
+    if home.is_clone() {
+        block_on(refuse_taken_name(context, name))?;
+    }
     let starter = if clone::request(&home, &ticket, name)? { Starter::Agent } else { starter };
     clone::finish(&home)?;
     let body = ticket.body();
@@ -35,7 +40,8 @@ pub(crate) fn join(
     };
     context.show(&prepared, |prepared| {
         let done = format!(
-            "This board has a new key, and joins {} as {name}. The copied data is set aside: `{}` lists it.",
+            "This board has a new key, and joins {} as {name}. The copied data is set aside: `{}` lists it. \
+             If you start this board with --name or HEDGEROW_NAME, remove that: it would replace the new name.",
             prepared.mesh_name,
             context.command("prune --dry-run")
         );
@@ -47,4 +53,15 @@ pub(crate) fn join(
         lines.join("\n")
     })?;
     Ok(starter)
+}
+
+/// Only a running agent knows the names of the members.
+async fn refuse_taken_name(context: &Context, name: &ShortName) -> Outcome {
+    let nodes: Vec<NodeView> = context.client().get("/v1/nodes").await.unwrap_or_default();
+    let name = name.to_string();
+    if nodes.iter().any(|node| node.name == name) {
+        let message = format!("the mesh already knows a board called {name}: choose another name");
+        return Err(Failure::new(Exit::Failed, "name-taken", message));
+    }
+    Ok(())
 }

@@ -68,6 +68,9 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
         detail: details.get(&view.instance),
     });
     context.show(&listed.collect::<Vec<_>>(), |_| {
+        if let Some(clone) = status.problems.iter().flatten().find(|it| it.code == "is-clone") {
+            return wrap(&format!("{}: {}", clone.text, clone.next), 2);
+        }
         let services = match (instances.is_empty(), &status.master) {
             (false, _) => {
                 let is_brief = wanted.is_empty() && instances.len() > IN_FULL_MAX;
