@@ -500,6 +500,10 @@ impl Failover {
             assignment.run = Run::Idle;
             return self.notify_copies(instance);
         }
+        // A folder on a failed disk is not lost. Only rule `giving-way-keeps-data` may leave it behind.
+        if ctx.has_failed_disk(&ctx.me.id()) {
+            assignment.data.missing_since = None;
+        }
         let since = *assignment.data.missing_since.get_or_insert(ctx.now);
         let row = &assignment.row;
         let able = row.ready && row.able != Some(false);

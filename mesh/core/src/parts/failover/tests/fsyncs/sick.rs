@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::interface::health::{DiskSample, HealthFault, HealthSample};
+use crate::parts::failover::active::Run;
 use crate::state::copy_progress::AwaitedState;
 use crate::state::directory::Announcement;
 use crate::state::table::Table;
@@ -122,4 +123,15 @@ fn a_target_is_stalled_only_when_its_transfer_has_stopped() {
     let it = &bench.failover.assignments[&kv()];
     assert!(!it.is_stalled(&bench.test_board.ctx(130_000), bench.one));
     assert!(it.is_stalled(&bench.test_board.ctx(130_001), bench.one));
+}
+
+#[test]
+fn a_folder_on_a_failed_disk_is_not_lost() {
+    let (mut bench, row) = protected(Fsync::Standby);
+    bench.test_board.set_sick(bench.me, HealthFault::Errors, false);
+    for ms in [2_000, 20_000] {
+        bench.failover.assignments.get_mut(&kv()).unwrap().run = Run::Starting;
+        bench.report(ms, Report::Lost { epoch: row.epoch });
+        assert!(!bench.failover.assignments[&kv()].lost);
+    }
 }
