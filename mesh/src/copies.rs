@@ -270,10 +270,8 @@ impl Copies {
                 let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
             }
             let arrived = result.is_ok();
-            let result = result.map_err(|error| NotFetched {
-                own_disk: error.is_own_disk(),
-                why: error.to_string(),
-            });
+            let result = result
+                .map_err(|error| NotFetched { own_disk: error.is_own_disk(), why: error.why() });
             let queue = store_workers.known(&of);
             if let Some(queue) = queue.as_ref().filter(|_| arrived) {
                 // An update may start here from this state, so the job comes before the node learns of the state.

@@ -79,6 +79,19 @@ pub(super) enum FetchError {
 }
 
 impl FetchError {
+    /// The reason for operators. The store's advice for a full disk is meant for programs that call it.
+    pub(super) fn why(&self) -> String {
+        use hedgerow_replication::store::StoreError::DiskFull;
+        match self {
+            Self::StoreWorker(StoreWorkerError::Store(DiskFull { .. }))
+            | Self::Transfer(TransferError::Store(DiskFull { .. }))
+            | Self::Delta(DeltaError::Store(DiskFull { .. })) => {
+                "disk full: free some space".to_owned()
+            }
+            _ => self.to_string(),
+        }
+    }
+
     /// Whether this board's own disk is the reason.
     pub(super) fn is_own_disk(&self) -> bool {
         use hedgerow_replication::store::StoreError as E;
@@ -360,5 +373,16 @@ impl Channel {
             self.outgoing.send(&Request::Consumed(self.consumed)).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_asks_only_for_space() {
+        let full = hedgerow_replication::store::StoreError::DiskFull { path: String::new() };
+        assert_eq!(FetchError::StoreWorker(full.into()).why(), "disk full: free some space");
     }
 }

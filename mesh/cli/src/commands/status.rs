@@ -23,7 +23,11 @@ use crate::commands::update;
 /// No agent answers.
 pub(crate) async fn nodes(context: &Context) -> Outcome {
     let nodes: Vec<ExtendedNodeView> = context.client().get("/v1/nodes").await?;
-    context.show(&nodes, |nodes| tables::nodes(nodes))
+    // The list is useful even without the problems.
+    let status: Option<hedgerow::control::schema::Status> =
+        context.client().get("/v1/status").await.ok();
+    let problems = status.and_then(|it| it.problems).unwrap_or_default();
+    context.show(&nodes, |nodes| tables::nodes(nodes, &problems))
 }
 
 /// Shows everything that is known about one object.

@@ -115,26 +115,29 @@ impl Node {
         if rows.is_empty() {
             return None;
         }
+        // A board that has announced a reboot still answers, but is about to go.
+        let works = |node: &NodeId| self.members.works(node) && !self.is_rebooting(node);
         let voters = &table.voters;
-        let up: Vec<&NodeId> = voters.iter().filter(|voter| self.members.works(voter)).collect();
+        let up: Vec<&NodeId> = voters.iter().filter(|voter| works(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
         // If no voter works, all of them are missing.
         let up = if up.is_empty() { voters.iter().collect() } else { up };
         let is_at_risk = |(row, need): &&(&Row, Need)| {
             // Only its siblings may have reported that an instance is a shard.
             let serves_elsewhere = |other: &Row| {
-                let is_up = other.active != row.active && self.members.works(&other.active);
+                let is_up = other.active != row.active && works(&other.active);
                 is_up && !placer.need(&other.instance(), None).is_sharded
             };
             let has_replica =
                 !need.is_sharded && placer.rows_of(&row.service).any(serves_elsewhere);
-            let has_pair =
-                self.is_protected(row) && self.protection().is_available(row, &row.active);
+            let has_pair = self.is_protected(row)
+                && self.protection().is_available(row, &row.active)
+                && !row.standby.iter().chain([&row.active]).any(|it| self.is_rebooting(it));
             need.spare != Some(0) && !has_pair && !has_replica
         };
         let at_risk = rows.iter().filter(is_at_risk);
         let has_standby_up =
-            |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| self.members.works(&it));
+            |row: &Row| row.standby.into_iter().chain(row.fill).any(|it| works(&it));
         let (waiting, lacking): (Vec<_>, Vec<_>) = at_risk
             .partition(|(row, _)| has_standby_up(row) && !self.members.has_left(&row.active));
         let names = |rows: &[&(&Row, Need)]| {

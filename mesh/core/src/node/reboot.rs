@@ -49,8 +49,12 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::bounded::List;
     use crate::node::handshake::tests::{connect, node, receive};
     use crate::parts::call_context::samples::{at, board};
+    use crate::state::directory::Announcement;
+    use crate::state::table::Table;
+    use crate::state::table::samples::row;
     use crate::trust::power::PowerClaims;
 
     #[test]
@@ -69,5 +73,22 @@ mod tests {
             node.called_at = at(now_s * 1000);
             assert_eq!(node.is_rebooting(&peer.id()), expected, "after {now_s} s");
         }
+    }
+
+    #[test]
+    fn the_survival_of_the_mesh_does_not_count_on_a_rebooting_voter() {
+        let ((mut node, _), mut peer, other) = (node(), board(2, |_| ()), board(3, |_| ()));
+        let reboot_began = Some(node.clock.shown(at(10)));
+        peer.set_power(&PowerClaims { reboot_began, ..PowerClaims::default() });
+        for it in [&peer, &other] {
+            connect(&mut node, it, 10);
+            receive(&mut node, 10, it.id(), it.hello(false).into());
+        }
+        let master = other.id();
+        let voters = List::capped([node.me.id(), peer.id(), master]);
+        let mut table = Table { rows: vec![row("kv", master, None)], voters, ..Table::default() };
+        table.version.number = 2;
+        assert!(node.directory.put(Announcement { master, table }));
+        assert_eq!(node.survival().unwrap().needed_voters.len(), 2);
     }
 }

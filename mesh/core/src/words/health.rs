@@ -30,11 +30,7 @@ pub(crate) fn findings(
             findings.push(sick(member, it, is_needed, is_active, terms));
         }
         Some(it) if member.standing == Liveness::Up => {
-            let text = format!(
-                "a fault is over ({}); it gets new work after {} min without a fault",
-                fault(it.fault, &it.disk),
-                recovery_time(it).as_secs() / 60
-            );
+            let text = recovering(it.fault, &it.disk, recovery_time(it).as_secs() / 60);
             findings.push(BoardFinding::notice("board-recovering", node, text));
         }
         Some(_) | None => {}
@@ -101,6 +97,20 @@ fn fault(fault: HealthFault, name: &str) -> String {
     format!("{} {what}", disk(name))
 }
 
+fn recovering(fault: HealthFault, name: &str, minutes: u64) -> String {
+    let disk = disk(name);
+    let past = match fault {
+        HealthFault::Stalled => format!("{disk} had stalled"),
+        HealthFault::ReadOnly => format!("{disk} was read-only"),
+        HealthFault::Errors => format!("{disk} had I/O errors"),
+        HealthFault::Full => format!("{disk} was full"),
+        HealthFault::Memory => "it was out of memory".to_owned(),
+    };
+    format!(
+        "a fault is over ({past}); until {minutes} min pass without a fault, it gets new work only if no healthy board fits"
+    )
+}
+
 fn advice(fault: HealthFault, terms: &Terms) -> String {
     let hedgerow = terms.hedgerow;
     match fault {
@@ -136,5 +146,11 @@ mod tests {
             let text = advice_for_services(fault, is_needed, Terms::COMMANDS);
             assert_eq!(["failover", "switch the board off"].map(|it| text.contains(it)), expected);
         }
+    }
+
+    #[test]
+    fn a_recovering_board_had_its_fault_and_may_get_work() {
+        let text = recovering(HealthFault::ReadOnly, "card", 1);
+        assert!(text.contains("card was read-only") && text.ends_with("no healthy board fits"));
     }
 }

@@ -27,6 +27,8 @@ const LINE_BYTES_MAX: usize = 8 << 10;
 const SIMILAR_MAX: usize = 20;
 /// An event counts as a frequent repeat if `SIMILAR_MAX` similar events come within this time.
 const REPEATED_MS: u64 = 3_600_000;
+/// For this time after a failed copy, further failures with the same cause are routine.
+const RETRIES_HIDDEN_MS: u64 = 600_000;
 
 /// One line of `GET /v1/events` and of `hedgerow events`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -118,7 +120,7 @@ impl History {
     /// move.
     pub(super) fn record(&self, stamped: &Stamped, is_planned: bool) -> u64 {
         let mut lines = self.lines();
-        if !is_planned && is_notable(&stamped.event) {
+        if !is_planned && is_notable(&stamped.event) && !lines.is_failed_retry(stamped) {
             lines.keep(&EventLine::new(stamped));
             return lines.count;
         }
@@ -155,6 +157,24 @@ impl History {
 }
 
 impl Lines {
+    /// Whether a recent line already says that the copies of this instance fail for this cause.
+    fn is_failed_retry(&self, stamped: &Stamped) -> bool {
+        if !matches!(stamped.event, Event::CopyFailed { .. }) {
+            return false;
+        }
+        // Each attempt may write another file.
+        let cause = |it: &EventLine| {
+            it.fields.get("why")?.as_str()?.split(" while writing ").next().map(str::to_owned)
+        };
+        let new = EventLine::new(stamped);
+        let key = new.key();
+        self.kept
+            .iter()
+            .filter(|old| old.key == key && old.at_ms.abs_diff(new.at_ms) < RETRIES_HIDDEN_MS)
+            .filter_map(|old| serde_json::from_str::<EventLine>(&old.json).ok())
+            .any(|old| cause(&old) == cause(&new))
+    }
+
     fn keep(&mut self, line: &EventLine) {
         let (key, json) = (line.key(), line.json());
         self.count += 1;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
 use hedgerow_core::interface::reason::{BoardReason, Reason};
 use hedgerow_core::interface::views::{FsyncState, ServiceState};
@@ -204,6 +205,7 @@ impl Client {
     fn local_remarks(
         &self,
         view: &InstanceView,
+        me: Option<NodeId>,
         home: Option<&Home>,
         locked_out: &BTreeMap<String, String>,
     ) -> Vec<Remark> {
@@ -216,7 +218,10 @@ impl Client {
         all.extend(locked_out.get(name).cloned().map(problem("locked-out")));
         // The active tells all members why it cannot copy the state.
         let runs_here = view.starts.is_some();
-        let failing = self.failing_copies().remove(name).filter(|_| !runs_here);
+        let failing = self
+            .failing_copies()
+            .remove(name)
+            .filter(|_| !runs_here && !is_protected_without(view, me));
         let failing = failing.map(|why| format!("this board cannot fetch its state: {why}"));
         all.extend(failing.map(problem("not-copied")));
         // In the state `unknown`, this board has only old information. The time of its newest copy shows how old.
@@ -267,15 +272,21 @@ impl Client {
 
     /// The local remarks for each view. While a disk stalls, those that need it are left out.
     async fn remarks_for(&self, views: Vec<InstanceView>) -> Vec<Vec<Remark>> {
+        let me = self.query(|_, node| node.id()).await.ok();
         let copy = views.clone();
         let complete = self.read_disk(move |this| {
             let (home, locked_out) = (Home::at(&this.home), this.locked_out(&this.home));
-            copy.iter().map(|view| this.local_remarks(view, Some(&home), &locked_out)).collect()
+            copy.iter().map(|view| this.local_remarks(view, me, Some(&home), &locked_out)).collect()
         });
         complete.await.unwrap_or_else(|| {
-            views.iter().map(|view| self.local_remarks(view, None, &BTreeMap::new())).collect()
+            views.iter().map(|view| self.local_remarks(view, me, None, &BTreeMap::new())).collect()
         })
     }
+}
+
+/// Whether other boards protect the instance. Then this board fetches no more, and its failures do not matter.
+fn is_protected_without(view: &InstanceView, me: Option<NodeId>) -> bool {
+    view.ready && me.is_some_and(|me| !view.boards.contains(&me))
 }
 
 /// The running instances whose only volumes are those of their images, and that would get the write log if they were new.
@@ -367,7 +378,7 @@ fn fsyncs(view: &InstanceView) -> Option<Remark> {
 #[cfg(test)]
 #[cfg(feature = "orders")]
 mod tests {
-    use super::lacks_log;
+    use super::{InstanceView, is_protected_without, lacks_log};
     use crate::orders::ServiceFile;
 
     #[test]
@@ -386,6 +397,17 @@ mod tests {
             "schedule = 'once'",
         ] {
             assert!(!lacks(key, false), "{key}");
+        }
+    }
+
+    #[test]
+    fn failed_fetches_matter_until_other_boards_protect_the_instance() {
+        let me = hedgerow_core::base::id::Keypair::from_seed(&[1; 32]).public();
+        for (ready, boards, expected) in
+            [(true, vec![], true), (true, vec![me], false), (false, vec![], false)]
+        {
+            let view = InstanceView { ready, boards, ..InstanceView::default() };
+            assert_eq!(is_protected_without(&view, Some(me)), expected);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The tables of `status` and `nodes`, 80 columns.
 
 use hedgerow::control::schema::{
-    BoardState, ExtendedNodeView, InstanceView, NodeView, Status, ViewState,
+    BoardState, ExtendedNodeView, InstanceView, MeshProblem, NodeView, Status, ViewState,
 };
 use hedgerow_core::interface::findings::BoardFinding;
 
@@ -142,15 +142,23 @@ fn workload(it: &InstanceView) -> String {
 }
 
 /// One line for each member, with its id and its addresses.
-pub(super) fn nodes(nodes: &[ExtendedNodeView]) -> String {
+pub(super) fn nodes(nodes: &[ExtendedNodeView], problems: &[MeshProblem]) -> String {
     let mut table = Table::new(&["BOARD", "ID", "STATE", "CLASS", "VERSION", "ADDRESSES"]);
     let mut nodes: Vec<_> = nodes.iter().collect();
     nodes.sort_by_key(|&it| (&it.name, it.node));
     for node in nodes {
+        let is_sick = problems.iter().any(|it| {
+            it.code == "board-sick" && (it.subject == node.name || it.subject == node.node.short())
+        });
+        let state = match node.board_state() {
+            _ if node.rebooting => BoardFinding::REBOOTING,
+            BoardState::Up if is_sick => "sick",
+            _ => node.state,
+        };
         table.row(vec![
             format!("{}{}", node.name, mark(node.me, " *")),
             node.node.short(),
-            String::from(if node.rebooting { BoardFinding::REBOOTING } else { node.state }),
+            state.to_owned(),
             format!("{:?}", node.class),
             node.version.clone(),
             node.addresses.join("\n"),
@@ -201,14 +209,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_is_shown_below_the_board_that_reports_it() {
+    fn a_commit_and_a_sickness_are_shown_with_their_boards() {
         let old = json!({
             "node": Keypair::from_seed(&[1; 32]).public(), "name": "old", "me": false, "state": "up",
             "class": "Med", "incarnation": 1, "version": "0.3.0", "path": "-", "addresses": [], "why": "",
         });
         let mut new = old.clone();
         (new["name"], new["commit"]) = (json!("new"), json!("0123456789ab"));
-        let text = nodes(&[old, new].map(|it| serde_json::from_value(it).unwrap()));
+        let sick = json!({"code": "board-sick", "subject": "old", "text": "", "next": ""});
+        let problems = [serde_json::from_value(sick).unwrap()];
+        let text = nodes(&[old, new].map(|it| serde_json::from_value(it).unwrap()), &problems);
+        assert!(
+            text.lines().all(|it| it.contains(" sick ") == it.trim().starts_with("old")),
+            "{text}"
+        );
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         assert!(
             matches!(lines[..], [_, new, "commit 0123456789ab", _] if new.starts_with("new")),

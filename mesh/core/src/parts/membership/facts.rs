@@ -54,14 +54,16 @@ impl Membership {
 
     /// This node's own record has changed. Updates the list and tells everyone.
     pub(crate) fn announce_self(&mut self, ctx: &mut CallContext<'_>) {
-        let first = ctx.members.get(&ctx.me.id()).is_none();
+        let before = ctx.members.get(&ctx.me.id());
+        let first = before.is_none();
+        let stayed_up = before.filter(|it| is_health_report(&it.record, ctx.me.record()));
         let member = Member {
             record: ctx.me.record().clone(),
             signed: ctx.me.signed().clone(),
             credential: ctx.me.belonging.credential.clone(),
             admission: ctx.me.admission.clone(),
             standing: Liveness::Up,
-            since: ctx.now,
+            since: stayed_up.map_or(ctx.now, |it| it.since),
         };
         if ctx.members.put(member).is_err() {
             ctx.misbehaved(ctx.me.id(), "the member list is full: this node is not in it");
@@ -289,11 +291,11 @@ impl Membership {
         joined: Joined,
     ) -> bool {
         let (node, power) = (record.node, record.power());
-        // A board that only reports a change of its idle status has been up all the time.
+        // A board that only reports a change of its idle status or health has been up all the time.
         let has_stayed_up = |it: &&Member| {
             it.standing == Liveness::Up
                 && it.record.board == record.board
-                && it.record.power().idle != power.idle
+                && (it.record.power().idle != power.idle || is_health_report(&it.record, &record))
                 && !power.is_asleep
         };
         let since = ctx.members.get(&node).filter(has_stayed_up).map_or(ctx.now, |it| it.since);
@@ -445,4 +447,9 @@ fn on_recovered(ctx: &mut CallContext<'_>, signed: &SignedOrder) {
     {
         ctx.remember_voters();
     }
+}
+
+/// Whether the same process reports another health. A restart skips the reserved incarnations.
+fn is_health_report(old: &NodeRecord, new: &NodeRecord) -> bool {
+    old.health() != new.health() && new.incarnation.0.abs_diff(old.incarnation.0) <= 1
 }

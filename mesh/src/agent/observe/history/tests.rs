@@ -94,3 +94,14 @@ fn the_file_is_bounded_and_has_the_newest_lines() {
     assert!(kept.len() > 100 && kept.last().unwrap().ends_with("599"));
     assert_eq!(after_restart(home.path()), kept);
 }
+
+#[test]
+fn a_copy_that_keeps_failing_is_listed_once_for_each_cause() {
+    let observer = Observer::new();
+    for why in ["disk full while writing 1", "disk full while writing 2", "other", "other"] {
+        let event = Event::CopyFailed { instance: "kv".to_owned(), why: why.to_owned() };
+        observer.event(event, why.to_owned(), false);
+    }
+    let kept = observer.history.kept_and_subscribe().0.into_values().collect();
+    assert_eq!(texts(kept), ["disk full while writing 1", "other"]);
+}

@@ -83,7 +83,9 @@ impl Changes {
         let has = |all: &[(String, BoardFinding)], one: &BoardFinding| {
             all.iter().any(|(_, it)| (it.node, it.code) == (one.node, one.code))
         };
-        for (name, it) in self.findings.iter().filter(|(_, it)| !has(&now, it)) {
+        // The notice of a recovery also ends when the board dies or falls sick again.
+        let is_over = |it: &BoardFinding| it.code != "board-recovering" && !has(&now, it);
+        for (name, it) in self.findings.iter().filter(|(_, it)| is_over(it)) {
             let text = format!("{name}: `{}` is over", it.code);
             events.push(EventLine::now(
                 "cleared",
@@ -271,4 +273,19 @@ fn decided(service: &str, decision: &Decision) -> EventLine {
         line.fields.extend([("before".to_owned(), from.into()), ("count".to_owned(), to.into())]);
     }
     line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_that_is_no_longer_shown_is_not_reported_as_over() {
+        let node = hedgerow_core::base::id::Keypair::from_seed(&[1; 32]).public();
+        let finding = BoardFinding::notice("board-recovering", node, String::new());
+        let (mut changes, mut events) = (Changes::new(false), Vec::new());
+        changes.of_boards(vec![("pi".to_owned(), finding)], &mut events);
+        changes.of_boards(Vec::new(), &mut events);
+        assert_eq!(events.len(), 1);
+    }
 }

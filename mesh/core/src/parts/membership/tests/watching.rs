@@ -563,3 +563,14 @@ fn when_the_isolation_ends_suspicions_of_that_time_are_dropped() {
     assert_eq!(bench.membership.suspicions.subjects().count(), 0);
     assert!(!bench.membership.watches[&one].watch.is_silent(), "the watch starts anew");
 }
+
+#[test]
+fn a_change_of_health_keeps_the_uptime_and_a_restart_does_not() {
+    for (incarnation, has_stayed_up) in [(2, true), (100, false)] {
+        let mut bench = Fixture::new(1);
+        let (peer, healthy) = (bench.peers[0], with_incarnation(1, incarnation));
+        bench.test_board.set_sick(peer, crate::interface::health::HealthFault::Full, false);
+        bench.act(9_000, |m, ctx| assert!(m.put(ctx, healthy.record().clone(), healthy.joined())));
+        assert_eq!(bench.test_board.members.get(&peer).unwrap().since < at(9_000), has_stayed_up);
+    }
+}
