@@ -211,8 +211,7 @@ impl Node {
         let (stores, held, dates) = services::open_stores(home.path()).await?;
         let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
-        let node = head.node()?;
-        let recorder = recorder(&settings, &head)?;
+        let (node, recorder) = (head.node()?, recorder(&settings, &head)?);
         let (ips, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
         let swarm_config = swarm_config(&settings, &head.config);
         let (swarm, swarm_events) =
@@ -229,8 +228,7 @@ impl Node {
             Services::start(&settings, options, data, identity, stores, places, board)?;
         let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
         let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
-        let tunnels = planner.tunnels.clone();
-        let publisher = publish::start(ips, places, published.clone(), tunnels.clone());
+        let publisher = publish::start(ips, places, published.clone(), planner.tunnels.clone());
         let ((remote, calls), is_gateway) = (mpsc::channel(REQUESTS_MAX), services.is_gateway());
         let client = Client {
             services: services.handle(),
@@ -242,7 +240,7 @@ impl Node {
             home: home.path().into(),
             health: sensors.health.clone(),
             published,
-            tunnels,
+            tunnels: planner.tunnels.clone(),
         };
         #[cfg(feature = "net")]
         services.connect(client.clone(), &swarm);
