@@ -3,14 +3,17 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Health, Lan, until_within};
+use hedgerow_testkit::{Health, Lan, Speed, finish_within, until_within};
 
 use crate::harness::database::CardFault::{self, Errors, Full, ReadOnly, Stalled};
 use crate::harness::database::{Cluster, Engine, IMAGE, SLOW};
 
 const SOAK: Duration = Duration::from_secs(20 * 60);
+/// How long a database works before its card fails. Until then, the cards are busy with its first copy.
+const WARM_UP: Duration = Duration::from_secs(20);
 
 /// Each fault in each role. `HEDGEROW_ONLY` chooses the runs whose name contains its text.
+/// `HEDGEROW_MEGABYTES` adds that much data to the volume.
 pub(crate) fn faults() {
     let only = std::env::var("HEDGEROW_ONLY").unwrap_or_default();
     for engine in [Engine::Sqlite, Engine::Postgres] {
@@ -29,6 +32,10 @@ pub(crate) fn faults() {
 fn measure(engine: Engine, role: &str, fault: CardFault) -> Option<String> {
     let cluster = Cluster::new()?;
     let writer = cluster.run_database("db", engine)?;
+    if let Ok(megabytes) = std::env::var("HEDGEROW_MEGABYTES") {
+        add_data(&cluster, megabytes.parse().unwrap());
+    }
+    sleep(WARM_UP);
     let (roles, master) = (cluster.until_protected("db", 0, |_| true), cluster.master());
     let sick = match role {
         "active" => roles.active,
@@ -66,6 +73,16 @@ fn measure(engine: Engine, role: &str, fault: CardFault) -> Option<String> {
     ))
 }
 
+fn add_data(cluster: &Cluster, megabytes: u64) {
+    let write = format!("dd if=/dev/urandom of=/data/large bs=1M count={megabytes} conv=fsync");
+    for args in [&["exec", "db", "--", "sh", "-c", &write][..], &["checkpoint", "db"]] {
+        let outcome = finish_within(cluster.mesh.boards[0].command(args), "", SLOW);
+        assert_eq!(outcome.code, Some(0), "{}", outcome.err);
+    }
+    // The standby writes its mirror.
+    sleep(Duration::from_secs(megabytes / 5));
+}
+
 /// Uploads, image pulls and a memory leak beside two databases. No database may move or restart.
 pub(crate) fn soak() {
     let Some(cluster) = Cluster::new() else { return };
@@ -100,10 +117,22 @@ pub(crate) fn soak() {
         eprintln!("round {rounds} after {:.0?}", start.elapsed());
     }
     println!("{rounds} uploads and image pulls; the leak: {}", cluster.service("leak", 0)["why"]);
-    for (name, writer) in [("PostgreSQL", postgres), ("SQLite", sqlite)] {
+    for (name, writer) in [("PostgreSQL", &postgres), ("SQLite", &sqlite)] {
         let (rows, gap) = (writer.assert_nothing_lost(0), writer.longest_gap(start));
         println!("{name}: 0 of {rows} rows lost, longest pause {gap:.1?}");
     }
+    wear_a_card(&cluster);
+}
+
+/// Only a card that has become slow gets a warning, not a busy one.
+fn wear_a_card(cluster: &Cluster) {
+    let problems = || cluster.mesh.boards[0].status().unwrap()["problems"].to_string();
+    assert!(!problems().contains("disk-failing"), "{}", problems());
+    let active = cluster.until_protected("sqlite", 0, |_| true).active;
+    cluster.mesh.card(active).set_speed(Speed::WORN);
+    let start = Instant::now();
+    until_within("the worn card is reported", SLOW, || problems().contains("disk-failing"));
+    println!("a worn card is reported after {:.0?}", start.elapsed());
 }
 
 /// Gives a service an image with 30 MB that no board has.
