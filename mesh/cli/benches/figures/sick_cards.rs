@@ -105,7 +105,8 @@ pub(crate) fn soak() {
     let leak = "while sleep 1; do head -c 10000000 /dev/zero; done | tail";
     let place = format!("constraints: ['node.hostname == {}']", before[0].0.as_str().unwrap());
     let keys = format!("command: sh -c '{leak}', deploy: {{ placement: {{ {place} }} }}");
-    cluster.run("leak", &format!("image: {IMAGE}, {keys}"), &[]);
+    // Without a reservation, the leak would overbook its board, and the master would move the database away.
+    cluster.run("leak", &format!("image: {IMAGE}, mem_reservation: 64m, {keys}"), &[]);
 
     let (start, mut rounds) = (Instant::now(), 0);
     while start.elapsed() < SOAK {
