@@ -388,8 +388,7 @@ impl Copies {
                 // The store may have lost states that this board captured before the restart and that others
                 // hold. Two states must never have the same number, so this process starts at a number of its
                 // own.
-                let first_of_process = ctx.me.record().incarnation.0 << INCARNATION_SHIFT;
-                let floor = if hosting.resumed { first_of_process } else { 0 };
+                let floor = if hosting.resumed { first_of_process(ctx) } else { 0 };
                 let seq = own.map_or(0, |id| id.seq).max(floor);
                 let mut source = Source::new(hosting, replicate, seq, ctx.now);
                 source.newest = own.map(|id| (id, ctx.now));
@@ -696,7 +695,9 @@ impl Copies {
         let due =
             source.capturing.is_none() && source.wants_capture() && source.capture_at() <= ctx.now;
         if due && !source.waits_for_successor(confirmed, ctx.now) {
+            // A fork outlasts the process, and each later process needs numbers of its own, too.
             let forked = ctx.holdings.floor(instance, source.hosting.epoch);
+            let forked = forked.map(|floor| floor + first_of_process(ctx).min(u64::MAX / 8));
             source.seq = source.seq.max(forked.unwrap_or(0));
             source.seq += 1;
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
@@ -760,4 +761,9 @@ impl Copies {
         let newest = source.newest.map(|(id, _)| id);
         offered.chain(confirmed).chain(newest).chain(source.hosting.restoring).collect()
     }
+}
+
+/// A number above those that earlier processes of this board have counted from.
+fn first_of_process(ctx: &CallContext<'_>) -> u64 {
+    ctx.me.record().incarnation.0 << INCARNATION_SHIFT
 }
