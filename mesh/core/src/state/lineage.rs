@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::specs::SpecHash;
 use super::table::CheckpointId;
 use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId};
@@ -52,6 +53,8 @@ pub(crate) struct Note {
     pub(crate) forks: List<Fork, FORKS_MAX>,
     /// What the driver still has to set aside.
     pub(crate) preserve: Option<Preserve>,
+    /// The epoch and the order under which a ready standby has had each answered fsync.
+    pub(crate) protected: Option<(Epoch, SpecHash)>,
 }
 
 /// How much of an instance's data a board has.
@@ -155,7 +158,7 @@ impl Note {
 
     /// Whether the notes differ in more than the progress within one epoch.
     pub(crate) fn differs_much(&self, other: &Self) -> bool {
-        let key = |it: &Self| (it.captured.epoch, it.lacks, it.preserve);
+        let key = |it: &Self| (it.captured.epoch, it.lacks, it.preserve, it.protected);
         key(self) != key(other) || self.forks != other.forks
     }
 }

@@ -70,6 +70,8 @@ pub(in crate::parts::failover) struct Log {
     earlier: EarlierFsyncs,
     /// Whether a process has run in a plain folder.
     was_off: bool,
+    /// Whether an earlier agent has noted that the standby has all fsyncs.
+    pub(super) was_protected: bool,
 }
 
 /// Whether a ready standby has the data of earlier fsyncs, which did not wait for it. A row stays ready through a
@@ -375,12 +377,17 @@ impl Assignment {
         }
     }
 
+    /// Whether only an earlier agent has known which boards have the answered fsyncs.
+    pub(super) fn has_forgotten_fsyncs(&self) -> bool {
+        self.log.earlier == EarlierFsyncs::Unknown && self.data.resumed
+    }
+
     /// Whether a ready standby certainly has each answered fsync. `None`: the fsyncs do not wait for it.
     pub(super) fn standby_has_fsyncs(&self) -> Option<bool> {
         let has_all = match self.log.earlier {
             EarlierFsyncs::Held => true,
             // After a planned move, fsyncs have needed the standby from the start.
-            EarlierFsyncs::Unknown => !self.data.resumed,
+            EarlierFsyncs::Unknown => !self.data.resumed || self.log.was_protected,
             EarlierFsyncs::Bypassing | EarlierFsyncs::Lacking(_) => false,
         };
         (self.log.waits_for_boards() && (has_all || !self.log.was_off)).then_some(has_all)

@@ -140,6 +140,26 @@ impl Assignment {
         !self.has_data(spec) || copied.is_some_and(|at| wrote_at.since(at) <= allowed)
     }
 
+    /// Notes for the next agent whether a takeover is safe: on a sick disk, that agent cannot prove it again. A trial
+    /// or another setting comes with another order, so it voids the note without a write.
+    fn remember_protection(&mut self, ctx: &mut CallContext<'_>) {
+        let Some(spec) = ctx.specs.get(&self.row.spec) else { return };
+        let Some(lineage) = ctx.holdings.lineages.get_mut(&self.row.instance()) else { return };
+        let version = (self.row.epoch, self.row.spec);
+        if self.has_forgotten_fsyncs() {
+            self.log.was_protected = lineage.note.protected == Some(version);
+            if self.log.was_protected {
+                self.giving_way.followed_at.get_or_insert(self.appointed);
+            }
+        } else if self.has_shim() {
+            let is_safe = self.workload.started_by == self.row.spec
+                && !self.trial.is_pending()
+                && self.standby_has_fsyncs() == Some(true)
+                && self.has_recent_copy(spec);
+            lineage.note.protected = is_safe.then_some(version);
+        }
+    }
+
     fn record_condition(&mut self, fault: Option<HealthFault>, now: Time) {
         if self.row.standby.is_some_and(|standby| self.log.is_close(standby)) {
             self.giving_way.followed_at = Some(now);
@@ -163,6 +183,7 @@ impl Failover {
         let Some(it) = self.assignments.get_mut(instance) else { return };
         let fault = it.own_fault(ctx);
         it.record_condition(fault, ctx.now);
+        it.remember_protection(ctx);
         if it
             .giving_way
             .until
