@@ -8,7 +8,7 @@ use hedgerow_netsim::exam::mutants;
 use crate::repository::root;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 11] = [
+const PAGES: [&str; 12] = [
     "design/membership",
     "design/authority",
     "design/failover",
@@ -20,6 +20,7 @@ const PAGES: [&str; 11] = [
     "design/power",
     "design/security",
     "design/old-images",
+    "design/health",
 ];
 
 /// Rules that no change of one place in the core can break, and why.
