@@ -158,11 +158,18 @@ impl World {
         let Some(card) = self.cards.written.get(&board) else { return };
         let state = &self.boards[usize::from(board)];
         let imaged = card.states.iter().filter(|(of, ..)| of == instance).map(|(_, id, _)| *id);
-        if state.host.store.ids(instance).next_back() > imaged.max() {
-            return;
-        }
         let table = state.node.as_ref().and_then(|node| node.directory().newest());
         let row = table.and_then(|newest| newest.table.row(instance));
+        let last = state.host.store.ids(instance).next_back();
+        let folder = card.folders.get(instance).and_then(|it| it.state);
+        // Without a ready standby the active forks, and may capture the old folder before the start.
+        let is_old_folder = |id: CheckpointId| {
+            row.is_some_and(|row| !row.ready)
+                && matches!(state.host.store.read(instance, id), Found::State(it) if Some(it) == folder)
+        };
+        if last > imaged.max() && !last.is_some_and(is_old_folder) {
+            return;
+        }
         // A standby that is not ready may lack what the active has forgotten.
         let is_resumed = |epoch| state.host.began.get(instance) == Some(&epoch);
         let peer =
