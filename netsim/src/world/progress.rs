@@ -7,10 +7,10 @@ mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::{Commit, Fsync};
-use hedgerow_core::state::table::{Row, Table};
+use hedgerow_core::state::table::{CheckpointId, Row, Table};
 
 use super::World;
 use crate::board::Board;
@@ -125,10 +125,14 @@ impl World {
     fn check_writes(&self, it: &Subject<'_>, history: &mut History) -> Option<String> {
         let Subject { service, row, healthy, is_silent } = *it;
         let instance = row.instance();
+        // A lost state makes any standby ready, also one that has only states which a restore has discarded.
+        let is_restore_lost = row.lost && row.previous == Epoch::default();
+        let is_usable =
+            |id: CheckpointId| !is_restore_lost || id == row.base || id.epoch == row.epoch;
         let could_take = |node: &NodeId| {
             healthy.contains(node)
                 && self.running(node).is_some_and(|board| {
-                    !board.host.store.is_damaged() && board.host.store.has_any(&instance)
+                    !board.host.store.is_damaged() && board.host.store.ids(&instance).any(is_usable)
                 })
         };
         let ready = row.standby.filter(|_| row.ready && row.able != Some(false));
