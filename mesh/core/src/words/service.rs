@@ -98,7 +98,7 @@ impl Explain for ServiceReason {
                  service runs again when {active} returns"
             ),
             Self::StateLost(active) => {
-                write!(f, "its state on {active} is lost; its standby takes over, if there is one")
+                write!(f, "its state on {active} is lost; its standby takes over, if there is one with a usable copy")
             }
             Self::StateMissing { active, why } => {
                 write!(f, "{active} does not have its state, so its standby takes over: {why}")
