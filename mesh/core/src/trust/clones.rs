@@ -1,6 +1,6 @@
 //! What boards tell each other about two boards with one key (rule `duplicate-key-refused`).
 //!
-//! A [`Statement`] is an extension of a signed node record. All but [`Statement::Sees`] travel in a bare record, whose
+//! A `Statement` is an extension of a signed node record. All but `Statement::Sees` travel in a bare record, whose
 //! incarnation is 0, so they never enter a member list.
 
 use serde::{Deserialize, Serialize};
