@@ -75,6 +75,16 @@ pub enum Packed {
     Names(CheckpointId, Point),
 }
 
+/// A state in the image of a card.
+#[derive(Clone, Debug)]
+pub(crate) struct ImagedState {
+    pub(crate) instance: Instance,
+    pub(crate) id: CheckpointId,
+    pub(crate) point: Point,
+    /// The hash of a state covers its ancestor, which the store may have removed.
+    ancestor: Option<ManifestHash>,
+}
+
 /// The store of one instance. Its errors and the order of its steps are those of the production store.
 trait InstanceStore: Debug {
     /// The complete states, as far as the agent knows.
@@ -97,6 +107,11 @@ trait InstanceStore: Debug {
     fn crash_during_write(&mut self, rng: &mut Stream);
     /// The board loses power.
     fn lose_power(&mut self, _loss: Loss) {}
+    fn ancestor(&self, _id: CheckpointId) -> Option<ManifestHash> {
+        None
+    }
+    /// Sets the ancestor that the next capture names.
+    fn set_next_ancestor(&mut self, _ancestor: Option<ManifestHash>) {}
     fn set_full(&self, _full: bool) {}
     fn fail_syncs(&self, _which: Option<Syncs>) {}
     fn rot(&mut self, _draws: &mut Stream) {}
@@ -201,6 +216,27 @@ impl Stores {
     pub fn held(&self) -> Held {
         let some = self.stores.iter().filter(|(_, store)| !store.listed().is_empty());
         some.map(|(instance, store)| (instance.clone(), store.listed().clone())).collect()
+    }
+
+    /// Every state that can be read.
+    pub(crate) fn image(&self) -> Vec<ImagedState> {
+        let mut states = Vec::new();
+        for (instance, store) in &self.stores {
+            for &id in store.listed() {
+                if let Found::State(point) = store.read(id) {
+                    let (instance, ancestor) = (instance.clone(), store.ancestor(id));
+                    states.push(ImagedState { instance, id, point, ancestor });
+                }
+            }
+        }
+        states
+    }
+
+    /// Stores a state of an image with its original hash.
+    pub(crate) fn put_back(&mut self, state: &ImagedState) -> Result<(), TransferError> {
+        let store = self.store(&state.instance);
+        store.set_next_ancestor(state.ancestor);
+        store.capture(state.id, state.point)
     }
 
     /// The states of an instance, oldest first.
@@ -350,5 +386,31 @@ fn fresh(states: States, rng: &mut Stream, full: bool) -> Box<dyn InstanceStore>
     match states {
         States::Bytes => Box::new(Bytes::new(rng.bits(), full)),
         States::Names => Box::new(Names::default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn an_image_keeps_the_hashes_of_its_states() {
+        let instance = crate::service::instance("kv");
+        let [mut original, mut copy] = [0, 1].map(|board| Stores::new(States::Bytes, 1, board));
+        for seq in 1..=4 {
+            let id = CheckpointId { epoch: Epoch(1), seq };
+            original.capture(&instance, id, Point { run: 0, writes: seq }).unwrap();
+            // The first capture after a restart has no ancestor.
+            if seq % 2 == 0 {
+                original.close();
+            }
+        }
+        for state in original.image() {
+            copy.put_back(&state).unwrap();
+        }
+        assert_eq!(copy.wants(&instance).len(), 4);
+        assert_eq!(copy.wants(&instance), original.wants(&instance));
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::delta::{DeltaReceiver, Index};
-use hedgerow_replication::manifest::{ManifestBuilder, Meta};
+use hedgerow_replication::manifest::{Manifest, ManifestBuilder, Meta};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
@@ -105,6 +105,21 @@ impl Bytes {
         let durable = draft.commit(&state)?;
         self.previous = Some(durable.hash());
         Ok(())
+    }
+
+    /// Reads from a stored state, and changes nothing.
+    fn inspect<T>(
+        &self,
+        id: CheckpointId,
+        read: impl FnOnce(&Manifest, &Store) -> T,
+    ) -> Result<T, StoreError> {
+        let store = match &self.store {
+            Some(store) => store,
+            // Opening a store changes file names, so a reader opens a copy.
+            None => &Store::open(Arc::new(self.disk.copied()), StoreConfig::default())?,
+        };
+        let state = store.manifest(INSTANCE, ckpt(id))?;
+        Ok(read(&state, store))
     }
 
     /// The store. Opens it if necessary.
@@ -215,22 +230,16 @@ impl InstanceStore for Bytes {
     }
 
     fn read(&self, id: CheckpointId) -> Found {
-        let opened;
-        let store = match &self.store {
-            Some(store) => store,
-            // Opening a store changes file names, so a reader opens a copy.
-            None => match Store::open(Arc::new(self.disk.copied()), StoreConfig::default()) {
-                Ok(store) => {
-                    opened = store;
-                    &opened
-                }
-                Err(error) => return Found::Nothing(error.to_string()),
-            },
-        };
-        match store.manifest(INSTANCE, ckpt(id)) {
-            Ok(state) => content::read(&state, &store.chunks(INSTANCE)),
-            Err(error) => Found::Nothing(error.to_string()),
-        }
+        self.inspect(id, |state, store| content::read(state, &store.chunks(INSTANCE)))
+            .unwrap_or_else(|error| Found::Nothing(error.to_string()))
+    }
+
+    fn ancestor(&self, id: CheckpointId) -> Option<ManifestHash> {
+        self.inspect(id, |state, _| state.ancestor).ok().flatten()
+    }
+
+    fn set_next_ancestor(&mut self, ancestor: Option<ManifestHash>) {
+        self.previous = ancestor;
     }
 
     /// Whether a state is intact: the content of the disk can be read.

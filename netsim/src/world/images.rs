@@ -17,7 +17,8 @@ use crate::faults::Fault;
 use crate::host::Folder;
 use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
-use crate::service::{Found, Point, ServiceEvent};
+use crate::service::{Found, ServiceEvent};
+use crate::store::ImagedState;
 use crate::time::SECOND;
 use crate::write_log::Inbox;
 
@@ -30,7 +31,7 @@ pub(super) struct Card {
     id: NodeId,
     journal: Vec<u8>,
     folders: BTreeMap<Instance, Folder>,
-    states: Vec<(Instance, CheckpointId, Point)>,
+    states: Vec<ImagedState>,
     inboxes: BTreeMap<Instance, Inbox>,
     notes: Vec<u8>,
 }
@@ -57,14 +58,7 @@ impl World {
                 (folder.state, folder.lost_power) = (Some(run.point(self.now)), true);
             }
         }
-        let mut states = Vec::new();
-        for (instance, ids) in host.store.held() {
-            for id in ids {
-                if let Found::State(point) = host.store.read(&instance, id) {
-                    states.push((instance.clone(), id, point));
-                }
-            }
-        }
+        let states = host.store.image();
         let (inboxes, notes) = (host.inboxes.clone(), host.notes.clone());
         Some(Card { id: state.id, journal, folders, states, inboxes, notes })
     }
@@ -78,8 +72,9 @@ impl World {
         state.host.inboxes.clone_from(&card.inboxes);
         state.host.notes.clone_from(&card.notes);
         self.see(board, SimEvent::SetBack);
-        for (instance, id, point) in card.states.iter().cloned() {
-            if self.board(board).host.store.capture(&instance, id, point).is_ok() {
+        for state in &card.states {
+            if self.board(board).host.store.put_back(state).is_ok() {
+                let ImagedState { instance, id, point, .. } = state.clone();
                 let kept = ServiceEvent::Kept { instance, id, point: Some(point) };
                 self.see(board, SimEvent::Service(&kept));
             }
@@ -157,7 +152,7 @@ impl World {
     pub(super) fn excuse_unprovable_start(&mut self, board: BoardIndex, instance: &Instance) {
         let Some(card) = self.cards.written.get(&board) else { return };
         let state = &self.boards[usize::from(board)];
-        let imaged = card.states.iter().filter(|(of, ..)| of == instance).map(|(_, id, _)| *id);
+        let imaged = card.states.iter().filter(|it| it.instance == *instance).map(|it| it.id);
         let table = state.node.as_ref().and_then(|node| node.directory().newest());
         let row = table.and_then(|newest| newest.table.row(instance));
         let last = state.host.store.ids(instance).next_back();
