@@ -1,5 +1,7 @@
 //! The data that a part works with during one call.
 
+use core::time::Duration;
+
 use rand_chacha::ChaCha8Rng;
 
 use super::ops::{Ops, Purpose};
@@ -14,7 +16,7 @@ use crate::policy::placement::meets_conditions;
 use crate::policy::protection::Protection;
 use crate::service::order::Instance;
 use crate::state::directory::Directory;
-use crate::state::holdings::Holdings;
+use crate::state::holdings::{Holdings, INCARNATION_SHIFT};
 use crate::state::links::Links;
 use crate::state::members::Members;
 use crate::state::specs::Specs;
@@ -23,8 +25,13 @@ use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::OwnIdentity;
 use crate::trust::record::Board;
+use crate::wire::gossip::Liveness;
 use crate::wire::gossip::{Entries, Fact, Facts, News};
 use crate::wire::{Message, WIRE_GROWS, WIRE_LOG, WIRE_PLACES};
+
+/// For this many leases, an active that was declared down gets no new promise. That covers two leases of earlier
+/// promises, an election and the takeover.
+const DEAF_LEASES: u32 = 4;
 
 /// The data of one call. Every part reads all of it. Only `membership` writes `members` and `directory`, and
 /// only `copies` writes `holdings`. The known voters of the directory change through this context. Other parts
@@ -51,6 +58,11 @@ impl CallContext<'_> {
             self.out.push(Effect::Send { to, message: message.into() });
         }
         usable
+    }
+
+    /// A state number above those that earlier processes of this board have counted from.
+    pub(crate) fn first_of_process(&self) -> u64 {
+        self.me.record().incarnation.0 << INCARNATION_SHIFT
     }
 
     /// Whether a member speaks this wire version.
@@ -106,6 +118,13 @@ impl CallContext<'_> {
     /// Whether a disk of a member has a worse fault than a lack of space.
     pub(crate) fn has_failed_disk(&self, node: &NodeId) -> bool {
         self.disk_fault(node).is_some_and(|fault| fault != HealthFault::Full)
+    }
+
+    /// Whether the active of this row probably hears nobody, so that a new promise would only delay the takeover (rule
+    /// `round-trip-proof`). A board that hears refutes its death. The time is limited, since a sick board may be unable to.
+    pub(crate) fn seems_deaf(&self, row: &Row, lease: Duration) -> bool {
+        let down = self.members.get(&row.active).filter(|it| it.standing == Liveness::Down);
+        row.ready && down.is_some_and(|it| self.now.since(it.since) < lease * DEAF_LEASES)
     }
 
     /// Decides which instances are protected.
@@ -215,7 +234,6 @@ pub(crate) mod samples {
     use crate::trust::health::{Health, Sickness};
     use crate::trust::record::{Admission, Board};
     use crate::trust::ticket::{Address, Role, Ticket};
-    use crate::wire::gossip::Liveness;
     use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 
     /// The data of a board that knows nobody yet, to test one part alone.

@@ -16,7 +16,6 @@ use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::service::spec::{Commit, Replicate};
-use crate::state::holdings::INCARNATION_SHIFT;
 use crate::state::hosting::{HostedLog, Hosting};
 use crate::state::table::CheckpointId;
 use crate::wire::copies::{Offer, Stored, Unstorable};
@@ -388,7 +387,7 @@ impl Copies {
                 // The store may have lost states that this board captured before the restart and that others
                 // hold. Two states must never have the same number, so this process starts at a number of its
                 // own.
-                let floor = if hosting.resumed { first_of_process(ctx) } else { 0 };
+                let floor = if hosting.resumed { ctx.first_of_process() } else { 0 };
                 let seq = own.map_or(0, |id| id.seq).max(floor);
                 let mut source = Source::new(hosting, replicate, seq, ctx.now);
                 source.newest = own.map(|id| (id, ctx.now));
@@ -697,7 +696,7 @@ impl Copies {
         if due && !source.waits_for_successor(confirmed, ctx.now) {
             // A fork outlasts the process, and each later process needs numbers of its own, too.
             let forked = ctx.holdings.floor(instance, source.hosting.epoch);
-            let forked = forked.map(|floor| floor + first_of_process(ctx).min(u64::MAX / 8));
+            let forked = forked.map(|floor| floor + ctx.first_of_process().min(u64::MAX / 8));
             source.seq = source.seq.max(forked.unwrap_or(0));
             source.seq += 1;
             let id = CheckpointId { epoch: source.hosting.epoch, seq: source.seq };
@@ -761,9 +760,4 @@ impl Copies {
         let newest = source.newest.map(|(id, _)| id);
         offered.chain(confirmed).chain(newest).chain(source.hosting.restoring).collect()
     }
-}
-
-/// A number above those that earlier processes of this board have counted from.
-fn first_of_process(ctx: &CallContext<'_>) -> u64 {
-    ctx.me.record().incarnation.0 << INCARNATION_SHIFT
 }

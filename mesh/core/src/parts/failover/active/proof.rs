@@ -94,10 +94,10 @@ impl Assignment {
     pub(in crate::parts::failover) fn fork(&self, ctx: &mut CallContext<'_>, seen: u64) {
         let (instance, epoch) = (self.row.instance(), self.row.epoch);
         let (from, was_protected) = (ctx.holdings.extent(&instance), self.is_protected(ctx));
+        let first = ctx.first_of_process();
         let Some(lineage) = ctx.holdings.lineages.get_mut(&instance) else { return };
         let own = if from.state.epoch == epoch { from.state.seq } else { 0 };
-        let first_of_process = ctx.me.record().incarnation.0 << INCARNATION_SHIFT;
-        let used = seen.max(own).max(first_of_process).max(lineage.floor(epoch).unwrap_or(0));
+        let used = seen.max(own).max(first).max(lineage.floor(epoch).unwrap_or(0));
         let skipped = INCARNATIONS_SKIPPED + ctx.rng.next_u32() % INCARNATIONS_SKIPPED;
         // A peer can report any number.
         let seq = used.min(u64::MAX / 2) + (u64::from(skipped) << INCARNATION_SHIFT);
