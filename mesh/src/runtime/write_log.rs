@@ -25,6 +25,9 @@ pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
     let Some((fsync, folder)) = job.spec.later.log.zip(run.log.as_ref()) else { return Ok(None) };
     check(&job.spec)?;
     if hedgerow_files::check().is_err() || !may_serve_folder(job) {
+        // The next agent must know that the standby lacks the fsyncs of this run (rule `giving-way-keeps-data`).
+        let recorded = folder.record_off(run.epoch);
+        recorded.map_err(|source| StartError::Io { path: folder.path().to_owned(), source })?;
         tracing::info!("service {} runs without the write log: {}", job.instance, why_off());
         return Ok(None);
     }

@@ -41,6 +41,8 @@ pub enum LineageReport {
     Preserved(Instance, Preserve),
     /// The data could not be set aside. The driver tries again.
     NotPreserved(Instance),
+    /// At the start, after the notes: the service may have run here without its log, in epochs up to this one.
+    RanWithoutLog(Instance, Epoch),
 }
 
 /// Data on this board that the service does not continue from.

@@ -80,6 +80,11 @@ impl Node {
                 self.failover.assignment(&instance).filter(|it| it.row.standby == Some(by))?;
                 self.holdings.lineage(&instance)?.note.confirm(by, at);
             }
+            LineageReport::RanWithoutLog(instance, last) => {
+                // No start waits for the notes, so they may be older than that run.
+                let note = &mut self.holdings.lineages.get_mut(&instance)?.note;
+                note.protected.take_if(|(epoch, _)| *epoch <= last);
+            }
             LineageReport::NotPreserved(instance) => {
                 let lineage = self.holdings.lineages.get_mut(&instance)?;
                 lineage.cannot_preserve = lineage.note.preserve.is_some();
@@ -179,9 +184,11 @@ impl Node {
 mod tests {
     use super::*;
     use crate::base::bounded::Text;
+    use crate::base::id::Epoch;
     use crate::node::handshake::tests::node;
     use crate::parts::call_context::samples::at;
     use crate::state::table::CheckpointId;
+    use crate::state::table::samples::row;
 
     fn shop() -> Instance {
         Instance { service: Text::capped("shop"), ordinal: 0 }
@@ -214,5 +221,19 @@ mod tests {
         assert!(has_problem(&board));
         board.on_lineage(at(6), LineageReport::Preserved(shop(), what));
         assert!(!has_problem(&board));
+    }
+
+    #[test]
+    fn a_run_without_the_log_voids_the_noted_protection_of_its_epoch() {
+        let mut board = node().0;
+        let protected = Some((Epoch(3), row("shop", board.id(), None).spec));
+        board.holdings.lineage(&shop()).unwrap().note.protected = protected;
+        board.store_notes(at(0));
+        for (epoch, expected) in [(2, protected), (3, None)] {
+            let mut next = node().0;
+            next.on_lineage(at(0), LineageReport::Notes(board.lineage_notes().to_vec()));
+            next.on_lineage(at(0), LineageReport::RanWithoutLog(shop(), Epoch(epoch)));
+            assert_eq!(next.holdings.lineages[&shop()].note.protected, expected);
+        }
     }
 }

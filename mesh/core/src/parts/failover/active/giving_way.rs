@@ -141,7 +141,8 @@ impl Assignment {
     }
 
     /// Notes for the next agent whether a takeover is safe: on a sick disk, that agent cannot prove it again. A trial
-    /// or another setting comes with another order, so it voids the note without a write.
+    /// or another setting comes with another order, so it voids the note without a write. A run without the log voids
+    /// it through `LineageReport::RanWithoutLog`.
     fn remember_protection(&mut self, ctx: &mut CallContext<'_>) {
         let Some(spec) = ctx.specs.get(&self.row.spec) else { return };
         let Some(lineage) = ctx.holdings.lineages.get_mut(&self.row.instance()) else { return };
