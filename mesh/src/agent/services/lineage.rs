@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -20,8 +21,10 @@ use crate::board::home::LINEAGE;
 use crate::copies::Copies;
 use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 
+/// The file has two equal halves. Each has a length (`u64`, little endian), the notes, and zeros up to a whole block.
 const NOTES: &str = "notes";
-const NOTES_BYTES_MAX: u64 = 2 * DECODE_BYTES_MAX as u64;
+const NOTES_BYTES_MAX: u64 = 4 * DECODE_BYTES_MAX as u64;
+const BLOCK_BYTES: usize = 4096;
 /// The shortest time between two reports of the positions.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Data that could not be set aside is tried again after this time. The node keeps it unchanged meanwhile.
@@ -100,20 +103,47 @@ impl LineageDriver {
 
 /// What the node must know before it starts. Blocks.
 pub(super) fn first_inputs(home: &Path, stores: &StoreWorkers) -> Vec<Input> {
-    let mut notes = Vec::new();
-    let file = File::open(home.join(LINEAGE).join(NOTES));
-    let read = file.and_then(|file| file.take(NOTES_BYTES_MAX).read_to_end(&mut notes));
-    let notes = read.is_ok().then_some(LineageReport::Notes(notes));
+    let notes = read_notes(&home.join(LINEAGE)).into_iter().map(LineageReport::Notes);
     let queues = stores.except(|_| false).into_iter();
     let ends = queues.flat_map(|queue| queue.wait(StoreWorker::log_ends).unwrap_or_default());
-    notes.into_iter().chain(ends).map(Input::Lineage).collect()
+    notes.chain(ends).map(Input::Lineage).collect()
 }
 
+/// The notes of both halves, the older ones first. The node ignores damaged notes.
+fn read_notes(folder: &Path) -> Vec<Vec<u8>> {
+    let notes_in = |half: &Vec<u8>| {
+        let (length, rest) = half.split_first_chunk::<8>()?;
+        rest.get(..usize::try_from(u64::from_le_bytes(*length)).ok()?).map(<[u8]>::to_vec)
+    };
+    read_halves(&folder.join(NOTES)).unwrap_or_default().iter().rev().filter_map(notes_in).collect()
+}
+
+fn read_halves(path: &Path) -> io::Result<[Vec<u8>; 2]> {
+    let mut first = Vec::new();
+    File::open(path)?.take(NOTES_BYTES_MAX).read_to_end(&mut first)?;
+    let second = first.split_off(first.len() / 2);
+    Ok([first, second])
+}
+
+/// Overwrites the file if possible. A new file costs two commits of the file system's journal, which wears the card.
 fn write_notes(folder: &Path, notes: &[u8]) -> io::Result<()> {
+    let path = folder.join(NOTES);
+    let mut half = [(notes.len() as u64).to_le_bytes().as_slice(), notes].concat();
+    half.resize(half.len().next_multiple_of(BLOCK_BYTES), 0);
+    if read_halves(&path).is_ok_and(|[first, second]| first == second && first.len() == half.len())
+    {
+        let file = File::options().write(true).open(&path)?;
+        // One half after the other, so that a power cut leaves one intact.
+        for offset in [0, half.len() as u64] {
+            file.write_all_at(&half, offset)?;
+            file.sync_data()?;
+        }
+        return Ok(());
+    }
     if fs::create_dir(folder).is_ok() {
         sync_folder(folder)?;
     }
-    write_durably(&folder.join(NOTES), notes)
+    write_durably(&path, &half.repeat(2))
 }
 
 fn preserve(copies: &Copies, instance: &Instance, what: Preserve) {
@@ -131,6 +161,8 @@ fn preserve(copies: &Copies, instance: &Instance, what: Preserve) {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     #[tokio::test]
@@ -147,6 +179,23 @@ mod tests {
         *driver.rewrite_at.as_mut().unwrap() = Instant::now();
         driver.store_notes(b"notes");
         driver.storing.take().unwrap().await.unwrap().unwrap();
-        assert_eq!(fs::read(driver.folder.join(NOTES)).unwrap(), b"notes");
+        assert_eq!(read_notes(&driver.folder), [b"notes"; 2]);
+    }
+
+    #[test]
+    fn notes_are_overwritten_in_place_while_both_halves_are_intact() {
+        let home = tempfile::tempdir().unwrap();
+        let folder = home.path();
+        write_notes(folder, b"first").unwrap();
+        let file = File::options().write(true).open(folder.join(NOTES)).unwrap();
+        write_notes(folder, b"old").unwrap();
+        file.write_all_at(b"new", 8).unwrap();
+        assert_eq!(read_notes(folder), [b"old", b"new"]);
+        file.write_all_at(&[0xff; 512], 0).unwrap();
+        assert_eq!(read_notes(folder), [b"old"]);
+        write_notes(folder, b"new").unwrap();
+        assert_eq!(file.metadata().unwrap().nlink(), 0, "a damaged file is replaced");
+        write_notes(folder, &[7; BLOCK_BYTES]).unwrap();
+        assert_eq!(read_notes(folder), [[7_u8; BLOCK_BYTES]; 2]);
     }
 }
