@@ -93,7 +93,11 @@ impl Assignment {
     /// Records that the instance continues from what is here, with states that are named above `seen`.
     pub(in crate::parts::failover) fn fork(&self, ctx: &mut CallContext<'_>, seen: u64) {
         let (instance, epoch) = (self.row.instance(), self.row.epoch);
-        let (from, was_protected) = (ctx.holdings.extent(&instance), self.is_protected(ctx));
+        let from = ctx.holdings.extent(&instance);
+        // Without a ready standby, a strict fsync relies on any board that follows the log.
+        let fsync = ctx.specs.get(&self.row.spec).and_then(ServiceSpec::fsync);
+        let was_protected =
+            self.is_protected(ctx) || fsync == Some(Fsync::Strict) && !self.row.ready;
         let first = ctx.first_of_process();
         let Some(lineage) = ctx.holdings.lineages.get_mut(&instance) else { return };
         let own = if from.state.epoch == epoch { from.state.seq } else { 0 };

@@ -9,6 +9,7 @@ use crate::parts::failover::active::trial::Trial;
 use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
 use crate::state::hosting::HostedLog;
+use crate::state::lineage::Fork;
 use crate::wire::WIRE_LOG;
 
 /// This board was asked to start a service with the log, which it has taken over from `one`.
@@ -356,4 +357,15 @@ fn a_standby_that_takes_no_log_is_replaced() {
     let older = bench.test_board.member(3, |config| config.board.wire.1 = WIRE_LOG - 1);
     bench.learn_table(100, vec![Row { standby: Some(older), revision: row.revision + 1, ..row }]);
     assert!(claims(&mut bench, 100, Claimed::NeedStandby));
+}
+
+#[test]
+fn a_fork_keeps_the_log_of_an_unready_board_if_fsyncs_are_strict() {
+    for (fsync, keeps) in [(Fsync::Strict, true), (Fsync::Standby, false)] {
+        let (mut bench, _) = running(fsync);
+        bench.test_board.holdings.lineage(&kv());
+        bench.act(100, |f, ctx, _| f.assignments[&kv()].fork(ctx, 0));
+        let fork = bench.test_board.holdings.lineages[&kv()].note.forks[0];
+        assert_eq!(matches!(fork, Fork::Resumed { was_protected: true, .. }), keeps);
+    }
 }
