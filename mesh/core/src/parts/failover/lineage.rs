@@ -12,7 +12,7 @@ use crate::interface::lineage::{Position, Preserve};
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::state::lineage::{Fork, Setback};
-use crate::state::table::Row;
+use crate::state::table::{CheckpointId, Row};
 use crate::wire::WIRE_COMPARES;
 use crate::wire::direct::{Comparison, Direct};
 
@@ -167,6 +167,17 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
         ctx.holdings.record_setback(setback, ctx.now);
     }
     is_outdated
+}
+
+/// This board takes `row` over with the state `from`. If it takes the instance back with a state of its own, only its
+/// folder has the later fsyncs (rule `base-lacks-the-tail`).
+pub(super) fn keep_folder_with_tail(ctx: &mut CallContext<'_>, row: &Row, from: CheckpointId) {
+    let has_log = ctx.specs.get(&row.spec).is_none_or(|spec| spec.fsync().is_some());
+    let Some(lineage) = ctx.holdings.lineages.get_mut(&row.instance()) else { return };
+    let is_own = from.epoch == row.previous && lineage.note.captured.epoch == row.previous;
+    if has_log && row.lost && row.is_taken_over() && is_own {
+        lineage.note.preserve.get_or_insert(Preserve::NewerFolder(row.previous));
+    }
 }
 
 /// Brings the note and the lock of an instance up to date.

@@ -8,6 +8,7 @@ pub(super) mod ability;
 
 use core::time::Duration;
 
+use super::lineage::keep_folder_with_tail;
 use super::{AuthoritySnapshot, Failover, want_spec};
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
@@ -129,6 +130,7 @@ impl Failover {
             if watch.asked.replace(ctx.now).is_none() {
                 let epoch = row.epoch.0;
                 ctx.event(Event::Takes { instance: instance.to_string(), epoch });
+                keep_folder_with_tail(ctx, &row, from);
             }
             self.claim(ctx, snapshot, &row, Claimed::Take { from });
         }

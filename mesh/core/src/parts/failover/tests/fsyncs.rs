@@ -5,6 +5,7 @@ mod sick;
 use super::*;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::journal::{Durable, KnownAssignment};
+use crate::interface::lineage::Preserve;
 use crate::parts::failover::active::trial::Trial;
 use crate::service::order::{FsyncStatus, Pace, SignedOrder};
 use crate::service::spec::Fsync;
@@ -367,5 +368,23 @@ fn a_fork_keeps_the_log_of_an_unready_board_if_fsyncs_are_strict() {
         bench.act(100, |f, ctx, _| f.assignments[&kv()].fork(ctx, 0));
         let fork = bench.test_board.holdings.lineages[&kv()].note.forks[0];
         assert_eq!(matches!(fork, Fork::Resumed { was_protected: true, .. }), keeps);
+    }
+}
+
+#[test]
+fn a_former_active_keeps_its_folder_if_its_successor_has_lost_the_tail() {
+    for (released, kept) in [(false, Some(Preserve::NewerFolder(Epoch(2)))), (true, None)] {
+        let mut bench = Fixture::new();
+        let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+        spec.later.log = Some(Fsync::Standby);
+        let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+        let (previous, base) = (Epoch(2), state(2, 40));
+        let row = Row { spec, previous, base, ..row("kv", bench.one, Some(bench.me)) };
+        bench.snapshot.master = Some(bench.two);
+        bench.test_board.holdings.put(&kv(), base);
+        bench.test_board.holdings.lineage(&kv()).unwrap().note.captured = base;
+        bench.learn_table(0, vec![Row { lost: true, ready: true, released, ..row }]);
+        assert!(claims(&mut bench, 10_000, Claimed::Take { from: base }));
+        assert_eq!(bench.test_board.holdings.lineages[&kv()].note.preserve, kept);
     }
 }
