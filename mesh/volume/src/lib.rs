@@ -1,0 +1,3 @@
+//! A volume is a plain folder with an index on disk. See `docs/design/volumes.md`.
+//!
+//! This is an inner crate of Hedgerow. Its interface changes without notice.
