@@ -1,3 +1,7 @@
 //! A volume is a plain folder with an index on disk. See `docs/design/volumes.md`.
 //!
 //! This is an inner crate of Hedgerow. Its interface changes without notice.
+
+mod error;
+
+pub use self::error::{Error, Result};
