@@ -3,5 +3,6 @@
 //! This is an inner crate of Hedgerow. Its interface changes without notice.
 
 mod error;
+pub mod fs;
 
 pub use self::error::{Error, Result};
