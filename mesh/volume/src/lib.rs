@@ -4,5 +4,6 @@
 
 mod error;
 pub mod fs;
+pub mod tree;
 
 pub use self::error::{Error, Result};
