@@ -4,6 +4,9 @@
 
 mod error;
 pub mod fs;
+pub mod manifest;
+pub mod scan;
+pub mod state;
 pub mod tree;
 
 pub use self::error::{Error, Result};
