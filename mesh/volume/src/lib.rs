@@ -3,10 +3,13 @@
 //! This is an inner crate of Hedgerow. Its interface changes without notice.
 
 mod error;
+mod fold;
 pub mod fs;
 pub mod manifest;
+mod packs;
 pub mod scan;
 pub mod state;
 pub mod tree;
+pub mod volume;
 
 pub use self::error::{Error, Result};

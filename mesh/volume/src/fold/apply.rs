@@ -1,0 +1,164 @@
+//! The two phases after the intent. Each can be repeated from any point, so this is also the recovery.
+
+use std::ops::Range;
+
+use super::plan::Change;
+use super::{Stage, changes};
+use crate::fs::{Area, File};
+use crate::scan::Inodes;
+use crate::state::{CHUNK, Node, Number, View};
+use crate::tree::{Keys, Root};
+use crate::volume::{Chunk, Phase, Record, Slot, Volume, spot};
+use crate::{Error, Result};
+
+impl Volume {
+    /// Does nothing without an intent.
+    pub(crate) fn finish_fold(&mut self) -> Result<()> {
+        if self.record.phase == Phase::Rest {
+            return Ok(());
+        }
+        if self.record.phase == Phase::Detach {
+            // Folders come last, the innermost first, so that all old paths are valid when they are used.
+            let others = self.plan().filter(|it| !it.as_ref().is_ok_and(Change::was_folder));
+            others.chain(self.moves(Phase::Detach)).try_for_each(|it| self.detach(&it?))?;
+            self.unsynced = true;
+            self.commit(Record { phase: Phase::Attach, ..self.record.clone() })?;
+        }
+        let others = self.plan().filter(|it| !it.as_ref().is_ok_and(Change::is_folder));
+        self.moves(Phase::Attach).chain(others).try_for_each(|it| self.attach(&it?))?;
+        let mut inodes = Inodes::new(&self.trees, &self.record.inodes);
+        self.plan().try_for_each(|it| self.complete(&it?, &mut inodes))?;
+        for change in self.listed(&self.record.growing, Keys::all()) {
+            let change = change?;
+            // Only the files that the plan has not completed: the target may have changed.
+            let next = changes(change.head, change.target, change.number).next().transpose()?;
+            if next.is_none_or(|it| it.number != change.number) {
+                self.complete(&change, &mut inodes)?;
+            }
+        }
+        let Record { target: head, label, kept, samples, .. } = self.record.clone();
+        let inodes = inodes.finish()?;
+        let stage =
+            std::mem::replace(&mut self.stage, Stage::new(self.trees.edit(&Root::default())));
+        self.unsynced = true;
+        self.commit(Record { head, label, kept, samples, inodes, ..Record::default() })?;
+        // Files that were staged for another target.
+        let mut next = stage.next_file(0)?;
+        while let Some(number) = next {
+            self.release(number)?;
+            next = number.checked_add(1).map_or(Ok(None), |from| stage.next_file(from))?;
+        }
+        Ok(())
+    }
+
+    fn plan(&self) -> impl Iterator<Item = Result<Change<'_>>> {
+        changes(self.head(), &self.record.target, 0)
+    }
+
+    fn moves(&self, phase: Phase) -> impl Iterator<Item = Result<Change<'_>>> {
+        self.listed(&self.record.moves, Keys::prefix(&[phase as u8]))
+    }
+
+    fn listed<'a>(
+        &'a self,
+        list: &'a Root,
+        keys: Keys,
+    ) -> impl Iterator<Item = Result<Change<'a>>> {
+        let Record { head, target, .. } = &self.record;
+        list.range(keys).map(move |row| Change::new(head, target, Slot::from_key(&row?.0)?.number))
+    }
+
+    /// No name is added in this phase. So a path holds its old entry, or nothing.
+    fn detach(&self, change: &Change<'_>) -> Result<()> {
+        let number = change.number;
+        let parked = match change.stays() {
+            true => change.added_names().next().transpose()?.map(|_| change.parked()),
+            false if change.old_file().is_none() => None,
+            false => self.kept_size(number)?.map(|_| Area::Limbo.numbered(number)),
+        };
+        if let Some(parked) = parked
+            && self.fs.status(&parked)?.is_none()
+        {
+            match change.removed_names().next().transpose()? {
+                // Another program has removed it. Only older states miss it.
+                Some(at) if !change.stays() && self.fs.status(&at)?.is_none() => {}
+                Some(at) => self.fs.rename(&at, &parked)?,
+                None => self.fs.link(&spot(change.head, number)?, &parked)?,
+            }
+        }
+        change.removed_names().try_for_each(|at| Ok(self.fs.remove(&at?)?))
+    }
+
+    /// The last name takes the parked entry away. So an entry that is not parked has all its names.
+    fn attach(&self, change: &Change<'_>) -> Result<()> {
+        let (parked, mut names) = (change.parked(), change.added_names().peekable());
+        if names.peek().is_none() || self.fs.status(&parked)?.is_none() {
+            return Ok(());
+        }
+        while let Some(at) = names.next().transpose()? {
+            // A link of an earlier try may be there, or something that no state has, such as a socket.
+            self.fs.remove(&at)?;
+            match names.peek() {
+                Some(_) => self.fs.link(&parked, &at)?,
+                None => self.fs.rename(&parked, &at)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives an entry its content and metadata, after all names have changed.
+    fn complete(&self, change: &Change<'_>, inodes: &mut Inodes) -> Result<()> {
+        if change.new.is_none() {
+            return inodes.forget(change.number);
+        }
+        if let Some(node) = change.new_file() {
+            self.write(change, node)?;
+        }
+        if change.old.is_some() && !change.stays() {
+            // An entry was replaced. That changes the time of its folder, but maybe none of its rows.
+            change.target.links(change.number).try_for_each(|it| self.stamp(it?.parent, inodes))?;
+        }
+        self.stamp(change.number, inodes)
+    }
+
+    fn stamp(&self, number: Number, inodes: &mut Inodes) -> Result<()> {
+        let at = spot(&self.record.target, number)?;
+        self.fs.set_meta(&at, &self.record.target.meta(number)?)?;
+        match self.fs.status(&at)? {
+            Some(status) => inodes.record(number, &status),
+            None => inodes.forget(number),
+        }
+    }
+
+    fn write(&self, change: &Change<'_>, node: &Node) -> Result<()> {
+        let at = spot(change.target, change.number)?;
+        let file = self.fs.edit(&at)?;
+        // From here on, the head says nothing about the file, so each gap between new chunks must become a hole.
+        let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
+        file.set_len(node.size)?;
+        for chunk in change.chunks(0) {
+            let (index, _, id) = chunk?;
+            let Some(id) = id else {
+                clear(&*file, index..index + 1)?;
+                continue;
+            };
+            clear(&*file, unknown..index)?;
+            unknown = unknown.max(index + 1);
+            let chunk = Chunk::new(change.number, node, index, id);
+            if !self.stage.is_in_place(&chunk)? {
+                let lost = || Error::damaged(format!("the new chunk {index} of {at} is lost"));
+                file.write_at(chunk.slot.offset(), &self.packs.get(&id)?.ok_or_else(lost)?)?;
+            }
+        }
+        clear(&*file, unknown..node.size.div_ceil(CHUNK))
+    }
+}
+
+/// Makes a hole of these chunks.
+fn clear(file: &dyn File, indexes: Range<u64>) -> Result<()> {
+    let (start, end) = (indexes.start * CHUNK, indexes.end * CHUNK);
+    if start < end && file.next_data(start)?.is_some_and(|data| data < end) {
+        file.punch(start, end - start)?;
+    }
+    Ok(())
+}

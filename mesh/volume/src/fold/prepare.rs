@@ -1,0 +1,187 @@
+//! Does all that needs space or can be refused, and then commits the intent.
+
+use std::collections::BTreeSet;
+
+use hedgerow_replication::CkptId;
+use hedgerow_replication::manifest::Meta;
+
+use super::plan::Change;
+use super::stage::STAGE_RESERVE_BYTES;
+use super::{changes, misfit};
+use crate::fs::{Area, New, Type};
+use crate::state::{self, CHUNK, Kind, Node, View};
+use crate::tree::Root;
+use crate::volume::{Chunk, Phase, Record, Slot, Volume, file, file_spot, spot};
+use crate::{Error, Result};
+
+impl Volume {
+    pub(super) fn prepare(&mut self, target: &Root, label: &[u8]) -> Result<()> {
+        let transit = Area::Transit.root();
+        for name in self.fs.list(&transit)? {
+            // A leftover that came back after a power cut would pass for a detached entry.
+            self.unsynced = true;
+            self.fs.remove(&transit.join(&name?))?;
+        }
+        let (head, mut moves) = (self.head().clone(), self.trees.edit(&Root::default()));
+        let (mut phase, mut needed_bytes, mut probed) = (Phase::Attach, COMMIT_BYTES, None);
+        for change in changes(&head, target, 0) {
+            let change = change?;
+            if let Some(node) = &change.new {
+                needed_bytes += ENTRY_BYTES + self.prepare_content(&change)?;
+                self.prepare_entry(&change, node)?;
+                self.probe(&change, node, &mut probed)?;
+            }
+            let removed = change.removed_names().next().transpose()?;
+            let added = change.added_names().next().transpose()?;
+            if removed.is_some() || (added.is_some() && change.stays()) {
+                phase = Phase::Detach;
+            }
+            // A folder has a shorter path than all that is in it.
+            let key = |phase: Phase, order: usize| {
+                let slot = Slot::new(change.number, 0).key();
+                [&[phase as u8][..], &(order as u16).to_be_bytes(), &slot].concat()
+            };
+            if let Some(at) = removed.filter(|_| change.was_folder()) {
+                moves.put(&key(Phase::Detach, !at.path().len()), &[])?;
+            }
+            if let Some(at) = added.filter(|_| change.is_folder()) {
+                moves.put(&key(Phase::Attach, at.path().len()), &[])?;
+            }
+        }
+        let (moves, samples) = (moves.root()?, self.resample(&head, target)?);
+        self.check_space(needed_bytes)?;
+        let (target, label) = (target.clone(), label.to_vec());
+        self.commit(Record { phase, target, label, moves, samples, ..self.record.clone() })
+    }
+
+    /// Completes the redo and the undo of a file. Returns the space that the redo will take in its holes.
+    fn prepare_content(&mut self, change: &Change<'_>) -> Result<u64> {
+        let (number, Some(node)) = (change.number, change.new_file()) else { return Ok(0) };
+        if let Some(old) = change.old_file().filter(|old| old.size != node.size) {
+            // A chunk cannot change its length and keep its hash.
+            let index = old.size.min(node.size) / CHUNK;
+            let id = change.target.chunk(number, index)?;
+            if id.is_some() && id == change.head.chunk(number, index)? {
+                return Err(misfit(Slot::new(number, index)));
+            }
+        }
+        let (mut needed_bytes, mut trusted_bytes) = (0, change.old_file().map_or(0, |it| it.size));
+        for chunk in change.chunks(0) {
+            let (index, old, Some(id)) = chunk? else { continue };
+            let chunk = Chunk::new(number, node, index, id);
+            if !self.stage_locally(change.target, &chunk)? {
+                let path = spot(change.target, number)?;
+                return Err(Error::invalid(format!("chunk {index} of {path} is not staged")));
+            }
+            let old_len = old.and(change.old_file()).map_or(0, |old| old.chunk_len(index));
+            match self.stage.is_in_place(&chunk)? {
+                true => trusted_bytes = chunk.slot.offset() + chunk.len as u64,
+                false => needed_bytes += chunk.len.saturating_sub(old_len) as u64,
+            }
+        }
+        let at = file_spot(change.head, number)?;
+        if self.fs.status(&at)?.map_or(0, |it| it.size) < trusted_bytes {
+            return Err(Error::damaged(format!("another program has cut or removed {at}")));
+        }
+        // A damaged chunk of an older state must not stop newer states. Reading it gives an error.
+        self.save_undo(change, change.head)?;
+        Ok(needed_bytes)
+    }
+
+    /// Creates a new entry out of sight, or checks that the old one is there.
+    fn prepare_entry(&mut self, change: &Change<'_>, node: &Node) -> Result<()> {
+        if change.stays() {
+            let at = spot(change.head, change.number)?;
+            let kind = if change.is_folder() { Type::Folder } else { Type::File };
+            return match self.fs.status(&at)? {
+                Some(status) if status.kind == kind => Ok(()),
+                _ => Err(Error::damaged(format!("another program has removed {at}"))),
+            };
+        }
+        self.check_space(STAGE_RESERVE_BYTES)?;
+        self.unsynced = true;
+        let at = change.parked();
+        if self.fs.status(&at)?.is_none() {
+            self.fs.create(&at, blank(node))?;
+        }
+        Ok(())
+    }
+
+    /// Tries a new owner, new attributes or a huge size on a spare entry. After the intent, a refusal of the file system
+    /// would leave neither state. `last` is the previous try, because most entries are alike.
+    fn probe(&self, change: &Change<'_>, node: &Node, last: &mut Option<Demands>) -> Result<()> {
+        let demands = |state: &Root, node: &Node| -> Result<Demands> {
+            let meta = Meta { mode: 0o700, mtime_ns: 0, ..state.meta(change.number)? };
+            Ok((node.kind.clone(), meta, Some(node.size).filter(|size| *size > SAFE_FILE_BYTES)))
+        };
+        let old = change.old.as_ref().map(|old| demands(change.head, old)).transpose()?;
+        let new = demands(change.target, node)?;
+        if [old.as_ref(), last.as_ref()].contains(&Some(&new)) {
+            return Ok(());
+        }
+        let (at, (_, meta, size)) = (Area::Transit.numbered(0), last.insert(new));
+        self.fs.create(&at, blank(node))?;
+        let sized = size.map_or(Ok(()), |size| self.fs.edit(&at)?.set_len(size));
+        if let Err(error) = sized.and_then(|()| self.fs.set_meta(&at, meta)) {
+            let why = format!("this disk refuses {}: {error}", spot(change.target, change.number)?);
+            return Err(std::io::Error::new(error.kind(), why).into());
+        }
+        Ok(self.fs.remove(&at)?)
+    }
+
+    /// Puts into the packs what kept states need of a file, and the change replaces. The file is read where `layout` has
+    /// it. Returns the states of which a chunk was not found.
+    pub(crate) fn save_undo(
+        &mut self,
+        change: &Change<'_>,
+        layout: &Root,
+    ) -> Result<BTreeSet<CkptId>> {
+        let (number, mut files, mut lost) = (change.number, self.files(layout), BTreeSet::new());
+        let kept = self.kept().clone();
+        // The states that tell what the file holds. In limbo, that is all that is known of it.
+        let holders = match change.old_file() {
+            Some(_) if !kept.is_empty() => vec![change.head],
+            None if change.adds_file() => kept.values().collect(),
+            _ => Vec::new(),
+        };
+        for holder in holders {
+            let Some(node) = file(holder, number)? else { continue };
+            for chunk in state::chunk_diff(holder, change.target, number, 0) {
+                let (index, Some(id), _) = chunk? else { continue };
+                let mut users = Vec::new();
+                for (ckpt, state) in &kept {
+                    users.extend((state.chunk(number, index)? == Some(id)).then_some(*ckpt));
+                }
+                if users.is_empty() || self.packs.get(&id)?.is_some() {
+                    continue;
+                }
+                match files.read(&Chunk::new(number, &node, index, id))? {
+                    Some(bytes) => {
+                        self.check_space(STAGE_RESERVE_BYTES)?;
+                        self.packs.put(&id, &bytes)?;
+                    }
+                    None => lost.extend(users),
+                }
+            }
+        }
+        Ok(lost)
+    }
+}
+
+/// What a file system may refuse of an entry.
+type Demands = (Kind, Meta, Option<u64>);
+
+fn blank(node: &Node) -> New<'_> {
+    match &node.kind {
+        Kind::File => New::File,
+        Kind::Folder => New::Folder,
+        Kind::Symlink(text) => New::Symlink(text),
+        Kind::Whiteout => New::Whiteout,
+    }
+}
+
+/// Every file system allows this size.
+const SAFE_FILE_BYTES: u64 = 1 << 31;
+/// Estimates of the space that a fold needs after its intent: once, and for the name and the rows of each entry.
+const COMMIT_BYTES: u64 = 256 << 10;
+const ENTRY_BYTES: u64 = 512;

@@ -1,0 +1,264 @@
+//! Collects new chunks, and changes no byte of the head or of a kept state.
+//!
+//! The stage is a table from slot to hash, length (`u16`) and a flag: the chunk is *in place*, or in the packs. It does
+//! not depend on a target, so the target may change, or come last.
+//!
+//! A chunk is written in place if its slot lies behind all bytes that a state needs, and has no row yet. So a power cut
+//! cannot make a row untrue. Slots without a row may hold anything: the fold makes holes of them.
+
+use std::io::{self, ErrorKind};
+
+use hedgerow_replication::ChunkId;
+
+use super::{changes, misfit};
+use crate::fs::{File, New};
+use crate::state::{CHUNK, Number};
+use crate::tree::{Editor, Keys, Root};
+use crate::volume::{Chunk, Phase, Record, Slot, Volume, file, file_spot};
+use crate::{Error, Result};
+
+pub(crate) struct Stage {
+    rows: Editor,
+    last: Option<Destination>,
+}
+
+/// The file that was staged to last. It is valid until the next commit.
+struct Destination {
+    number: Number,
+    /// The first offset that may be written.
+    free_from: u64,
+    /// Of a file in limbo, the part that belongs to kept states.
+    kept_bytes: u64,
+    file: Option<Box<dyn File>>,
+}
+
+impl Stage {
+    pub(crate) fn new(rows: Editor) -> Self {
+        Self { rows, last: None }
+    }
+
+    /// The rows to commit.
+    pub(crate) fn flush(&mut self) -> Result<Root> {
+        self.last = None;
+        self.rows.root()
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = Result<ChunkId>> {
+        let rows = self.rows.range(Keys::all());
+        rows.filter_map(|row| row.map(|(_, it)| it.first_chunk().copied().map(ChunkId)).transpose())
+    }
+
+    /// The first file from this number on that has a row.
+    pub(crate) fn next_file(&self, from: Number) -> Result<Option<Number>> {
+        let row = self.rows.first(Keys::all().starting_at(&Slot::new(from, 0).key()))?;
+        row.map(|(key, _)| Ok(Slot::from_key(&key)?.number)).transpose()
+    }
+
+    pub(super) fn is_in_place(&self, chunk: &Chunk) -> Result<bool> {
+        Ok(self.rows.get(&chunk.slot.key())? == Some(row(chunk, true)))
+    }
+
+    fn note(&mut self, chunk: &Chunk, in_place: bool) -> Result<()> {
+        self.rows.put(&chunk.slot.key(), &row(chunk, in_place))
+    }
+}
+
+fn row(chunk: &Chunk, in_place: bool) -> Vec<u8> {
+    [&chunk.id.0[..], &(chunk.len as u16).to_be_bytes(), &[in_place.into()]].concat()
+}
+
+impl Volume {
+    /// The state of the last [`Volume::aim`], until a fold or an abort. Derive a newer target from it: the stage knows
+    /// files by their numbers.
+    pub fn target(&self) -> Option<&Root> {
+        Some(&self.record.target).filter(|it| !it.is_empty())
+    }
+
+    /// Stores the target, and allows appends to the files that grow in it.
+    pub fn aim(&mut self, target: &Root) -> Result<()> {
+        let head = self.head().clone();
+        let growing = changes(&head, target, 0).filter_map(|change| {
+            let grown = change.map(|it| {
+                let (old, new) = it.old_file().zip(it.new_file())?;
+                (new.size > old.size.next_multiple_of(CHUNK)).then_some(it.number)
+            });
+            grown.transpose()
+        });
+        self.note_growing(growing, target.clone())
+    }
+
+    /// Notes durably that these files of the head may grow. Appends to other files are written twice.
+    pub fn allow_appends(&mut self, files: impl IntoIterator<Item = Result<Number>>) -> Result<()> {
+        self.note_growing(files.into_iter(), self.record.target.clone())
+    }
+
+    fn note_growing(
+        &mut self,
+        files: impl Iterator<Item = Result<Number>>,
+        target: Root,
+    ) -> Result<()> {
+        self.check_head()?;
+        let rows = files.map(|number| Ok((Slot::new(number?, 0).key().to_vec(), Some(Vec::new()))));
+        let growing = self.trees.apply(&self.record.growing, rows)?;
+        self.commit(Record { growing, target, ..self.record.clone() })
+    }
+
+    /// Examines up to `max` new chunks of `target`, and stages those that the volume has somewhere. Returns the others,
+    /// and the slot at which to continue.
+    pub fn lacking(
+        &mut self,
+        target: &Root,
+        from: Slot,
+        max: usize,
+    ) -> Result<(Vec<Chunk>, Option<Slot>)> {
+        self.check_head()?;
+        let (head, mut lacking, mut left) = (self.head().clone(), Vec::new(), max.max(1));
+        for change in changes(&head, target, from.number) {
+            let change = change?;
+            let Some(node) = change.new_file() else { continue };
+            for chunk in change.chunks(if change.number == from.number { from.index } else { 0 }) {
+                let (index, _, Some(id)) = chunk? else { continue };
+                let chunk = Chunk::new(change.number, node, index, id);
+                if left == 0 {
+                    return Ok((lacking, Some(chunk.slot)));
+                }
+                left -= 1;
+                if !self.stage_locally(target, &chunk)? {
+                    lacking.push(chunk);
+                }
+            }
+        }
+        Ok((lacking, None))
+    }
+
+    /// Stages one chunk, and returns its hash. It is durable after [`Volume::save`].
+    pub fn put(&mut self, slot: Slot, bytes: &[u8]) -> Result<ChunkId> {
+        self.check_head()?;
+        if !(1..=CHUNK).contains(&(bytes.len() as u64)) || slot.index >= i64::MAX as u64 / CHUNK {
+            return Err(misfit(slot));
+        }
+        let chunk = Chunk { slot, id: ChunkId::of(bytes), len: bytes.len() };
+        if !self.stage.is_in_place(&chunk)? {
+            self.check_space(STAGE_RESERVE_BYTES)?;
+            let in_place = self.write_in_place(slot, bytes)?;
+            if !in_place {
+                self.packs.put(&chunk.id, bytes)?;
+            }
+            self.stage.note(&chunk, in_place)?;
+        }
+        Ok(chunk.id)
+    }
+
+    /// Makes the stage durable.
+    pub fn save(&mut self) -> Result<()> {
+        self.check_head()?;
+        self.commit(self.record.clone())
+    }
+
+    /// Discards the stage, and cuts its appends off. The folder is then exactly the head.
+    pub fn abort(&mut self) -> Result<()> {
+        self.check_head()?;
+        // The rows go before their bytes.
+        self.stage = Stage::new(self.trees.edit(&Root::default()));
+        self.commit(Record { target: Root::default(), ..self.record.clone() })?;
+        self.sweep_limbo()?;
+        if self.record.growing.is_empty() {
+            return Ok(());
+        }
+        // A fold to the head itself gives each growing file its size and metadata back.
+        let target = self.head().clone();
+        self.commit(Record { phase: Phase::Attach, target, ..self.record.clone() })?;
+        self.finish_fold()
+    }
+
+    /// Whether the chunk is staged now.
+    pub(super) fn stage_locally(&mut self, target: &Root, chunk: &Chunk) -> Result<bool> {
+        if self.stage.is_in_place(chunk)? {
+            return Ok(true);
+        }
+        if self.is_in_removed_file(chunk)? {
+            return self.stage.note(chunk, true).map(|()| true);
+        }
+        if let Some(bytes) = self.packs.get(&chunk.id)? {
+            if bytes.len() != chunk.len {
+                return Err(misfit(chunk.slot));
+            }
+            let in_place = self.write_in_place(chunk.slot, &bytes)?;
+            return self.stage.note(chunk, in_place).map(|()| true);
+        }
+        let slot = match self.duplicate(target, chunk)? {
+            Some(slot) => slot,
+            None if chunk.slot.offset() < self.destination(chunk.slot.number)?.kept_bytes => {
+                chunk.slot
+            }
+            None => return Ok(false),
+        };
+        match self.files(self.head()).read(&Chunk { slot, ..*chunk })? {
+            Some(bytes) => self.put(chunk.slot, &bytes).map(|_| true),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether a file in limbo has the chunk for a kept state. A short one does not count: the fold may cut the file in
+    /// its last sector, and must be able to write that again.
+    fn is_in_removed_file(&mut self, chunk: &Chunk) -> Result<bool> {
+        Ok(chunk.len as u64 == CHUNK
+            && chunk.slot.offset() < self.destination(chunk.slot.number)?.kept_bytes
+            && self.files(self.head()).read(chunk)?.is_some())
+    }
+
+    /// Returns false if the slot must not be written.
+    fn write_in_place(&mut self, slot: Slot, bytes: &[u8]) -> Result<bool> {
+        if slot.offset() < self.destination(slot.number)?.free_from
+            || self.stage.rows.get(&slot.key())?.is_some()
+        {
+            return Ok(false);
+        }
+        self.check_space(STAGE_RESERVE_BYTES)?;
+        self.unsynced = true;
+        let file = match self.destination(slot.number)?.file.take() {
+            Some(file) => file,
+            None => self.edit_or_create(slot.number)?,
+        };
+        file.write_at(slot.offset(), bytes)?;
+        let len = bytes.len() as u64;
+        if len < CHUNK && file.next_data(slot.offset() + len)?.is_some() {
+            // Unsaved bytes of an earlier stage. Cutting them off later could tear this chunk.
+            file.punch(slot.offset() + len, CHUNK - len)?;
+        }
+        self.destination(slot.number)?.file = Some(file);
+        Ok(true)
+    }
+
+    fn edit_or_create(&self, number: Number) -> Result<Box<dyn File>> {
+        let at = file_spot(self.head(), number)?;
+        if file(self.head(), number)?.is_none() && self.fs.status(&at)?.is_none() {
+            self.fs.create(&at, New::File)?;
+        }
+        Ok(self.fs.edit(&at)?)
+    }
+
+    fn destination(&mut self, number: Number) -> Result<&mut Destination> {
+        if let Some(last) = self.stage.last.take().filter(|last| last.number == number) {
+            return Ok(self.stage.last.insert(last));
+        }
+        let may_grow = self.record.growing.get(&Slot::new(number, 0).key())?.is_some();
+        let (free_from, kept_bytes) = match file(self.head(), number)? {
+            Some(node) => (if may_grow { node.size } else { u64::MAX }, 0),
+            None => self.kept_size(number)?.map_or((0, 0), |size| (size, size)),
+        };
+        Ok(self.stage.last.insert(Destination { number, free_from, kept_bytes, file: None }))
+    }
+
+    pub(super) fn check_space(&self, needed: u64) -> Result<()> {
+        let free = self.fs.free_bytes()?;
+        if free >= needed {
+            return Ok(());
+        }
+        let why = format!("the next state needs {needed} free bytes, and {free} are left");
+        Err(Error::Full(io::Error::new(ErrorKind::StorageFull, why)))
+    }
+}
+
+/// The stage leaves this much free, so that commits which free space are still possible.
+pub(super) const STAGE_RESERVE_BYTES: u64 = 8 << 20;

@@ -1,0 +1,144 @@
+//! What single operations cost, and how they fail.
+
+use super::*;
+use crate::fold::stage::STAGE_RESERVE_BYTES;
+
+impl Board {
+    /// Folds, and counts chunks: fetched, written to files, and added to the packs.
+    fn cost(&mut self, target: &Root) -> [u64; 3] {
+        let counts = |it: &Self| {
+            let (files, packs) = (it.disk.counts().written_bytes, it.volume.packs.file_bytes());
+            [it.source.reads.get(), files.div_ceil(CHUNK), packs.div_ceil(CHUNK)]
+        };
+        let (before, syncs) = (counts(self), self.disk.counts().syncs);
+        assert!(self.fold(target).unwrap());
+        assert!(self.disk.counts().syncs - syncs <= 3);
+        self.check();
+        std::array::from_fn(|at| counts(self)[at] - before[at])
+    }
+
+    fn write(&mut self, path: &str, letters: &str) -> [u64; 3] {
+        let target = self.with_file(&self.head(), path, letters);
+        self.cost(&target)
+    }
+
+    fn without(&self, path: &str) -> Root {
+        self.edited(&self.head(), |it| it.remove(&it.locate(path.as_bytes())?))
+    }
+}
+
+#[test]
+fn new_data_is_written_once_and_names_cost_nothing() {
+    let mut board = Board::new(0, None);
+    assert_eq!(board.write("a", "abc d"), [4, 4, 0]);
+    board.volume.keep(id(0)).unwrap();
+    assert_eq!(board.write("a", "abc def"), [2, 2, 0]);
+    assert_eq!(board.write("copy", "abc dex"), [1, 6, 0]);
+    let moved = board.edited(&board.head(), |it| it.rename(&it.locate(b"a")?, &it.locate(b"b")?));
+    assert_eq!(board.cost(&moved), [0; 3]);
+    board.volume.keep(id(1)).unwrap();
+    assert_eq!(board.cost(&board.without("b")), [0; 3]);
+    assert_eq!(board.volume.space().unwrap().limbo_bytes, 6 * CHUNK);
+    assert_eq!(board.cost(&moved), [0; 3]);
+    assert_eq!(board.disk.used_bytes(), 12 * CHUNK);
+}
+
+#[test]
+fn the_redo_of_one_fold_is_the_undo_of_the_next() {
+    let mut board = Board::new(0, None);
+    board.write("db", "abcd");
+    assert_eq!(board.write("db", "xbcd"), [1, 1, 1], "no undo for a head that is given up");
+    board.volume.keep(id(0)).unwrap();
+    assert_eq!(board.write("db", "ybcd"), [1, 1, 1]);
+    assert_eq!(board.write("db", "yzcd"), [1, 1, 2]);
+    assert_eq!(board.cost(&board.volume.kept()[&id(0)].clone()), [0, 2, 0]);
+}
+
+#[test]
+fn a_cancelled_fold_resumes_towards_a_newer_target() {
+    let mut board = Board::new(0, None);
+    let target = board.with_file(&board.head(), "a", "abcdefghijkl");
+    let source = &board.source;
+    assert!(!board.volume.fold_from(&target, b"", source, &|| source.reads.get() >= 8).unwrap());
+    assert!(matches!(board.volume.fold(&target, b""), Err(Error::Invalid(_))));
+    board.cut(Loss::Whole);
+    board.reopen().unwrap();
+    let newer = board.with_file(&board.volume.target().unwrap().clone(), "a", "aX defghijklm");
+    assert_eq!(board.cost(&newer), [6, 6, 1]);
+}
+
+#[test]
+fn a_full_disk_leaves_the_head_intact() {
+    let mut board = Board::new(0, None);
+    board.write("a", "a  b");
+    let (old, target) = (board.head(), board.with_file(&board.head(), "a", "axybcdefg"));
+    let is_refused = |board: &mut Board, free| {
+        board.disk.set_capacity_bytes(board.disk.used_bytes() + free);
+        assert!(matches!(board.fold(&target), Err(Error::Full(_))));
+        assert!(!board.volume.must_reopen() && board.head() == old);
+        board.disk.set_capacity_bytes(u64::MAX);
+    };
+    is_refused(&mut board, STAGE_RESERVE_BYTES + CHUNK);
+    // All is staged, but the holes cannot be filled.
+    board.volume.fetch(&target, &board.source, &|| false).unwrap();
+    is_refused(&mut board, CHUNK);
+    board.volume.abort().unwrap();
+    board.check();
+    board.disk.set_capacity_bytes(1 << 20);
+    board.cost(&board.without("a"));
+}
+
+#[test]
+fn nothing_is_trusted_after_a_failed_sync() {
+    let mut board = Board::new(0, None);
+    let target = board.with_file(&board.head(), "a", "abcd");
+    board.volume.fetch(&target, &board.source, &|| false).unwrap();
+    board.disk.fail_step(board.disk.counts().steps);
+    assert!(board.volume.save().is_err() && board.volume.save().is_err());
+    board.reopen().unwrap();
+    assert_eq!(board.write("a", "abcd"), [4, 4, 0]);
+}
+
+#[test]
+fn wrong_bytes_are_noticed() {
+    let mut board = Board::new(0, None);
+    board.write("a", "ab");
+    let target = board.with_file(&board.head(), "a", "xb");
+    board.volume.fetch(&target, &board.source, &|| false).unwrap();
+    board.vfs.flip_bit("pack-0", 7, 0);
+    assert_eq!(board.cost(&target), [1, 1, 1]);
+    let number = target.resolve(b"a").unwrap().unwrap();
+    for index in [0, 1] {
+        let misfit = board.edited(&target, |it| {
+            it.resize(number, CHUNK + 1)?;
+            it.set_chunk(number, 1, target.chunk(number, index)?)
+        });
+        assert!(matches!(board.fold(&misfit), Err(Error::BadPeer(_))));
+    }
+    board.fs.edit(&Spot::live("a")).unwrap().write_at(CHUNK, b"!").unwrap();
+    assert!(matches!(board.volume.read(&target, Slot::new(number, 1)), Err(Error::Damaged(_))));
+    let next = board.with_file(&target, "new", "n");
+    board.volume.fetch(&next, &board.source, &|| false).unwrap();
+    board.fs.remove(&Area::Limbo.numbered(number + 1)).unwrap();
+    assert!(matches!(board.fold(&next), Err(Error::Damaged(_))));
+}
+
+#[test]
+fn a_rescan_keeps_the_states_that_are_still_whole() {
+    let mut board = Board::new(0, None);
+    board.write("a", "a");
+    let early = board.head();
+    board.write("b", "bc");
+    board.volume.keep(id(0)).unwrap();
+    board.cost(&early);
+    board.write("a", "ad");
+    board.volume.keep(id(1)).unwrap();
+    // The new file gets the number that `b` has in limbo.
+    board.fs.create(&Spot::live("new"), New::File).unwrap();
+    board.fs.edit(&Spot::live("a")).unwrap().write_at(CHUNK, &[b'c'; CHUNK as usize]).unwrap();
+    assert_eq!(board.volume.rescan(&Scan::default()).unwrap().lost, [id(1)]);
+    assert_eq!((board.volume.label().len(), board.volume.space().unwrap().limbo_bytes), (0, 0));
+    board.cut(Loss::Whole);
+    board.reopen().unwrap();
+    board.check();
+}

@@ -1,0 +1,179 @@
+//! Chunks outside their files, found by hash: the redo of a fold, and the undo of kept states.
+//!
+//! A file `pack-NUMBER` holds bare chunks. The tree of *places* maps a hash to pack, offset and length, each a big-endian
+//! `u32`. Bytes without a committed place are garbage, so a pack needs no recovery.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::vfs::{Vfs, VfsFile};
+
+use crate::state::CHUNK;
+use crate::tree::{Editor, Keys, Root, Trees};
+use crate::{Error, Result};
+
+pub(crate) struct Packs {
+    vfs: Arc<dyn Vfs>,
+    places: Editor,
+    /// The length of each pack.
+    sizes: BTreeMap<u32, u64>,
+    tail: Option<Tail>,
+    sync_failed: bool,
+}
+
+/// The pack that takes new chunks.
+struct Tail {
+    pack: u32,
+    file: Box<dyn VfsFile>,
+    end: u32,
+    synced_end: u32,
+}
+
+impl Packs {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, places: Editor) -> Result<Self> {
+        let files = vfs.list("")?.into_iter();
+        let sizes = files
+            .filter_map(|it| Some((it.name.strip_prefix(PREFIX)?.parse().ok()?, it.len_bytes)))
+            .collect();
+        Ok(Self { vfs, places, sizes, tail: None, sync_failed: false })
+    }
+
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.sizes.values().sum()
+    }
+
+    /// A damaged chunk counts as missing, so the next `put` replaces it.
+    pub(crate) fn get(&self, id: &ChunkId) -> Result<Option<Vec<u8>>> {
+        let Some(place) = self.places.get(&id.0)? else { return Ok(None) };
+        Ok(self.read(decode(&place)?)?.filter(|bytes| ChunkId::of(bytes) == *id))
+    }
+
+    pub(crate) fn put(&mut self, id: &ChunkId, bytes: &[u8]) -> Result<()> {
+        if self.get(id)?.is_some() { Ok(()) } else { self.append(&id.0, bytes) }
+    }
+
+    /// Makes all chunks durable, and returns the places to commit.
+    pub(crate) fn sync(&mut self) -> Result<Root> {
+        if self.sync_failed {
+            return Err(io::Error::other("a pack could not be synced: check the disk").into());
+        }
+        if let Some(tail) = self.tail.as_mut().filter(|tail| tail.end > tail.synced_end) {
+            self.sync_failed = true;
+            tail.file.sync_data()?;
+            if tail.synced_end == 0 {
+                self.vfs.sync_folder("")?;
+            }
+            self.sync_failed = false;
+            // A later write must not tear a sector with committed bytes.
+            tail.end = tail.end.next_multiple_of(SECTOR_BYTES);
+            tail.synced_end = tail.end;
+        }
+        self.places.root()
+    }
+
+    /// Forgets all chunks but these.
+    pub(crate) fn retain(
+        &mut self,
+        trees: &Trees,
+        needed: impl Iterator<Item = Result<ChunkId>>,
+    ) -> Result<()> {
+        let mut places = trees.edit(&Root::default());
+        for id in needed {
+            let id = id?;
+            if let Some(place) = self.places.get(&id.0)? {
+                places.put(&id.0, &place)?;
+            }
+        }
+        self.places = places;
+        self.close_tail()
+    }
+
+    /// Removes the packs that no place refers to. The places must be committed.
+    pub(crate) fn remove_unused(&mut self) -> Result<()> {
+        self.close_tail()?;
+        for (pack, _) in self.used_bytes()?.into_iter().filter(|(_, used)| *used == 0) {
+            self.vfs.remove(&name(pack))?;
+            self.sizes.remove(&pack);
+        }
+        Ok(())
+    }
+
+    /// Moves the chunks out of packs that are mostly garbage.
+    pub(crate) fn compact(&mut self) -> Result<()> {
+        let mut sparse = self.used_bytes()?;
+        sparse.retain(|pack, used| *used * 2 < self.sizes[pack]);
+        for row in self.places.range(Keys::all()) {
+            let (hash, place) = row?;
+            let place = decode(&place)?;
+            if sparse.contains_key(&place[0])
+                && let Some(bytes) = self.read(place)?
+            {
+                self.append(&hash, &bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn used_bytes(&self) -> Result<BTreeMap<u32, u64>> {
+        let mut used: BTreeMap<_, _> = self.sizes.keys().map(|pack| (*pack, 0)).collect();
+        for row in self.places.range(Keys::all()) {
+            let [pack, _, len] = decode(&row?.1)?;
+            used.entry(pack).and_modify(|used| *used += u64::from(len));
+        }
+        Ok(used)
+    }
+
+    fn read(&self, [pack, offset, len]: [u32; 3]) -> Result<Option<Vec<u8>>> {
+        let mut bytes = vec![0; CHUNK.min(len.into()) as usize];
+        match self.vfs.open(&name(pack)).and_then(|file| file.read_at(offset.into(), &mut bytes)) {
+            Ok(()) => Ok(Some(bytes)),
+            Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn append(&mut self, hash: &[u8], bytes: &[u8]) -> Result<()> {
+        if self.tail.as_ref().is_some_and(|tail| tail.end >= PACK_BYTES) {
+            self.close_tail()?;
+        }
+        let tail = match &mut self.tail {
+            Some(tail) => tail,
+            none => {
+                let pack = self.sizes.last_key_value().map_or(0, |(last, _)| last + 1);
+                let file = self.vfs.create(&name(pack))?;
+                self.sizes.insert(pack, 0);
+                none.insert(Tail { pack, file, end: 0, synced_end: 0 })
+            }
+        };
+        let place = [tail.pack, tail.end, bytes.len() as u32];
+        tail.file.write_at(tail.end.into(), bytes)?;
+        tail.end += bytes.len() as u32;
+        self.sizes.insert(tail.pack, tail.end.into());
+        self.places.put(hash, place.map(u32::to_be_bytes).as_flattened())
+    }
+
+    fn close_tail(&mut self) -> Result<()> {
+        self.sync()?;
+        self.tail = None;
+        Ok(())
+    }
+}
+
+fn name(pack: u32) -> String {
+    format!("{PREFIX}{pack}")
+}
+
+fn decode(place: &[u8]) -> Result<[u32; 3]> {
+    match place.as_chunks() {
+        (&[pack, offset, len], []) => Ok([pack, offset, len].map(u32::from_be_bytes)),
+        _ => Err(Error::damaged("the place of a chunk cannot be read")),
+    }
+}
+
+const PREFIX: &str = "pack-";
+const PACK_BYTES: u32 = if cfg!(test) { 128 << 10 } else { 32 << 20 };
+const SECTOR_BYTES: u32 = 4096;

@@ -1,0 +1,83 @@
+//! Verified reads of states.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use hedgerow_replication::ChunkId;
+
+use super::{Chunk, Slot, Volume, file, file_spot, spot};
+use crate::fs::{File, Fs};
+use crate::state::{Number, View};
+use crate::tree::Root;
+use crate::{Error, Result};
+
+/// Reads chunks, and keeps the last file open.
+pub struct Reader<'a> {
+    volume: &'a Volume,
+    files: Files,
+}
+
+/// The plain files by number, while the folder holds one state.
+pub(crate) struct Files {
+    fs: Arc<dyn Fs>,
+    state: Root,
+    last: Option<(Number, Box<dyn File>)>,
+}
+
+impl Volume {
+    /// A single [`Reader::read`].
+    pub fn read(&self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        self.reader().read(state, slot)
+    }
+
+    /// For many reads.
+    pub fn reader(&self) -> Reader<'_> {
+        Reader { volume: self, files: self.files(self.head()) }
+    }
+
+    pub(crate) fn files(&self, state: &Root) -> Files {
+        Files { fs: self.fs.clone(), state: state.clone(), last: None }
+    }
+}
+
+impl Reader<'_> {
+    /// A chunk of the head, of a kept state, or of the staged part of a target. A hole gives zeros, and a slot behind
+    /// the end of the file gives nothing.
+    pub fn read(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        self.volume.check_head()?;
+        let Slot { number, index } = slot;
+        let node = file(state, number)?
+            .ok_or_else(|| Error::invalid(format!("the state has no file {number}")))?;
+        let Some(id) = state.chunk(number, index)? else {
+            return Ok(vec![0; node.chunk_len(index)]);
+        };
+        let chunk = Chunk::new(number, &node, index, id);
+        let in_file = self.files.read(&chunk);
+        if let Ok(Some(bytes)) = in_file {
+            return Ok(bytes);
+        }
+        if let Some(bytes) = self.volume.packs.get(&id)?.filter(|it| it.len() == chunk.len) {
+            return Ok(bytes);
+        }
+        in_file?;
+        let (path, offset) = (spot(state, number)?, slot.offset());
+        Err(Error::damaged(format!("the content of {path} at byte {offset} is wrong or missing")))
+    }
+}
+
+impl Files {
+    /// The chunk, if its slot holds it.
+    pub(crate) fn read(&mut self, chunk: &Chunk) -> Result<Option<Vec<u8>>> {
+        let number = chunk.slot.number;
+        let file = match self.last.take().filter(|(last, _)| *last == number) {
+            Some((_, file)) => file,
+            None => match self.fs.open(&file_spot(&self.state, number)?) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                file => file?,
+            },
+        };
+        let mut bytes = vec![0; chunk.len];
+        let len = self.last.insert((number, file)).1.read_at(chunk.slot.offset(), &mut bytes)?;
+        Ok((len == chunk.len && ChunkId::of(&bytes) == chunk.id).then_some(bytes))
+    }
+}
