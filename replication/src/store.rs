@@ -19,6 +19,7 @@
 //! The caller also pins the states that [`Store::gc`] must keep besides the newest two. There is no deduplication
 //! between instances, and no locking. Only one process may open a store, except to read it ([`Store::open_to_read`]).
 
+mod check;
 mod disk;
 mod draft;
 mod error;
@@ -34,6 +35,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+#[doc(hidden)]
+pub use self::check::{Slice, SliceStart};
 pub(crate) use self::disk::{Disk, DiskFile};
 pub use self::draft::Draft;
 pub use self::error::StoreError;

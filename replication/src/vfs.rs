@@ -75,6 +75,9 @@ pub trait VfsFile: Send + Debug {
         self.sync()
     }
 
+    /// Removes the file from the page cache, so that the next read shows what the disk has.
+    fn evict(&self) {}
+
     /// When the bytes were last written, if the disk knows.
     fn modified(&self) -> Option<SystemTime> {
         None
@@ -186,6 +189,11 @@ impl VfsFile for OsFile {
 
     fn sync_data(&mut self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn evict(&self) {
+        // This is only advice: a file system in memory has nothing to evict.
+        let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
     }
 
     fn modified(&self) -> Option<SystemTime> {

@@ -118,6 +118,10 @@ impl DiskFile {
         self.file.len_bytes().map_err(|error| io_err(error, "measure", &self.path))
     }
 
+    pub(crate) fn evict(&self) {
+        self.file.evict();
+    }
+
     pub(crate) fn modified(&self) -> Option<SystemTime> {
         self.file.modified()
     }

@@ -93,7 +93,7 @@ impl<'s> Draft<'s> {
         pack_set.read_chunk(&self.store.disk, &mut self.open, id)
     }
 
-    fn write(&mut self, state: Option<&SealedManifest>) -> Result<(), StoreError> {
+    pub(super) fn write(&mut self, state: Option<&SealedManifest>) -> Result<(), StoreError> {
         let Some(writer) = self.writer.take() else { return Err(StoreError::Stopped) };
         let Some(pack_set) = self.store.pack_sets.get_mut(&self.instance) else {
             return Err(StoreError::Stopped);

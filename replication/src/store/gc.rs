@@ -207,7 +207,7 @@ impl Store {
         draft.commit_chunks()
     }
 
-    fn remove_packs(
+    pub(super) fn remove_packs(
         &mut self,
         instance: &str,
         serials: &BTreeSet<u64>,

@@ -31,6 +31,8 @@ const HEAD: &[u8; 8] = b"HEDGPAK1";
 const TAIL: &[u8; 8] = b"HEDGEND1";
 /// Bytes before each record's content.
 pub(super) const RECORD_HEAD_BYTES: u64 = 32 + 4;
+/// Where the content of the first record begins.
+pub(super) const FIRST_OFFSET: u64 = HEAD.len() as u64 + RECORD_HEAD_BYTES;
 /// The magic bytes of a manifest that is stored in pieces. An older release sees an unknown version, and asks for an
 /// update.
 const PIECES: &[u8; 4] = b"HGM\x02";

@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 use super::disk::{Disk, DiskFile};
 use super::gc::Referenced;
 use super::incoming::Incoming;
-use super::pack::{Footer, PackState, Place, pieces_in};
+use super::pack::{Footer, PackState, Place, RECORD_HEAD_BYTES, pieces_in};
 use super::{OpenReport, State, StoreError};
 use crate::hash::{ChunkId, ManifestHash, TransferId};
 use crate::manifest::{CkptId, Manifest, ManifestError, SealedManifest};
@@ -45,6 +45,8 @@ impl Location {
 #[derive(Debug)]
 pub(super) struct Pack {
     pub(super) len_bytes: u64,
+    /// The bytes of its chunks with their heads. They are its first records.
+    pub(super) chunk_records_bytes: u64,
     pub(super) state: Option<PackState>,
     /// True if every chunk that its manifest names is in the index. This may be outdated if a chunk was
     /// damaged later.
@@ -170,7 +172,9 @@ impl PackSet {
 
     /// Adds a finished pack to the index. Later serials win.
     pub(super) fn add(&mut self, serial: u64, len_bytes: u64, footer: Footer) {
+        let mut chunk_records_bytes = 0;
         for (id, place) in footer.chunks {
+            chunk_records_bytes += RECORD_HEAD_BYTES + u64::from(place.len);
             let new = Location { serial, place };
             match self.index.entry(id) {
                 Entry::Occupied(old) if old.get().serial > serial => {}
@@ -179,7 +183,8 @@ impl PackSet {
             }
         }
         let complete = footer.state.is_some();
-        self.packs.insert(serial, Pack { len_bytes, state: footer.state, complete });
+        self.packs
+            .insert(serial, Pack { len_bytes, chunk_records_bytes, state: footer.state, complete });
         self.next_serial = self.next_serial.max(serial + 1);
     }
 

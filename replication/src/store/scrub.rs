@@ -5,9 +5,9 @@
 //! [`Store::repair`] restores these states with bytes from a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
-use super::{Draft, State, Store, StoreError};
+use super::check::{Slice, SliceStart, unless_lost};
+use super::{Draft, GcReport, State, Store, StoreError};
 use crate::chunk::ChunkSource;
 use crate::hash::ChunkId;
 use crate::manifest::CkptId;
@@ -16,7 +16,7 @@ use crate::manifest::CkptId;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ScrubCursor {
     instance: String,
-    after: Option<ChunkId>,
+    at: SliceStart,
 }
 
 /// A chunk that does not match its hash.
@@ -54,25 +54,61 @@ impl Store {
         read_bytes_max: u64,
     ) -> Result<ScrubReport, StoreError> {
         let mut report = ScrubReport::default();
-        let mut before: BTreeMap<String, BTreeMap<State, u64>> = BTreeMap::new();
-        let mut from = Some(cursor);
-        while let Some(at) = from {
-            let pack_sets = self.pack_sets.range(at.instance.clone()..).take(1);
-            before.extend(pack_sets.map(|(name, pack_set)| (name.clone(), pack_set.states())));
+        let mut from = cursor;
+        while let Some((name, pack_set)) = self.pack_sets.range(from.instance.clone()..).next() {
             if report.read_bytes >= read_bytes_max && report.chunks > 0 {
-                report.next = Some(at);
+                report.next = Some(from);
                 break;
             }
-            from = self.scrub_instance(at, read_bytes_max, &mut report);
-        }
-        for (instance, states) in before {
-            let Some(pack_set) = self.pack_sets.get_mut(&instance) else { continue };
-            pack_set.find_complete(&self.disk)?;
-            let after = pack_set.states();
-            let lost = states.into_keys().filter(|state| !after.contains_key(state));
+            let instance = name.clone();
+            let at = if instance == from.instance { from.at } else { SliceStart::default() };
+            let slice =
+                self.check_slice(&instance, at, read_bytes_max.saturating_sub(report.read_bytes))?;
+            report.chunks += slice.chunks;
+            report.read_bytes += slice.read_bytes;
+            for &chunk in &slice.damaged {
+                let place = pack_set.pack_path(slice.serial);
+                report.rotten.push(Rotten { instance: instance.clone(), chunk, place });
+            }
+            let before = self.states(&instance);
+            self.remove_damage(&instance, &slice)?;
+            let after = self.states(&instance);
+            let lost = before.into_iter().filter(|state| !after.contains(state));
             report.lost.extend(lost.map(|state| (instance.clone(), state)));
+            from = match slice.next {
+                Some(at) => ScrubCursor { instance, at },
+                // The first name that sorts after this one; NUL is in no name.
+                None => ScrubCursor { instance: instance + "\0", at: SliceStart::default() },
+            };
         }
         Ok(report)
+    }
+
+    /// Removes the chunks of a slice that are still damaged from the index. Damaged states are then no longer listed.
+    #[doc(hidden)]
+    pub fn remove_damage(&mut self, instance: &str, slice: &Slice) -> Result<(), StoreError> {
+        if slice.damaged.is_empty() && !slice.has_bad_manifest {
+            return Ok(());
+        }
+        self.remove_unreadable(instance, slice.damaged.iter().copied())
+    }
+
+    /// Replaces the pack of a slice with a copy that has a new footer. The index in memory still knows its chunks.
+    #[doc(hidden)]
+    pub fn rewrite_pack(&mut self, instance: &str, slice: &Slice) -> Result<(), StoreError> {
+        let Some(pack_set) = self.pack_sets.get(instance) else { return Ok(()) };
+        let Some(pack) = pack_set.packs.get(&slice.serial) else { return Ok(()) };
+        let state = pack.complete.then(|| pack_set.read_manifest(&self.disk, slice.serial));
+        let state = state.transpose()?;
+        let (ids, _) = pack_set.search(slice.serial, &(0..u64::MAX));
+        let mut draft = Draft::new(self, instance, 0)?;
+        for id in ids {
+            let bytes = draft.read_chunk(&id)?;
+            draft.put_again(id, &bytes)?;
+        }
+        draft.write(state.as_ref())?;
+        drop(draft);
+        self.remove_packs(instance, &BTreeSet::from([slice.serial]), &mut GcReport::default())
     }
 
     /// Checks a state again after a read error, and removes its damaged chunks from the index. So the next capture
@@ -96,17 +132,7 @@ impl Store {
                 Err(other) => return Err(other),
             }
         }
-        if let Some(pack_set) = self.pack_sets.get_mut(instance) {
-            let mut open = BTreeMap::new();
-            for id in ids {
-                match pack_set.read_chunk(&self.disk, &mut open, &id) {
-                    Ok(_) => {}
-                    Err(error) if error.is_loss() => drop(pack_set.index.remove(&id)),
-                    Err(other) => return Err(other),
-                }
-            }
-            pack_set.find_complete(&self.disk)?;
-        }
+        self.remove_unreadable(instance, ids)?;
         let after = self.states(instance);
         let lost = before.iter().filter(|state| !after.contains(state)).map(|state| state.ckpt);
         let was_listed = before.iter().any(|state| state.ckpt == ckpt);
@@ -143,40 +169,18 @@ impl Store {
         }
     }
 
-    /// Scrubs one instance from `at` on. Returns where to continue; `None` at the very end.
-    fn scrub_instance(
+    fn remove_unreadable(
         &mut self,
-        at: ScrubCursor,
-        read_bytes_max: u64,
-        report: &mut ScrubReport,
-    ) -> Option<ScrubCursor> {
-        let (name, _) = self.pack_sets.range(at.instance.clone()..).next()?;
-        let name = name.clone();
-        let pack_set = self.pack_sets.get_mut(&name)?;
-        let after = at.after.filter(|_| name == at.instance);
-        let ids: Vec<ChunkId> = match after {
-            Some(after) => {
-                let rest = (Bound::Excluded(after), Bound::Unbounded);
-                pack_set.index.range(rest).map(|(id, _)| *id).collect()
-            }
-            None => pack_set.index.keys().copied().collect(),
-        };
+        instance: &str,
+        ids: impl IntoIterator<Item = ChunkId>,
+    ) -> Result<(), StoreError> {
+        let Some(pack_set) = self.pack_sets.get_mut(instance) else { return Ok(()) };
         let mut open = BTreeMap::new();
         for id in ids {
-            report.chunks += 1;
-            match pack_set.read_chunk(&self.disk, &mut open, &id) {
-                Ok(bytes) => report.read_bytes += bytes.len() as u64,
-                Err(_) => {
-                    let serial = pack_set.index.remove(&id).map_or(0, |place| place.serial);
-                    let place = pack_set.pack_path(serial);
-                    report.rotten.push(Rotten { instance: name.clone(), chunk: id, place });
-                }
-            }
-            if report.read_bytes >= read_bytes_max {
-                return Some(ScrubCursor { instance: name, after: Some(id) });
+            if unless_lost(pack_set.read_chunk(&self.disk, &mut open, &id))?.is_none() {
+                pack_set.index.remove(&id);
             }
         }
-        // The first name that sorts after this one; NUL is in no name.
-        Some(ScrubCursor { instance: name + "\0", after: None })
+        pack_set.find_complete(&self.disk)
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use hedgerow_replication::chunk::{ChunkSink, ChunkSource, MemChunks};
-use hedgerow_replication::store::{ScrubCursor, StoreError};
+use hedgerow_replication::store::{ScrubCursor, SliceStart, StoreError};
 use hedgerow_replication::transfer::TransferError;
 use hedgerow_replication::vfs::{Loss, MemVfs, OsVfs, Vfs};
-use hedgerow_replication::{CkptId, Receiver, Store, StoreConfig};
+use hedgerow_replication::{ChunkId, CkptId, Receiver, Store, StoreConfig};
 use hedgerow_testkit::{random_bytes, temp_dir};
 
 use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
@@ -294,6 +294,41 @@ fn the_scrub_finds_rot_and_a_peer_repairs_it() {
         assert_eq!(content(&store, 2, "db"), contents[1]);
         assert_eq!(seqs(&store), [1, 2]);
     }
+}
+
+#[test]
+fn slices_follow_the_disk_also_past_a_damaged_head_and_change_nothing() {
+    let vfs = MemVfs::new(0);
+    let mut store = open(&vfs);
+    let db = commit_states(&mut store, 1).remove(0);
+    let pack = format!("{SHOP}/{}", vfs.list(SHOP).unwrap()[0].name);
+    let record = |index: usize| (8 + index * (36 + CHUNK)) as u64;
+    vfs.flip_bit(&pack, record(3), 0);
+    let mut next = Some(SliceStart::default());
+    for (index, chunk) in db.chunks(CHUNK).enumerate() {
+        vfs.flip_bit(&pack, record(index) + 100, 0);
+        let slice = store.check_slice(SHOP, next.unwrap(), 1).unwrap();
+        assert_eq!(slice.damaged, [ChunkId::of(chunk)]);
+        next = slice.next;
+        commit(&mut store, index as u64 + 2, b"newer");
+    }
+    assert_eq!(next, None, "newer packs belong to the next pass");
+    assert_eq!(seqs(&store)[0], 1);
+}
+
+#[test]
+fn a_damaged_footer_is_replaced_before_a_restart_loses_its_pack() {
+    let vfs = MemVfs::new(0);
+    let mut store = open(&vfs);
+    let contents = commit_states(&mut store, 2);
+    let pack = vfs.list(SHOP).unwrap().remove(0);
+    vfs.flip_bit(&format!("{SHOP}/{}", pack.name), pack.len_bytes - 200, 0);
+    let slice = store.check_slice(SHOP, SliceStart::default(), u64::MAX).unwrap();
+    assert!(slice.has_bad_footer && slice.damaged.is_empty());
+    store.rewrite_pack(SHOP, &slice).unwrap();
+    let store = open(&vfs);
+    assert!(store.report().damaged.is_empty());
+    assert_eq!(contents, [content(&store, 1, "db"), content(&store, 2, "db")]);
 }
 
 #[test]
