@@ -26,6 +26,7 @@ pub(crate) mod pinned;
 pub(crate) mod previous;
 pub(crate) mod progress;
 pub(crate) mod removed;
+pub(crate) mod scrub;
 pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod store_worker;

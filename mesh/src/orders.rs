@@ -44,6 +44,7 @@ mod revisions;
 mod rollback;
 mod routing;
 mod run;
+mod scrub;
 mod secrets;
 mod states;
 mod syntax;
@@ -97,6 +98,7 @@ pub use crate::board::operator::Operator;
 #[doc(hidden)]
 pub use crate::board::statements::Statement;
 pub use crate::board::tickets::TicketEntry;
+pub use crate::copies::scrub::Scrubbed;
 pub use crate::remote::confirm::Confirmed;
 pub use crate::runtime::data::Leftover;
 pub use hedgerow_compose::Files as ComposeFiles;

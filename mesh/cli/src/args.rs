@@ -219,6 +219,14 @@ pub(crate) enum Command {
     Pull(PullArgs),
     /// Remove data that was set aside, and unused images. It lists them first, and asks.
     Prune(PruneArgs),
+    /// Verify the stored copies of a service, and repair them from its other board.
+    ///
+    /// Each board also does this monthly. The live files on the active are not checked.
+    Scrub {
+        /// The service, or one of its instances [default: all services].
+        #[arg(value_name = "SERVICE")]
+        name: Option<ShortName>,
+    },
     /// Move a service to its standby, with all its files.
     ///
     /// The service gets its stop signal and its grace period, and the last copy follows. A service that needs longer is killed;

@@ -16,6 +16,7 @@ pub(crate) mod leave;
 pub(crate) mod mesh;
 pub(crate) mod prune;
 pub(crate) mod revisions;
+pub(crate) mod scrub;
 pub(crate) mod service;
 pub(crate) mod starter;
 pub(crate) mod states;

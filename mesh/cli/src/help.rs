@@ -29,7 +29,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
             "resolve",
         ],
     ),
-    ("Data", &["backup", "restore", "states", "checkpoint", "export", "prune"]),
+    ("Data", &["backup", "restore", "states", "checkpoint", "export", "scrub", "prune"]),
     (
         "Setting up",
         &["init", "ticket", "join", "mesh", "up", "alert", "doctor", "demo", "completion"],

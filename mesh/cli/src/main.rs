@@ -49,7 +49,8 @@ use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
     alert, backup, bundle, cp, dashboard, delta, doctor, events, exec, federation, init, join,
-    leave, mesh, prune, revisions, service, states, stats, status, ticket, token, update, version,
+    leave, mesh, prune, revisions, scrub, service, states, stats, status, ticket, token, update,
+    version,
 };
 use crate::daemon::{launcher, up};
 use crate::operations::{maintenance, power};
@@ -141,6 +142,7 @@ fn run(context: &Context, command: Command) -> Outcome {
         Command::Rollback(args) => block_on(revisions::rollback(context, args)),
         Command::Pull(args) => block_on(revisions::pull(context, args)),
         Command::Prune(args) => block_on(prune::prune(context, args)),
+        Command::Scrub { name } => block_on(scrub::scrub(context, name)),
         Command::Failover { name, to, fast } => {
             show_result(context, operations::service::failover(context, &name, to.as_deref(), fast))
         }

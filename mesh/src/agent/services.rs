@@ -19,6 +19,7 @@ mod power;
 mod removed;
 mod revisions;
 mod scaling;
+mod scrub;
 mod settings;
 mod states;
 #[cfg(feature = "orders")]
@@ -231,6 +232,7 @@ impl Services {
         scaling::start(&client, self.policies.clone());
         tokio::spawn(client.clone().send_magic_packets(client.switches()));
         tokio::spawn(client.clone().replicate_undo_states());
+        tokio::spawn(client.clone().scrub_monthly());
         self.assignments.start(client);
     }
 

@@ -468,13 +468,18 @@ impl StoreWorker {
         if was_there {
             tracing::error!(instance = %self.instance, ?lost, "states here cannot be read: check the disk");
         }
+        self.report_lost(lost);
+        Ok(())
+    }
+
+    /// Tells the node that the store no longer has these states, which are ordered oldest first. Blocks.
+    pub(super) fn report_lost(&self, lost: Vec<CheckpointId>) {
         // If there are too many, the newest ones matter.
         let states = List::capped(lost.into_iter().rev());
         if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Spoilt { instance: self.instance.clone(), states });
         }
-        Ok(())
     }
 
     /// Tells the node to keep this state, since most of its files are gone.

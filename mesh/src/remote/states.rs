@@ -8,7 +8,7 @@
 //! | `FindRemoved` | lists the data of a removed service that it has set aside |
 //! | `UploadRemoved` | copies such data into an upload, and sends the name of that state |
 //! | `GetProgress` | sends how far its work on the data of the instance is |
-//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or an undo state |
+//! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or the stored state that is asked for |
 
 pub(crate) mod chunks;
 #[cfg_attr(

@@ -1,6 +1,7 @@
 //! A command downloads a state (a snapshot of a service's data) from a board.
 
 mod import;
+mod scrub;
 mod uploads;
 
 use std::fs;

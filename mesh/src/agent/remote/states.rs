@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
 
@@ -70,9 +71,11 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
 }
 
 pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    pipe.without_work_limit()
-        .keep_alive(client.check_undo_state(&task.service, details(task)?))
-        .await??;
+    let Some(id) = details::<Option<CheckpointId>>(task)? else {
+        client.scrub_now(&task.service, pipe).await?;
+        return Ok(0);
+    };
+    pipe.without_work_limit().keep_alive(client.check_undo_state(&task.service, id)).await??;
     pipe.send_json(&()).await?;
     Ok(0)
 }
@@ -85,6 +88,10 @@ pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'
     let mut opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
     if let (None, Some(id)) = (&opened, state.or(base)) {
         opened = pipe.keep_alive(client.open_undo_state(&task.service, id)).await??;
+    }
+    if opened.is_none() && state.is_some() {
+        // The other board of the instance repairs its copy of this state.
+        return get(task, client, pipe).await;
     }
     let uploads::Opened { store, manifest } =
         opened.ok_or_else(|| error(NO_STATE, "this board has no such upload"))?;

@@ -25,7 +25,7 @@ use crate::board::faults;
 use crate::board::home::Home;
 use crate::board::home::{FEDERATION, GATEWAY_FAULT};
 use crate::copies::compression::DeltaView;
-use crate::copies::limit;
+use crate::copies::{limit, scrub};
 use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.
@@ -252,6 +252,8 @@ impl Client {
         all.extend(home.and_then(|it| it.fault_of_state(name)).map(problem("state-folder")));
         let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));
+        let note = home.map(|it| scrub::Note::read(&it.store_of(name))).unwrap_or_default();
+        all.extend(note.warning(self.terms.hedgerow, name).map(problem("data-damaged")));
         all.extend(
             home.and_then(|it| it.emptied_state(name, runs_here)).map(problem("state-emptied")),
         );

@@ -43,6 +43,15 @@ pub(crate) fn printer(context: Context) -> impl Fn(Progress<'_>) + Send + Sync +
     }
 }
 
+/// A bar that takes the bytes so far and their total. It disappears when it is dropped.
+pub(crate) fn of_bytes(context: &Context, what: &str) -> impl Fn(u64, u64) + use<> {
+    let bar = start(context, what, BYTES);
+    move |bytes, of| {
+        bar.set_length(of);
+        bar.set_position(bytes);
+    }
+}
+
 fn start(context: &Context, what: &str, template: &str) -> ProgressBar {
     if context.json {
         return ProgressBar::hidden();

@@ -15,7 +15,7 @@ use super::message::cut;
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
-const LOCAL: [&str; 26] = [
+const LOCAL: [&str; 27] = [
     "not-joined",
     "refused",
     "duplicate-key",
@@ -41,6 +41,7 @@ const LOCAL: [&str; 26] = [
     "state-folder",
     "state-emptied",
     "state-large",
+    "data-damaged",
     "newer-data",
 ];
 /// The largest size of the faults in a report, as JSON. A whole report must fit into one publication.

@@ -1,0 +1,190 @@
+//! Runs [scrubs](crate::copies::scrub), monthly and by command, and fetches damaged chunks from the other board.
+
+use std::time::Duration;
+
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::Row;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::store::SliceStart;
+use hedgerow_sys::clock::unix_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::states::{row_of, with_names};
+use crate::agent::Client;
+use crate::board::home::Home;
+use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step};
+use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
+use crate::remote::pipe::{NO_STATE, Pipe, Result, failed};
+use crate::remote::states::Which;
+use crate::remote::states::chunks::Batch;
+
+/// The time between two looks for a pass that is due, and before the first one.
+const POLL_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// The least pause between two slices in the background.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The pause is this many times as long as the slice took, so that a busy disk is left alone.
+const PAUSE_FACTOR: u32 = 10;
+/// The position is written to the disk after this many slices.
+const SAVE_SLICES: u64 = 256;
+/// How many pauses in a row a pass waits for a mirror that is being written.
+const WAITS_MAX: u32 = 120;
+
+/// One pass over the copies of an instance on this board.
+struct Pass {
+    instance: Instance,
+    at: Option<Position>,
+    found: Scrubbed,
+    left_bytes: u64,
+    waits: u32,
+}
+
+impl Pass {
+    fn new(instance: Instance, from: SliceStart) -> Self {
+        let at = Some(Position::States(from));
+        Self { instance, at, found: Scrubbed::default(), left_bytes: 0, waits: 0 }
+    }
+
+    /// Verifies and repairs one slice. False: the pass has ended.
+    async fn advance(&mut self, client: &Client) -> Result<bool> {
+        let Some(at) = self.at.filter(|_| self.waits < WAITS_MAX) else {
+            let end = |it: &mut StoreWorker| it.change_scrub_note(|note| note.end_pass(unix_now()));
+            return client.scrub_job(&self.instance, end).await.map(|()| false);
+        };
+        // Damage that was found is handled even if the command is interrupted.
+        let step = tokio::spawn(client.clone().scrub_step(self.instance.clone(), at));
+        let step = step.await.map_err(failed)??;
+        self.found.include(step.found);
+        (self.at, self.left_bytes) = (step.next, step.left_bytes);
+        self.waits = if step.found.mirror_skipped { self.waits + 1 } else { 0 };
+        if self.waits > 0 {
+            sleep(PAUSE).await;
+        }
+        Ok(true)
+    }
+}
+
+impl Client {
+    /// Runs until the node stops.
+    pub(super) async fn scrub_monthly(self) {
+        while self.runs_after(POLL_INTERVAL).await {
+            let stored = self.query(|services, node| {
+                let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+                let all = rows.filter(|row| !row.removing).map(Row::instance);
+                all.filter(|it| services.copies.store(it).is_some()).collect::<Vec<_>>()
+            });
+            for instance in stored.await.unwrap_or_default() {
+                if let Err(error) = self.scrub_if_due(&instance).await {
+                    tracing::warn!(%instance, error.message, "its scrub continues later");
+                }
+            }
+        }
+    }
+
+    /// Makes a whole pass without pauses, and sends [`Message`]s.
+    pub(in crate::agent) async fn scrub_now(&self, name: &Name, pipe: Pipe<'_>) -> Result<()> {
+        let name = name.clone();
+        let instance = self.query(move |_, node| node.directory().instance_named(&name));
+        let mut pass = Pass::new(instance.await.map_err(failed)?, SliceStart::default());
+        while pipe.keep_alive(pass.advance(self)).await?? {
+            let bytes = pass.found.stored_bytes + pass.found.mirror_bytes;
+            pipe.send_json(&Message::Progress { bytes, of: bytes + pass.left_bytes }).await?;
+        }
+        pipe.send_json(&Message::Done(pass.found)).await
+    }
+
+    async fn scrub_if_due(&self, instance: &Instance) -> Result<()> {
+        let store = Home::at(&self.home).store(instance);
+        let note = self.read_disk(move |_| Note::read(&store)).await;
+        let Some(note) = note.filter(|it| it.is_due(unix_now())) else { return Ok(()) };
+        let mut pass = Pass::new(instance.clone(), note.resume.unwrap_or_default());
+        let mut unsaved = SAVE_SLICES;
+        while self.query(|_, node| node.members().is_sick(&node.id())).await.is_ok_and(|it| !it) {
+            if let (SAVE_SLICES.., Some(Position::States(at))) = (unsaved, pass.at) {
+                let save = move |note: &mut Note| note.resume = Some(at);
+                self.scrub_job(instance, move |worker| worker.change_scrub_note(save)).await?;
+                unsaved = 0;
+            }
+            unsaved += 1;
+            let begun = Instant::now();
+            let continues = pass.advance(self).await?;
+            let pause = (begun.elapsed() * PAUSE_FACTOR).clamp(PAUSE, POLL_INTERVAL);
+            if !continues || !self.runs_after(pause).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn scrub_step(self, instance: Instance, at: Position) -> Result<Step> {
+        let mut step = self.scrub_job(&instance, move |worker| worker.scrub_slice(at)).await?;
+        if let Some(slice) = step.damage.take() {
+            let mut copies = Batch::new();
+            if let Err(error) = self.fetch_chunks(&instance, &slice.damaged, &mut copies).await {
+                tracing::warn!(%instance, error.message, "the other board cannot replace damaged chunks");
+            }
+            let repair = move |worker: &mut StoreWorker| worker.repair_slice(&slice, &copies);
+            step.found.include(self.scrub_job(&instance, repair).await?);
+        }
+        Ok(step)
+    }
+
+    /// Adds to `copies` those of the `wanted` chunks that the other board has in a common state.
+    async fn fetch_chunks(
+        &self,
+        instance: &Instance,
+        wanted: &[ChunkId],
+        copies: &mut Batch,
+    ) -> Result<()> {
+        let (of, name) = (instance.clone(), instance.to_string());
+        let peer = self.query(move |_, node| {
+            let row = row_of(node, &of)?;
+            let peer = if row.active == node.id() { row.standby } else { Some(row.active) };
+            with_names(node, peer.into_iter()).pop()
+        });
+        let Some((board, board_name)) = peer.await.map_err(failed)? else { return Ok(()) };
+        let mut states = self.scrub_job(instance, |worker| Ok(worker.scrubbed_states())).await?;
+        let mut missing = wanted.to_vec();
+        while let Some(id) = states.pop().filter(|_| !missing.is_empty()) {
+            let all = missing.clone();
+            let ids = self.scrub_job(instance, move |worker| Ok(worker.needed_by(id, all))).await?;
+            if ids.is_empty() {
+                continue;
+            }
+            let which = Which { state: Some(id), volume: None };
+            let opened =
+                self.open_state((board, &board_name), &name, Verb::GetUpload, &which).await;
+            let mut reader = match opened {
+                Ok(Some(reader)) => reader,
+                Err(error) if error.code != NO_STATE => return Err(error),
+                _ => continue,
+            };
+            let read = reader.read_chunks(&ids, |id, bytes| {
+                copies.push((id, bytes));
+                Ok(())
+            });
+            read.await?;
+            missing.retain(|id| !ids.contains(id));
+        }
+        Ok(())
+    }
+
+    /// Runs a job of a store. Without a store, the result is the default. No queue is kept during a pause, because it
+    /// holds the lock of the stores.
+    async fn scrub_job<T: Default + Send + 'static>(
+        &self,
+        instance: &Instance,
+        job: impl FnOnce(&mut StoreWorker) -> std::result::Result<T, StoreWorkerError> + Send + 'static,
+    ) -> Result<T> {
+        let of = instance.clone();
+        let queue = self.query(move |services, _| services.copies.store(&of));
+        let Some(queue) = queue.await.map_err(failed)? else { return Ok(T::default()) };
+        queue.run(job).await.map_err(failed)?.map_err(failed)
+    }
+
+    /// Waits. Returns false as soon as the node stops.
+    async fn runs_after(&self, time: Duration) -> bool {
+        timeout(time, self.services.queries.closed()).await.is_err()
+    }
+}

@@ -1,0 +1,262 @@
+//! The jobs of a scrub on the thread of a store, and the note that remembers it.
+//!
+//! The schedule and the other board are in `agent::services::scrub`.
+
+use std::fs;
+use std::path::Path;
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::store::{Slice, SliceStart};
+use hedgerow_sys::files::write_durably;
+use hedgerow_volume::volume::Slot;
+use serde::{Deserialize, Serialize};
+
+use super::store_worker::{
+    STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
+};
+
+/// The name of the [`Note`] in the folder of the store.
+const NOTE: &str = ".scrub";
+/// What one job reads. An SD card needs about 50 ms for it.
+const SLICE_BYTES: u64 = 1 << 20;
+/// The time between two passes.
+const PERIOD_S: u64 = 30 * 24 * 3600;
+
+type Result<T> = std::result::Result<T, StoreWorkerError>;
+
+/// What a scrub of one instance has found on one board.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[cfg_attr(not(feature = "orders"), allow(unreachable_pub, reason = "only `orders` exports it"))]
+pub struct Scrubbed {
+    /// The verified bytes of stored states.
+    pub stored_bytes: u64,
+    /// The verified bytes of the mirror, from which a standby starts.
+    pub mirror_bytes: u64,
+    /// Whether a part of the mirror was not checked, because it was being written.
+    pub mirror_skipped: bool,
+    /// The damaged pieces: chunks, manifests and footers.
+    pub damaged: u64,
+    /// Those of them that were replaced, or that no state needs.
+    pub repaired: u64,
+    /// The states that this board no longer has.
+    pub lost_states: u64,
+}
+
+/// A message from the board that scrubs to the command.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Message {
+    Progress { bytes: u64, of: u64 },
+    Done(Scrubbed),
+}
+
+/// Where the next job reads.
+#[derive(Clone, Copy)]
+pub(crate) enum Position {
+    States(SliceStart),
+    Mirror(Slot),
+}
+
+/// The result of one job.
+#[derive(Default)]
+pub(crate) struct Step {
+    pub(crate) found: Scrubbed,
+    pub(crate) left_bytes: u64,
+    /// Damage for [`StoreWorker::repair_slice`].
+    pub(crate) damage: Option<Slice>,
+    /// None: the pass is complete.
+    pub(crate) next: Option<Position>,
+}
+
+/// What a board remembers about the scrubs of one store.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Note {
+    /// When the last pass ended, unix seconds.
+    ended_at: Option<u64>,
+    /// Where the pass in the background continues after a restart.
+    pub(crate) resume: Option<SliceStart>,
+    /// The damage since the last pass that found none.
+    found: Scrubbed,
+    /// Whether some of it was found after `ended_at`.
+    is_recent: bool,
+}
+
+impl Scrubbed {
+    pub(crate) fn include(&mut self, step: Self) {
+        self.stored_bytes += step.stored_bytes;
+        self.mirror_bytes += step.mirror_bytes;
+        self.mirror_skipped = step.mirror_skipped;
+        self.damaged += step.damaged;
+        self.repaired += step.repaired;
+        self.lost_states += step.lost_states;
+    }
+}
+
+impl Note {
+    /// A note that cannot be read only causes an early pass.
+    pub(crate) fn read(store: &Path) -> Self {
+        serde_json::from_slice(&fs::read(store.join(NOTE)).unwrap_or_default()).unwrap_or_default()
+    }
+
+    /// A date in the future comes from a wrong clock, and must not postpone the pass.
+    pub(crate) fn is_due(&self, now: u64) -> bool {
+        let age_s = self.ended_at.and_then(|at| now.checked_sub(at));
+        self.resume.is_some() || age_s.is_none_or(|it| it >= PERIOD_S)
+    }
+
+    pub(crate) fn end_pass(&mut self, now: u64) {
+        let found = if self.is_recent { self.found } else { Scrubbed::default() };
+        *self = Self { ended_at: Some(now), found, ..Self::default() };
+    }
+
+    /// The sentence for `status`. Repaired damage counts too: the disk may be failing.
+    pub(crate) fn warning(&self, program: &str, instance: &str) -> Option<String> {
+        let Scrubbed { damaged, repaired, lost_states, .. } = self.found;
+        (damaged > 0).then(|| {
+            format!(
+                "a scrub found damage in its copies on this board (pieces: {damaged}, repaired: {repaired}, states \
+                 lost: {lost_states}). Check the disk. This message ends when `{program} scrub {instance}` finds no \
+                 more damage"
+            )
+        })
+    }
+}
+
+impl StoreWorker {
+    /// Verifies one slice. The states come first, because they repair the mirror.
+    pub(crate) fn scrub_slice(&mut self, at: Position) -> Result<Step> {
+        let mut step = Step::default();
+        match at {
+            // Opening the store of a removed service would create it again.
+            _ if !self.folder().exists() => {}
+            Position::States(from) => {
+                let slice = self.store()?.check_slice(STATES, from, SLICE_BYTES)?;
+                (step.found.stored_bytes, step.left_bytes) = (slice.read_bytes, slice.left_bytes);
+                step.next =
+                    Some(slice.next.map_or(Position::Mirror(Slot::default()), Position::States));
+                step.damage = (damaged_pieces(&slice) > 0).then_some(slice);
+            }
+            Position::Mirror(from) => match self.scrub_mirror(from, SLICE_BYTES) {
+                Some(slice) => {
+                    step.found.mirror_bytes = slice.read_bytes;
+                    (step.found.damaged, step.found.repaired) = (slice.repaired, slice.repaired);
+                    step.next = slice.next.map(Position::Mirror);
+                    self.record_damage(step.found);
+                }
+                None => (step.found.mirror_skipped, step.next) = (true, Some(at)),
+            },
+        }
+        Ok(step)
+    }
+
+    /// The complete states, oldest first, and the undo states.
+    pub(crate) fn scrubbed_states(&self) -> Vec<CheckpointId> {
+        let all = self.store.iter().flat_map(|store| store.states(STATES));
+        all.map(|it| to_checkpoint_id(it.ckpt)).collect()
+    }
+
+    /// Those of `chunks` that a state needs.
+    pub(crate) fn needed_by(&self, id: CheckpointId, mut chunks: Vec<ChunkId>) -> Vec<ChunkId> {
+        let state = self.store.as_ref().and_then(|store| store.manifest(STATES, ckpt(id)).ok());
+        let Some(state) = state else { return Vec::new() };
+        chunks.retain(|wanted| state.chunks().any(|(chunk, _)| chunk == *wanted));
+        chunks
+    }
+
+    /// Stores the `copies` of damaged chunks. States that stay damaged are lost (rule `rot-is-told`).
+    pub(crate) fn repair_slice(
+        &mut self,
+        slice: &Slice,
+        copies: &[(ChunkId, Vec<u8>)],
+    ) -> Result<Scrubbed> {
+        let (mut lost, folder) = (self.scrubbed_states(), self.folder().to_owned());
+        let Some(store) = &mut self.store else { return Ok(Scrubbed::default()) };
+        let stored = if copies.is_empty() { Ok(()) } else { store.repair(STATES, copies) };
+        let removed = store.remove_damage(STATES, slice);
+        let rewrites = slice.has_bad_footer && !lacks_space(&folder, 2 * store.used_bytes());
+        let rewritten = if rewrites { store.rewrite_pack(STATES, slice) } else { Ok(()) };
+
+        let left = self.scrubbed_states();
+        lost.retain(|id| !left.contains(id));
+        let chunks = match (lost.is_empty() && removed.is_ok(), &stored) {
+            (true, _) => slice.damaged.len(),
+            (false, Ok(())) => copies.len(),
+            (false, Err(_)) => 0,
+        };
+        let found = Scrubbed {
+            damaged: damaged_pieces(slice),
+            repaired: chunks as u64 + u64::from(rewrites && rewritten.is_ok()),
+            lost_states: lost.len() as u64,
+            ..Scrubbed::default()
+        };
+        if let Err(error) = stored.and(rewritten) {
+            tracing::error!(instance = %self.instance, %error, "a repair cannot be written");
+        }
+        if !lost.is_empty() {
+            // Files that are unchanged since the last capture must be read again.
+            self.previous = None;
+            self.report_lost(lost);
+        }
+        self.record_damage(found);
+        removed?;
+        Ok(found)
+    }
+
+    /// Changes the note. A store that never had a state gets none, so that its folder can be removed.
+    pub(crate) fn change_scrub_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
+        if !self.folder().join(STATES).exists() {
+            return Ok(());
+        }
+        let (mut note, path) = (Note::read(self.folder()), self.folder().join(NOTE));
+        change(&mut note);
+        let json = serde_json::to_vec(&note).expect("it has no map");
+        write_durably(&path, &json).map_err(|source| StoreWorkerError::Io { path, source })
+    }
+
+    fn record_damage(&self, found: Scrubbed) {
+        let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
+        tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
+        let noted = self.change_scrub_note(|note| {
+            note.found.include(found);
+            note.is_recent = true;
+        });
+        if let Err(error) = noted {
+            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
+        }
+    }
+}
+
+fn damaged_pieces(slice: &Slice) -> u64 {
+    slice.damaged.len() as u64 + u64::from(slice.has_bad_manifest) + u64::from(slice.has_bad_footer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_is_due_monthly_and_after_an_interruption_or_a_wrong_clock() {
+        let mut note = Note::default();
+        assert!(note.is_due(0));
+        note.end_pass(100);
+        let due = [99, 100, 99 + PERIOD_S, 100 + PERIOD_S].map(|now| note.is_due(now));
+        assert_eq!(due, [true, false, false, true]);
+        note.resume = Some(SliceStart::default());
+        let read: Note = serde_json::from_slice(&serde_json::to_vec(&note).unwrap()).unwrap();
+        assert!(read.is_due(100));
+    }
+
+    #[test]
+    fn the_warning_lasts_until_a_pass_finds_nothing() {
+        let found = Scrubbed { damaged: 1, ..Scrubbed::default() };
+        let mut note = Note { found, is_recent: true, ..Note::default() };
+        for warns in [true, false] {
+            note.end_pass(0);
+            assert_eq!(note.warning("hedgerow", "db").is_some(), warns);
+        }
+    }
+}
