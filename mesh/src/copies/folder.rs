@@ -195,7 +195,7 @@ pub(crate) fn begin(
     if worker.since.take_if(|since| *since == epoch).is_some() {
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
-    finish(service, state, epoch)
+    finish(service, state, epoch).inspect(|_| worker.remove_mirror_in_background())
 }
 
 /// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by

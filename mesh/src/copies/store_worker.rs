@@ -34,7 +34,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::capture::Tracked;
 use super::emptied::StateSize;
 use super::log::LogFolder;
-use super::mirror::Mirror;
+use super::mirror::{Joined, Mirror};
 use super::pinned::Pins;
 use super::snapshots::{SnapshotJob, StateSnapshots};
 use crate::board::health::{is_disk_fault, probe};
@@ -126,6 +126,10 @@ pub(crate) struct StoreWorker {
     pub(super) must_stay: bool,
     pub(super) snapshots: Option<StateSnapshots>,
     pub(super) mirror: Option<Mirror>,
+    /// Removes a mirror. Drop it before the next one is begun.
+    pub(super) mirror_removal: Option<Joined>,
+    /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
+    pub(crate) continued_by: Option<Epoch>,
     pub(super) snapshot_job: Option<SnapshotJob>,
     /// When the next snapshot of an arriving state is due.
     pub(super) refresh_at: Option<Instant>,
@@ -179,7 +183,7 @@ impl StoreWorkers {
             let queue = store_workers.start(&mut store_workers.all(), worker)?;
             // After a reboot, their image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
-                worker.remove_mirror();
+                worker.resume_mirror();
                 if let Err(error) = worker.snapshots() {
                     tracing::error!(instance = %worker.instance, %error, "its snapshots cannot be used");
                 }
@@ -242,6 +246,8 @@ impl StoreWorkers {
             must_stay: false,
             snapshots: None,
             mirror: None,
+            mirror_removal: None,
+            continued_by: None,
             snapshot_job: None,
             refresh_at: None,
             previous: None,

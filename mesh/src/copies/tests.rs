@@ -5,6 +5,7 @@ mod bulk;
 mod captures;
 mod deltas;
 mod folders;
+mod mirror;
 mod older;
 mod removals;
 mod snapshots;

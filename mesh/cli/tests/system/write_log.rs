@@ -180,6 +180,30 @@ impl Drop for Cluster {
 }
 
 #[test]
+fn a_former_active_keeps_its_files_as_the_mirror_across_a_power_cut() {
+    let Some(mut cluster) = Cluster::new() else { return };
+    cluster.run("count", "");
+    let (first, second) = cluster.protected("count", 1);
+    // No other board can become the standby.
+    cluster.boards[0].json(&["drain", &(3 - first - second).to_string()]);
+    let home = cluster.boards[first].home.clone();
+    let inode = |path: &str| fs::metadata(home.join(path)).map(|it| it.ino()).ok();
+    // While it is open, no other file gets its inode.
+    let held = fs::File::open(home.join("services/count/state/count")).unwrap();
+    let original = Some(held.metadata().unwrap().ino());
+    cluster.boards[0].json(&["failover", "count"]);
+    assert_eq!(cluster.protected("count", 2), (second, first));
+    until("its folder is the mirror", || inode("copies/count.0/.volume/folder/count") == original);
+    cluster.cut_power(first);
+    cluster.up(first);
+    cluster.protected("count", 2);
+    cluster.cut_power(second);
+    until("it has taken over", || cluster.lines("count-starts").len() >= 3);
+    assert!(cluster.lines("count-starts").iter().all(|lost| lost == "0"));
+    assert_eq!(inode("services/count/state/count"), original, "the state was written again");
+}
+
+#[test]
 fn no_answered_fsync_is_lost_whatever_is_killed() {
     let Some(mut cluster) = Cluster::new() else { return };
     cluster.run("count", "");
@@ -197,8 +221,8 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let (active, standby) = cluster.protected("count", 3);
     let home = cluster.boards[standby].home.clone();
     let inode = |path: &str| fs::metadata(home.join(path)).map(|it| it.ino()).ok();
-    until("the standby has a mirror", || inode("copies/count.0/.mirror/count").is_some());
-    let mirrored = inode("copies/count.0/.mirror/count");
+    until("the standby has a mirror", || inode("copies/count.0/.volume/folder/count").is_some());
+    let mirrored = inode("copies/count.0/.volume/folder/count");
     cluster.cut_power(active);
     let (next, _) = cluster.protected("count", 4);
     assert_eq!(inode("services/count/state/count"), mirrored, "the state was written again");

@@ -137,6 +137,9 @@ impl Sweeper {
             Effect::Keep { instance, states } if states.is_empty() => {
                 self.before_forgetting(instance, node);
             }
+            Effect::Fetch { instance, spec: Some(spec), .. } if spec.later.log.is_some() => {
+                self.before_fetch(instance, node);
+            }
             Effect::KeepAside { .. } => self.schedule_sweep(),
             _ => {}
         }
@@ -150,6 +153,18 @@ impl Sweeper {
         let Some((epoch, base)) = node.goes_back(instance) else { return };
         self.schedule_sweep();
         self.put(instance, move |worker| worker.before_restore(epoch, base));
+    }
+
+    /// Tells the store whether the state folder may become the mirror. The node fetches only after it has compared its
+    /// data with the active, and all that it preserves has a note (rule `newer-copy-is-kept`).
+    fn before_fetch(&self, instance: &Instance, node: &Node) {
+        let row = table_of(node).and_then(|table| table.row(instance));
+        let row = row.filter(|row| row.active != node.id() && row.previous != Epoch::default());
+        let epoch = row.filter(|row| !row.lost && !self.workers.has(instance)).map(|row| row.epoch);
+        if let Ok(queue) = self.stores.of(instance) {
+            // If the queue is full, the next state tries again.
+            queue.put(move |worker| worker.continued_by = epoch);
+        }
     }
 
     fn before_forgetting(&mut self, instance: &Instance, node: &Node) {

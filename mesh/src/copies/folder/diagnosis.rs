@@ -52,7 +52,8 @@ pub(crate) fn fault(service: &Path, log: LogFolder) -> Option<String> {
     if let FolderMatch::Missing(why) = found.identify() {
         return Some(format!("on this board, {why}"));
     }
-    if !is_empty(found.path()) {
+    // A former active has no folder once that is set aside, or has become the mirror.
+    if found.device.is_none() || !is_empty(found.path()) {
         return None;
     }
     misplaced(service, &mark.state)

@@ -26,7 +26,7 @@ use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
 use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options, restore_to};
 use crate::board::home::COPIES;
-use crate::copies::aside::{Aside, Why};
+use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 use crate::copies::capture::state_bytes;
 use crate::copies::log;
 use crate::copies::progress::Phase;
@@ -224,6 +224,27 @@ impl StoreWorker {
             set_aside(self, &service, &mark.state, Why::new("replaced", BEFORE_SINCE))?;
         }
         Ok(())
+    }
+
+    /// Whether the folder `state` is only an older version of the stored state `newest`, so that no rule sets it aside.
+    /// That needs a state of a later epoch: until then, only the folder has the last fsyncs on this board.
+    pub(in crate::copies) fn is_folder_outdated(
+        &self,
+        state: &str,
+        newest: &SealedManifest,
+    ) -> bool {
+        let (service, epoch) = (&self.service, Epoch(newest.ckpt.epoch));
+        let Ok(Some(mark)) = EpochMarker::read(service) else { return false };
+        let mut notes =
+            Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
+        let Ok(folder) = Folder::open(service) else { return false };
+        self.continued_by == Some(epoch)
+            && mark.state == state
+            && (read_since(newest)..epoch).contains(&mark.epoch)
+            && !notes.any(|it| folder.has(it.file()))
+            && self.full_state().is_none()
+            && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
+            && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)
     }
 
     fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {

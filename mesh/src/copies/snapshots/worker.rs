@@ -49,7 +49,7 @@ impl Drop for SnapshotJob {
 }
 
 /// Chunks that can be read until the thread is asked to stop.
-pub(in crate::copies) struct UntilStopped<'a>(pub &'a dyn ChunkSource, pub &'a AtomicBool);
+struct UntilStopped<'a>(&'a dyn ChunkSource, &'a AtomicBool);
 
 impl ChunkSource for UntilStopped<'_> {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
@@ -103,7 +103,7 @@ impl StoreWorker {
     pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
         if spec.later.log.is_some() {
-            return self.mirror_newest(&self.service.join(&**state));
+            return self.mirror_newest(state);
         }
         if self.mirror.is_some() {
             self.remove_mirror();
