@@ -4,8 +4,8 @@
 //! changes four rows, whatever is below the entry. One history never uses a number twice. Two histories may use one
 //! number for different things, so equal numbers do not mean equal kind or content.
 //!
-//! [`View`] reads a state, [`Editor`] makes the next one, and [`diff`] compares two. All of them rely on consistent
-//! rows: [`check`] a tree from a peer before any other use.
+//! [`View`] reads a state, [`Editor`] makes the next one, and [`diff()`] compares two. All of them rely on consistent
+//! rows: [`check()`] a tree from a peer before any other use.
 
 mod check;
 mod diff;
