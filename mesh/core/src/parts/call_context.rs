@@ -25,8 +25,7 @@ use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::OwnIdentity;
 use crate::trust::record::Board;
-use crate::wire::gossip::Liveness;
-use crate::wire::gossip::{Entries, Fact, Facts, News};
+use crate::wire::gossip::{Entries, Fact, Facts, Liveness, News};
 use crate::wire::{Message, WIRE_GROWS, WIRE_LOG, WIRE_PLACES};
 
 /// For this many leases, an active that was declared down gets no new promise. That covers two leases of earlier

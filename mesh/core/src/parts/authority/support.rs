@@ -58,7 +58,7 @@ impl Authority {
         want: WantSupport,
     ) -> Option<Support> {
         let WantSupport { instance, epoch, sent, lease_ms } = want;
-        let row = self.table.row(&instance)?;
+        let row = self.table.row(&instance).filter(|it| !ctx.seems_deaf(it, self.preset.lease))?;
         let votes = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
         let is_active = row.active == from && row.epoch == epoch && !row.lost;
         // A table that waits for the promises to end must not wait forever. The table no longer counts if its master

@@ -100,6 +100,13 @@ impl Failover {
         if lease < self.preset.heartbeat || silent || full {
             return;
         }
+        let is_first = self
+            .granted
+            .get(&renew.instance)
+            .is_none_or(|it| it.starts_new_series(&renew, from, ctx.now, self.preset.lease));
+        if is_first && ctx.seems_deaf(&row, self.preset.lease) {
+            return;
+        }
         // If the active is too old for rule `master-confirms-dataless`, each request counts as confirmed. Its next
         // agent may be newer.
         let confirmed = if ctx.speaks(&from, WIRE_GRACEFUL) { renew.confirmed } else { renew.sent };

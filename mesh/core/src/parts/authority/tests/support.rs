@@ -5,6 +5,7 @@ use crate::base::id::Epoch;
 use crate::service::order::samples::run;
 use crate::state::table::samples::row;
 use crate::wire::failover::WantSupport;
+use crate::wire::gossip::Liveness;
 
 /// A voter that has restarted at 0, and whose silence ends at 1,531 ms. `two` is the active of `kv` under epoch 3.
 fn voter() -> (Fixture, Row) {
@@ -56,6 +57,15 @@ fn only_the_active_of_the_table_gets_support_and_only_for_the_durable_length() {
     );
     bench.authority.table.incoming = Some(bench.authority.table.voters.clone());
     assert_eq!(supported(&mut bench, 2_000, &kv), None, "the voters change");
+}
+
+#[test]
+fn an_active_that_was_declared_down_gets_support_once_it_has_refuted_that() {
+    let (mut bench, kv) = voter();
+    for (standing, lease_ms) in [(Liveness::Down, None), (Liveness::Up, Some(1_500))] {
+        bench.test_board.members.set_standing(&kv.active, standing, at(START + 2_000));
+        assert_eq!(supported(&mut bench, 2_000, &kv), lease_ms);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Leases: whom the active asks, what a grantor grants, and which grants count.
 
 use super::*;
+use crate::wire::gossip::Liveness;
 
 fn renew(epoch: u64, sent_ms: u64, acked_ms: u64) -> Renew {
     let (sent, acked) = (at(sent_ms).0, at(acked_ms).0);
@@ -143,6 +144,24 @@ fn an_active_that_does_not_hear_the_grants_gets_no_more_after_one_lease() {
     // The promise of 3,200 ms is over at 4,731. For one lease after that, the standby may take over.
     assert!(!asks(6_230, 1_600));
     assert!(asks(6_231, 1_600), "the standby did not take over, so grants begin again");
+}
+
+#[test]
+fn an_active_that_was_just_declared_down_gets_no_first_grant() {
+    let grants = |ready, has_grant, ms| {
+        let mut bench = Fixture::new();
+        let one = bench.one;
+        bench.learn_table(0, vec![Row { ready, ..row("kv", one, Some(bench.me)) }]);
+        if has_grant {
+            assert!(granted(&mut bench, 50, one, renew(3, 50, 0)).is_some());
+        }
+        bench.test_board.members.set_standing(&one, Liveness::Down, at(100));
+        granted(&mut bench, ms, one, renew(3, ms, 0)).is_some()
+    };
+    assert!(!grants(true, false, 200) && !grants(true, true, 6_099));
+    assert!(grants(true, true, 200), "a running lease is renewed");
+    assert!(grants(false, false, 200), "no board could take over");
+    assert!(grants(true, false, 6_100), "no board has taken over");
 }
 
 #[test]
