@@ -201,6 +201,9 @@ impl Failover {
             let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
             let back = back && !row.ready && row.able != Some(false);
             let back = back && assignment.could_join(ctx.now, &self.preset);
+            // A healthy board is better than one that recovers (rule `sick-board-gets-no-work`).
+            let is_sick = |node| ctx.members.is_sick(&node);
+            let back = back && (!standby.is_some_and(is_sick) || is_sick(next_standby));
             let silent = !ctx.members.is_up(&next_standby) && silent(assignment.learnt);
             let is_draining_or_leaving = ctx
                 .directory

@@ -199,7 +199,7 @@ impl Failover {
         let can_fill = |row: &&Row| !row.lost && ctx.members.works(&row.active);
         for row in free_rows(ctx, snapshot).filter(can_fill) {
             let Some(standby) = row.standby.filter(|it| ctx.members.is_sick(it)) else { continue };
-            // The active aborts the replacement of a working standby that is not ready yet.
+            // A recovering standby gets ready first, so that it protects the service during its replacement.
             let is_better = |node: &NodeId| {
                 ctx.members.fault(&standby).is_some()
                     || row.ready

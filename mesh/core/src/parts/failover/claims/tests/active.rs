@@ -1,6 +1,7 @@
 //! What an active claims about its row of the placement table, and when it replaces its standby.
 
 use super::*;
+use crate::interface::health::HealthFault;
 use crate::parts::failover::tests::active::{assigned, assignment, begins, fails, running};
 use crate::parts::failover::tests::{Fixture, kv, state};
 
@@ -103,6 +104,20 @@ fn a_replacement_is_aborted_if_the_standby_is_usable_again() {
     assert_eq!(claims(|_| (), true, false), None, "the standby is still silent");
     assert_eq!(claims(|row| row.able = Some(false), true, true), None);
     assert_eq!(claims(|row| row.ready = true, true, true), None, "the standby is being replaced");
+}
+
+#[test]
+fn a_recovering_standby_keeps_its_place_only_if_its_replacement_is_sick_too() {
+    let (mut bench, row) = running(true, |_| ());
+    let (one, two) = (bench.one, bench.two);
+    bench.grant(8_900, one, &row);
+    bench.test_board.holdings.confirm(&kv(), one, state(3, 4));
+    let row = &mut assignment(&mut bench).row;
+    (row.fill, row.ready, row.able) = (Some(two), false, None);
+    bench.test_board.set_sick(one, HealthFault::Full, true);
+    assert_eq!(claims(&mut bench, 9_000), None);
+    bench.test_board.set_sick(two, HealthFault::Full, true);
+    assert_eq!(claims(&mut bench, 9_000), Some(Claimed::AbortFill));
 }
 
 #[test]
