@@ -63,7 +63,7 @@ fn only_the_active_of_the_table_gets_support_and_only_for_the_durable_length() {
 fn an_active_that_was_declared_down_gets_support_once_it_has_refuted_that() {
     let (mut bench, kv) = voter();
     for (standing, lease_ms) in [(Liveness::Down, None), (Liveness::Up, Some(1_500))] {
-        bench.test_board.members.set_standing(&kv.active, standing, at(START + 2_000));
+        bench.test_board.members.set_standing(&kv.active, standing, at(2_000));
         assert_eq!(supported(&mut bench, 2_000, &kv), lease_ms);
     }
 }
