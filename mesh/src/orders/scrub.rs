@@ -20,7 +20,7 @@ impl Orders {
         instance: &str,
         on_progress: impl Fn(u64, u64),
     ) -> Result<Result<Scrubbed, ReplyError>> {
-        let channel = match self.task_for(board, instance, Verb::CheckUndo, &()).await? {
+        let channel = match self.task_for(board, instance, Verb::Scrub, &()).await? {
             Ok(channel) => channel,
             Err(error) => return Ok(Err(error)),
         };

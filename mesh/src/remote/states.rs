@@ -8,6 +8,7 @@
 //! | `FindRemoved` | lists the data of a removed service that it has set aside |
 //! | `UploadRemoved` | copies such data into an upload, and sends the name of that state |
 //! | `GetProgress` | sends how far its work on the data of the instance is |
+//! | `Scrub` | verifies and repairs its copies, and sends its progress and the result |
 //! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or the stored state that is asked for |
 
 pub(crate) mod chunks;

@@ -99,6 +99,8 @@ pub enum Verb {
     CheckUndo,
     /// Send how far the work on its data is.
     GetProgress,
+    /// Verify and repair its copies.
+    Scrub,
 }
 
 impl ServiceTask {
@@ -176,7 +178,7 @@ impl Access {
                 Verb::Logs | Verb::GetState | Verb::GetPart => self != Self::Off,
                 // These belong to orders, which the setting does not limit.
                 Verb::FindRemoved | Verb::UploadRemoved | Verb::DescribeImage => true,
-                Verb::ListUndo | Verb::CheckUndo | Verb::GetProgress => true,
+                Verb::ListUndo | Verb::CheckUndo | Verb::GetProgress | Verb::Scrub => true,
                 Verb::Describe | Verb::Restart | Verb::PutState => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,

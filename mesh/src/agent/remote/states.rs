@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
 
@@ -71,11 +70,9 @@ pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
 }
 
 pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let Some(id) = details::<Option<CheckpointId>>(task)? else {
-        client.scrub_now(&task.service, pipe).await?;
-        return Ok(0);
-    };
-    pipe.without_work_limit().keep_alive(client.check_undo_state(&task.service, id)).await??;
+    pipe.without_work_limit()
+        .keep_alive(client.check_undo_state(&task.service, details(task)?))
+        .await??;
     pipe.send_json(&()).await?;
     Ok(0)
 }

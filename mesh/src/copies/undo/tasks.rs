@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | `ListUndo` | [`Question`] | sends a [`Listing`] |
 //! | `CheckUndo` | the id of a state | reads all of that state, and fails if it is damaged |
-//! | `CheckUndo` | `null` | [scrubs](crate::copies::scrub) all states of the instance |
 //! | `GetUpload` | [`Which`](crate::remote::states::Which) | offers the state |
 
 use std::time::Duration;
