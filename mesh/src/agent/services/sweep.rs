@@ -12,7 +12,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Effect;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::is_service_name;
+use hedgerow_core::service::spec::{Fsync, is_service_name};
 use hedgerow_core::state::table::{Row, Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
@@ -138,7 +138,7 @@ impl Sweeper {
                 self.before_forgetting(instance, node);
             }
             Effect::Fetch { instance, spec: Some(spec), .. } if spec.later.log.is_some() => {
-                self.before_fetch(instance, node);
+                self.before_fetch(instance, spec.later.log, node);
             }
             Effect::KeepAside { .. } => self.schedule_sweep(),
             _ => {}
@@ -157,10 +157,10 @@ impl Sweeper {
 
     /// Tells the store whether the state folder may become the mirror. The node fetches only after it has compared its
     /// data with the active, and all that it preserves has a note (rule `newer-copy-is-kept`).
-    fn before_fetch(&self, instance: &Instance, node: &Node) {
+    fn before_fetch(&self, instance: &Instance, fsync: Option<Fsync>, node: &Node) {
         let row = table_of(node).and_then(|table| table.row(instance));
-        let row = row.filter(|row| row.active != node.id() && row.previous != Epoch::default());
-        let epoch = row.filter(|row| !row.lost && !self.workers.has(instance)).map(|row| row.epoch);
+        let row = row.filter(|row| row.active != node.id() && continues_fsyncs(row, fsync));
+        let epoch = row.filter(|_| !self.workers.has(instance)).map(|row| row.epoch);
         if let Ok(queue) = self.stores.of(instance) {
             // If the queue is full, the next state tries again.
             queue.put(move |worker| worker.continued_by = epoch);
@@ -328,6 +328,11 @@ fn abandons(row: &Row, last_run: Epoch) -> bool {
     next == row.epoch && last_run >= row.base.epoch
 }
 
+/// Whether the active of this row should have all fsyncs of the former active.
+fn continues_fsyncs(row: &Row, fsync: Option<Fsync>) -> bool {
+    row.previous != Epoch::default() && !row.lost && (row.released || fsync != Some(Fsync::Local))
+}
+
 fn table_of(node: &Node) -> Option<&Table> {
     node.directory().newest().map(|newest| &newest.table)
 }
@@ -339,9 +344,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_recovery_abandons_only_the_run_that_it_follows() {
-        let row = Row {
+    fn recovered() -> Row {
+        Row {
             generation: Generation(0),
             service: Name::capped("web"),
             ordinal: 0,
@@ -359,7 +363,21 @@ mod tests {
             removing: false,
             base: CheckpointId { epoch: Epoch(4), seq: 9 },
             spec: [0; 32],
-        };
+        }
+    }
+
+    #[test]
+    fn local_fsyncs_are_continued_only_by_a_planned_move() {
+        let taken = Row { previous: Epoch(5), ..recovered() };
+        assert!(!continues_fsyncs(&recovered(), Some(Fsync::Standby)));
+        assert!(continues_fsyncs(&taken, Some(Fsync::Standby)));
+        assert!(!continues_fsyncs(&taken, Some(Fsync::Local)));
+        assert!(continues_fsyncs(&Row { released: true, ..taken }, Some(Fsync::Local)));
+    }
+
+    #[test]
+    fn a_recovery_abandons_only_the_run_that_it_follows() {
+        let row = recovered();
         let abandoned =
             |row: &Row| (3..8).filter(|it| abandons(row, Epoch(*it))).collect::<Vec<_>>();
         assert_eq!(abandoned(&row), [5], "epoch 4 was continued, as before a failed trial");

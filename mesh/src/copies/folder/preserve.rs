@@ -242,6 +242,8 @@ impl StoreWorker {
             && mark.state == state
             && (read_since(newest)..epoch).contains(&mark.epoch)
             && !notes.any(|it| folder.has(it.file()))
+            // After a run without the log, the successor may lack fsyncs.
+            && self.log_folder().last_off() < Some(mark.epoch)
             && self.full_state().is_none()
             && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
             && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)

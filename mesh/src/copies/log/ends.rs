@@ -32,7 +32,7 @@ impl LogFolder {
     }
 
     /// The last epoch with such a start. An unreadable record counts for all epochs.
-    fn last_off(&self) -> Option<Epoch> {
+    pub(in crate::copies) fn last_off(&self) -> Option<Epoch> {
         match fs::read_to_string(self.path().join(OFF)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             read => Some(Epoch(read.ok().and_then(|text| text.parse().ok()).unwrap_or(u64::MAX))),

@@ -135,6 +135,15 @@ async fn a_folder_that_may_be_needed_stays() {
 }
 
 #[tokio::test]
+async fn a_folder_that_was_written_without_the_log_stays() {
+    let home = Home::new();
+    let (_workers, queue) = former_active(&home).await;
+    on(&queue, |worker| worker.log_folder().record_off(Epoch(3))).await.unwrap();
+    follow(&queue, Some(4)).await;
+    assert!(home.state().exists());
+}
+
+#[tokio::test]
 async fn scrubbing_in_small_steps_repairs_the_mirror() {
     let home = Home::new();
     let (_workers, queue) = former_active(&home).await;
