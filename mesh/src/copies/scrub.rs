@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::{Slice, SliceStart};
+use hedgerow_replication::{ChunkId, Store};
 use hedgerow_sys::files::write_durably;
 use hedgerow_volume::volume::Slot;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,8 @@ const NOTE: &str = ".scrub";
 const SLICE_BYTES: u64 = 1 << 20;
 /// The time between two passes.
 const PERIOD_S: u64 = 30 * 24 * 3600;
+/// How many damaged chunks a [`Note`] names.
+const UNREPAIRED_MAX: usize = 1024;
 
 type Result<T> = std::result::Result<T, StoreWorkerError>;
 
@@ -83,6 +85,8 @@ pub(crate) struct Note {
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
     is_recent: bool,
+    /// The chunks that got no intact copy, latest first. The footers of their packs still list them.
+    unrepaired: Vec<[u8; 32]>,
 }
 
 impl Scrubbed {
@@ -110,7 +114,15 @@ impl Note {
 
     pub(crate) fn end_pass(&mut self, now: u64) {
         let found = if self.is_recent { self.found } else { Scrubbed::default() };
-        *self = Self { ended_at: Some(now), found, ..Self::default() };
+        let unrepaired = std::mem::take(&mut self.unrepaired);
+        *self = Self { ended_at: Some(now), found, unrepaired, ..Self::default() };
+    }
+
+    /// Removes the chunks that are still damaged from a store that was just opened. It would list lost states again.
+    pub(super) fn remove_damage(self, store: &mut Store) -> Result<()> {
+        let mut slice = Slice::default();
+        slice.damaged.extend(self.unrepaired.into_iter().map(ChunkId));
+        Ok(store.remove_damage(STATES, &slice)?)
     }
 
     /// The sentence for `status`. Repaired damage counts too: the disk may be failing.
@@ -145,7 +157,7 @@ impl StoreWorker {
                     step.found.mirror_bytes = slice.read_bytes;
                     (step.found.damaged, step.found.repaired) = (slice.repaired, slice.repaired);
                     step.next = slice.next.map(Position::Mirror);
-                    self.record_damage(step.found);
+                    self.record_damage(step.found, &[]);
                 }
                 None => (step.found.mirror_skipped, step.next) = (true, Some(at)),
             },
@@ -193,6 +205,8 @@ impl StoreWorker {
             lost_states: lost.len() as u64,
             ..Scrubbed::default()
         };
+        let mut unrepaired = slice.damaged.clone();
+        unrepaired.retain(|id| stored.is_err() || copies.iter().all(|(copy, _)| copy != id));
         if let Err(error) = stored.and(rewritten) {
             tracing::error!(instance = %self.instance, %error, "a repair cannot be written");
         }
@@ -201,7 +215,7 @@ impl StoreWorker {
             self.previous = None;
             self.report_lost(lost);
         }
-        self.record_damage(found);
+        self.record_damage(found, &unrepaired);
         removed?;
         Ok(found)
     }
@@ -217,12 +231,14 @@ impl StoreWorker {
         write_durably(&path, &json).map_err(|source| StoreWorkerError::Io { path, source })
     }
 
-    fn record_damage(&self, found: Scrubbed) {
+    fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
         let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
         tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
         let noted = self.change_scrub_note(|note| {
             note.found.include(found);
             note.is_recent = true;
+            let all = unrepaired.iter().map(|id| id.0).chain(std::mem::take(&mut note.unrepaired));
+            note.unrepaired = all.take(UNREPAIRED_MAX).collect();
         });
         if let Err(error) = noted {
             tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");

@@ -36,6 +36,7 @@ use super::emptied::StateSize;
 use super::log::LogFolder;
 use super::mirror::{Joined, Mirror};
 use super::pinned::Pins;
+use super::scrub::Note;
 use super::snapshots::{SnapshotJob, StateSnapshots};
 use crate::board::health::{is_disk_fault, probe};
 use crate::board::home::{COPIES, SERVICES};
@@ -534,7 +535,7 @@ impl StoreWorker {
             let disk = OsVfs::new(folder).map_err(failed)?;
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
-        let store = match open() {
+        let mut store = match open() {
             Err(StoreWorkerError::Store(error)) if !is_caused_by_disk(&error, folder) => {
                 let aside = folder.with_file_name(format!(
                     "{}.{}~broken-{}",
@@ -555,6 +556,7 @@ impl StoreWorker {
             }
             other => other?,
         };
+        Note::read(folder).remove_damage(&mut store)?;
         for place in &store.report().damaged {
             tracing::error!(instance = %self.instance, place, "a part of the copies is corrupt: check the disk");
         }

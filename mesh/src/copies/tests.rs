@@ -8,6 +8,7 @@ mod folders;
 mod mirror;
 mod older;
 mod removals;
+mod scrub;
 mod snapshots;
 mod undo;
 
