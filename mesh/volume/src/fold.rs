@@ -23,7 +23,7 @@ use std::io;
 use hedgerow_replication::chunk::ChunkSource;
 
 pub(crate) use self::plan::changes;
-pub(crate) use self::stage::Stage;
+pub(crate) use self::stage::{STAGE_RESERVE_BYTES, Stage};
 use crate::tree::Root;
 use crate::volume::{LABEL_BYTES_MAX, Slot, Volume};
 use crate::{Error, Result};
@@ -40,10 +40,15 @@ impl Volume {
         cancelled: &dyn Fn() -> bool,
     ) -> Result<bool> {
         self.aim(target)?;
-        match self.fetch(target, source, cancelled) {
+        let result = match self.fetch(target, source, cancelled) {
             Ok(true) => self.fold(target, label).map(|()| true),
             unfinished => unfinished.and(self.save()).map(|()| false),
+        };
+        if matches!(result, Err(Error::Full(_))) && !self.must_reopen() {
+            // Garbage must not block the next try.
+            self.collect()?;
         }
+        result
     }
 
     /// Makes `target` the head, and empties the stage. Each new chunk must be staged, or be found in the volume.

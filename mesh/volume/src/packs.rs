@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::vfs::{Vfs, VfsFile};
+use rustix::io::Errno;
 
 use crate::state::CHUNK;
 use crate::tree::{Editor, Keys, Root, Trees};
@@ -90,7 +91,7 @@ impl Packs {
         self.close_tail()
     }
 
-    /// Removes the packs that no place refers to. The places must be committed.
+    /// Removes the packs that no place refers to. Commit the places of moved chunks first.
     pub(crate) fn remove_unused(&mut self) -> Result<()> {
         self.close_tail()?;
         for (pack, _) in self.used_bytes()?.into_iter().filter(|(_, used)| *used == 0) {
@@ -100,10 +101,14 @@ impl Packs {
         Ok(())
     }
 
-    /// Moves the chunks out of packs that are mostly garbage.
-    pub(crate) fn compact(&mut self) -> Result<()> {
+    /// Moves the chunks out of packs that are mostly garbage, as far as `free_bytes` allows.
+    pub(crate) fn compact(&mut self, mut free_bytes: u64) -> Result<()> {
         let mut sparse = self.used_bytes()?;
-        sparse.retain(|pack, used| *used * 2 < self.sizes[pack]);
+        sparse.retain(|pack, used| {
+            let moves = *used * 2 < self.sizes[pack] && *used <= free_bytes;
+            free_bytes -= if moves { *used } else { 0 };
+            moves
+        });
         for row in self.places.range(Keys::all()) {
             let (hash, place) = row?;
             let place = decode(&place)?;
@@ -129,9 +134,7 @@ impl Packs {
         let mut bytes = vec![0; CHUNK.min(len.into()) as usize];
         match self.vfs.open(&name(pack)).and_then(|file| file.read_at(offset.into(), &mut bytes)) {
             Ok(()) => Ok(Some(bytes)),
-            Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                Ok(None)
-            }
+            Err(error) if is_loss(&error) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
@@ -161,6 +164,12 @@ impl Packs {
         self.tail = None;
         Ok(())
     }
+}
+
+/// Whether a read has failed because the bytes are gone. A bad sector counts like a wrong hash.
+pub(crate) fn is_loss(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+        || Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 fn name(pack: u32) -> String {

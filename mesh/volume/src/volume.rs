@@ -82,6 +82,8 @@ impl Volume {
             commit_failed: false,
             collected_bytes: 0,
         };
+        // This frees space without a commit.
+        volume.packs.remove_unused()?;
         volume.finish_fold()?;
         volume.sweep_limbo()?;
         Ok(volume)

@@ -54,7 +54,8 @@ impl Volume {
         self.commit(Record { phase, target, label, moves, samples, ..self.record.clone() })
     }
 
-    /// Completes the redo and the undo of a file. Returns the space that the redo will take in its holes.
+    /// Completes the redo and the undo of a file. Returns the size of the redo: in a hole, and on btrfs, writing it takes
+    /// new space.
     fn prepare_content(&mut self, change: &Change<'_>) -> Result<u64> {
         let (number, Some(node)) = (change.number, change.new_file()) else { return Ok(0) };
         if let Some(old) = change.old_file().filter(|old| old.size != node.size) {
@@ -67,16 +68,15 @@ impl Volume {
         }
         let (mut needed_bytes, mut trusted_bytes) = (0, change.old_file().map_or(0, |it| it.size));
         for chunk in change.chunks(0) {
-            let (index, old, Some(id)) = chunk? else { continue };
+            let (index, _, Some(id)) = chunk? else { continue };
             let chunk = Chunk::new(number, node, index, id);
             if !self.stage_locally(change.target, &chunk)? {
                 let path = spot(change.target, number)?;
                 return Err(Error::invalid(format!("chunk {index} of {path} is not staged")));
             }
-            let old_len = old.and(change.old_file()).map_or(0, |old| old.chunk_len(index));
             match self.stage.is_in_place(&chunk)? {
                 true => trusted_bytes = chunk.slot.offset() + chunk.len as u64,
-                false => needed_bytes += chunk.len.saturating_sub(old_len) as u64,
+                false => needed_bytes += chunk.len as u64,
             }
         }
         let at = file_spot(change.head, number)?;

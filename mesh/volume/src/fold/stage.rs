@@ -158,17 +158,18 @@ impl Volume {
     /// Discards the stage, and cuts its appends off. The folder is then exactly the head.
     pub fn abort(&mut self) -> Result<()> {
         self.check_head()?;
+        let had_rows = self.stage.next_file(0)?.is_some();
         // The rows go before their bytes.
         self.stage = Stage::new(self.trees.edit(&Root::default()));
         self.commit(Record { target: Root::default(), ..self.record.clone() })?;
         self.sweep_limbo()?;
-        if self.record.growing.is_empty() {
-            return Ok(());
+        if !self.record.growing.is_empty() {
+            // A fold to the head itself gives each growing file its size and metadata back.
+            let target = self.head().clone();
+            self.commit(Record { phase: Phase::Attach, target, ..self.record.clone() })?;
+            self.finish_fold()?;
         }
-        // A fold to the head itself gives each growing file its size and metadata back.
-        let target = self.head().clone();
-        self.commit(Record { phase: Phase::Attach, target, ..self.record.clone() })?;
-        self.finish_fold()
+        if had_rows { self.collect() } else { Ok(()) }
     }
 
     /// Whether the chunk is staged now.
@@ -261,4 +262,4 @@ impl Volume {
 }
 
 /// The stage leaves this much free, so that commits which free space are still possible.
-pub(super) const STAGE_RESERVE_BYTES: u64 = 8 << 20;
+pub(crate) const STAGE_RESERVE_BYTES: u64 = 8 << 20;

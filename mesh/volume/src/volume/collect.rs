@@ -3,7 +3,7 @@
 use hedgerow_replication::CkptId;
 
 use super::Volume;
-use crate::fold::changes;
+use crate::fold::{STAGE_RESERVE_BYTES, changes};
 use crate::fs::Area;
 use crate::state::{self, Difference, Number, View};
 use crate::{Error, Result};
@@ -56,21 +56,22 @@ impl Volume {
         Ok(())
     }
 
-    /// Frees all garbage now. Costs the differences between the head and each kept state.
+    /// Frees all garbage now. Costs the differences between successive kept states.
     pub fn collect(&mut self) -> Result<()> {
         self.save()?;
         self.sweep_limbo()?;
         let Self { record, packs, trees, stage, .. } = self;
-        let rows = record.kept.values().flat_map(|kept| state::diff(kept, &record.head));
+        // A chunk that differs from the head's is replaced somewhere along this chain.
+        let next = record.kept.values().skip(1).chain([&record.head]);
+        let rows = record.kept.values().zip(next).flat_map(|(old, new)| state::diff(old, new));
         let undo = rows.filter_map(|row| match row {
             Ok((_, Difference::Chunk { old, .. })) => old.map(Ok),
             other => other.err().map(Err),
         });
         packs.retain(trees, undo.chain(stage.ids()))?;
-        // Whole packs go first, because compaction needs space.
-        self.save()?;
+        // Whole packs go first, because compaction needs space. A committed place without a pack reads as missing.
         self.packs.remove_unused()?;
-        self.packs.compact()?;
+        self.packs.compact(self.fs.free_bytes()?.saturating_sub(STAGE_RESERVE_BYTES))?;
         self.save()?;
         self.packs.remove_unused()?;
         self.collected_bytes = self.packs.file_bytes();

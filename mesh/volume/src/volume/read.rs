@@ -1,12 +1,12 @@
 //! Verified reads of states.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 
 use hedgerow_replication::ChunkId;
 
 use super::{Chunk, Slot, Volume, file, file_spot, spot};
 use crate::fs::{File, Fs};
+use crate::packs::is_loss;
 use crate::state::{Number, View};
 use crate::tree::Root;
 use crate::{Error, Result};
@@ -72,12 +72,16 @@ impl Files {
         let file = match self.last.take().filter(|(last, _)| *last == number) {
             Some((_, file)) => file,
             None => match self.fs.open(&file_spot(&self.state, number)?) {
-                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                Err(error) if is_loss(&error) => return Ok(None),
                 file => file?,
             },
         };
         let mut bytes = vec![0; chunk.len];
-        let len = self.last.insert((number, file)).1.read_at(chunk.slot.offset(), &mut bytes)?;
+        let len = match self.last.insert((number, file)).1.read_at(chunk.slot.offset(), &mut bytes)
+        {
+            Err(error) if is_loss(&error) => return Ok(None),
+            len => len?,
+        };
         Ok((len == chunk.len && ChunkId::of(&bytes) == chunk.id).then_some(bytes))
     }
 }

@@ -68,6 +68,17 @@ fn a_cancelled_fold_resumes_towards_a_newer_target() {
 }
 
 #[test]
+fn an_aborted_stage_does_not_come_back() {
+    let mut board = Board::new(0, None);
+    let target = board.with_file(&board.head(), "a", "abcd");
+    board.volume.fetch(&target, &board.source, &|| false).unwrap();
+    board.volume.save().unwrap();
+    board.volume.abort().unwrap();
+    board.reopen().unwrap();
+    assert_eq!(board.write("a", "abcd"), [4, 4, 0]);
+}
+
+#[test]
 fn a_full_disk_leaves_the_head_intact() {
     let mut board = Board::new(0, None);
     board.write("a", "a  b");
@@ -83,6 +94,7 @@ fn a_full_disk_leaves_the_head_intact() {
     board.volume.fetch(&target, &board.source, &|| false).unwrap();
     is_refused(&mut board, CHUNK);
     board.volume.abort().unwrap();
+    assert_eq!(board.volume.space().unwrap().pack_bytes, 0);
     board.check();
     board.disk.set_capacity_bytes(1 << 20);
     board.cost(&board.without("a"));
