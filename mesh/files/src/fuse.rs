@@ -16,8 +16,8 @@ use std::time::SystemTime;
 use fuser::{
     BsdFileFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
     LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
-    TimeOrNow, WriteFlags,
+    ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr,
+    Request, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
 use rustix::fs::{SeekFrom, XattrFlags};
 use rustix::io::Errno;
@@ -29,7 +29,7 @@ use self::convert::{
 use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
 use crate::syncs;
-use crate::tree::{New, NewAttributes, Tree};
+use crate::tree::{New, NewAttributes, Status, Tree};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
 
@@ -58,6 +58,24 @@ impl Filesystem for Requests {
 
     fn getattr(&self, _: &Request, id: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         convert::status(id.0, reply)(self.0.with_tree(|tree| tree.status(id.0)));
+    }
+
+    fn statx(
+        &self,
+        _: &Request,
+        id: INodeNo,
+        _: Option<FileHandle>,
+        _flags: u32,
+        _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        match self.0.with_tree(|tree| tree.status_and_birth(id.0)) {
+            Ok((status, birth)) => {
+                let btime = birth.map(convert::system_time);
+                reply.statx(&CACHE_TTL, &StatxAttr { btime, ..attributes(id.0, &status).into() });
+            }
+            Err(error) => reply.error(errno(error)),
+        }
     }
 
     fn setattr(
@@ -161,19 +179,27 @@ impl Filesystem for Requests {
         self.0.change(
             &[],
             move |tree, _| tree.create(name, New::Open(access_mode), mode, creator),
-            move |result| match result {
-                Ok((id, status)) => {
-                    let handle = handle(&server, access_mode);
-                    reply.created(
-                        &CACHE_TTL,
-                        &attributes(id, &status),
-                        Generation(0),
-                        handle,
-                        OPEN,
-                    );
-                }
-                Err(error) => reply.error(errno(error)),
-            },
+            created(server, access_mode, reply),
+        );
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _drops_privileges: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (creator, access_mode) =
+            (creator(request, owner, umask), access_mode(OpenFlags(flags)));
+        self.0.change(
+            &[],
+            move |tree, _| tree.create_unnamed(parent.0, access_mode, mode, creator),
+            created(self.0.clone(), access_mode, reply),
         );
     }
 
@@ -445,6 +471,20 @@ impl Filesystem for Requests {
     fn removexattr(&self, request: &Request, id: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (name, caller) = (name.as_bytes().to_vec(), caller(request));
         self.0.change(&[], move |tree, _| tree.set_xattr(id.0, &name, None, caller), done(reply));
+    }
+}
+
+fn created(
+    server: Arc<Server>,
+    access_mode: AccessMode,
+    reply: ReplyCreate,
+) -> impl FnOnce(Result<(u64, Status), Errno>) {
+    move |result| match result {
+        Ok((id, status)) => {
+            let handle = handle(&server, access_mode);
+            reply.created(&CACHE_TTL, &attributes(id, &status), Generation(0), handle, OPEN);
+        }
+        Err(error) => reply.error(errno(error)),
     }
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct Nodes {
 struct Node {
     /// The reference count: the kernel's lookups, plus the known names in this folder.
     uses: u64,
-    /// None: the root, or all its known names were removed.
+    /// None: the root, an unnamed file, or all its known names were removed.
     name: Option<Name>,
     kind: NodeKind,
 }
@@ -96,6 +96,12 @@ impl Nodes {
     /// The paths of the known names besides the first.
     pub(crate) fn other_paths(&self, id: u64) -> impl Iterator<Item = Vec<u8>> {
         self.aliases.get(&id).into_iter().flatten().filter_map(|name| self.path_of(name))
+    }
+
+    /// Adds a new file without a name, with one reference.
+    pub(crate) fn add_unnamed(&mut self, id: u64) {
+        self.by_id.entry(id).or_insert(Node { uses: 0, name: None, kind: NodeKind::File }).uses +=
+            1;
     }
 
     /// Records that `name` leads to this node, and adds `uses` to its reference count.

@@ -9,6 +9,7 @@ mod content;
 mod entries;
 mod reserve;
 mod search;
+mod unnamed;
 mod xattrs;
 
 use std::collections::{HashMap, HashSet};

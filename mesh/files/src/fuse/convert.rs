@@ -145,7 +145,7 @@ fn kind(kind: rustix::fs::FileType) -> FileType {
     }
 }
 
-fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {
+pub(super) fn system_time((seconds, nanoseconds): (i64, u32)) -> SystemTime {
     let duration = Duration::from_secs(seconds.unsigned_abs());
     let time = if seconds < 0 {
         UNIX_EPOCH.checked_sub(duration)

@@ -3,7 +3,9 @@
 use std::os::fd::OwnedFd;
 
 use hedgerow_replication::log::Stamp;
-use rustix::fs::{AtFlags, CWD, Gid, Mode, Stat, Timespec, Timestamps, UTIME_OMIT, Uid};
+use rustix::fs::{
+    AtFlags, CWD, Gid, Mode, Stat, StatxFlags, Timespec, Timestamps, UTIME_OMIT, Uid,
+};
 use rustix::io::{Errno, Result};
 
 use super::{Caller, Tree, or_by_path};
@@ -85,6 +87,16 @@ pub(crate) struct NewAttributes {
 }
 
 impl Tree {
+    /// The birth time is None if the backing file system keeps none.
+    pub(crate) fn status_and_birth(&mut self, id: u64) -> Result<(Status, Option<(i64, u32)>)> {
+        let fd = self.node_fd(id)?;
+        let birth = rustix::fs::statx(&fd, c"", AtFlags::EMPTY_PATH, StatxFlags::BTIME)
+            .ok()
+            .filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0)
+            .map(|found| (found.stx_btime.tv_sec, found.stx_btime.tv_nsec));
+        Ok((Status::of(&fd)?, birth))
+    }
+
     pub(crate) fn set_attributes(&mut self, id: u64, new: &NewAttributes) -> Result<Status> {
         let fd = self.node_fd(id)?;
         if let Some(size) = new.size {

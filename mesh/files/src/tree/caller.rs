@@ -14,6 +14,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// The mode of a new entry. A default ACL of its folder replaces the umask.
+    pub(super) fn masked(self, mode: u32, inherits_acl: bool) -> u32 {
+        if inherits_acl { mode } else { mode & !(self.umask & 0o777) }
+    }
+
     /// The bits of its mode that a file loses when this caller writes to it without privileges.
     pub(super) fn bits_to_clear(self, file: &Status) -> u32 {
         if file.kind() == NodeKind::Folder {

@@ -47,7 +47,7 @@ impl Tree {
         }
         let parent = self.node_fd(name.parent)?;
         let inherits = xattrs::has_default_acl(&parent);
-        let mode = if inherits { mode } else { mode & !(caller.umask & 0o777) };
+        let mode = caller.masked(mode, inherits);
         let opened = create_entry(&parent, &name.text, new, mode)?;
         let owned = chown_to_caller(&parent, &name.text, opened, mode, caller);
         let (fd, status, parent_status) = self.or_abandon(owned).inspect_err(|_| {
@@ -99,6 +99,9 @@ impl Tree {
         if status.kind() != NodeKind::Special {
             match (&from, &self.logged_name(&name)) {
                 (Some(from), Some(to)) => self.journal.append(&Change::Link { from, to }),
+                (None, Some(to)) if status.links == 1 && !self.journal.is_broken() => {
+                    self.log_unnamed(id, &fd, to).unwrap_or_else(|_| self.journal.abandon());
+                }
                 _ => self.journal.abandon(),
             }
         }
@@ -227,7 +230,7 @@ fn create_entry(parent: &OwnedFd, name: &[u8], new: New<'_>, mode: u32) -> Resul
 }
 
 /// Makes the caller the owner of a new entry. Returns the descriptor, the entry's status and the parent's status.
-fn chown_to_caller(
+pub(super) fn chown_to_caller(
     parent: &OwnedFd,
     name: &[u8],
     opened: Option<OwnedFd>,

@@ -85,8 +85,18 @@ impl Tree {
     /// Logs the ACLs that a new entry has inherited.
     pub(super) fn log_acls(&mut self, id: u64, fd: &OwnedFd) {
         let Some(path) = &self.logged_path(id) else { return };
+        self.log_xattrs(path, fd, [ACCESS_ACL, DEFAULT_ACL]);
+    }
+
+    /// Logs those of the attributes `names` that the entry has.
+    pub(super) fn log_xattrs<'a>(
+        &mut self,
+        path: &[u8],
+        fd: &OwnedFd,
+        names: impl IntoIterator<Item = &'a [u8]>,
+    ) {
         let mut value = vec![0; BYTES_MAX];
-        for name in [ACCESS_ACL, DEFAULT_ACL] {
+        for name in names {
             match read(fd, name, &mut value) {
                 Ok(length) => {
                     self.journal.append(&Change::Xattr {
@@ -117,7 +127,7 @@ fn read(fd: &OwnedFd, name: &[u8], into: &mut [u8]) -> Result<usize> {
     })
 }
 
-const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+pub(super) const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 /// The kernel's limit for a value, and for a list of names.
 const BYTES_MAX: usize = 64 << 10;

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::Command;
 
-use rustix::fs::{FlockOperation, OFlags, SeekFrom, XattrFlags};
+use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, SeekFrom, XattrFlags};
 use rustix::io::Errno;
 
 use crate::harness::{Fixture, Served, as_user, eventually, open};
@@ -52,7 +52,8 @@ fn a_link_in_the_place_of_a_known_entry_is_not_followed() {
     let served = fixture.serve();
     let backing = served.backing();
     for (name, target) in [("folder", outside.clone()), ("file", outside.join("file"))] {
-        assert!(served.path(name).exists());
+        // A `statx` would make the server open the folder, and keep it.
+        rustix::fs::stat(served.path(name)).unwrap();
         backing.rename(name, &backing, format!("old {name}")).unwrap();
         symlink(target, backing.proc_path().join(name)).unwrap();
     }
@@ -91,6 +92,50 @@ fn programs_sockets_locks_and_holes_work() {
     let blocks = |file| rustix::fs::fstatvfs(file).unwrap().f_blocks;
     assert_eq!(blocks(&one), blocks(&plain));
     served.assert_replays();
+}
+
+#[test]
+fn an_unnamed_file_is_logged_when_it_gets_a_name() {
+    let Some(served) = has_linux((6, 1)).then(Served::new).flatten() else { return };
+    fs::create_dir(served.path("folder")).unwrap();
+    rustix::fs::chmod(served.path("folder"), 0o777.into()).unwrap();
+    let (folder, flags) = (served.path("folder"), OFlags::TMPFILE | OFlags::RDWR);
+    let create = || fs::File::from(rustix::fs::open(&folder, flags, 0o600.into()).unwrap());
+    let link = |file, name| {
+        rustix::fs::linkat(file, "", CWD, folder.join(name), AtFlags::EMPTY_PATH).unwrap();
+    };
+    let (file, large) = (as_user(1000, create), create());
+    file.write_all_at(&vec![7; 300_000], 100_000).unwrap();
+    file.set_len(600_000).unwrap();
+    rustix::fs::fsetxattr(&file, "user.tag", b"x", XattrFlags::empty()).unwrap();
+    rustix::fs::fchmod(&file, 0o4750.into()).unwrap();
+    assert_eq!(file.metadata().map(|it| (it.uid(), it.nlink())).unwrap(), (1000, 0));
+    assert!(served.control.flush().unwrap().end.unwrap().offset < 1000);
+    link(&file, "first");
+    link(&file, "second");
+    file.write_all_at(b"later", 5).unwrap();
+    served.assert_replays();
+    large.set_len(1 << 30).unwrap();
+    link(&large, "large");
+    assert_eq!(served.control.flush().unwrap().end, None);
+}
+
+#[test]
+fn the_birth_time_is_that_of_the_disk() {
+    let Some(served) = has_linux((6, 6)).then(Served::new).flatten() else { return };
+    let birth = |file: fs::File| file.metadata().unwrap().created().ok();
+    let shown = birth(open(served.path("file")).unwrap());
+    assert_eq!(shown, birth(served.backing().file("file").unwrap()));
+}
+
+fn has_linux(version: (u32, u32)) -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    let is_new = (numbers.next().unwrap(), numbers.next().unwrap()) >= version;
+    if !is_new {
+        hedgerow_testkit::skip(&format!("needs Linux {}.{}", version.0, version.1));
+    }
+    is_new
 }
 
 #[test]
@@ -143,7 +188,7 @@ fn what_no_state_can_hold_is_refused() {
         folder = rustix::fs::openat(&folder, &name, OFlags::RDONLY, 0.into()).unwrap().into();
     }
     assert_eq!(rustix::fs::mkdirat(&folder, "y", 0o700.into()), Err(Errno::NAMETOOLONG));
-    let moved = rustix::fs::renameat(rustix::fs::CWD, served.path("file"), &folder, "y");
+    let moved = rustix::fs::renameat(CWD, served.path("file"), &folder, "y");
     assert_eq!(moved, Err(Errno::NAMETOOLONG));
     assert!(served.control.flush().unwrap().end.is_some());
 }
