@@ -2,6 +2,9 @@
 //!
 //! The kernel handles the other operations itself: locks, `poll`, permission checks, and `copy_file_range`, which
 //! becomes reads and writes.
+//!
+//! `READDIRPLUS` is off. Before Linux 6.13, its reply can give stale attributes to an inode that was evicted meanwhile,
+//! and this mount caches attributes for a year. An append would then overwrite data.
 
 mod convert;
 
@@ -28,8 +31,8 @@ use self::convert::{
 };
 use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
-use crate::syncs;
 use crate::tree::{New, NewAttributes, Status, Tree};
+use crate::{cache, syncs};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
 
@@ -282,12 +285,17 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        with_buffer(size, |buffer| {
-            match self.0.opened.file(id.0).and_then(|file| read_at(&file, offset, buffer)) {
-                Ok(length) => reply.data(&buffer[..length]),
-                Err(error) => reply.error(errno(error)),
-            }
+        let (file, evicts) = match self.0.opened.begin_read(id.0) {
+            Ok(found) => found,
+            Err(error) => return reply.error(errno(error)),
+        };
+        with_buffer(size, |buffer| match read_at(&file, offset, buffer) {
+            Ok(length) => reply.data(&buffer[..length]),
+            Err(error) => reply.error(errno(error)),
         });
+        if evicts {
+            cache::after_read(&file, offset..offset + u64::from(size));
+        }
     }
 
     fn write(
@@ -318,6 +326,7 @@ impl Filesystem for Requests {
                 _ => reply.written(written as u32),
             },
         );
+        self.0.pages.arm();
     }
 
     fn fallocate(

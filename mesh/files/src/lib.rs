@@ -11,11 +11,13 @@
 //! | workers | take the kernel's requests (`fuse`), change the `tree`, and do the `syncs` |
 //! | one for each connection | `control`; the follower's thread completes the acknowledged fsyncs |
 //! | ticker | notifies the follower of changes that no fsync has flushed (`journal`) |
-//! | pages | makes the kernel write back the dirty `pages` of memory mappings |
+//! | pages | makes the kernel write back the dirty `pages` of memory mappings, and drop those of uploads |
+//! | writeback | syncs what the service does not sync (`writeback`) |
 //!
 //! The lock of the tree orders all changes and their records. Reads of content, syncs and acknowledgements do not take
 //! this lock.
 
+mod cache;
 mod control;
 mod fuse;
 mod journal;
@@ -29,6 +31,7 @@ mod syncs;
 mod tree;
 mod trim;
 pub mod wire;
+mod writeback;
 
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
@@ -49,8 +52,8 @@ pub struct Settings {
     pub socket: PathBuf,
     /// Whether an fsync waits for the agent's acknowledgement. If not, it waits only for the local disk.
     pub waits: bool,
-    /// The writeback interval for memory mappings. The follower is notified of a change within a quarter of this
-    /// interval.
+    /// Within this time, a change without an fsync is reported to the follower, and its sync begins. That includes
+    /// changes through memory mappings.
     pub every_ms: u32,
 }
 

@@ -1,6 +1,7 @@
 //! The files and folders that the service has open. Each lock here is held only for one table lookup.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use rustix::fs::SeekFrom;
 use rustix::io::{Errno, Result, retry_on_intr};
 
-use crate::lock;
+use crate::{cache, lock};
 
 /// One descriptor for each open file. All handles of the file share it.
 #[derive(Default)]
@@ -19,6 +20,8 @@ struct Files {
     by_id: HashMap<u64, Open>,
     /// The number of read-write handles of each file. Only such a handle allows a shared writable mapping.
     mappable: HashMap<u64, u32>,
+    /// The appended bytes that are cached twice.
+    appended: HashMap<u64, Range<u64>>,
 }
 
 struct Open {
@@ -30,6 +33,8 @@ struct Open {
     /// The error of a failed sync. The kernel reports the error once for each descriptor, but all handles share one
     /// descriptor.
     failure: Option<Errno>,
+    /// Whether the last close drops the backing pages: the file was read, and nobody has opened it to write.
+    evicts: bool,
 }
 
 /// The access mode of an open file. The discriminant is the file handle that the kernel gets.
@@ -59,9 +64,17 @@ impl Opened {
         let before = files.by_id.get(&id);
         let handles = before.map_or(0, |open| open.handles) + 1;
         let failure = before.and_then(|open| open.failure);
-        files
-            .by_id
-            .insert(id, Open { fd, writable: access != AccessMode::Read, handles, size, failure });
+        files.by_id.insert(
+            id,
+            Open {
+                fd,
+                writable: access != AccessMode::Read,
+                handles,
+                size,
+                failure,
+                evicts: false,
+            },
+        );
         if access == AccessMode::ReadWrite {
             *files.mappable.entry(id).or_default() += 1;
         }
@@ -80,7 +93,37 @@ impl Opened {
         let closed = if open.handles == 0 { files.by_id.remove(&id) } else { None };
         // Closing a removed file frees its blocks, which takes time.
         drop(files);
-        drop(closed);
+        if let Some(open) = closed.filter(|open| open.evicts) {
+            cache::evict(&open.fd, cache::WHOLE_FILE);
+        }
+    }
+
+    /// Returns the descriptor for a read, and whether its pages should be dropped afterwards.
+    pub(crate) fn begin_read(&self, id: u64) -> Result<(Arc<OwnedFd>, bool)> {
+        let mut files = lock(&self.0);
+        let open = files.by_id.get_mut(&id).ok_or(Errno::BADF)?;
+        open.evicts = !open.writable;
+        Ok((open.fd.clone(), open.evicts))
+    }
+
+    pub(crate) fn note_append(&self, id: u64, range: Range<u64>) {
+        let appended = &mut lock(&self.0).appended;
+        if let Some(before) = appended.get_mut(&id) {
+            *before = before.start.min(range.start)..range.end;
+        } else if appended.len() < APPENDED_FILES_MAX {
+            appended.insert(id, range);
+        }
+    }
+
+    /// Takes the ranges that the mount should drop from its [cache] now.
+    pub(crate) fn take_appended(&self) -> Vec<(u64, Range<u64>)> {
+        let Files { appended, mappable, .. } = &mut *lock(&self.0);
+        let taken = appended.extract_if(|id, _| !mappable.contains_key(id));
+        taken.filter(|(_, range)| range.end - range.start >= cache::APPENDED_BYTES_MIN).collect()
+    }
+
+    pub(crate) fn any_appended(&self) -> bool {
+        !lock(&self.0).appended.is_empty()
     }
 
     pub(crate) fn file(&self, id: u64) -> Result<Arc<OwnedFd>> {
@@ -181,6 +224,9 @@ pub(crate) fn read_at(fd: &OwnedFd, offset: u64, into: &mut [u8]) -> Result<usiz
     }
     Ok(done)
 }
+
+/// Further files stay cached twice.
+const APPENDED_FILES_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {

@@ -4,10 +4,12 @@
 //! such a mapping. While such a file exists, the flusher thread calls `syncfs` on the mount, which starts the
 //! writeback. To wait for the pages, the thread opens and closes each of these files through the mount. On older
 //! kernels that can block until an fsync of the file returns, so each wait for this thread has a timeout.
+//!
+//! Only this thread may use the mount, so it also drops appended pages from the [cache] of the mount.
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,8 +21,8 @@ use hedgerow_sys::beneath::Folder;
 use rustix::fs::{Mode, OFlags};
 use rustix::thread::{UnshareFlags, gettid, unshare_unsafe};
 
-use crate::lock;
 use crate::server::Server;
+use crate::{cache, lock};
 
 #[derive(Default)]
 pub(crate) struct Pages {
@@ -38,7 +40,7 @@ struct Rounds {
 }
 
 impl Pages {
-    /// Starts the timer. Call this after a file was opened for reading and writing.
+    /// Starts the timer. Call this after a file was opened for reading and writing, and after a write.
     pub(crate) fn arm(&self) {
         if !std::mem::replace(&mut lock(&self.rounds).armed, true) {
             self.changed.notify_all();
@@ -96,7 +98,7 @@ fn run(server: &Server, root: &Path, interval: Duration) -> ! {
     let mut began = Instant::now();
     loop {
         let mut rounds = lock(&pages.rounds);
-        rounds.armed = server.opened.any_mappable();
+        rounds.armed = server.opened.any_mappable() || server.opened.any_appended();
         if !rounds.armed {
             let idle = |rounds: &mut Rounds| !rounds.armed && rounds.requested == rounds.done;
             rounds = pages.changed.wait_while(rounds, idle).expect("a panic ends the process");
@@ -117,6 +119,11 @@ fn run(server: &Server, root: &Path, interval: Duration) -> ! {
             lock(&pages.rounds).done = requested;
             pages.changed.notify_all();
         }
+        for (id, range) in server.opened.take_appended() {
+            if let Some(file) = Folder::open(root).ok().and_then(|root| open(server, &root, id)) {
+                cache::evict(&file, range);
+            }
+        }
     }
 }
 
@@ -127,26 +134,30 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
         return Ok(());
     }
     for id in server.opened.mappable() {
-        // The service may rename the file meanwhile.
-        for _ in 0..TRIES_MAX {
-            let Some(path) = server.with_tree(|tree| tree.known_path(id)) else { break };
-            if open_and_close(&root, Path::new(OsStr::from_bytes(&path)), id).is_ok() {
-                break;
-            }
-        }
+        drop(open(server, &root, id));
     }
     Ok(())
 }
 
-fn open_and_close(root: &Folder, path: &Path, id: u64) -> io::Result<()> {
+/// Opens a file through the mount. The service may rename it meanwhile.
+fn open(server: &Server, root: &Folder, id: u64) -> Option<OwnedFd> {
+    (0..TRIES_MAX)
+        .map_while(|_| server.with_tree(|tree| tree.known_path(id)))
+        .find_map(|path| open_path(root, Path::new(OsStr::from_bytes(&path)), id).ok())
+}
+
+fn open_path(root: &Folder, path: &Path, id: u64) -> io::Result<OwnedFd> {
     let pinned = root.pin(path)?;
     if !pinned.status().is_file() || rustix::fs::fstat(&pinned)?.st_ino != id {
         return Err(io::ErrorKind::NotFound.into());
     }
     // `/proc/self` has the descriptors of the other threads.
     let fd_path = format!("/proc/thread-self/fd/{}", pinned.as_fd().as_raw_fd());
-    rustix::fs::open(fd_path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
-    Ok(())
+    Ok(rustix::fs::open(
+        fd_path,
+        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?)
 }
 
 const FLUSH_WAIT: Duration = Duration::from_secs(1);

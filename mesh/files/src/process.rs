@@ -24,13 +24,13 @@ use crate::journal::{self, Journal, Waker};
 use crate::mount::{self, Mounted};
 use crate::pages::Flusher;
 use crate::server::Server;
-use crate::{Settings, control, syncs, wire};
+use crate::{Settings, control, syncs, wire, writeback};
 
 /// The main function of a file server's process. The process must exit when it returns.
 ///
 /// The server mounts, listens, and then writes one line on stdout: `ready N` or `failed TEXT`. `N` is the number of the
 /// FUSE connection, for [`open_abort`](crate::open_abort). When stdin closes or the connection is aborted, the server
-/// removes its socket and its mount, and returns.
+/// removes its socket and its mount, syncs the last changes, and returns.
 pub fn serve(settings: &Settings) -> ExitCode {
     let running = match Running::start(settings) {
         Ok(running) => running,
@@ -56,6 +56,7 @@ struct Running {
     server: Arc<Server>,
     /// Signalled when the connection to the kernel has ended.
     ended: Arc<Waker>,
+    lock: &'static OwnedFd,
 }
 
 impl Running {
@@ -71,7 +72,7 @@ impl Running {
         }
         prepare_process();
         let flusher = Flusher::start().map_err(could_not("start a server for", state))?;
-        lock_mount_point(socket).map_err(could_not("mount over", state))?;
+        let lock = lock_mount_point(socket).map_err(could_not("mount over", state))?;
         mount::check_mount_point(state).map_err(could_not("mount over", state))?;
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
@@ -83,12 +84,14 @@ impl Running {
             Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;
         let listener = Listener::new(socket).map_err(could_not("listen at", socket))?;
         let server = Arc::new(server);
-        let ended = spawn_threads(&server, device).map_err(could_not("serve", state))?;
-        flusher.begin(server.clone(), mounted.root.proc_path(), interval);
-        Ok(Running { listener, mounted, server, ended })
+        // A mapped page waits for two threads in turn. The rest of the interval is for the disk.
+        let delay = interval * 2 / 5;
+        let ended = spawn_threads(&server, device, delay).map_err(could_not("serve", state))?;
+        flusher.begin(server.clone(), mounted.root.proc_path(), delay);
+        Ok(Running { listener, mounted, server, ended, lock })
     }
 
-    fn run(&self) -> io::Result<()> {
+    fn run(self) -> io::Result<()> {
         let stdin = io::stdin();
         loop {
             let mut fds = [stdin.as_fd(), self.ended.as_fd(), self.listener.fd.as_fd()]
@@ -96,7 +99,12 @@ impl Running {
             retry_on_intr(|| poll(&mut fds, None))?;
             let [input, ended, connection] = fds.map(|fd| !fd.revents().is_empty());
             if ended || input && !matches!(rustix::io::read(&stdin, &mut [0; 64]), Ok(1..)) {
-                self.server.finish();
+                if self.server.finish() {
+                    // The last sync may take long, and the next server need not wait for it.
+                    drop((self.listener, self.mounted));
+                    let _ = rustix::fs::flock(self.lock, FlockOperation::Unlock);
+                    writeback::round(&self.server, Duration::MAX);
+                }
                 return Ok(());
             }
             if connection {
@@ -110,11 +118,11 @@ impl Running {
     }
 }
 
-/// Locks `SOCKET.lock` until the process exits. Without the lock, two servers that start together would both find the
+/// Locks `SOCKET.lock` while the server can make changes. Without the lock, two servers that start together would both find the
 /// mount point free.
 ///
 /// Call this after [`Flusher::start`]. Otherwise the flusher thread would keep the lock of a killed server.
-fn lock_mount_point(socket: &Path) -> io::Result<()> {
+fn lock_mount_point(socket: &Path) -> io::Result<&'static OwnedFd> {
     if let Some(folder) = socket.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
@@ -131,8 +139,7 @@ fn lock_mount_point(socket: &Path) -> io::Result<()> {
         }
     }
     // Leak the file: the workers outlive every value that could own the lock.
-    std::mem::forget(file);
-    Ok(())
+    Ok(Box::leak(Box::new(file)))
 }
 
 fn prepare_process() {
@@ -151,7 +158,11 @@ fn prepare_process() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Waker>> {
+fn spawn_threads(
+    server: &Arc<Server>,
+    device: OwnedFd,
+    sync_delay: Duration,
+) -> io::Result<Arc<Waker>> {
     let mut config = Config::default();
     config.acl = SessionACL::All;
     config.n_threads = Some(WORKERS);
@@ -167,7 +178,10 @@ fn spawn_threads(server: &Arc<Server>, device: OwnedFd) -> io::Result<Arc<Waker>
         }
         waker.wake();
     })?;
-    let server = server.clone();
+    let (server, syncing) = (server.clone(), server.clone());
+    thread::Builder::new()
+        .name("writeback".into())
+        .spawn(move || writeback::run(&syncing, sync_delay))?;
     thread::Builder::new().name("ticker".into()).spawn(move || journal::tick(&server))?;
     Ok(ended)
 }

@@ -14,6 +14,7 @@ use crate::opened::{Listings, Opened};
 use crate::pages::Pages;
 use crate::syncs::Syncs;
 use crate::tree::Tree;
+use crate::writeback::Writeback;
 
 pub(crate) struct Server {
     pub(crate) backing: Folder,
@@ -21,6 +22,7 @@ pub(crate) struct Server {
     pub(crate) listings: Arc<Listings>,
     pub(crate) pages: Pages,
     pub(crate) syncs: Syncs,
+    pub(crate) writeback: Arc<Writeback>,
     pub(crate) connections: AtomicUsize,
     /// Take this lock before any other lock.
     ordered: Mutex<Ordered>,
@@ -50,6 +52,7 @@ impl Server {
             listings,
             pages: Pages::default(),
             syncs,
+            writeback: tree.writeback.clone(),
             connections: AtomicUsize::new(0),
             ordered: Mutex::new(Ordered {
                 tree,
@@ -113,16 +116,18 @@ impl Server {
     }
 
     /// Stops all changes permanently, and flushes the log. A change that is stuck on the disk does not delay the end.
-    pub(crate) fn finish(&self) {
+    /// Returns false in that case.
+    pub(crate) fn finish(&self) -> bool {
         let deadline = Instant::now() + FINISH_WAIT;
         while Instant::now() < deadline {
             if let Ok(mut ordered) = self.ordered.try_lock() {
                 ordered.holds += 1;
                 ordered.tree.journal.publish();
-                return;
+                return true;
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+        false
     }
 }
 

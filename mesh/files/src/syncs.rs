@@ -61,7 +61,8 @@ pub(crate) fn fsync(
     while let Some(Fsync { id, file, only_data, ticket, reply }) = disk.queue.pop_front() {
         drop(disk);
         let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
-        let result = sync(file);
+        server.writeback.unmark(id, only_data);
+        let result = sync(file).and(server.writeback.take_error(id));
         if result.is_err() {
             syncs.withdraw(ticket);
             // The backing file may have lost writes that are in the log.

@@ -29,10 +29,12 @@ pub(crate) use self::entries::New;
 use crate::journal::Journal;
 use crate::nodes::{Name, NodeKind, Nodes, ROOT};
 use crate::opened::{Listings, Opened};
+use crate::writeback::{Dirty, Writeback};
 
 pub(crate) struct Tree {
     pub(crate) journal: Journal,
     pub(crate) inode_map: InodeMap,
+    pub(crate) writeback: Arc<Writeback>,
     nodes: Nodes,
     opened: Arc<Opened>,
     listings: Arc<Listings>,
@@ -76,6 +78,7 @@ impl Tree {
         Ok(Tree {
             journal,
             inode_map: InodeMap { root: status.inode },
+            writeback: Arc::default(),
             nodes: Nodes::new(),
             opened,
             listings,
@@ -155,6 +158,9 @@ impl Tree {
         let mut fds = Vec::new();
         for id in freed {
             self.nameless.remove(id);
+            if self.orphans.get(id).is_some_and(|fd| Status::of(fd).is_ok_and(|it| it.links == 0)) {
+                self.writeback.unmark(*id, false);
+            }
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }
         fds
@@ -250,6 +256,7 @@ impl Tree {
     }
 
     fn log_status(&mut self, id: u64, status: &Status) {
+        self.writeback.mark(id, Dirty::Anything);
         match self.logged_path(id) {
             Some(_) if status.is_split_in_copies() => self.journal.abandon(),
             Some(path) => {

@@ -12,6 +12,7 @@ use super::caller::{SETGID, SETUID};
 use super::{Caller, Status, Tree, proc_path, xattrs};
 use crate::nodes::{Name, NodeKind};
 use crate::opened::AccessMode;
+use crate::writeback::Dirty;
 
 #[derive(Clone, Copy)]
 pub(crate) enum New<'a> {
@@ -95,6 +96,8 @@ impl Tree {
         let from = self.logged_path(id);
         // This follows the link in `/proc`, and no other.
         rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)?;
+        // A file without a name was not synced.
+        self.writeback.mark(id, Dirty::Anything);
         let status = self.or_abandon(Status::of(&fd))?;
         if status.kind() != NodeKind::Special {
             match (&from, &self.logged_name(&name)) {

@@ -10,6 +10,7 @@ use rustix::io::{Errno, Result};
 use super::attributes::set_mode;
 use super::caller::SETGID;
 use super::{Caller, Status, Tree, or_by_path};
+use crate::writeback::Dirty;
 
 impl Tree {
     /// Returns the length of the value. An empty `into` only queries the length.
@@ -52,6 +53,7 @@ impl Tree {
                 rustix::fs::removexattr(path, name)
             })?,
         }
+        self.writeback.mark(id, Dirty::Anything);
         let status = self.or_abandon(Status::of(&fd))?;
         match is_copied_xattr(name).then(|| self.logged_path(id)).flatten() {
             Some(_) if status.is_split_in_copies() => self.journal.abandon(),

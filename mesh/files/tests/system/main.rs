@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod control;
+mod disk;
 mod folder;
 mod harness;
 mod lifecycle;

@@ -1,0 +1,83 @@
+//! What reaches the disk without an fsync, and what stays in the page cache.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use hedgerow_testkit::has_programs;
+
+use crate::harness::{Fixture, Served, eventually, map, open};
+
+/// The kernel alone would write each change after 30 s, which is longer than `eventually` waits.
+#[test]
+fn changes_without_an_fsync_survive_a_power_cut() {
+    let Some(OnDisk(served)) = &on_own_disk(&["e2fsck", "debugfs"]) else { return };
+    let survives = |query: &str, expected: &str| {
+        let script =
+            format!("cp image cut; e2fsck -y -E journal_only cut; debugfs -R '{query}' cut");
+        let found = || shell(&served.fixture, &script).stdout;
+        eventually(|| String::from_utf8_lossy(&found()).contains(expected));
+    };
+    fs::write(served.path("new"), "x".repeat(1 << 20) + "appended").unwrap();
+    survives("cat state/new", "appended");
+    fs::rename(served.path("new"), served.path("file")).unwrap();
+    survives("cat state/file", "appended");
+    let file = open(served.path("file")).unwrap();
+    file.write_all_at(b"overwritten", 0).unwrap();
+    survives("cat state/file", "overwritten");
+    let mut pages = map(&file);
+    pages[..6].copy_from_slice(b"mapped");
+    survives("cat state/file", "mapped");
+    rustix::fs::fchmod(&file, 0o751.into()).unwrap();
+    survives("stat state/file", "Mode:  0751");
+    (0..200).for_each(|number| fs::write(served.path(&number.to_string()), "one of many").unwrap());
+    survives("cat state/199", "one of many");
+    served.assert_replays();
+    drop((pages, file));
+    let abort = hedgerow_files::open_abort(served.connection).unwrap();
+    fs::write(served.path("last"), "before the end").unwrap();
+    rustix::io::write(abort, b"1").unwrap();
+    survives("cat state/last", "before the end");
+}
+
+#[test]
+fn a_byte_that_was_appended_or_read_is_cached_once() {
+    let Some(OnDisk(served)) = &on_own_disk(&["fincore"]) else { return };
+    let (path, backing, content) = (served.path("film"), served.backing(), vec![7; 5 << 20]);
+    let below = backing.proc_path().join("film");
+    let is_cached_once = || cached_bytes(&path) + cached_bytes(&below) <= content.len() * 6 / 5;
+    fs::write(&path, &content).unwrap();
+    eventually(is_cached_once);
+    backing.file("film").unwrap().sync_all().unwrap();
+    assert!(fs::read(&path).unwrap() == content);
+    eventually(is_cached_once);
+}
+
+fn cached_bytes(path: &Path) -> usize {
+    let mut fincore = Command::new("fincore");
+    fincore.args(["-bno", "RES", "/dev/stdin"]).stdin(fs::File::open(path).unwrap());
+    String::from_utf8(fincore.output().unwrap().stdout).unwrap().trim().parse().unwrap()
+}
+
+/// Serves a folder of an ext4 in the file `image`.
+fn on_own_disk(programs: &[&str]) -> Option<OnDisk> {
+    let mut fixture =
+        Fixture::new().filter(|_| has_programs(&["mkfs.ext4"]) && has_programs(programs))?;
+    let script = "mkfs.ext4 -q image 16M && mkdir disk && mount -o loop,commit=600 image disk && mkdir disk/state";
+    assert!(shell(&fixture, script).status.success());
+    fixture.settings.state.set_file_name("disk/state");
+    Some(OnDisk(fixture.serve()))
+}
+
+struct OnDisk(Served);
+
+impl Drop for OnDisk {
+    fn drop(&mut self) {
+        shell(&self.0.fixture, "umount --lazy disk");
+    }
+}
+
+fn shell(fixture: &Fixture, script: &str) -> Output {
+    Command::new("sh").args(["-c", script]).current_dir(&fixture.folder).output().unwrap()
+}
