@@ -29,8 +29,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
 const SLOW_LATENCY: Duration = Duration::from_millis(500);
 const SLOW_PAUSE: Duration = Duration::from_secs(2);
 /// A disk is also slow while it needs this many times its mean latency, and at least `WORN_LATENCY_MIN`.
-const WORN_FACTOR: u32 = 5;
-const WORN_LATENCY_MIN: Duration = Duration::from_millis(15);
+const WORN_FACTOR: u32 = 3;
+const WORN_LATENCY_MIN: Duration = Duration::from_millis(20);
 /// The mean latency covers about this many samples: a week of use.
 const MEAN_SAMPLES_MAX: u32 = 7 * 24 * 3600;
 /// A disk is reported when its slow time adds up to this. Other time is subtracted, divided by `SLOW_DECAY`.

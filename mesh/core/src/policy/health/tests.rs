@@ -98,9 +98,13 @@ fn a_slow_or_faulty_disk_is_reported_and_a_busy_one_is_not() {
 
 #[test]
 fn a_disk_that_is_much_slower_than_before_is_reported() {
-    for (seconds_before, before_ms, now_ms, is_reported) in
-        [(900, 2, 20, true), (900, 20, 40, false), (900, 1, 10, false), (30, 2, 20, false)]
-    {
+    for (seconds_before, before_ms, now_ms, is_reported) in [
+        (900, 2, 20, true),
+        (900, 8, 39, true),
+        (900, 20, 40, false),
+        (900, 1, 10, false),
+        (30, 2, 20, false),
+    ] {
         let mut it = Fixture::default();
         let mut health = Health::default();
         for second in 0..seconds_before + 70 {
