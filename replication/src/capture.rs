@@ -45,8 +45,9 @@ pub use self::open::{OpenFiles, shared_mappings};
 pub use self::snapshot::capture_changes;
 use self::tracked::CachedEntry;
 pub use self::tracked::{Scan, TrackedFolder};
-pub(crate) use self::walk::LOST_AND_FOUND;
 pub use self::walk::is_copied_xattr;
+#[doc(hidden)]
+pub use self::walk::{LOST_AND_FOUND, xattrs};
 use crate::chunk::ChunkSink;
 use crate::cursor::{Cursor, EntryRef};
 use crate::hash::ManifestHash;

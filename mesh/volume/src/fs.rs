@@ -183,5 +183,3 @@ impl Status {
         Meta { mode: self.mode, uid: self.uid, gid: self.gid, mtime_ns: self.mtime_ns, xattrs }
     }
 }
-
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";

@@ -17,7 +17,7 @@ use crate::place::MARK;
 const XATTR_PREFIXES: [&[u8]; 4] =
     [b"user.", b"security.capability", b"system.posix_acl_", b"trusted.overlay."];
 /// The folder at the root of a file system in which `fsck` puts repaired files. It is not part of a state.
-pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+pub const LOST_AND_FOUND: &str = "lost+found";
 const XATTR_LIST_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct EntryInfo {
@@ -86,8 +86,9 @@ pub fn is_copied_xattr(name: &[u8]) -> bool {
     XATTR_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) && name != MARK.as_bytes()
 }
 
+/// The attributes of `path` that belong to a state, ascending by name. A link in the last name is not followed.
 #[expect(clippy::disallowed_methods, reason = "one name in a held folder, which is not followed")]
-fn xattrs(path: &Path) -> io::Result<Vec<Xattr>> {
+pub fn xattrs(path: &Path) -> io::Result<Vec<Xattr>> {
     let mut all = Vec::new();
     let list = match read_value(XATTR_LIST_BYTES_MAX, |into| rustix::fs::llistxattr(path, into)) {
         Err(rustix::io::Errno::NOTSUP) => return Ok(all),

@@ -8,9 +8,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use hedgerow_replication::capture::is_copied_xattr;
-use hedgerow_replication::manifest::{Meta, XATTR_BYTES_MAX, XATTRS_MAX, Xattr};
-use hedgerow_replication::path::Blob;
+use hedgerow_replication::capture::{LOST_AND_FOUND, xattrs};
+use hedgerow_replication::manifest::{Meta, Xattr};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::beneath::{self, Access, Folder, Kind, Pinned};
 use rustix::fs::{
@@ -18,7 +17,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::{Area, File, Fs, LOST_AND_FOUND, Names, New, Spot, Status, Type};
+use super::{Area, File, Fs, Names, New, Spot, Status, Type};
 
 /// A folder on a Linux file system with a journal, hard links and modes. exFAT is not one.
 #[derive(Debug)]
@@ -283,44 +282,3 @@ fn convert(status: &beneath::Status) -> Status {
 }
 
 const SECOND_NS: i64 = 1_000_000_000;
-
-#[expect(clippy::disallowed_methods, reason = "one name in a held folder, which is not followed")]
-fn xattrs(path: &Path) -> io::Result<Vec<Xattr>> {
-    let mut all = Vec::new();
-    let list = match read_value(XATTR_BYTES_MAX, |into| rustix::fs::llistxattr(path, into)) {
-        Err(rustix::io::Errno::NOTSUP) => return Ok(all),
-        list => list?,
-    };
-    for attribute in list.split(|&byte| byte == 0) {
-        if !is_copied_xattr(attribute) {
-            continue;
-        }
-        if all.len() == XATTRS_MAX {
-            return Err(io::Error::other("more than 32 extended attributes"));
-        }
-        match read_value(XATTR_BYTES_MAX, |into| rustix::fs::lgetxattr(path, attribute, into)) {
-            // The attribute was removed after the listing.
-            Err(rustix::io::Errno::NODATA) => {}
-            value => all.push(Xattr { name: Blob(attribute.to_vec()), value: Blob(value?) }),
-        }
-    }
-    all.sort_by(|a, b| a.name.0.cmp(&b.name.0));
-    Ok(all)
-}
-
-/// Reads a value of at most `max` bytes. Tries a small buffer first, because most values are short.
-fn read_value(
-    max: usize,
-    read: impl Fn(&mut [u8]) -> rustix::io::Result<usize>,
-) -> rustix::io::Result<Vec<u8>> {
-    let mut short = [0; 256];
-    match read(&mut short) {
-        Err(rustix::io::Errno::RANGE) => {
-            let mut long = vec![0; max];
-            let len = read(&mut long)?;
-            long.truncate(len);
-            Ok(long)
-        }
-        len => Ok(short[..len?].to_vec()),
-    }
-}

@@ -15,13 +15,12 @@
 use std::ops::Range;
 
 use hedgerow_replication::ChunkId;
-use hedgerow_replication::capture::is_copied_xattr;
+use hedgerow_replication::capture::{LOST_AND_FOUND, is_copied_xattr};
 use hedgerow_replication::log::Stamp;
 use hedgerow_replication::manifest::XATTR_BYTES_MAX;
 use hedgerow_replication::path::{NAME_BYTES_MAX, PATH_BYTES_MAX, RelPath};
 
 use super::{CHUNK, Kind, Link, Node, Number, ROOT, Totals};
-use crate::fs::LOST_AND_FOUND;
 use crate::tree::Keys;
 use crate::{Error, Result};
 
