@@ -362,7 +362,7 @@ impl Workloads {
                     checked
                         .and_then(|()| prepare(&**backend, job))
                         .map_err(|why| why.to_string())?;
-                    standbys.check_space(job, store.clone())
+                    standbys.check_copy(job, store.clone())
                 }),
                 Err(why) => Some(Err(why.to_string())),
             };

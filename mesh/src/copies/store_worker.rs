@@ -144,6 +144,8 @@ pub(crate) struct StoreWorker {
     pub(super) without_ancestor: bool,
     /// The states that stay although the node does not need them.
     pub(super) pins: Pins,
+    /// The newest state that could not be read.
+    newest_lost: Option<CheckpointId>,
     /// When the nearly full disk was last reported to the node.
     reported_full_at: Option<Instant>,
     /// When the disk was last probed because the store had stopped.
@@ -256,6 +258,7 @@ impl StoreWorkers {
             size: None,
             without_ancestor: false,
             pins: Pins::default(),
+            newest_lost: None,
             reported_full_at: None,
             probed_at: None,
             inputs: self.inputs.clone(),
@@ -480,13 +483,20 @@ impl StoreWorker {
     }
 
     /// Tells the node that the store no longer has these states, which are ordered oldest first. Blocks.
-    pub(super) fn report_lost(&self, lost: Vec<CheckpointId>) {
+    pub(super) fn report_lost(&mut self, lost: Vec<CheckpointId>) {
+        self.newest_lost = lost.iter().copied().chain(self.newest_lost).max();
         // If there are too many, the newest ones matter.
         let states = List::capped(lost.into_iter().rev());
         if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Spoilt { instance: self.instance.clone(), states });
         }
+    }
+
+    /// Whether the newest state of this epoch was damaged, and nothing has replaced it yet.
+    pub(crate) fn has_lost_newest(&mut self, epoch: Epoch) -> bool {
+        let lost = self.newest_lost.filter(|id| id.epoch == epoch);
+        lost.is_some() && self.stored_states().unwrap_or_default().pop() < lost
     }
 
     /// Tells the node to keep this state, since most of its files are gone.

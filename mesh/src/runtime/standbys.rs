@@ -1,11 +1,11 @@
-//! The instances for which this board stands by, and whether their files would fit on its disks.
+//! The instances for which this board stands by, and whether their copies are intact and would fit on its disks.
 //!
 //! When a board dies, all its instances start here at once. So they share the free space.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use hedgerow_core::base::id::NodeId;
+use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 
@@ -23,6 +23,8 @@ pub(super) struct Standbys(Arc<Mutex<BTreeMap<Instance, Standby>>>);
 struct Standby {
     active: NodeId,
     is_stopped: bool,
+    /// The epoch of the row, if the row calls this board its ready standby.
+    ready_in: Option<Epoch>,
     /// The device on which the last check has found space for a start, and that space.
     reserved: Option<(u64, Space)>,
 }
@@ -35,7 +37,9 @@ impl Workloads {
         let before = std::mem::take(&mut *all);
         for row in rows.filter(|row| [row.standby, row.fill].contains(&Some(node.id()))) {
             let reserved = before.get(&row.instance()).and_then(|it| it.reserved);
-            let standby = Standby { active: row.active, is_stopped: row.retiring, reserved };
+            let ready_in = (row.ready && row.standby == Some(node.id())).then_some(row.epoch);
+            let standby =
+                Standby { active: row.active, is_stopped: row.retiring, ready_in, reserved };
             all.insert(row.instance(), standby);
         }
     }
@@ -52,12 +56,18 @@ impl Standbys {
         locked(&self.0).contains_key(instance)
     }
 
-    /// Checks that a takeover would have the disk space for the files in `store`. Blocks.
-    pub(super) fn check_space(&self, job: &Job, store: Option<Queue>) -> Result<(), String> {
+    /// Checks that a takeover would have the newest state in `store`, and the disk space for its files. Blocks.
+    pub(super) fn check_copy(&self, job: &Job, store: Option<Queue>) -> Result<(), String> {
         let stands_by = self.has(&job.instance);
         let (Some(state), Some(store), true) = (&job.spec.state, store, stands_by) else {
             return Ok(());
         };
+        let ready_in = locked(&self.0).get(&job.instance).and_then(|it| it.ready_in);
+        let is_damaged =
+            store.wait(move |it| ready_in.is_some_and(|epoch| it.has_lost_newest(epoch)));
+        if is_damaged.map_err(|why| why.to_string())? {
+            return Err("its newest copy is damaged: check the disk".to_owned());
+        }
         let needed = store.wait(StoreWorker::space_to_start).map_err(|why| why.to_string())?;
         let disk = Disk::of(&job.folder.join(&**state));
         disk.map_or(Ok(()), |disk| self.reserve(&job.instance, needed, disk))
@@ -96,8 +106,12 @@ mod tests {
         let standbys = Standbys::default();
         let [first, second, of_another] = [("a", 1), ("b", 1), ("c", 2)].map(|(name, board)| {
             let instance = Instance { service: Name::capped(name), ordinal: 0 };
-            let standby =
-                Standby { active: PublicKey([board; 32]), is_stopped: false, reserved: None };
+            let standby = Standby {
+                active: PublicKey([board; 32]),
+                is_stopped: false,
+                ready_in: None,
+                reserved: None,
+            };
             locked(&standbys.0).insert(instance.clone(), standby);
             instance
         });

@@ -26,6 +26,8 @@ async fn a_lost_state_stays_lost_after_a_restart() {
         found
     });
     assert_eq!(found.await.lost_states, 1);
+    let lacks = on(&queue, |it| [3, 4].map(|epoch| it.has_lost_newest(id(epoch, 0).epoch)));
+    assert_eq!(lacks.await, [true, false]);
     drop((workers, queue));
     let (_workers, queue) = stores(&home);
     assert!(stored_states(&queue).await.is_empty());
