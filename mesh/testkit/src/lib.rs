@@ -25,4 +25,4 @@ pub use random::{Rng, random_bytes};
 pub use skip::{has_programs, has_root, skip};
 pub use temp::{TempDir, temp_dir, temp_root};
 pub use wait::{TIMEOUT, until, until_within};
-pub use weak::{Card, CardMetrics, Hardware, Health, Speed, Unflushed, WeakMesh};
+pub use weak::{Card, CardMetrics, CardReader, Hardware, Health, Speed, Unflushed, WeakMesh};

@@ -14,6 +14,7 @@ mod controller;
 mod flash;
 mod fuse;
 mod machine;
+mod reader;
 
 use std::path::Path;
 use std::thread;
@@ -22,6 +23,7 @@ pub use card::Card;
 pub use controller::{CardMetrics, Health, Speed};
 pub use flash::Unflushed;
 use machine::Machine;
+pub use reader::CardReader;
 
 use crate::{Board, Guard, Lan, Outcome, finish, has_programs, skip, until_formed};
 
@@ -76,7 +78,7 @@ impl WeakMesh {
             _folders: folders().map(|it| Guard::remove_folder(it).unwrap()).collect(),
             cards: folders()
                 .zip(hardware)
-                .map(|(folder, it)| Card::new(folder, it.card_bytes))
+                .map(|(folder, it)| Card::new(folder, "ext4", it.card_bytes))
                 .collect(),
             machines: hardware.iter().map(|_| None).collect(),
             hardware: hardware.to_vec(),

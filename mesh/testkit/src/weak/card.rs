@@ -1,4 +1,4 @@
-//! The SD card of a simulated board, with its ext4 file system.
+//! The SD card of a simulated board, with its file system.
 //!
 //! The card is mounted only in the board's mount namespace. Otherwise each namespace that another test creates would copy
 //! the mount, and keep the page cache alive through a power cut. Outside, a symbolic link leads into that namespace.
@@ -18,6 +18,7 @@ use crate::{Guard, disk, until};
 /// A simulated SD card.
 pub struct Card {
     folder: PathBuf,
+    file_system: String,
     controls: Arc<Controls>,
     /// The FUSE server and the name of the loop device. None while the board has no power.
     mounted: Option<(JoinHandle<()>, String)>,
@@ -34,6 +35,11 @@ impl Card {
         self.folder.join("image")
     }
 
+    /// The type of the file system, such as `ext4`.
+    pub fn file_system(&self) -> &str {
+        &self.file_system
+    }
+
     /// The name of the loop device, such as `loop3`.
     pub fn device(&self) -> &str {
         &self.mounted.as_ref().expect("the board has power").1
@@ -47,6 +53,18 @@ impl Card {
     /// Begins or ends a fault.
     pub fn set_health(&self, health: Health) {
         self.controls.update(|state| state.health = health);
+    }
+
+    /// The card completes this many flushes, and is dead from the next one on. So a power cut finds writes in its cache.
+    /// `None` cancels that.
+    pub fn die_after_flushes(&self, flushes: Option<u64>) {
+        self.controls
+            .update(|state| state.flushes_max = flushes.map(|it| state.metrics.flushes + it));
+    }
+
+    /// How the card answers now.
+    pub fn health(&self) -> Health {
+        self.controls.state().health
     }
 
     /// Reports an error to ext4, which then refuses all writes until the next boot, also to open files.
@@ -69,27 +87,38 @@ impl Card {
         self.controls.state().metrics
     }
 
-    pub(super) fn new(folder: &Path, bytes: u64) -> Self {
+    pub(super) fn new(folder: &Path, file_system: &str, bytes: u64) -> Self {
         let controls = Arc::new(Controls::new(CardMetrics::default()));
-        let card = Self { folder: folder.to_owned(), controls, mounted: None };
+        let card = Self {
+            folder: folder.to_owned(),
+            file_system: file_system.to_owned(),
+            controls,
+            mounted: None,
+        };
         File::create(folder.join("device")).unwrap();
         File::create(card.image()).unwrap().set_len(bytes).unwrap();
         fs::create_dir_all(card.path()).unwrap();
-        // A metadata checksum covers several sectors, so a torn superblock would need a repair by hand.
-        // A sparse image holds zeros already, so the journal needs no initialization.
-        let options = "-q -b 4096 -m 0 -O ^metadata_csum,^metadata_csum_seed,uninit_bg -E lazy_journal_init=1 -d";
-        run(Command::new("mkfs.ext4")
-            .args(options.split(' '))
-            .args([folder.join("card"), card.image()]));
+        let mut mkfs = Command::new(format!("mkfs.{file_system}"));
+        if file_system == "ext4" {
+            // A metadata checksum covers several sectors, so a torn superblock would need a repair by hand.
+            // A sparse image holds zeros already, so the journal needs no initialization.
+            let options = "-b 4096 -m 0 -O ^metadata_csum,^metadata_csum_seed,uninit_bg -E lazy_journal_init=1 -d";
+            mkfs.args(options.split(' ')).arg(folder.join("card"));
+        }
+        run(mkfs.arg("-q").arg(card.image()));
         fs::remove_dir(card.path()).unwrap();
         card
     }
 
     /// Checks the file system, and mounts it in the namespace of `guard`. The kernel frees the loop device with the mount.
-    pub(super) fn mount(&mut self, guard: &Guard) {
-        let check = Command::new("e2fsck").arg("-p").arg(self.image()).output().unwrap();
-        // Exit code 1 means that errors were corrected.
-        assert!(matches!(check.status.code(), Some(0 | 1)), "{check:?}");
+    pub(super) fn mount(&mut self, guard: &Guard, options: &[&str]) {
+        let mut options = [&["loop", "noatime"], options].concat();
+        if self.file_system == "ext4" {
+            let check = Command::new("e2fsck").arg("-p").arg(self.image()).output().unwrap();
+            // Exit code 1 means that errors were corrected.
+            assert!(matches!(check.status.code(), Some(0 | 1)), "{check:?}");
+            options.extend(["noinit_itable", "errors=remount-ro"]);
+        }
         self.controls = Arc::new(Controls::new(self.metrics()));
         let server = fuse::serve(
             self.image(),
@@ -97,17 +126,21 @@ impl Card {
             guard.id(),
             self.controls.clone(),
         );
-        let script = r#"mount -t ext4 -o loop,noatime,noinit_itable,errors=remount-ro "$0/device" "$0/card"
+        let script = r#"mount -t "$1" -o "$2" "$0/device" "$0/card"
+            [ -d "$0/card/files" ] || mkdir "$0/card/files"
             mount --make-rshared /
             findmnt -no SOURCE "$0/card""#;
         let mut enter = Command::new("nsenter");
         enter.args(["--mount", "--target", &guard.id().to_string(), "sh", "-ec", script]);
-        let device = run(enter.arg(&self.folder)).trim().replace("/dev/", "");
+        enter.arg(&self.folder).arg(&self.file_system).arg(options.join(","));
+        let device = run(&mut enter).trim().replace("/dev/", "");
         self.mounted = Some((server, device));
         symlink(guard.outside_path(&self.path()), self.path()).unwrap();
+    }
 
-        // Linux derives its limit of dirty pages from the memory of the whole computer. Without a limit for this device, a
-        // slow card would use up that allowance, and stall the writes of other tests. `max_bytes` needs Linux 6.2.
+    /// Linux derives its limit of dirty pages from the memory of the whole computer. Without a limit for this device, a
+    /// slow card would use up that allowance, and stall the writes of other tests. `max_bytes` needs Linux 6.2.
+    pub(super) fn limit_dirty_pages(&self, guard: &Guard) {
         guard.send(self.device());
         let limits = Path::new("/sys/block").join(self.device()).join("bdi");
         if fs::write(limits.join("max_bytes"), DIRTY_BYTES_MAX.to_string()).is_ok() {

@@ -77,13 +77,20 @@ pub(super) struct State {
     pub(super) health: Health,
     /// None while the card has power.
     pub(super) power_cut: Option<Unflushed>,
+    /// The card dies at a flush beyond this count.
+    pub(super) flushes_max: Option<u64>,
     pub(super) metrics: CardMetrics,
 }
 
 impl Controls {
     pub(super) fn new(metrics: CardMetrics) -> Self {
-        let state =
-            State { speed: Speed::UNLIMITED, health: Health::Good, power_cut: None, metrics };
+        let state = State {
+            speed: Speed::UNLIMITED,
+            health: Health::Good,
+            power_cut: None,
+            flushes_max: None,
+            metrics,
+        };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -143,6 +150,11 @@ impl<'a> Controller<'a> {
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.controls.update(|state| {
+            if state.flushes_max.take_if(|max| state.metrics.flushes >= *max).is_some() {
+                state.health = Health::Dead;
+            }
+        });
         self.delay(Access::Write, None, 0)?.metrics.flushes += 1;
         self.flash.flush()
     }

@@ -17,6 +17,11 @@ pub enum Unflushed {
         /// The same seed tears the same writes alike.
         seed: u64,
     },
+    /// Each write is kept or lost as a whole. btrfs needs that: it does not mount with a torn superblock.
+    Reordered {
+        /// The same seed loses the same writes.
+        seed: u64,
+    },
 }
 
 pub(super) struct Flash {
@@ -57,10 +62,14 @@ impl Flash {
     }
 
     pub(super) fn lose_power(self, unflushed: Unflushed) -> io::Result<()> {
-        let Unflushed::Torn { seed } = unflushed else { return Ok(()) };
+        let (seed, percents): (_, &[u64]) = match unflushed {
+            Unflushed::Lost => return Ok(()),
+            Unflushed::Torn { seed } => (seed, &[0, 50, 100]),
+            Unflushed::Reordered { seed } => (seed, &[0, 100]),
+        };
         let mut rng = Rng::new(seed);
         for (offset, data) in self.cache {
-            let kept_percent = *rng.pick(&[0, 50, 100]);
+            let kept_percent = *rng.pick(percents);
             for (at, sector) in (offset..).step_by(SECTOR_BYTES).zip(data.chunks(SECTOR_BYTES)) {
                 if rng.below(100) < kept_percent {
                     self.image.write_all_at(sector, at)?;

@@ -30,7 +30,8 @@ impl Machine {
         unshare.args(["sh", "-c", include_str!("machine.sh"), "sh"]).arg(&cgroup.unified);
         let guard = Guard::spawn(&mut unshare).unwrap();
         cgroup.create(hardware.memory_bytes);
-        card.mount(&guard);
+        card.mount(&guard, &[]);
+        card.limit_dirty_pages(&guard);
         card.set_speed(hardware.card_speed);
         Self { cgroup, guard }
     }
