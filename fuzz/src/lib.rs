@@ -25,6 +25,7 @@ mod restore;
 mod scene;
 mod state;
 mod updates;
+mod volume;
 mod wire;
 
 pub use delta::{delta, pack};
@@ -34,6 +35,7 @@ pub use records::records;
 pub use restore::restore;
 pub use state::{manifest, transfer};
 pub use updates::updates;
+pub use volume::volume;
 pub use wire::{frame, journal, ticket};
 
 /// A named initial input.
@@ -53,7 +55,7 @@ pub struct Target {
 }
 
 /// Every target.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "delta", run: delta, seeds: delta::delta_seeds, mutations: 20_000 },
     Target { name: "frame", run: frame, seeds: wire::frame_seeds, mutations: 100_000 },
     Target { name: "journal", run: journal, seeds: wire::journal_seeds, mutations: 10_000 },
@@ -66,6 +68,7 @@ pub const TARGETS: [Target; 12] = [
     Target { name: "ticket", run: ticket, seeds: wire::ticket_seeds, mutations: 20_000 },
     Target { name: "transfer", run: transfer, seeds: state::transfer_seeds, mutations: 20_000 },
     Target { name: "updates", run: updates, seeds: updates::seeds, mutations: 1_000 },
+    Target { name: "volume", run: volume, seeds: volume::seeds, mutations: 1_000 },
 ];
 
 /// The target with this name.
