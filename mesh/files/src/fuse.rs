@@ -271,6 +271,7 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         self.0.opened.release(id.0, handle.0 == AccessMode::ReadWrite as u64);
+        self.0.writeback.on_release(id.0, &self.0.opened);
         reply.ok();
     }
 

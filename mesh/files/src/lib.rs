@@ -52,8 +52,8 @@ pub struct Settings {
     pub socket: PathBuf,
     /// Whether an fsync waits for the agent's acknowledgement. If not, it waits only for the local disk.
     pub waits: bool,
-    /// Within this time, a change without an fsync is reported to the follower, and its sync begins. That includes
-    /// changes through memory mappings.
+    /// Within this time, a change without an fsync is reported to the follower, also one through a memory mapping.
+    /// Its local sync begins too, unless the file is open to read and write.
     pub every_ms: u32,
 }
 

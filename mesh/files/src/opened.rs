@@ -168,7 +168,7 @@ impl Opened {
         }
     }
 
-    fn is_mappable(&self, id: u64) -> bool {
+    pub(crate) fn is_mappable(&self, id: u64) -> bool {
         lock(&self.0).mappable.contains_key(&id)
     }
 

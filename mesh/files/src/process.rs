@@ -84,10 +84,10 @@ impl Running {
             Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;
         let listener = Listener::new(socket).map_err(could_not("listen at", socket))?;
         let server = Arc::new(server);
-        // A mapped page waits for two threads in turn. The rest of the interval is for the disk.
-        let delay = interval * 2 / 5;
+        // The rest of the interval is for the disk.
+        let delay = interval * 4 / 5;
         let ended = spawn_threads(&server, device, delay).map_err(could_not("serve", state))?;
-        flusher.begin(server.clone(), mounted.root.proc_path(), delay);
+        flusher.begin(server.clone(), mounted.root.proc_path(), interval);
         Ok(Running { listener, mounted, server, ended, lock })
     }
 
@@ -103,6 +103,7 @@ impl Running {
                     // The last sync may take long, and the next server need not wait for it.
                     drop((self.listener, self.mounted));
                     let _ = rustix::fs::flock(self.lock, FlockOperation::Unlock);
+                    self.server.writeback.release_all();
                     writeback::round(&self.server, Duration::MAX);
                 }
                 return Ok(());

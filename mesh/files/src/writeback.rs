@@ -1,7 +1,10 @@
 //! Syncs the changes for which the service calls no fsync.
 //!
 //! The kernel does not pass `sync` and `syncfs` on to a plain FUSE mount, so the server cannot know which changes the
-//! service takes for durable. It syncs all of them after a short delay, where the kernel would wait half a minute.
+//! service takes for durable. It syncs them after a short delay, where the kernel would wait half a minute.
+//!
+//! The content of a file that is open to read and write waits for the close. Databases open their files that way, and
+//! choose when to sync. A sync for each of their writes would wear out an SD card.
 //!
 //! Files are synced one by one, because `syncfs` also writes the log and the data of other services. Appended bytes go
 //! to the disk in short steps, so that the commit of a database never queues behind a whole upload.
@@ -18,6 +21,7 @@ use rustix::fs::SeekFrom;
 use rustix::io::{Errno, Result};
 
 use crate::lock;
+use crate::opened::Opened;
 use crate::server::Server;
 
 #[derive(Default)]
@@ -35,6 +39,8 @@ struct Pending {
     /// The time of the oldest change.
     since: Option<Instant>,
     nodes: HashMap<u64, Dirty>,
+    /// The changed files that are open to read and write.
+    deferred: HashMap<u64, Dirty>,
     /// Whether `nodes` lacks a change.
     needs_syncfs: bool,
 }
@@ -74,11 +80,38 @@ impl Writeback {
         }
     }
 
+    /// Call this after a change of the content.
+    pub(crate) fn mark_content(&self, id: u64, dirty: Dirty, opened: &Opened) {
+        let mut pending = lock(&self.pending);
+        if opened.is_mappable(id) {
+            pending.deferred.entry(id).and_modify(|it| *it = dirty.min(*it)).or_insert(dirty);
+        } else {
+            drop(pending);
+            self.mark(id, dirty);
+        }
+    }
+
+    /// Call this after a handle was released.
+    pub(crate) fn on_release(&self, id: u64, opened: &Opened) {
+        let deferred = lock(&self.pending).deferred.remove(&id);
+        if let Some(dirty) = deferred {
+            self.mark_content(id, dirty, opened);
+        }
+    }
+
+    /// Call this before the last round. The kernel releases no handle after an abort.
+    pub(crate) fn release_all(&self) {
+        let deferred = std::mem::take(&mut lock(&self.pending).deferred);
+        deferred.into_iter().for_each(|(id, dirty)| self.mark(id, dirty));
+    }
+
     /// Call this before a sync for the service, and for a node that no longer exists.
     pub(crate) fn unmark(&self, id: u64, only_data: bool) {
-        let nodes = &mut lock(&self.pending).nodes;
-        if !only_data || nodes.get(&id) == Some(&Dirty::Overwritten) {
-            nodes.remove(&id);
+        let Pending { nodes, deferred, .. } = &mut *lock(&self.pending);
+        for marks in [nodes, deferred] {
+            if !only_data || marks.get(&id) == Some(&Dirty::Overwritten) {
+                marks.remove(&id);
+            }
         }
     }
 
@@ -123,7 +156,10 @@ pub(crate) fn run(server: &Server, delay: Duration) -> ! {
 /// Syncs the pending changes. Long appends that are not written after `limit` stay pending.
 pub(crate) fn round(server: &Server, limit: Duration) {
     let _alone = lock(&server.writeback.round);
-    let Pending { nodes, needs_syncfs, .. } = std::mem::take(&mut *lock(&server.writeback.pending));
+    let mut pending = lock(&server.writeback.pending);
+    let Pending { nodes, deferred, needs_syncfs, .. } = std::mem::take(&mut *pending);
+    pending.deferred = deferred;
+    drop(pending);
     // Symlinks and forgotten nodes cannot be opened, so they need `syncfs`, too.
     if (needs_syncfs || sync_nodes(server, nodes, limit).is_err())
         && let Ok(root) = server.backing.open_itself()
@@ -198,6 +234,7 @@ const STEP_BYTES_MAX: u64 = 4 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::opened::AccessMode;
 
     #[test]
     fn a_write_error_is_kept_for_the_next_fsync_of_its_file() {
@@ -205,6 +242,20 @@ mod tests {
         assert_eq!(writeback.call(2, || Err(Errno::IO)), Err(Errno::IO));
         assert!(writeback.call(3, || unreachable!("a second error would be lost")).is_err());
         assert_eq!([3, 2, 2].map(|id| writeback.take_error(id)), [Ok(()), Err(Errno::IO), Ok(())]);
+    }
+
+    #[test]
+    fn the_file_of_a_database_is_not_synced_before_its_last_close() {
+        let (writeback, opened) = (Writeback::default(), Opened::default());
+        let fd = OwnedFd::from(tempfile::tempfile().unwrap());
+        opened.insert(2, AccessMode::ReadWrite, fd.into(), 0);
+        assert!(opened.share(2, AccessMode::ReadWrite));
+        writeback.mark_content(2, Dirty::Overwritten, &opened);
+        for is_due in [false, true] {
+            opened.release(2, true);
+            writeback.on_release(2, &opened);
+            assert_eq!(lock(&writeback.pending).nodes.contains_key(&2), is_due);
+        }
     }
 
     #[test]

@@ -66,8 +66,8 @@ impl Tree {
             if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
         let (written, result) = write_all(&fd, offset, bytes);
         let end = offset + written as u64;
-        self.writeback
-            .mark(id, if end > size { Dirty::Appended(offset) } else { Dirty::Overwritten });
+        let dirty = if end > size { Dirty::Appended(offset) } else { Dirty::Overwritten };
+        self.writeback.mark_content(id, dirty, &self.opened);
         if end > size {
             self.opened.note_append(id, offset..end);
         }
@@ -165,7 +165,7 @@ impl Tree {
         result: Result<()>,
         hole: Option<(u64, u64)>,
     ) -> Result<()> {
-        self.writeback.mark(id, Dirty::Anything);
+        self.writeback.mark_content(id, Dirty::Anything, &self.opened);
         let status = Status::of(fd);
         self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
         let status = self.or_abandon(result.and(status))?;
