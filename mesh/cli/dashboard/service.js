@@ -152,7 +152,7 @@ function measured({ on, instance }, container) {
 /** What the death of its board would lose now: the age of the copy, unless fsyncs reach the standby. @param {Placed} placed */
 function loss(placed) {
   const fsync = placed.state === "running" ? placed.fsync : "";
-  if (fsync === "protected") return h("span", { title: "Each answered fsync is on the standby." }, "no synced write");
+  if (fsync === "protected") return h("span", { title: "Each answered fsync is on the standby." }, "no fsynced write");
   if (fsync === "unprotected") return badge({ label: "unprotected", tone: "warn" });
   if (fsync === "waiting") return badge({ label: "fsyncs wait", tone: "bad" });
   return reading(measured(placed), "copy_age");

@@ -113,9 +113,7 @@ pub(crate) fn loss(instance: &InstanceView) -> Option<String> {
         _ if instance.service_state() != ServiceState::Running => return None,
         FsyncState::Waiting => "fsyncs wait for a standby or for the disk".to_owned(),
         _ if instance.unable => "unprotected: a death of its board stops it".to_owned(),
-        FsyncState::Protected if instance.ready => {
-            "a death loses nothing that was synced".to_owned()
-        }
+        FsyncState::Protected if instance.ready => "a death loses no fsynced write".to_owned(),
         FsyncState::Protected | FsyncState::Unprotected => {
             "unprotected: a death may lose what was synced".to_owned()
         }
