@@ -8,6 +8,7 @@ use hedgerow_core::interface::io::Input;
 use hedgerow_core::node::Node;
 use hedgerow_core::policy::paths::{METERED_COST, PATHS_WIRE_VERSION, PathEvent, RELAYED_COST};
 use hedgerow_core::trust::record::{NodeRecord, Reachability};
+use hedgerow_core::wire::gossip::Liveness;
 use hedgerow_network::publish::{Folders, Places, Tunnels};
 use hedgerow_network::swarm::{Contact, NatSettings, Plan, Swarm};
 use tokio::sync::watch;
@@ -126,7 +127,16 @@ impl Planner {
             self.endpoints.send_replace(now);
         }
         self.tunnels.set_neighbours(node.neighbours(), node.boards_up());
+        self.tunnels.set_cut_off(is_cut_off(node));
     }
+}
+
+/// Whether there are other voters, and all are down for this board. It then learns of no takeover.
+fn is_cut_off(node: &Node) -> bool {
+    let voters = node.directory().newest().into_iter().flat_map(|it| it.table.voters.iter());
+    let mut others = voters.filter(|it| **it != node.id()).peekable();
+    let is_down = |voter| node.members().get(voter).is_some_and(|it| it.standing == Liveness::Down);
+    others.peek().is_some() && others.all(is_down)
 }
 
 impl Drop for Planner {

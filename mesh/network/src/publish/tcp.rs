@@ -10,6 +10,7 @@ use hedgerow_core::service::networks::Protocol;
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -21,6 +22,8 @@ use super::{Capacity, Picker};
 
 /// How long a client waits while another board takes over.
 pub(super) const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
+/// The same on a board that has lost the mesh. It is enough to reach an instance that still runs.
+const CUT_OFF_WAIT: Duration = Duration::from_secs(2);
 /// The time limit for one attempt. A dead board does not answer, and the mesh may not know yet that it is dead.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after the first failed connection to a service. Each further pause is twice as long.
@@ -74,14 +77,23 @@ pub(super) async fn forward(
     traffic: &Traffic,
 ) {
     let (Ok(from), Ok(at)) = (client.peer_addr(), client.local_addr()) else { return };
-    let reached =
-        timeout(TAKEOVER_WAIT, connect_any(&mut upstream, picker, Client { from, at })).await;
+    let is_cut_off = upstream.tunnels.as_ref().map(|it| it.is_cut_off.subscribe());
+    let reached = tokio::select! {
+        reached = timeout(TAKEOVER_WAIT, connect_any(&mut upstream, picker, Client { from, at })) => reached,
+        Some(()) = until_cut_off(is_cut_off) => Ok(None),
+    };
     let Ok(Some((server, route))) = reached else {
         return traffic.counters(&upstream, None).add_failed_client();
     };
     let counters = traffic.counters(&upstream, Some(&route));
     counters.connections.add(1);
     proxy(client, server, &upstream, &route, counters).await;
+}
+
+/// Waits until a client should try another board, because this one would not learn of a takeover. None: never.
+async fn until_cut_off(is_cut_off: Option<watch::Receiver<bool>>) -> Option<()> {
+    sleep(CUT_OFF_WAIT).await;
+    is_cut_off?.wait_for(|it| *it).await.ok().map(drop)
 }
 
 /// Lets the kernel deliver the last bytes after the close. Sockets from a supervisor would otherwise close with a
@@ -212,4 +224,18 @@ pub(super) async fn connect(addresses: Vec<String>) -> io::Result<TcpStream> {
         }
     }
     Err(last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_waits_until_its_board_is_cut_off() {
+        let is_cut_off = watch::Sender::new(false);
+        let mut wait = std::pin::pin!(until_cut_off(Some(is_cut_off.subscribe())));
+        assert!(timeout(CUT_OFF_WAIT + RETRY_DELAY_MAX, &mut wait).await.is_err());
+        is_cut_off.send_replace(true);
+        assert_eq!(wait.await, Some(()));
+    }
 }

@@ -67,6 +67,7 @@ pub struct Tunnels {
     pub(super) endpoints: watch::Receiver<Places>,
     pub(super) pickers: Pickers,
     pub(super) neighbours: Neighbours,
+    pub(super) is_cut_off: watch::Sender<bool>,
     pub(super) local: Local,
     pub(super) traffic: Traffic,
     sessions: Mutex<BTreeMap<NodeId, Session>>,
@@ -121,6 +122,7 @@ impl Tunnels {
             endpoints,
             pickers: Pickers::default(),
             neighbours: Neighbours::default(),
+            is_cut_off: watch::Sender::new(false),
             sessions: Mutex::default(),
             local_proxies: Mutex::default(),
             capacity: Capacity::new(clients_max() / 4),
@@ -140,6 +142,11 @@ impl Tunnels {
     /// Updates the list of neighbours. `up` are the boards that are up.
     pub fn set_neighbours(&self, all: Vec<Neighbour>, up: impl IntoIterator<Item = NodeId>) {
         self.neighbours.set(all, up);
+    }
+
+    /// Says whether this board has lost the mesh, so that its clients should try another board.
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        self.is_cut_off.send_replace(is_cut_off);
     }
 
     /// Whether that board is in another network, and so needs a tunnel. The board's private address may belong to
