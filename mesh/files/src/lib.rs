@@ -53,7 +53,7 @@ pub struct Settings {
     /// Whether an fsync waits for the agent's acknowledgement. If not, it waits only for the local disk.
     pub waits: bool,
     /// Within this time, a change without an fsync is reported to the follower, also one through a memory mapping.
-    /// Its local sync begins too, unless the file is open to read and write.
+    /// Its local sync begins too, unless the file is still open.
     pub every_ms: u32,
 }
 

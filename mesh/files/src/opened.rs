@@ -168,7 +168,7 @@ impl Opened {
         }
     }
 
-    pub(crate) fn is_mappable(&self, id: u64) -> bool {
+    fn is_mappable(&self, id: u64) -> bool {
         lock(&self.0).mappable.contains_key(&id)
     }
 

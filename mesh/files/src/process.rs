@@ -87,7 +87,8 @@ impl Running {
         // The rest of the interval is for the disk.
         let delay = interval * 4 / 5;
         let ended = spawn_threads(&server, device, delay).map_err(could_not("serve", state))?;
-        flusher.begin(server.clone(), mounted.root.proc_path(), interval);
+        // A mapped page then waits up to a quarter of the interval for the ticker.
+        flusher.begin(server.clone(), mounted.root.proc_path(), interval * 3 / 4);
         Ok(Running { listener, mounted, server, ended, lock })
     }
 
@@ -100,11 +101,12 @@ impl Running {
             let [input, ended, connection] = fds.map(|fd| !fd.revents().is_empty());
             if ended || input && !matches!(rustix::io::read(&stdin, &mut [0; 64]), Ok(1..)) {
                 if self.server.finish() {
-                    // The last sync may take long, and the next server need not wait for it.
+                    // The last sync may take long, and neither the shim nor the next server waits for it.
                     drop((self.listener, self.mounted));
                     let _ = rustix::fs::flock(self.lock, FlockOperation::Unlock);
+                    let _ = rustix::net::shutdown(&stdin, rustix::net::Shutdown::Write);
                     self.server.writeback.release_all();
-                    writeback::round(&self.server, Duration::MAX);
+                    writeback::round(&self.server);
                 }
                 return Ok(());
             }

@@ -159,7 +159,7 @@ impl Tree {
         for id in freed {
             self.nameless.remove(id);
             if self.orphans.get(id).is_some_and(|fd| Status::of(fd).is_ok_and(|it| it.links == 0)) {
-                self.writeback.unmark(*id, false);
+                self.writeback.forget(*id);
             }
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }

@@ -3,21 +3,16 @@
 //! The kernel does not pass `sync` and `syncfs` on to a plain FUSE mount, so the server cannot know which changes the
 //! service takes for durable. It syncs them after a short delay, where the kernel would wait half a minute.
 //!
-//! The content of a file that is open to read and write waits for the close. Databases open their files that way, and
-//! choose when to sync. A sync for each of their writes would wear out an SD card.
+//! The content of an open file waits for its last close. A sync for each write of a database or a log would wear out an
+//! SD card, and the early writeback of an upload delays the commits of other services.
 //!
-//! Files are synced one by one, because `syncfs` also writes the log and the data of other services. Appended bytes go
-//! to the disk in short steps, so that the commit of a database never queues behind a whole upload.
+//! Files are synced one by one, because `syncfs` also writes the log and the data of other services.
 
 use std::collections::HashMap;
-use std::ffi::{c_int, c_uint};
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::fs::SeekFrom;
 use rustix::io::{Errno, Result};
 
 use crate::lock;
@@ -39,7 +34,7 @@ struct Pending {
     /// The time of the oldest change.
     since: Option<Instant>,
     nodes: HashMap<u64, Dirty>,
-    /// The changed files that are open to read and write.
+    /// The changed files that are still open.
     deferred: HashMap<u64, Dirty>,
     /// Whether `nodes` lacks a change.
     needs_syncfs: bool,
@@ -48,8 +43,6 @@ struct Pending {
 /// What is not synced of a node. Of two values, the smaller one covers both.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Dirty {
-    /// Anything, and the file has grown from this offset on.
-    Appended(u64),
     Anything,
     /// Only what `fdatasync` covers.
     Overwritten,
@@ -83,7 +76,7 @@ impl Writeback {
     /// Call this after a change of the content.
     pub(crate) fn mark_content(&self, id: u64, dirty: Dirty, opened: &Opened) {
         let mut pending = lock(&self.pending);
-        if opened.is_mappable(id) {
+        if opened.writable(id).is_some() {
             pending.deferred.entry(id).and_modify(|it| *it = dirty.min(*it)).or_insert(dirty);
         } else {
             drop(pending);
@@ -105,7 +98,13 @@ impl Writeback {
         deferred.into_iter().for_each(|(id, dirty)| self.mark(id, dirty));
     }
 
-    /// Call this before a sync for the service, and for a node that no longer exists.
+    /// Call this for a node that no longer exists. A new file may get its number.
+    pub(crate) fn forget(&self, id: u64) {
+        self.unmark(id, false);
+        lock(&self.errors).unreported.take_if(|(of, _)| *of == id);
+    }
+
+    /// Call this before a sync for the service.
     pub(crate) fn unmark(&self, id: u64, only_data: bool) {
         let Pending { nodes, deferred, .. } = &mut *lock(&self.pending);
         for marks in [nodes, deferred] {
@@ -149,19 +148,19 @@ impl Writeback {
 pub(crate) fn run(server: &Server, delay: Duration) -> ! {
     loop {
         server.writeback.wait(delay);
-        round(server, delay);
+        round(server);
     }
 }
 
-/// Syncs the pending changes. Long appends that are not written after `limit` stay pending.
-pub(crate) fn round(server: &Server, limit: Duration) {
+/// Syncs the pending changes.
+pub(crate) fn round(server: &Server) {
     let _alone = lock(&server.writeback.round);
     let mut pending = lock(&server.writeback.pending);
     let Pending { nodes, deferred, needs_syncfs, .. } = std::mem::take(&mut *pending);
     pending.deferred = deferred;
     drop(pending);
     // Symlinks and forgotten nodes cannot be opened, so they need `syncfs`, too.
-    if (needs_syncfs || sync_nodes(server, nodes, limit).is_err())
+    if (needs_syncfs || nodes.into_keys().try_for_each(|id| sync_node(server, id)).is_err())
         && let Ok(root) = server.backing.open_itself()
     {
         // The service learns of an error from its next fsync of that file.
@@ -169,67 +168,20 @@ pub(crate) fn round(server: &Server, limit: Duration) {
     }
 }
 
-/// Takes turns among the nodes, so that a short file does not wait for a long one.
-fn sync_nodes(server: &Server, nodes: HashMap<u64, Dirty>, limit: Duration) -> Result<()> {
-    let (writeback, began) = (&server.writeback, Instant::now());
-    let (mut nodes, mut step) = (Vec::from_iter(nodes), STEP_BYTES_MIN);
-    loop {
-        for (id, dirty) in std::mem::take(&mut nodes) {
-            let Some((fd, size)) = server.with_tree(|tree| tree.open_to_sync(id))? else {
-                continue;
-            };
-            let start = match dirty {
-                Dirty::Appended(from) => {
-                    rustix::fs::seek(&fd, SeekFrom::Data(from)).unwrap_or(size)
-                }
-                _ => size,
-            };
-            if start + step < size {
-                let before = Instant::now();
-                writeback.call(id, || write_range(&fd, start, step))?;
-                nodes.push((id, Dirty::Appended(start + step)));
-                step = if before.elapsed() < STEP_TIME { step * 2 } else { step / 2 };
-                step = step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-            } else {
-                writeback.call(id, || rustix::fs::fsync(&fd))?;
-            }
-        }
-        if nodes.is_empty() {
-            return Ok(());
-        }
-        if began.elapsed() >= limit {
-            nodes.into_iter().for_each(|(id, dirty)| writeback.mark(id, dirty));
-            lock(&writeback.pending).since = Some(began);
-            return Ok(());
-        }
+fn sync_node(server: &Server, id: u64) -> Result<()> {
+    let Some(fd) = server.with_tree(|tree| tree.open_to_sync(id))? else { return Ok(()) };
+    let mut has_failed = false;
+    let sync = || rustix::fs::fsync(&fd).inspect_err(|_| has_failed = true);
+    let result = server.writeback.call(id, sync);
+    if has_failed {
+        // The backing file may have lost writes that are in the log.
+        server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
     }
-}
-
-/// Writes a range to the disk, and waits for it. This alone makes nothing durable.
-#[expect(unsafe_code, reason = "rustix lacks this call")]
-fn write_range(fd: &OwnedFd, offset: u64, length: u64) -> Result<()> {
-    // SAFETY: glibc and musl have this signature on all processors. The call takes no pointer.
-    unsafe extern "C" {
-        safe fn sync_file_range(fd: c_int, offset: i64, length: i64, flags: c_uint) -> c_int;
-    }
-    const WRITE_AND_WAIT: c_uint = 7;
-    match sync_file_range(
-        fd.as_raw_fd(),
-        offset.cast_signed(),
-        length.cast_signed(),
-        WRITE_AND_WAIT,
-    ) {
-        0 => Ok(()),
-        _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)),
-    }
+    result
 }
 
 /// For more nodes, one `syncfs` is cheaper than a flush of the disk for each.
 const NODES_MAX: usize = 64;
-/// How long a step should take. A commit makes several requests, and each may wait for one step.
-const STEP_TIME: Duration = Duration::from_millis(2);
-pub(crate) const STEP_BYTES_MIN: u64 = 32 << 10;
-const STEP_BYTES_MAX: u64 = 4 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -242,12 +194,15 @@ mod tests {
         assert_eq!(writeback.call(2, || Err(Errno::IO)), Err(Errno::IO));
         assert!(writeback.call(3, || unreachable!("a second error would be lost")).is_err());
         assert_eq!([3, 2, 2].map(|id| writeback.take_error(id)), [Ok(()), Err(Errno::IO), Ok(())]);
+        writeback.call(2, || Err(Errno::IO)).unwrap_err();
+        writeback.forget(2);
+        assert_eq!(writeback.take_error(2), Ok(()), "another file has that number now");
     }
 
     #[test]
     fn the_file_of_a_database_is_not_synced_before_its_last_close() {
         let (writeback, opened) = (Writeback::default(), Opened::default());
-        let fd = OwnedFd::from(tempfile::tempfile().unwrap());
+        let fd = std::os::fd::OwnedFd::from(tempfile::tempfile().unwrap());
         opened.insert(2, AccessMode::ReadWrite, fd.into(), 0);
         assert!(opened.share(2, AccessMode::ReadWrite));
         writeback.mark_content(2, Dirty::Overwritten, &opened);

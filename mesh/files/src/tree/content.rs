@@ -12,7 +12,7 @@ use super::{Caller, Status, Tree, proc_path};
 use crate::nodes::NodeKind;
 use crate::opened::AccessMode;
 use crate::trim::differences;
-use crate::writeback::{Dirty, STEP_BYTES_MIN};
+use crate::writeback::Dirty;
 
 impl Tree {
     pub(crate) fn open(&mut self, id: u64, access: AccessMode) -> Result<()> {
@@ -24,14 +24,14 @@ impl Tree {
         Ok(())
     }
 
-    /// A new descriptor of a node, and its size. None: nothing of the node has to survive a power cut.
-    pub(crate) fn open_to_sync(&mut self, id: u64) -> Result<Option<(Arc<OwnedFd>, u64)>> {
+    /// A new descriptor of a node. None: nothing of the node has to survive a power cut.
+    pub(crate) fn open_to_sync(&mut self, id: u64) -> Result<Option<Arc<OwnedFd>>> {
         let (fd, status) = match self.nodes.kind(id) {
             Some(NodeKind::Special) => return Ok(None),
             Some(NodeKind::Folder) => (Arc::new(self.open_folder(id)?), self.status(id)?),
             _ => self.open_file(id, false)?,
         };
-        Ok((status.links > 0).then_some((fd, status.size)))
+        Ok((status.links > 0).then_some(fd))
     }
 
     /// Ignores the caller's flags: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
@@ -66,7 +66,7 @@ impl Tree {
             if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
         let (written, result) = write_all(&fd, offset, bytes);
         let end = offset + written as u64;
-        let dirty = if end > size { Dirty::Appended(offset) } else { Dirty::Overwritten };
+        let dirty = if end > size { Dirty::Anything } else { Dirty::Overwritten };
         self.writeback.mark_content(id, dirty, &self.opened);
         if end > size {
             self.opened.note_append(id, offset..end);
@@ -202,8 +202,7 @@ fn read_old(fd: &OwnedFd, offset: u64, length: usize, old: &mut Vec<u8>) -> Resu
 fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> (usize, Result<()>) {
     let mut done = 0;
     while done < bytes.len() {
-        let piece = &bytes[done..bytes.len().min(done + PIECE_BYTES_MAX)];
-        match retry_on_intr(|| rustix::io::pwrite(fd, piece, offset + done as u64)) {
+        match retry_on_intr(|| rustix::io::pwrite(fd, &bytes[done..], offset + done as u64)) {
             Ok(0) => return (done, Err(Errno::IO)),
             Ok(count) => done += count,
             Err(error) => return (done, Err(error)),
@@ -211,6 +210,3 @@ fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> (usize, Result<()>) {
     }
     (done, Ok(()))
 }
-
-/// A longer write may make a longer folio, and a step of the writeback cannot write a part of one.
-const PIECE_BYTES_MAX: usize = STEP_BYTES_MIN as usize;

@@ -5,7 +5,7 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use hedgerow_replication::log::{Change, NewEntry};
+use hedgerow_replication::log::{Change, NewEntry, is_copied_xattr};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 
@@ -63,7 +63,11 @@ impl Tree {
         }
         self.journal.append(&Change::Resize { path, inode, size, mtime_ns });
         let names = self.xattr_names(id, true)?;
-        self.log_xattrs(path, fd, names.split(|&byte| byte == 0).filter(|name| !name.is_empty()));
+        self.log_xattrs(
+            path,
+            fd,
+            names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && is_copied_xattr(name)),
+        );
         self.journal.append(&Change::Rename { from: path, to, exchange: false });
         self.log_metadata(ROOT);
         Ok(())
