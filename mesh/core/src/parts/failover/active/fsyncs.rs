@@ -301,6 +301,11 @@ impl Assignment {
         let (log, takeover) = (&self.log, preset.lease + preset.grace);
         let stalls = !log.is_close(node) && log.waits() >= takeover
             || !self.row.ready && log.waits() >= takeover * 2;
+        // Strict fsyncs wait for a ready standby that lags until this board has replaced it.
+        let is_blocked_anyway = log.fsync == Some(Fsync::Strict)
+            && self.row.ready
+            && self.row.standby.is_some_and(|it| it != node && !log.is_close(it));
+        let stalls = stalls && !is_blocked_anyway;
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
         if stalls {
             self.log.record_stall(node, ctx.now);
