@@ -72,11 +72,14 @@ impl Assignment {
         let is_expected = standby
             .is_none_or(|it| ctx.members.is_up(&it) || row.ready && !ctx.members.has_left(&it));
         let deadline = ctx.now + STANDBY_TIMEOUT;
+        // A journal that went back in time may have forgotten that the epoch has begun.
+        let went_back = ctx.holdings.setbacks.contains_key(&Setback::Own);
+        let is_new = self.is_unused() && !went_back;
         match (copy.map(|copy| own.loss(copy, row.epoch)), self.proof) {
             (Some(Loss::Certain), _) => Some(Proof::Failed),
             _ if row.lost => Some(self.proof),
             // If the standby is not ready, its predecessor may have more.
-            (Some(Loss::None), _) => (row.ready || self.is_unused()).then_some(Proof::Settled),
+            (Some(Loss::None), _) => (row.ready || is_new).then_some(Proof::Settled),
             (Some(Loss::Possible), _) if !self.is_protected(ctx) || row.able == Some(false) => None,
             (Some(Loss::Possible), Proof::Awaited(_)) => Some(Proof::Yielding(deadline)),
             (_, Proof::Awaited(None)) => {
