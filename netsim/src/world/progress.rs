@@ -132,7 +132,10 @@ impl World {
         let could_take = |node: &NodeId| {
             healthy.contains(node)
                 && self.running(node).is_some_and(|board| {
-                    !board.host.store.is_damaged() && board.host.store.ids(&instance).any(is_usable)
+                    // An old image may have only states from before the base, and no board starts from those.
+                    let is_recent = |id: &CheckpointId| !board.has_lost || *id >= row.base;
+                    !board.host.store.is_damaged()
+                        && board.host.store.ids(&instance).filter(is_recent).any(is_usable)
                 })
         };
         let ready = row.standby.filter(|_| row.ready && row.able != Some(false));
