@@ -27,6 +27,8 @@ pub(super) struct Progress {
     disturbed_at: Nanos,
     /// True after a fault whose damage only an operator can repair.
     is_excused: bool,
+    /// The boards that have reported a lack of memory since a fault last began or ended.
+    short_of_memory: BTreeSet<BoardIndex>,
 }
 
 /// The history of one instance since a fault last began or ended. Times are seconds.
@@ -63,6 +65,7 @@ impl Progress {
             let successor = history.successor.filter(|_| keeps_successor);
             *history = History { successor, ..History::default() };
         }
+        self.short_of_memory.clear();
         self.disturbed_at = now;
     }
 }
@@ -83,7 +86,19 @@ impl World {
         }
     }
 
+    /// Memory pressure becomes a fault two minutes after it has begun. That is a new reason to move.
+    fn note_memory_faults(&mut self) {
+        for board in &self.boards {
+            let is_reported = self.condition(board.index).lacks_memory
+                && board.node.as_ref().is_some_and(|node| node.members().is_sick(&node.id()));
+            if is_reported && self.progress.short_of_memory.insert(board.index) {
+                self.progress.instances.values_mut().for_each(|history| history.actives.clear());
+            }
+        }
+    }
+
     fn check_progress(&mut self) {
+        self.note_memory_faults();
         let mut before = std::mem::take(&mut self.progress.instances);
         let Some(table) = self.newest_table().filter(|_| self.is_calm()) else {
             self.progress.disturbed_at = self.now;
