@@ -100,7 +100,12 @@ impl World {
         let last =
             votes(&state.disk.image()).filter(|it| Some(it) != votes(&card.journal).as_ref());
         if let Some((_, Some(table))) = last {
-            let others = table.electorate().into_iter().filter(|it| *it != card.id);
+            // An image from before the first member joined has nobody to ask.
+            let is_alone = journal::scan(&card.journal).is_ok_and(|it| {
+                it.durable.members.is_empty()
+                    && it.durable.table.is_some_and(|old| old.is_majority(|node| *node == card.id))
+            });
+            let others = table.electorate().into_iter().filter(|it| *it != card.id && !is_alone);
             self.cards.witnesses.insert(board, others.collect());
         }
         self.write_card(board, &card);
@@ -179,6 +184,8 @@ impl World {
         let Some(others) = self.cards.witnesses.remove(&board) else { return };
         if others.is_empty() || !others.iter().all(|voter| self.can_testify(voter)) {
             self.watch.excuse(Fault::BROKEN_BY_FORGOTTEN_VOTES);
+            // This check finds the predecessor of a table by its version, which two tables may share now.
+            self.watch.excuse(&["voters-change-by-joint-tables"]);
         }
     }
 
