@@ -96,8 +96,17 @@ fn boards_that_sleep_survive_random_faults() {
 #[test]
 #[ignore = "exhaustive"]
 fn rare_schedules_with_sick_boards_pass() {
-    let runs =
-        [(937, 5), (1175, 6), (1602, 7), (1615, 4), (2272, 4), (2280, 5), (2443, 5), (2932, 5)];
+    let runs = [
+        (937, 5),
+        (1175, 6),
+        (1602, 7),
+        (1615, 4),
+        (2272, 4),
+        (2280, 5),
+        (2443, 5),
+        (2513, 6),
+        (2932, 5),
+    ];
     for (seed, boards) in runs {
         let outcome = campaign::run(&swarm::plan(seed, boards, Schedule::Sick), None);
         assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);

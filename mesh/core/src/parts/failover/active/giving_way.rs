@@ -20,6 +20,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
 use crate::service::order::{Instance, Pace};
 use crate::service::spec::{Commit, ServiceSpec};
+use crate::state::specs::Specs;
 
 /// The wait for a takeover, in units of L + t. An election and the support of the voters may come first.
 const TAKEOVER_ROUNDS: u32 = 4;
@@ -98,13 +99,23 @@ impl Assignment {
             .filter(is_fit)
     }
 
+    /// The specification that says what a takeover would lose. A board knows a new order only after it has stored it,
+    /// and a sick disk may never do that. The data is then still that of the old order.
+    fn spec_of_data<'a>(&self, specs: &'a Specs) -> Option<&'a ServiceSpec> {
+        match (specs.get(&self.row.spec), &self.trial) {
+            (None, Trial::Due(old)) => specs.get(&self.workload.started_by).or(specs.get(old)),
+            (spec, _) => spec,
+        }
+    }
+
     fn has_data(&self, spec: &ServiceSpec) -> bool {
         spec.state.is_some() && !self.is_unused() && self.data.without_data != Some(self.row.spec)
     }
 
-    fn loss(&self, spec: &ServiceSpec) -> Loss {
+    fn loss(&self, specs: &Specs, spec: &ServiceSpec) -> Loss {
         match self.trial {
             Trial::None | Trial::Reverted(_) => {}
+            Trial::Due(_) if specs.get(&self.row.spec).is_none() => {}
             Trial::Recording(_) | Trial::Open(_) | Trial::Passing { .. } => return Loss::Trial,
             Trial::Saved(..) if self.is_unused() => return Loss::Trial,
             _ => return Loss::TooMuch,
@@ -120,9 +131,11 @@ impl Assignment {
     }
 
     /// Whether this fault is worse than the loss of a takeover (rule `giving-way-keeps-data`).
-    fn accepts_loss(&self, spec: &ServiceSpec, fault: HealthFault) -> bool {
+    fn accepts_loss(&self, specs: &Specs, spec: &ServiceSpec, fault: HealthFault) -> bool {
         let has_failed = fault != HealthFault::Full;
-        match self.loss(spec) {
+        match self.loss(specs, spec) {
+            // The unknown order may ask for a trial, which the standby would skip.
+            Loss::Unacknowledged if matches!(self.trial, Trial::Due(_)) => has_failed,
             Loss::Unacknowledged => has_failed || !self.job.is_busy(),
             // A full disk keeps its data, and may report errors for a moment when it gets space again.
             Loss::SinceLastCopy => has_failed && self.job.copied >= self.giving_way.full_at,
@@ -199,8 +212,7 @@ impl Failover {
         } else if let Some(fault) = fault.filter(|_| ctx.now >= it.giving_way.not_before) {
             // A service that fills each disk in turn must not move in circles.
             let is_better = |node| fault != HealthFault::Full || !ctx.members.is_sick(&node);
-            let is_copied =
-                ctx.specs.get(&it.row.spec).is_some_and(|spec| it.has_recent_copy(spec));
+            let is_copied = it.spec_of_data(ctx.specs).is_some_and(|spec| it.has_recent_copy(spec));
             if is_copied && it.row.standby.is_some_and(is_better) {
                 self.give_way(ctx, instance);
             }
@@ -219,7 +231,7 @@ impl Failover {
         let Some(it) = self.assignments.get(instance).filter(|it| !it.is_giving_way()) else {
             return;
         };
-        let Some((fault, spec)) = it.own_fault(ctx).zip(ctx.specs.get(&it.row.spec)) else {
+        let Some((fault, spec)) = it.own_fault(ctx).zip(it.spec_of_data(ctx.specs)) else {
             return;
         };
         let answers = |node| {
@@ -228,11 +240,12 @@ impl Failover {
         // Until then, the shim of an earlier process may run without having been found.
         let found_at = it.switch.old_lease_until.max(self.started_at + self.preset.lease);
         let can_take_over = it.fit_standby(ctx).is_some_and(answers) && can_change_table(ctx);
-        if ctx.now < found_at || !can_take_over || !it.accepts_loss(spec, fault) {
+        if ctx.now < found_at || !can_take_over || !it.accepts_loss(ctx.specs, spec, fault) {
             return;
         }
         // The fault may be that of another disk. Then a planned move loses nothing.
-        let may_capture = it.loss(spec) == Loss::SinceLastCopy && fault != HealthFault::Stalled;
+        let may_capture =
+            it.loss(ctx.specs, spec) == Loss::SinceLastCopy && fault != HealthFault::Stalled;
         let is_planned = match it.handover {
             Some(handover) => {
                 may_capture || fault == HealthFault::Full || !handover.can_be_undone()

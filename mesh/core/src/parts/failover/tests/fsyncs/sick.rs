@@ -75,6 +75,16 @@ fn an_active_stays_while_its_standby_lacks_the_fsyncs_of_a_trial() {
 }
 
 #[test]
+fn an_active_that_cannot_store_a_new_order_gives_way_unless_its_disk_is_only_full() {
+    for (fault, expected) in [(HealthFault::Errors, true), (HealthFault::Full, false)] {
+        let (mut bench, row) = protected(Fsync::Standby);
+        let it = bench.failover.assignments.get_mut(&kv()).unwrap();
+        (it.row.spec, it.trial) = ([0xee; 32], Trial::Due(row.spec));
+        assert_eq!(gives_way(&mut bench, fault), expected);
+    }
+}
+
+#[test]
 fn only_an_operator_moves_a_service_from_a_full_disk_to_a_recovering_board() {
     let (mut bench, _) = protected(Fsync::Standby);
     bench.test_board.set_sick(bench.one, HealthFault::Full, true);
