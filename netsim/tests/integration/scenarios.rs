@@ -99,6 +99,7 @@ fn rare_schedules_with_sick_boards_pass() {
     let runs = [
         (937, 5),
         (1175, 6),
+        (1535, 10),
         (1602, 7),
         (1615, 4),
         (2272, 4),

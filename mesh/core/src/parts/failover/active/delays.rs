@@ -4,6 +4,7 @@
 //! no progress is replaced, whatever it reports (rule `stalled-target-replaced`).
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use super::Assignment;
 use crate::base::id::NodeId;
@@ -28,6 +29,8 @@ const STORED_BYTES_PER_SECOND: u64 = 2 << 20;
 const STORE_SECONDS_MAX: u64 = 600;
 /// The timeout doubles with each stalled target, this many times.
 const BACKOFF_EXPONENT_MAX: u32 = 6;
+/// Failed joins are forgotten this long after the last one. That is more than the longest backoff between two joins.
+const FAILED_JOINS_KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Delays {
@@ -39,6 +42,8 @@ pub(super) struct Delays {
     pub(super) is_disk_blocked: bool,
     /// A standby that has stalled an fsync at this time, and has not caught up since.
     lagging: Option<(NodeId, Time)>,
+    /// When each target has first and last stalled fsyncs while it joined. Empty while the standby is ready.
+    failed_joins: BTreeMap<NodeId, (Time, Time)>,
     /// How many stalled targets were replaced under this epoch.
     replaced: u32,
 }
@@ -77,6 +82,20 @@ impl Assignment {
         let known = self.delays.lagging.filter(|(node, _)| Some(*node) == standby);
         let stalls = self.row.ready && self.is_fsync_late(now, preset);
         self.delays.lagging = known.or(standby.filter(|_| stalls).map(|node| (node, now)));
+        let row = &self.row;
+        self.delays.failed_joins.retain(|node, (_, last)| {
+            !row.ready
+                && row.targets().any(|it| it == *node)
+                && now.since(*last) < FAILED_JOINS_KEPT
+        });
+    }
+
+    /// Counts a stalled join against `node`, unless this board or a ready standby may have caused the wait.
+    pub(super) fn record_failed_join(&mut self, node: NodeId, now: Time) {
+        let is_own = self.delays.own_at.is_some_and(|at| now.since(at) < self.log.waits());
+        if !is_own && !self.row.ready {
+            self.delays.failed_joins.entry(node).or_insert((now, now)).1 = now;
+        }
     }
 
     /// Whether the standby can continue only with a state that this board has not made yet.
@@ -113,15 +132,21 @@ impl Assignment {
         if self.row.ready && self.row.standby == Some(node) && self.log.is_close(node) {
             return false;
         }
+        let seconds = progress.state_bytes.unwrap_or(u64::MAX) / STORED_BYTES_PER_SECOND;
+        let timeout = PROGRESS_TIMEOUT + Duration::from_secs(seconds.min(STORE_SECONDS_MAX));
+        let timeout = timeout * (1 << self.delays.replaced);
+        // A board that is too slow for the log still stores states, but that never makes it ready.
+        let failed_joins = self.delays.failed_joins.get(&node);
+        if failed_joins.is_some_and(|(first, last)| last.since(*first) > timeout) {
+            return true;
+        }
         let awaited = progress.awaited.get(&node);
         let lagging = self.delays.lagging.filter(|(it, _)| *it == node).map(|(_, since)| since);
         let Some(since) = awaited.map(|it| it.since).into_iter().chain(lagging).min() else {
             return false;
         };
         let advanced = awaited.map_or(since, |it| it.sent_at.max(since)).max(self.delays.fault_at);
-        let seconds = progress.state_bytes.unwrap_or(u64::MAX) / STORED_BYTES_PER_SECOND;
-        let timeout = PROGRESS_TIMEOUT + Duration::from_secs(seconds.min(STORE_SECONDS_MAX));
-        ctx.now.since(advanced) > timeout * (1 << self.delays.replaced)
+        ctx.now.since(advanced) > timeout
     }
 
     /// Whether the standby is stalled, and no other report tells the members why.

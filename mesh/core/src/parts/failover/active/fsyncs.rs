@@ -309,6 +309,7 @@ impl Assignment {
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
         if stalls {
             self.log.record_stall(node, ctx.now);
+            self.record_failed_join(node, ctx.now);
         }
         if stalls || has_left || self.candidate(ctx) != Some(node) {
             self.log.joining = None;

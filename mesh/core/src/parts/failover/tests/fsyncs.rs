@@ -144,6 +144,23 @@ fn a_board_that_stalls_while_it_joins_is_not_waited_for() {
 }
 
 #[test]
+fn a_future_standby_whose_joins_keep_failing_is_stalled() {
+    let (mut bench, row) = running(Fsync::Standby);
+    let two = bench.two;
+    bench.learn_table(100, vec![Row { fill: Some(two), revision: row.revision + 1, ..row }]);
+    bench.test_board.holdings.confirm(&kv(), two, state(3, 1));
+    bench.test_board.holdings.progress_mut(&kv()).unwrap().state_bytes = Some(1_000);
+    // The first failure is forgotten before the second.
+    for (ms, is_stalled) in [(1_000, false), (70_000, false), (80_000, false), (91_000, true)] {
+        report_log(&mut bench, ms, 0, &[(two, 0)]);
+        report_log(&mut bench, ms + 1_800, 1_800, &[(two, 1_800)]);
+        bench.act(ms + 1_800, |f, ctx, _| {
+            assert_eq!(f.assignments[&kv()].is_stalled(ctx, two), is_stalled, "at {ms} ms");
+        });
+    }
+}
+
+#[test]
 fn only_a_service_that_may_continue_alone_gives_a_ready_standby_up() {
     for (fsync, gives_up) in [(Fsync::Standby, true), (Fsync::Strict, false), (Fsync::Local, false)]
     {
