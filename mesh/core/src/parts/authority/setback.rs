@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::{Authority, Role};
-use crate::base::id::NodeId;
+use crate::base::id::{NodeId, Term};
 use crate::parts::call_context::CallContext;
 use crate::state::lineage::Setback;
 use crate::state::table::Version;
@@ -39,6 +39,22 @@ impl Authority {
         self.table = table;
         self.persist_table(ctx);
         ctx.holdings.record_setback(Setback::Own, ctx.now);
+    }
+
+    /// Enters the next term if another board than `master` has announced a table in this one. Returns whether it has.
+    ///
+    /// A clone or an old image has then voted twice, and two tables may have one version. The answer to the next
+    /// heartbeat causes an election, and the table of the winner replaces both.
+    pub(super) fn leave_shared_term(&mut self, ctx: &mut CallContext<'_>, master: NodeId) -> bool {
+        let is_shared = ctx.directory.newest().is_some_and(|newest| {
+            let Version { generation, term, .. } = newest.table.version;
+            (generation, term) == (self.table.version.generation, self.term)
+                && newest.master != master
+        });
+        if is_shared {
+            self.enter_term(ctx, Term(self.term.0.saturating_add(1)));
+        }
+        is_shared
     }
 
     /// A link to `peer` is up. As master: the peer must say again which table it has.

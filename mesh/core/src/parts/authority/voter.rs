@@ -107,6 +107,9 @@ impl Authority {
             Role::PreCandidate(_) | Role::Candidate(_) => self.role = Role::Follower,
             Role::Follower => {}
         }
+        if self.leave_shared_term(ctx, from) {
+            return;
+        }
         self.master = Some(from);
         self.master_due = ctx.now + lease / 4;
         self.promise.extend(ctx.now, lease);

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::promises::LEASE_MAX;
 use crate::service::order::samples::run;
+use crate::state::directory::Announcement;
 use crate::state::table::samples::row;
 
 const NEXT: u64 = BEFORE.0 + 1;
@@ -311,4 +312,18 @@ fn a_version_counts_as_chosen_only_if_its_table_is_here() {
         bench.act(0, |a, ctx| a.on_app(ctx, one, App { committed, ..heartbeat(NEXT, 0) }));
         assert_eq!(bench.authority.committed, known);
     }
+}
+
+#[test]
+fn a_voter_leaves_a_term_that_has_two_masters() {
+    let mut bench = Fixture::new();
+    let (one, two, table) = (bench.one, bench.two, bench.authority.table.clone());
+    assert!(bench.test_board.directory.put(Announcement { master: one, table }));
+    let mut answered_term = |ms, from| {
+        let sent = bench.sent(ms, |a, ctx| a.on_app(ctx, from, heartbeat(BEFORE.0, ms)));
+        if let [Message::AppOk(ok)] = &sent[..] { Some(ok.term) } else { None }
+    };
+    assert_eq!(answered_term(10, one), Some(BEFORE));
+    assert_eq!(answered_term(20, two), None);
+    assert_eq!(answered_term(30, two), Some(Term(NEXT)));
 }
