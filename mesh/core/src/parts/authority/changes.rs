@@ -186,7 +186,11 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
         let is_other_order = table.row(instance).map(|it| it.spec) != row.map(|it| it.spec);
         match (table.place_of(instance), row.cloned()) {
             (Ok(at), Some(row)) => {
-                table.rows[at] = Row { revision: table.rows[at].revision + 1, ..row };
+                // An epoch that returns to the table skips the revisions that its active may know.
+                let known = &table.rows[at];
+                let least = if row.epoch > known.epoch { row.revision } else { 0 };
+                let revision = least.max(known.revision + 1);
+                table.rows[at] = Row { revision, ..row };
             }
             (Ok(at), None) => {
                 table.rows.remove(at);

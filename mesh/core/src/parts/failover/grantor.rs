@@ -67,6 +67,7 @@ impl Failover {
         from: NodeId,
         renew: Renew,
     ) {
+        self.restore_undone_epoch(ctx, snapshot, from, &renew);
         let me = ctx.me.id();
         let Some(row) = self.row(ctx, &renew.instance) else { return };
         let entitled = row.active == from && row.epoch == renew.epoch;

@@ -9,6 +9,7 @@
 //! - `provision`: checks and applies what a scaling policy proposes.
 //! - `power`: which board sleeps, is woken or is power-cycled.
 //! - `revoked_jobs`: ends the right of a revoked operator's job to read.
+//! - `undone_epochs`: returns an epoch to the table after the voters have forgotten it.
 //! - `without_data`: starts a service without data elsewhere when both of its boards are dead.
 
 mod claim_decisions;
@@ -23,4 +24,5 @@ pub(super) mod rolling;
 pub(super) mod run_decisions;
 pub(super) mod search;
 pub(super) mod standby_choice;
+mod undone_epochs;
 pub(super) mod without_data;

@@ -324,3 +324,22 @@ fn a_grant_extends_a_running_service_unless_it_is_old_or_too_short() {
     let effects = bench.act(900, |f, ctx, snapshot| f.on_grant(ctx, snapshot, one, &future));
     assert!(matches!(effects[..], [Effect::Event(Event::Misbehaved { .. })]));
 }
+
+#[test]
+fn a_master_restores_an_epoch_that_only_the_active_remembers() {
+    let mut bench = Fixture::new();
+    let (one, two) = (bench.one, bench.two);
+    bench.learn_table(0, vec![row("kv", one, Some(two))]);
+    bench.leads(1_100);
+    let mut changed = |from, epoch| {
+        bench.failover.take_notices();
+        granted(&mut bench, 100, from, renew(epoch, 90, 0));
+        bench.changes().pop().flatten()
+    };
+    for (from, epoch) in [(one, 2), (one, 3), (one, u64::MAX), (two, 4)] {
+        assert_eq!(changed(from, epoch), None, "epoch {epoch}");
+    }
+    let restored = changed(one, 4).expect("the row changes");
+    assert_eq!((restored.active, restored.epoch.0, restored.ready), (one, 4, false));
+    assert!(restored.revision > 1_000, "the active ignores a revision that it knows");
+}
