@@ -111,7 +111,7 @@ fn rare_schedules_with_sick_boards_pass() {
         (2932, 5),
     ];
     for (seed, boards) in runs {
-        let outcome = campaign::run(&swarm::plan(seed, boards, Schedule::Sick), None);
+        let outcome = campaign::run(&swarm::Family::Sick.plan(seed, boards), None);
         assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);
     }
 }
