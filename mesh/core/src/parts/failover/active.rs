@@ -155,7 +155,7 @@ impl Failover {
 
     /// Adopts a row that names this board as active. Returns whether the row is new.
     fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
-        let instance = row.instance();
+        let (instance, row) = (row.instance(), self.with_known_origin(row));
         let ran = self.found.remove(&instance);
         let now = ctx.now;
         let known = self.assignments.get(&instance).map(|assignment| assignment.row.clone());

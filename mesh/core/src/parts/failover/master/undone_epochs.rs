@@ -9,7 +9,7 @@ use crate::parts::failover::{AuthoritySnapshot, Failover};
 use crate::state::table::Row;
 use crate::wire::failover::Renew;
 
-/// The voters have forgotten fewer changes of one row than this. So one wrong message cannot use up the epochs.
+/// The voters have forgotten fewer changes of one row than this.
 const UNDONE_CHANGES_MAX: u64 = 1 << 16;
 
 impl Failover {
@@ -26,8 +26,10 @@ impl Failover {
         }
         let Some(newest) = ctx.directory.newest() else { return };
         let Some(row) = newest.table.row(&renew.instance) else { return };
-        let leap = renew.epoch.0.checked_sub(row.next_epoch(row.generation).0);
-        if row.active != from || row.lost || leap.is_none_or(|leap| leap >= UNDONE_CHANGES_MAX) {
+        // The first epoch of a new service follows from the version of the table, and must exceed all earlier ones.
+        let most = row.generation.first_epoch().0.saturating_add(newest.table.version.number);
+        let is_undone = (row.next_epoch(row.generation).0..=most).contains(&renew.epoch.0);
+        if row.active != from || row.lost || !is_undone {
             return;
         }
         let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
@@ -42,5 +44,20 @@ impl Failover {
             ..row.clone()
         };
         self.change(row, Some(restored));
+    }
+
+    /// As active: a restored row only guesses from which state its epoch has begun. This board knows it.
+    pub(in crate::parts::failover) fn with_known_origin(&self, row: Row) -> Row {
+        match self.assignments.get(&row.instance()).map(|it| &it.row) {
+            Some(known) if known.epoch == row.epoch && row.revision >= UNDONE_CHANGES_MAX => {
+                let base = if known.previous == row.previous {
+                    known.base.max(row.base)
+                } else {
+                    known.base
+                };
+                Row { previous: known.previous, base, ..row }
+            }
+            _ => row,
+        }
     }
 }

@@ -329,17 +329,32 @@ fn a_grant_extends_a_running_service_unless_it_is_old_or_too_short() {
 fn a_master_restores_an_epoch_that_only_the_active_remembers() {
     let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
-    bench.learn_table(0, vec![row("kv", one, Some(two))]);
+    for _version in 1..=4 {
+        bench.learn_table(0, vec![row("kv", one, Some(two))]);
+    }
     bench.leads(1_100);
     let mut changed = |from, epoch| {
         bench.failover.take_notices();
         granted(&mut bench, 100, from, renew(epoch, 90, 0));
         bench.changes().pop().flatten()
     };
-    for (from, epoch) in [(one, 2), (one, 3), (one, u64::MAX), (two, 4)] {
+    for (from, epoch) in [(one, 2), (one, 3), (one, 99), (one, u64::MAX), (two, 4)] {
         assert_eq!(changed(from, epoch), None, "epoch {epoch}");
     }
     let restored = changed(one, 4).expect("the row changes");
     assert_eq!((restored.active, restored.epoch.0, restored.ready), (one, 4, false));
     assert!(restored.revision > 1_000, "the active ignores a revision that it knows");
+}
+
+#[test]
+fn an_active_keeps_the_origin_of_a_restored_epoch() {
+    let mut bench = Fixture::new();
+    let mut known = row("kv", bench.me, Some(bench.one));
+    (known.previous.0, known.base.seq) = (2, 9);
+    bench.learn_table(0, vec![known.clone()]);
+    let mut restored = known.clone();
+    (restored.previous.0, restored.base.seq, restored.revision) = (1, 1, 1 << 17);
+    bench.learn_table(10, vec![restored]);
+    let kept = &bench.failover.assignments[&known.instance()].row;
+    assert_eq!((kept.previous, kept.base, kept.revision), (known.previous, known.base, 1 << 17));
 }
