@@ -189,6 +189,16 @@ impl World {
         }
     }
 
+    /// Whether an old image has made this board the only voter again, and a member refuses its tables
+    /// (`unsigned-table` in `status`).
+    pub(super) fn decides_alone(&self, board: BoardIndex) -> bool {
+        let Some(card) = self.cards.written.get(&board) else { return false };
+        let table = journal::scan(&card.journal).ok().and_then(|it| it.durable.table);
+        let mut nodes = self.boards.iter().filter_map(|it| it.node.as_ref());
+        table.is_some_and(|old| old.is_majority(|node| *node == card.id))
+            && nodes.any(|node| node.directory().doubted().is_some_and(|it| it.by == card.id))
+    }
+
     /// Whether a board has had time to answer, and has lost no data itself.
     fn can_testify(&self, node: &NodeId) -> bool {
         let board = self.boards.iter().find(|it| it.id == *node && it.node.is_some());

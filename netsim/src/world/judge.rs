@@ -185,15 +185,16 @@ impl World {
     }
 
     /// A board can be unable to find the others, because the board that let it in has lost its disk. An
-    /// operator sees this in `status`, moves the board's data away and lets it join again. Returns true if
-    /// there was such a board.
+    /// operator sees this in `status`, moves the board's data away and lets it join again. The same holds for
+    /// an old image that has become a second master. Returns true if there was such a board.
     fn rejoin_stranded(&mut self, evidence: &Evidence) -> bool {
         let islands = evidence.islands();
         let Some(main) = islands.iter().rev().max_by_key(|island| island.len()).cloned() else {
             return false;
         };
-        let stranded: Vec<BoardIndex> =
+        let mut stranded: Vec<BoardIndex> =
             islands.into_iter().filter(|island| *island != main).flatten().collect();
+        stranded.extend(main.iter().filter(|board| self.decides_alone(**board)));
         for board in &stranded {
             self.cut_power(*board);
             self.lose_disk(*board);
