@@ -156,8 +156,10 @@ impl Cluster {
         let healthy = (sick + 1) % 3;
         self.until_protected(name, healthy, |roles| roles.idle == sick);
         until_within("status names the card", SLOW, || {
-            let problems = self.mesh.boards[healthy].status().unwrap()["problems"].to_string();
-            problems.contains(self.mesh.card(sick).device())
+            // A full card gets space when its service leaves. The board then recovers, which is a notice.
+            let status = self.mesh.boards[healthy].status().unwrap();
+            let entries = format!("{} {}", status["problems"], status["notices"]);
+            entries.contains(self.mesh.card(sick).device())
         });
     }
 
