@@ -31,7 +31,7 @@ const SAVE_SLICES: u64 = 256;
 /// How many pauses in a row a pass waits for a mirror that is being written.
 const WAITS_MAX: u32 = 120;
 
-/// One pass over the copies of an instance on this board.
+/// One scrub of the copies of an instance on this board.
 struct Pass {
     instance: Instance,
     at: Option<Position>,

@@ -326,9 +326,9 @@ mod tests {
         let healthy = [healthy];
         assert_eq!(shown(&healthy, true, 80).lines().count(), 2);
         let wide = shown(&healthy, false, 160);
-        assert!(wide.lines().count() == 2 && wide.contains("loses nothing"), "{wide}");
+        assert!(wide.lines().count() == 2 && wide.contains("loses no fsynced"), "{wide}");
         let text = shown(&unable, true, 160);
-        assert!(text.contains("cannot start it") && !text.contains("loses nothing"), "{text}");
+        assert!(text.contains("cannot start it") && !text.contains("loses no fsynced"), "{text}");
     }
 
     #[test]
