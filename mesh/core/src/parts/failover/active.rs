@@ -41,6 +41,7 @@ use self::handover::Handover;
 use self::jobs::Phase;
 use self::proof::Proof;
 use self::trial::Trial;
+use super::master::undone_epochs::UNDONE_CHANGES_MAX;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
 use crate::base::id::Epoch;
@@ -226,6 +227,21 @@ impl Failover {
         }
         self.notify_copies(&instance);
         true
+    }
+
+    /// A restored row only guesses from which state its epoch has begun. This board knows it.
+    fn with_known_origin(&self, row: Row) -> Row {
+        match self.assignments.get(&row.instance()).map(|it| &it.row) {
+            Some(known) if known.epoch == row.epoch && row.revision >= UNDONE_CHANGES_MAX => {
+                let base = if known.previous == row.previous {
+                    known.base.max(row.base)
+                } else {
+                    known.base
+                };
+                Row { previous: known.previous, base, ..row }
+            }
+            _ => row,
+        }
     }
 
     /// A shim that was found after a restart runs this instance.

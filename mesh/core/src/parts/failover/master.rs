@@ -24,5 +24,5 @@ pub(super) mod rolling;
 pub(super) mod run_decisions;
 pub(super) mod search;
 pub(super) mod standby_choice;
-mod undone_epochs;
+pub(super) mod undone_epochs;
 pub(super) mod without_data;

@@ -10,7 +10,7 @@ use crate::state::table::Row;
 use crate::wire::failover::Renew;
 
 /// The voters have forgotten fewer changes of one row than this.
-const UNDONE_CHANGES_MAX: u64 = 1 << 16;
+pub(in crate::parts::failover) const UNDONE_CHANGES_MAX: u64 = 1 << 16;
 
 impl Failover {
     /// As master: changes a row whose active asks for a lease under a later epoch.
@@ -44,20 +44,5 @@ impl Failover {
             ..row.clone()
         };
         self.change(row, Some(restored));
-    }
-
-    /// As active: a restored row only guesses from which state its epoch has begun. This board knows it.
-    pub(in crate::parts::failover) fn with_known_origin(&self, row: Row) -> Row {
-        match self.assignments.get(&row.instance()).map(|it| &it.row) {
-            Some(known) if known.epoch == row.epoch && row.revision >= UNDONE_CHANGES_MAX => {
-                let base = if known.previous == row.previous {
-                    known.base.max(row.base)
-                } else {
-                    known.base
-                };
-                Row { previous: known.previous, base, ..row }
-            }
-            _ => row,
-        }
     }
 }
