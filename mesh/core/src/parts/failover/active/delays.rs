@@ -13,7 +13,7 @@ use crate::base::promises::Preset;
 use crate::interface::health::HealthSample;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::Failover;
-use crate::state::table::Row;
+use crate::state::table::{CheckpointId, Row};
 
 /// A capture or a pause of the disk that lasts this long may be what an fsync waits for.
 const OWN_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -31,6 +31,8 @@ const STORE_SECONDS_MAX: u64 = 600;
 const BACKOFF_EXPONENT_MAX: u32 = 6;
 /// Failed joins are forgotten this long after the last one. That is more than the longest backoff between two joins.
 const FAILED_JOINS_KEPT: Duration = Duration::from_secs(60);
+/// A target may stay far from the log for this many timeouts. A burst of writes also leaves a healthy board behind.
+const CATCH_UP_TIMEOUTS: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Delays {
@@ -44,8 +46,24 @@ pub(super) struct Delays {
     lagging: Option<(NodeId, Time)>,
     /// When each target has first and last stalled fsyncs while it joined. Empty while the standby is ready.
     failed_joins: BTreeMap<NodeId, (Time, Time)>,
+    /// The targets that must get close to the log before they can join. Empty while the standby is ready.
+    catch_ups: BTreeMap<NodeId, CatchUp>,
     /// How many stalled targets were replaced under this epoch.
     replaced: u32,
+}
+
+/// The progress of a target that is not close to the log.
+#[derive(Debug, Default)]
+struct CatchUp {
+    seen_at: Option<Time>,
+    /// The first state that the target had to fetch.
+    first_state: Option<CheckpointId>,
+    /// How long that has taken. The writes of this time must be copied, too.
+    first_copy: Duration,
+    /// The smallest lag after the first copy.
+    best_lag_seconds: Option<u32>,
+    /// The time after the first copy in which the target has come no closer than that.
+    no_closer_for: Duration,
 }
 
 impl Failover {
@@ -88,6 +106,44 @@ impl Assignment {
                 && row.targets().any(|it| it == *node)
                 && now.since(*last) < FAILED_JOINS_KEPT
         });
+        self.observe_catch_ups(ctx);
+    }
+
+    fn observe_catch_ups(&mut self, ctx: &CallContext<'_>) {
+        if self.row.ready || !self.needs_followers() || self.trial.is_pending() {
+            return self.delays.catch_ups.clear();
+        }
+        let instance = self.row.instance();
+        let progress = ctx.holdings.progress(&instance);
+        let is_own = self.delays.own_at == Some(ctx.now) || self.log.wants_state();
+        let mut known = core::mem::take(&mut self.delays.catch_ups);
+        for node in self.row.targets() {
+            if self.log.is_close(node) || !ctx.members.works(&node) {
+                continue;
+            }
+            let mut it = known.remove(&node).unwrap_or_default();
+            let elapsed = ctx.now.since(it.seen_at.replace(ctx.now).unwrap_or(ctx.now));
+            let awaited = progress.and_then(|progress| progress.awaited.get(&node));
+            it.first_state = it.first_state.or(awaited.map(|state| state.id));
+            let held = ctx.holdings.confirmed(&instance, &node);
+            let lag = self.log.behind_ms(node).map(|ms| ms / 1_000);
+            if held.is_none() || held < it.first_state {
+                it.first_copy += elapsed;
+            } else if lag.is_some_and(|lag| it.best_lag_seconds.is_none_or(|best| lag < best)) {
+                (it.best_lag_seconds, it.no_closer_for) = (lag, Duration::ZERO);
+            } else if !is_own {
+                it.no_closer_for += elapsed;
+            }
+            self.delays.catch_ups.insert(node, it);
+        }
+    }
+
+    /// Whether a target has its first copy, but comes no closer to the log.
+    fn stays_behind(&self, node: NodeId, timeout: Duration) -> bool {
+        let Some(it) = self.delays.catch_ups.get(&node) else { return false };
+        // After so many boards, the service probably writes too fast for all of them.
+        self.delays.replaced < BACKOFF_EXPONENT_MAX
+            && it.no_closer_for > timeout * CATCH_UP_TIMEOUTS + it.first_copy * 2
     }
 
     /// Counts a stalled join against `node`, unless this board or a ready standby may have caused the wait.
@@ -137,7 +193,9 @@ impl Assignment {
         let timeout = timeout * (1 << self.delays.replaced);
         // A board that is too slow for the log still stores states, but that never makes it ready.
         let failed_joins = self.delays.failed_joins.get(&node);
-        if failed_joins.is_some_and(|(first, last)| last.since(*first) > timeout) {
+        if failed_joins.is_some_and(|(first, last)| last.since(*first) > timeout)
+            || self.stays_behind(node, timeout)
+        {
             return true;
         }
         let awaited = progress.awaited.get(&node);

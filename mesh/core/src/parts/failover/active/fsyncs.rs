@@ -120,6 +120,10 @@ impl Log {
         Duration::from_millis(u64::from(self.report.waits_ms))
     }
 
+    pub(super) fn wants_state(&self) -> bool {
+        self.report.wants_state
+    }
+
     pub(super) fn behind_ms(&self, node: NodeId) -> Option<u32> {
         self.report.behind.iter().find(|(it, _)| *it == node).map(|(_, ms)| *ms)
     }

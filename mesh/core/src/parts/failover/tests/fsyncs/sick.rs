@@ -145,3 +145,54 @@ fn a_folder_on_a_failed_disk_is_not_lost() {
         assert!(!bench.failover.assignments[&kv()].lost);
     }
 }
+
+/// Reports this lag of the standby `one`. Returns whether that board counts as stalled.
+fn stalls_with_lag(bench: &mut Fixture, seconds: u64, lag_ms: Option<u32>) -> bool {
+    let (one, ms) = (bench.one, seconds * 1_000);
+    bench.test_board.holdings.progress_mut(&kv()).unwrap().state_bytes = Some(1_000);
+    report_log(bench, ms, 0, lag_ms.map(|lag| (one, lag)).as_slice());
+    bench.failover.assignments[&kv()].is_stalled(&bench.test_board.ctx(ms), one)
+}
+
+#[test]
+fn a_target_that_stores_states_is_stalled_if_it_comes_no_closer_to_the_log() {
+    for (before, after, expected) in
+        [(None, None, true), (Some(5_000), Some(9_000), true), (Some(9_000), Some(5_000), false)]
+    {
+        let (mut bench, _) = running(Fsync::Standby);
+        assert!(!stalls_with_lag(&mut bench, 1, before));
+        assert!(!stalls_with_lag(&mut bench, 59, before));
+        bench.test_board.holdings.confirm(&kv(), bench.one, state(3, 2));
+        assert_eq!(stalls_with_lag(&mut bench, 62, after), expected);
+        assert!(!stalls_with_lag(&mut bench, 63, Some(0)));
+    }
+}
+
+#[test]
+fn a_long_first_copy_gives_a_target_more_time_to_reach_the_log() {
+    let (mut bench, _) = running(Fsync::Standby);
+    let awaited = AwaitedState { id: state(3, 2), since: at(0), sent_at: at(0) };
+    bench.test_board.holdings.progress_mut(&kv()).unwrap().awaited.insert(bench.one, awaited);
+    assert!(!stalls_with_lag(&mut bench, 1, None));
+    bench.test_board.holdings.record_sending(&bench.one, at(1_000_000));
+    assert!(!stalls_with_lag(&mut bench, 1_000, None));
+    bench.test_board.holdings.confirm(&kv(), bench.one, awaited.id);
+    bench.test_board.holdings.progress_mut(&kv()).unwrap().awaited.clear();
+    assert!(!stalls_with_lag(&mut bench, 3_000, None));
+    assert!(stalls_with_lag(&mut bench, 3_100, None));
+}
+
+#[test]
+fn replacements_end_if_no_board_reaches_the_log() {
+    let (mut bench, mut row) = running(Fsync::Standby);
+    for round in 0..7 {
+        let end = (round + 1) * 10_000;
+        assert!(!stalls_with_lag(&mut bench, end - 9_999, None));
+        assert_eq!(stalls_with_lag(&mut bench, end, None), round < 6);
+        for standby in [bench.two, bench.one] {
+            (row.standby, row.revision) = (Some(standby), row.revision + 1);
+            bench.learn_table(end * 1_000, vec![row.clone()]);
+            report_log(&mut bench, end * 1_000, 0, &[]);
+        }
+    }
+}
