@@ -117,7 +117,7 @@ impl Node {
             authority,
             failover: Failover::new(preset, durable.grants_ms, now).with_keys(durable.keys),
             copies: Copies::default(),
-            specs: Specs::of(durable.specs.into_values()),
+            specs: Specs::of(durable.specs, &durable.newest_specs),
             holdings: Holdings::new(held, &durable.pinned),
             ops: Ops::default(),
             bootstrap_at: now,

@@ -36,10 +36,14 @@ pub struct Specs {
 }
 
 impl Specs {
-    /// Keeps these verified orders.
-    pub(crate) fn of(orders: impl Iterator<Item = SignedOrder>) -> Self {
+    /// Keeps these verified orders. `newest` names those that came last, oldest first.
+    pub(crate) fn of(
+        mut orders: BTreeMap<SpecHash, SignedOrder>,
+        newest: &VecDeque<SpecHash>,
+    ) -> Self {
+        let newest: Vec<_> = newest.iter().filter_map(|hash| orders.remove(hash)).collect();
         let mut specs = Self::default();
-        for order in orders {
+        for order in orders.into_values().chain(newest) {
             specs.put(order);
         }
         specs
@@ -82,6 +86,13 @@ impl Specs {
         self.known.get(hash).map(|(_, spec)| spec)
     }
 
+    /// Whether this order is known, and no other order of its service has come after it.
+    pub(crate) fn is_last_of_service(&self, hash: &SpecHash) -> bool {
+        let Some(spec) = self.get(hash) else { return false };
+        let later = self.newest.iter().rev().take_while(|it| *it != hash);
+        later.filter_map(|it| self.get(it)).all(|it| it.name != spec.name)
+    }
+
     /// The members of networks in the order with that hash. None: it has none, or is not known.
     pub(crate) fn members(&self, hash: &SpecHash) -> Option<&Arc<[Member]>> {
         self.members.get(hash)
@@ -107,6 +118,15 @@ impl Specs {
 mod tests {
     use super::*;
     use crate::service::order::samples::run;
+
+    #[test]
+    fn the_last_order_of_a_service_is_known_after_a_restart() {
+        for orders in [[run(1), run(2)], [run(2), run(1)]] {
+            let hashes = orders.each_ref().map(SignedOrder::hash);
+            let specs = Specs::of(hashes.into_iter().zip(orders).collect(), &hashes.into());
+            assert_eq!(hashes.map(|hash| specs.is_last_of_service(&hash)), [false, true]);
+        }
+    }
 
     #[test]
     fn the_newest_orders_are_kept_although_no_row_names_them_yet() {

@@ -493,7 +493,7 @@ impl Failover {
         let Some(it) = self.assignments.get_mut(instance) else { return };
         // A process that stops may have been started by the specification before.
         let keeps_setting = it.run == Run::Stopping && it.log.fsync.is_some();
-        if let Some(spec) = ctx.specs.get(&it.row.spec).filter(|_| !keeps_setting) {
+        if let Some(spec) = ctx.specs.get(&it.order_or_noted(ctx)).filter(|_| !keeps_setting) {
             it.log.follow(spec);
         }
         it.follow_earlier(ctx.now);

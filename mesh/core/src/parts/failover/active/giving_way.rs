@@ -20,7 +20,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
 use crate::service::order::{Instance, Pace};
 use crate::service::spec::{Commit, ServiceSpec};
-use crate::state::specs::Specs;
+use crate::state::specs::{SpecHash, Specs};
 
 /// The wait for a takeover, in units of L + t. An election and the support of the voters may come first.
 const TAKEOVER_ROUNDS: u32 = 4;
@@ -101,11 +101,27 @@ impl Assignment {
 
     /// The specification that says what a takeover would lose. A board knows a new order only after it has stored it,
     /// and a sick disk may never do that. The data is then still that of the old order.
-    fn spec_of_data<'a>(&self, specs: &'a Specs) -> Option<&'a ServiceSpec> {
-        match (specs.get(&self.row.spec), &self.trial) {
+    fn spec_of_data<'a>(&self, ctx: &'a CallContext<'_>) -> Option<&'a ServiceSpec> {
+        let specs: &Specs = ctx.specs;
+        match (specs.get(&self.order_or_noted(ctx)), &self.trial) {
             (None, Trial::Due(old)) => specs.get(&self.workload.started_by).or(specs.get(old)),
             (spec, _) => spec,
         }
+    }
+
+    /// The order of the row. While this board lacks it: the order that the notes name, which outlast a restart. A later
+    /// stored order voids the note, because it may have run.
+    pub(super) fn order_or_noted(&self, ctx: &CallContext<'_>) -> SpecHash {
+        if ctx.specs.get(&self.row.spec).is_some() {
+            return self.row.spec;
+        }
+        let noted =
+            ctx.holdings.lineages.get(&self.row.instance()).and_then(|it| it.note.protected);
+        noted
+            .filter(|(epoch, order)| {
+                *epoch == self.row.epoch && ctx.specs.is_last_of_service(order)
+            })
+            .map_or(self.row.spec, |(_, order)| order)
     }
 
     fn has_data(&self, spec: &ServiceSpec) -> bool {
@@ -135,7 +151,7 @@ impl Assignment {
         let has_failed = fault != HealthFault::Full;
         match self.loss(specs, spec) {
             // The unknown order may ask for a trial, which the standby would skip.
-            Loss::Unacknowledged if matches!(self.trial, Trial::Due(_)) => has_failed,
+            Loss::Unacknowledged if specs.get(&self.row.spec).is_none() => has_failed,
             Loss::Unacknowledged => has_failed || !self.job.is_busy(),
             // A full disk keeps its data, and may report errors for a moment when it gets space again.
             Loss::SinceLastCopy => has_failed && self.job.copied >= self.giving_way.full_at,
@@ -157,15 +173,16 @@ impl Assignment {
     /// or another setting comes with another order, so it voids the note without a write. A run without the log voids
     /// it through `LineageReport::RanWithoutLog`.
     fn remember_protection(&mut self, ctx: &mut CallContext<'_>) {
-        let Some(spec) = ctx.specs.get(&self.row.spec) else { return };
+        let order = self.order_or_noted(ctx);
+        let Some(spec) = ctx.specs.get(&order) else { return };
         let Some(lineage) = ctx.holdings.lineages.get_mut(&self.row.instance()) else { return };
-        let version = (self.row.epoch, self.row.spec);
+        let version = (self.row.epoch, order);
         if self.has_forgotten_fsyncs() {
             self.log.was_protected = lineage.note.protected == Some(version);
             if self.log.was_protected {
                 self.giving_way.followed_at.get_or_insert(self.appointed);
             }
-        } else if self.has_shim() {
+        } else if self.has_shim() && order == self.row.spec {
             let is_safe = self.workload.started_by == self.row.spec
                 && !self.trial.is_pending()
                 && self.standby_has_fsyncs() == Some(true)
@@ -212,7 +229,7 @@ impl Failover {
         } else if let Some(fault) = fault.filter(|_| ctx.now >= it.giving_way.not_before) {
             // A service that fills each disk in turn must not move in circles.
             let is_better = |node| fault != HealthFault::Full || !ctx.members.is_sick(&node);
-            let is_copied = it.spec_of_data(ctx.specs).is_some_and(|spec| it.has_recent_copy(spec));
+            let is_copied = it.spec_of_data(ctx).is_some_and(|spec| it.has_recent_copy(spec));
             if is_copied && it.row.standby.is_some_and(is_better) {
                 self.give_way(ctx, instance);
             }
@@ -231,7 +248,7 @@ impl Failover {
         let Some(it) = self.assignments.get(instance).filter(|it| !it.is_giving_way()) else {
             return;
         };
-        let Some((fault, spec)) = it.own_fault(ctx).zip(it.spec_of_data(ctx.specs)) else {
+        let Some((fault, spec)) = it.own_fault(ctx).zip(it.spec_of_data(ctx)) else {
             return;
         };
         let answers = |node| {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::interface::health::{DiskSample, HealthFault, HealthSample};
 use crate::parts::failover::active::Run;
+use crate::parts::failover::active::proof::Proof;
 use crate::state::copy_progress::AwaitedState;
 use crate::state::directory::Announcement;
 use crate::state::table::Table;
@@ -81,6 +82,33 @@ fn an_active_that_cannot_store_a_new_order_gives_way_unless_its_disk_is_only_ful
         let it = bench.failover.assignments.get_mut(&kv()).unwrap();
         (it.row.spec, it.trial) = ([0xee; 32], Trial::Due(row.spec));
         assert_eq!(gives_way(&mut bench, fault), expected);
+    }
+}
+
+#[test]
+fn a_restarted_active_without_its_new_order_gives_way_if_its_note_is_valid() {
+    for (fault, epoch, has_later_order, expected) in [
+        (HealthFault::Errors, 3, false, true),
+        (HealthFault::Full, 3, false, false),
+        (HealthFault::Errors, 2, false, false),
+        (HealthFault::Errors, 3, true, false),
+    ] {
+        let (mut bench, old) = protected(Fsync::Standby);
+        let note = &mut bench.test_board.holdings.lineage(&kv()).unwrap().note;
+        note.protected = Some((Epoch(epoch), old.spec));
+        if has_later_order {
+            bench.runs(true);
+        }
+        let row = Row { spec: [0xee; 32], revision: old.revision + 1, ..old };
+        let mut journal = Durable::default();
+        journal.apply(Record::Assigned(Box::new(row.clone())));
+        journal.apply(Record::Began(kv(), row.epoch));
+        restart(&mut bench, 2_000, &journal);
+        bench.failover.assignments.get_mut(&kv()).unwrap().proof = Proof::Settled;
+        bench.test_board.set_sick(bench.me, fault, false);
+        bench.grant(5_000, bench.one, &row);
+        bench.act(5_000, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
+        assert_eq!(bench.failover.assignments[&kv()].is_giving_way(), expected);
     }
 }
 
