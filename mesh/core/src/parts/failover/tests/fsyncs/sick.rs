@@ -3,7 +3,6 @@
 use super::*;
 use crate::interface::health::{DiskSample, HealthFault, HealthSample};
 use crate::parts::failover::active::Run;
-use crate::parts::failover::active::proof::Proof;
 use crate::state::copy_progress::AwaitedState;
 use crate::state::directory::Announcement;
 use crate::state::table::Table;
@@ -104,7 +103,6 @@ fn a_restarted_active_without_its_new_order_gives_way_if_its_note_is_valid() {
         journal.apply(Record::Assigned(Box::new(row.clone())));
         journal.apply(Record::Began(kv(), row.epoch));
         restart(&mut bench, 2_000, &journal);
-        bench.failover.assignments.get_mut(&kv()).unwrap().proof = Proof::Settled;
         bench.test_board.set_sick(bench.me, fault, false);
         bench.grant(5_000, bench.one, &row);
         bench.act(5_000, |f, ctx, snapshot| f.make_claim(ctx, snapshot, &kv()));
