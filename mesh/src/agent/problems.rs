@@ -25,7 +25,7 @@ use hedgerow_core::words::shell::quote;
 use hedgerow_core::words::{Explain as _, Terms};
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::services::{Record, is_in_transition};
+pub(super) use self::services::{Record, awaits_lease, is_in_transition};
 pub(super) use self::thresholds::{Gauges, LastCopy};
 pub use self::thresholds::{Threshold, Thresholds};
 

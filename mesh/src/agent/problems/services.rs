@@ -14,6 +14,8 @@ use super::{Diagnosis, Examined, Facts, Impact, MeshProblem, Remark, duration_te
 
 /// A start, a stop or a first copy that takes longer is stuck. The download of images and the longest grace period are shorter.
 const TRANSITION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// An active gets its lease within seconds, and holds it while it downloads images or restores a state.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A commit waits for some seconds whenever the agent of the standby restarts.
 const COMMIT_WAIT_SECONDS_MAX: u64 = 10;
 
@@ -22,6 +24,8 @@ const COMMIT_WAIT_SECONDS_MAX: u64 = 10;
 pub(in crate::agent) struct Record {
     /// How long the instance has been [in transition](is_in_transition).
     pub(in crate::agent) in_transition: Duration,
+    /// How long its start has [waited for a lease](awaits_lease).
+    pub(in crate::agent) without_lease: Duration,
     /// Whether the instance has exited repeatedly in the recent past. It may run between two failures.
     pub(in crate::agent) keeps_failing: bool,
 }
@@ -54,6 +58,11 @@ enum Assessment<'a> {
 /// Whether the instance is between two steady states.
 pub(in crate::agent) fn is_in_transition(it: &Examined) -> bool {
     matches!(assess(it), Assessment::InTransition)
+}
+
+/// Whether this board is to start the instance, and has no lease for that.
+pub(in crate::agent) fn awaits_lease(it: &Examined) -> bool {
+    matches!(it.reason, Reason::Service(ServiceReason::Starting)) && it.view.lease_ms == Some(0)
 }
 
 impl Facts<'_> {
@@ -156,6 +165,11 @@ impl Facts<'_> {
             Assessment::Fails(how) => (true, failing(how)),
             _ if record.keeps_failing => (true, failing("it has ended repeatedly")),
             Assessment::Healthy => return,
+            Assessment::InTransition
+                if awaits_lease(it) && record.without_lease > LEASE_TIMEOUT =>
+            {
+                (true, self.without_lease(view, record.without_lease))
+            }
             Assessment::InTransition if record.in_transition > TRANSITION_TIMEOUT => {
                 let time = duration_text(record.in_transition.as_secs());
                 (true, problem("service-stuck", &format!("{sentence}, for {time}")))
@@ -174,6 +188,16 @@ impl Facts<'_> {
             Assessment::Notice(code) => (false, entry(code, view, sentence)),
         };
         diagnosis.add(is_problem, new);
+    }
+
+    /// An active never returns to an older row. So it gets no lease from voters that have forgotten its row.
+    fn without_lease(&self, view: &InstanceView, time: Duration) -> MeshProblem {
+        let (me, time) = (&self.status.name, duration_text(time.as_secs()));
+        let text = format!("it does not start: {me} has had no lease for {time}");
+        entry("service-stuck", view, text).with_next(format!(
+            "check that {me} reaches the master and the standby. If a voter came from an old image of its card: stop \
+             {me}, move its data folder away, and let it join again. Keep that folder: it may have the newest data"
+        ))
     }
 
     /// The board with this name that is down, and does not reboot. Without a name: any such board.

@@ -175,9 +175,32 @@ fn a_board_that_knows_no_master_does_not_say_that_all_is_well() {
 fn a_start_is_wrong_only_if_it_lasts() {
     let mut fixture = Fixture::of(3).with("a", "starting", ServiceReason::Starting);
     assert_eq!(fixture.problems(), [""; 0]);
-    let record = Record { in_transition: Duration::from_secs(3600), keeps_failing: false };
+    let record = Record { in_transition: Duration::from_secs(3600), ..Record::default() };
     fixture.records.insert("a".to_owned(), record);
     assert_eq!(fixture.problems(), ["service-stuck a a"]);
+}
+
+#[test]
+fn a_start_without_a_lease_is_wrong_after_a_minute() {
+    for (seconds, lease_ms, count) in [(30, 0, 0), (61, 0, 1), (61, 900, 0)] {
+        let mut fixture = Fixture::of(3).with("a", "starting", ServiceReason::Starting);
+        fixture.instances[0].view.lease_ms = Some(lease_ms);
+        let record = Record { without_lease: Duration::from_secs(seconds), ..Record::default() };
+        fixture.records.insert("a".to_owned(), record);
+        assert_eq!(fixture.problems(), vec!["service-stuck a a"; count]);
+        assert!(fixture.diagnose().problems.iter().all(|it| it.next.contains("old image")));
+    }
+}
+
+/// With a new ticket, a healthy board would follow the tables of the old image.
+#[test]
+fn the_remedy_for_a_second_master_comes_before_a_new_ticket() {
+    let mut fixture = Fixture::of(3);
+    fixture.status.view_why = ViewReason::Doubts("b1".to_owned()).into();
+    assert_eq!(fixture.problems(), ["unsigned-table b0"]);
+    let text = fixture.diagnose().problems.remove(0).text;
+    let steps = ["old image", "data folder", "TICKET"].map(|it| text.find(it).unwrap());
+    assert!(steps.is_sorted(), "{text}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use hedgerow_updates::RolloutState;
 use tokio::time::{sleep, timeout};
 
 use self::changes::{Changes, Placed};
-use crate::agent::problems::{Examined, Record, is_in_transition};
+use crate::agent::problems::{Examined, Record, awaits_lease, is_in_transition};
 use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
 use crate::copies::undo::tasks::{Advice, Question};
@@ -48,6 +48,7 @@ struct Past {
 #[derive(Default, Debug)]
 struct InstanceHistory {
     in_transition_since: Option<Instant>,
+    without_lease_since: Option<Instant>,
     /// The first and the last failure, with no recovery between them.
     failed: Option<(Instant, Instant)>,
     /// Whether the entire instance had exited at the last failure.
@@ -89,6 +90,8 @@ impl InstanceHistory {
     fn observe(&mut self, it: &Examined, now: Instant) {
         self.in_transition_since =
             is_in_transition(it).then(|| self.in_transition_since.unwrap_or(now));
+        self.without_lease_since =
+            awaits_lease(it).then(|| self.without_lease_since.unwrap_or(now));
         let state = it.view.service_state();
         let is_ended = it.view.failing && state == ServiceState::Starting;
         if self.failed.is_none() {
@@ -116,6 +119,7 @@ impl InstanceHistory {
         let persists = |(first, last)| last - first >= FAILING_MIN && now - last < RECOVERY_TIME;
         Record {
             in_transition: self.in_transition_since.map_or(Duration::ZERO, |since| now - since),
+            without_lease: self.without_lease_since.map_or(Duration::ZERO, |since| now - since),
             keeps_failing: self.had_ended
                 && self.has_ended_again
                 && self.failed.is_some_and(persists),
@@ -218,9 +222,22 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow_core::interface::reason::Reason;
+    use hedgerow_core::interface::reason::{Reason, ServiceReason};
 
     use super::*;
+
+    #[test]
+    fn the_time_of_a_download_does_not_count_as_a_wait_for_a_lease() {
+        let (begun, mut history) = (Instant::now(), InstanceHistory::default());
+        let waits = [(0, 0), (5, 0), (10, 900), (600, 0), (670, 0)].map(|(second, lease_ms)| {
+            let view = InstanceView { lease_ms: Some(lease_ms), ..InstanceView::default() };
+            let (now, reason) =
+                (begun + Duration::from_secs(second), ServiceReason::Starting.into());
+            history.observe(&Examined { view, reason, remarks: Vec::new() }, now);
+            history.record(now).without_lease.as_secs()
+        });
+        assert_eq!(waits, [0, 5, 0, 0, 70]);
+    }
 
     #[test]
     fn a_service_that_runs_between_two_failures_keeps_failing_until_it_has_recovered() {

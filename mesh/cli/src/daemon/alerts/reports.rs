@@ -229,8 +229,12 @@ pub(super) fn is_alive(status: &Status, board: &NodeView) -> bool {
 pub(super) fn is_local(status: &Status, problem: &MeshProblem) -> bool {
     let runs_everywhere =
         || status.workloads.iter().any(|it| it.is_everywhere() && it.service() == problem.subject);
+    let lacks_lease = || {
+        status.workloads.iter().any(|it| it.lease_ms == Some(0) && it.service() == problem.subject)
+    };
     problem.board.is_none()
         && (LOCAL.contains(&&*problem.code)
+            || problem.code == "service-stuck" && lacks_lease()
             || problem.code == "service-failing" && runs_everywhere())
 }
 
