@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Node, Parts};
 use crate::base::bounded::List;
 use crate::base::codec;
-use crate::base::id::{Incarnation, NodeId};
+use crate::base::id::{Epoch, Incarnation, NodeId};
 use crate::base::machine::{Time, Timeout};
 use crate::interface::effects::Effects;
 use crate::interface::findings::BoardFinding;
@@ -47,6 +47,16 @@ impl Node {
     /// The data that the driver must set aside. It answers with [`LineageReport::Preserved`].
     pub fn to_preserve(&self) -> impl Iterator<Item = (&Instance, Preserve)> {
         self.holdings.lineages.iter().filter_map(|(of, it)| Some((of, it.note.preserve?)))
+    }
+
+    /// The instances that this board has got under an epoch that the newest table has forgotten: an older row names
+    /// another active. Voters from old images cause that.
+    pub fn undone_takeovers(&self) -> impl Iterator<Item = (&Instance, Epoch)> {
+        self.failover.assignments().filter_map(|(instance, own)| {
+            let row = self.directory.newest()?.table.row(instance)?;
+            let is_undone = row.active != own.row.active && row.age() <= own.row.age();
+            is_undone.then_some((instance, own.row.epoch))
+        })
     }
 
     pub(super) fn on_lineage(&mut self, now: Time, report: LineageReport) -> Option<()> {
@@ -184,11 +194,11 @@ impl Node {
 mod tests {
     use super::*;
     use crate::base::bounded::Text;
-    use crate::base::id::Epoch;
     use crate::node::handshake::tests::node;
     use crate::parts::call_context::samples::at;
-    use crate::state::table::CheckpointId;
+    use crate::state::directory::Announcement;
     use crate::state::table::samples::row;
+    use crate::state::table::{CheckpointId, Row, Table, Version};
 
     fn shop() -> Instance {
         Instance { service: Text::capped("shop"), ordinal: 0 }
@@ -209,6 +219,24 @@ mod tests {
             board = node().0;
             board.on_lineage(at(0), LineageReport::Notes(notes)).unwrap();
             assert_eq!(has_problem(&board), is_shown);
+        }
+    }
+
+    #[test]
+    fn only_an_older_row_of_another_active_undoes_a_takeover() {
+        let (mut board, peer) = node();
+        let (me, master) = (board.id(), peer.id());
+        for (number, active, epoch, undone) in
+            [(1, me, 5, None), (2, master, 4, Some(Epoch(5))), (3, master, 6, None)]
+        {
+            let rows = vec![Row { epoch: Epoch(epoch), ..row("shop", active, None) }];
+            let version = Version { number, ..Version::default() };
+            let table = Table { version, rows, ..Table::default() };
+            assert!(board.directory.put(Announcement { master, table }));
+            let mut out = Effects::default();
+            let (Parts { failover, .. }, mut ctx) = board.ctx(at(10), &mut out);
+            failover.on_table(&mut ctx);
+            assert_eq!(board.undone_takeovers().next().map(|(_, epoch)| epoch), undone);
         }
     }
 

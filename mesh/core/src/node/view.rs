@@ -232,7 +232,8 @@ impl Node {
                     (now >= doubted.since + UNVERIFIED_REPORT_DELAY)
                         .then(|| ViewReason::Doubts(self.name_of(&doubted.by)))
                 };
-                let why = refused().or_else(doubts);
+                // Most refusals are only notices, which must not hide a second master.
+                let why = doubts().or_else(refused);
                 return (ViewState::Whole, why.map_or(Reason::Nothing, Reason::from));
             }
         };

@@ -109,8 +109,9 @@ impl Explain for ViewReason {
             Self::Doubts(name) => write!(
                 f,
                 "{name} tells which board runs what, but the voters that this board knows have not \
-                 signed that. If this board was away for long, give it a new ticket: `{hedgerow} \
-                 join TICKET`, then restart it. If not, {name} may be compromised"
+                 signed that. If one of the two came from an old image, services may run twice: stop \
+                 that one, move its data folder away, and let it join again. Otherwise, if this board was \
+                 away for long: `{hedgerow} join TICKET`, then restart it. If not, {name} may be compromised"
             ),
         }
     }

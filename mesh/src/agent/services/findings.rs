@@ -69,8 +69,10 @@ impl Client {
         let without_log = self.query(|_, node| image_volumes_without_log(node)).await?;
         let everywhere = self.services.updates.everywhere.local_specs();
         let unlimited = self.query(move |_, node| Unlimited::all(node, everywhere)).await?;
+        let mut undone = self.query(|_, node| undone_takeovers(node)).await?;
         for (Examined { view, remarks, .. }, local) in all.iter_mut().zip(local) {
             *remarks = local;
+            remarks.extend(undone.remove(&view.instance));
             Unlimited::add_notice(&unlimited, &view.instance, remarks);
             if without_log.contains(&view.instance) {
                 let text = format!(
@@ -284,6 +286,20 @@ impl Client {
             views.iter().map(|view| self.local_remarks(view, me, None, &BTreeMap::new())).collect()
         })
     }
+}
+
+/// A problem for each instance whose takeover by this board was undone, unless it is known to have no data.
+fn undone_takeovers(node: &Node) -> BTreeMap<String, Remark> {
+    let all = node.undone_takeovers();
+    all.filter(|(it, _)| node.ordered(it).is_none_or(|(spec, _)| spec.state.is_some()))
+        .map(|(instance, _)| {
+            let text = format!(
+                "the voters have forgotten that it moved to this board, as after an old image of a card. It may lack \
+                 the writes since then: take them from services/{instance} in the data folder of this board"
+            );
+            (instance.to_string(), Remark::problem("newer-data", text))
+        })
+        .collect()
 }
 
 /// Whether other boards protect the instance. Then this board fetches no more, and its failures do not matter.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Effect;
+use hedgerow_core::interface::lineage::Preserve;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::{Fsync, is_service_name};
@@ -85,6 +86,10 @@ impl Sweeper {
         let Some(table) = table_of(node) else { return };
         if self.seen.as_ref().is_some_and(|(version, _)| *version == table.version) {
             return;
+        }
+        // Once the table has passed that epoch again, the folder would look like an older version.
+        for (instance, epoch) in node.undone_takeovers() {
+            self.put(instance, move |worker| worker.preserve(Preserve::NewerFolder(epoch)));
         }
         self.fetched.retain(|instance, _| table.row(instance).is_some());
         let services = table.rows.iter().map(|row| row.instance()).collect();
