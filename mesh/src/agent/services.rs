@@ -269,6 +269,12 @@ impl Services {
                 if matches!(input, Input::Lineage(LineageReport::Preserved(..))) {
                     self.sweeper.schedule_sweep();
                 }
+                if let Input::Spoilt { instance, .. } = &input
+                    && let Some(check) = standby_check(instance, node)
+                {
+                    // Until the next periodic check, a damaged copy would count as protection.
+                    self.execute(check, node, swarm);
+                }
                 self.copies.before(&input);
                 (Some(input), false)
             }
@@ -425,6 +431,14 @@ impl Services {
     pub(super) fn stop_everywhere(&self) {
         self.workloads.everywhere.stop();
     }
+}
+
+/// The check of an instance, if the table says that this board could take it over.
+fn standby_check(instance: &Instance, node: &Node) -> Option<Effect> {
+    let row = node.directory().newest()?.table.row(instance)?;
+    let spec = Box::new(node.ordered(instance)?.0.clone());
+    let protects = row.standby == Some(node.id()) && row.ready && row.able == Some(true);
+    protects.then(|| Effect::Check { instance: instance.clone(), order: row.spec, spec })
 }
 
 /// Begins to receive the write log of an instance from a peer, if the node allows that.

@@ -26,6 +26,28 @@ fn damage(board: &Board, bytes: &[u8]) {
 }
 
 #[test]
+fn a_standby_that_has_lost_its_newest_state_protects_nothing() {
+    let founder = Board::founder(HEDGEROW);
+    let guest = Board::joined(&founder, "guest");
+    // With the write log, a new state would follow at once.
+    run(&founder, &NOTES.replace("every =", "engine = 'folder', every ="), &["--drill", "off"]);
+    until("it is protected", || founder.ps()[0]["ready"] == true);
+    let (active, standby) =
+        if founder.ps()[0]["active"] == "guest" { (&guest, &founder) } else { (&founder, &guest) };
+    // No other board can repair the list of files.
+    let name = "only-in-the-list-of-files";
+    fs::write(state(active, "notes", name), "text").unwrap();
+    founder.json(&["checkpoint", "notes"]);
+    damage(standby, name.as_bytes());
+    founder.try_json(&["scrub", "notes"]).failure(1, "data-damaged");
+    until("the status of the active names the standby", || {
+        let status = active.json(&["status"]);
+        status["problems"].to_string().contains("standby-unable")
+            && status["workloads"][0]["ready"] == false
+    });
+}
+
+#[test]
 fn each_board_repairs_the_other_and_damage_is_reported() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
