@@ -21,6 +21,7 @@ use hedgerow_sys::clock::unix_now;
 use self::run::{DrillError, Outcome};
 use super::backend::{Backends, Job};
 use super::workers::{Workers, locked};
+use crate::board::health::probe;
 
 /// The folder of the drills' shims, among the folders of the other shims.
 const SHIMS: &str = "drill";
@@ -46,6 +47,7 @@ pub(super) struct Drills {
 struct Schedule {
     all: BTreeMap<Instance, Entry>,
     thread: Option<thread::JoinHandle<()>>,
+    is_sick: bool,
 }
 
 #[derive(Debug)]
@@ -75,7 +77,8 @@ impl Drills {
     /// next one if it is due.
     pub(super) fn on_standby_check(self: &Arc<Self>, job: &Job, order: SpecHash) {
         let Some(every) = job.spec.drill_every() else { return };
-        let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
+        let (Schedule { all, thread, is_sick }, now) =
+            (&mut *locked(&self.schedule), Instant::now());
         all.retain(|instance, entry| {
             now < entry.checked_at + FORGOTTEN_AFTER
                 && (*instance != job.instance || entry.order == order)
@@ -92,7 +95,10 @@ impl Drills {
         if let Some(last) = &entry.last {
             self.workers.report(&job.instance, Report::Drilled(last.clone()));
         }
-        if entry.due <= now && thread.as_ref().is_none_or(thread::JoinHandle::is_finished) {
+        if !*is_sick
+            && entry.due <= now
+            && thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
+        {
             self.cancelled.store(false, Ordering::Release);
             let (this, job) = (self.clone(), job.clone());
             *thread = spawn(move || this.run_drill(&job, order, every));
@@ -108,6 +114,14 @@ impl Drills {
             .is_some_and(|entry| std::mem::take(&mut entry.needs_verification))
     }
 
+    /// A sick board holds no drill: a failure would say nothing about the copy.
+    pub(super) fn set_sick(&self, is_sick: bool) {
+        locked(&self.schedule).is_sick = is_sick;
+        if is_sick {
+            self.cancel();
+        }
+    }
+
     /// Ends the drill that is in progress. It is run again later.
     pub(super) fn cancel(&self) {
         self.cancelled.store(true, Ordering::Release);
@@ -116,6 +130,8 @@ impl Drills {
     fn run_drill(&self, job: &Job, order: SpecHash, every: Duration) {
         let (began, instance) = (Instant::now(), &job.instance);
         let outcome = run::drill(&self.home, self.backends.clone(), job, &self.cancelled);
+        // The disk may have failed since the last check.
+        let outcome = outcome.map_err(|why| why.unless_disk_fails(probe(&self.home)));
         let lacked_network = matches!(outcome, Err(DrillError::NoNetwork(_)));
         let (ended, fault, pause) = match outcome {
             _ if self.cancelled.load(Ordering::Acquire) => return,

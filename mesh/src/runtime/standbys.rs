@@ -30,8 +30,9 @@ struct Standby {
 }
 
 impl Workloads {
-    /// Reads the roles of this board from the placement table. Call it before a check.
+    /// Reads the health of this board, and its roles in the placement table. Call it before a check.
     pub(crate) fn follow_standbys(&self, node: &Node) {
+        self.drills.set_sick(node.members().is_sick(&node.id()));
         let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
         let mut all = locked(&self.standbys.0);
         let before = std::mem::take(&mut *all);

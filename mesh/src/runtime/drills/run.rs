@@ -42,6 +42,11 @@ pub(super) enum DrillError {
     /// `Drill::has_failed` knows this text.
     #[error("the standby has too little free memory for it")]
     NoMemory,
+    /// Because of the first words, `Drill::has_failed` does not count this.
+    #[error(
+        "a drill needs a disk that works: check the card or disk with the standby's data folder ({0})"
+    )]
+    Disk(io::Error),
     #[error(transparent)]
     Sandbox(Box<dyn Error>),
     #[error(transparent)]
@@ -59,6 +64,11 @@ pub(super) enum DrillError {
 }
 
 impl DrillError {
+    /// Blames the disk instead of the copy, if a probe of the disk has failed too.
+    pub(super) fn unless_disk_fails(self, probed: io::Result<()>) -> Self {
+        probed.err().map_or(self, Self::Disk)
+    }
+
     /// The error for a copy that was restored, but did not come up.
     fn not_up(spec: &ServiceSpec, exit: Exit) -> Self {
         let containers = spec.containers().unwrap_or_default().containers;
@@ -174,9 +184,28 @@ impl Drill<'_> {
 
 #[cfg(test)]
 mod tests {
+    use hedgerow_core::base::bounded::Text;
+    use hedgerow_core::base::id::PublicKey;
+    use hedgerow_core::service::drill::Drill as Drilled;
     use hedgerow_core::service::networks::Attachment;
 
     use super::*;
+
+    #[test]
+    fn a_failure_on_a_read_only_card_names_the_card_and_does_not_count_against_the_copy() {
+        let after = |probed| {
+            let why = DrillError::Ended(Exit::Code { code: 1 }).unless_disk_fails(probed);
+            Drilled {
+                node: PublicKey([1; 32]),
+                at: 0,
+                took_ms: 0,
+                fault: Text::capped(&why.to_string()),
+            }
+        };
+        assert!(after(Ok(())).has_failed());
+        let read_only = after(Err(io::ErrorKind::ReadOnlyFilesystem.into()));
+        assert!(!read_only.has_failed() && read_only.fault.contains("card"));
+    }
 
     #[test]
     fn a_shared_network_the_network_of_the_board_and_extra_hosts_lead_to_other_services() {
