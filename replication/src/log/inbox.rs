@@ -170,7 +170,7 @@ impl Inbox {
             if segment.len_bytes == 0 {
                 return self.disk.remove(&id.to_string()).map_err(io_err("remove", id));
             }
-            let found = segment.scan(0, u64::MAX, |_, _| Ok(()))?;
+            let found = segment.scan(0, u64::MAX, |_, _| Ok::<_, LogError>(()))?;
             let stray_bytes = segment.stray_bytes(found.offset)?;
             let tail = self.tail.insert(Tail::new(segment));
             tail.repair(found.offset, stray_bytes).map_err(io_err("repair", id))?;

@@ -51,6 +51,22 @@ pub(super) fn next_of(encoded: &[u8]) -> Option<CkptId> {
     (body.byte()? == NEXT).then(|| body.id())?
 }
 
+/// Whether an encoded record is a [`Change::Omitted`].
+pub(super) fn is_omitted(encoded: &[u8]) -> bool {
+    BodyReader::body_of(encoded).byte() == Some(OMITTED)
+}
+
+impl Change<'_> {
+    /// For a write whose record begins at `at`: where a [`Writer`](super::Writer) has put its bytes.
+    #[doc(hidden)]
+    pub fn position_of_bytes(&self, at: Position) -> Option<Position> {
+        let Self::Write { path, inode, offset, bytes, .. } = *self else { return None };
+        let numbers = [path.len() as u64, inode, offset, bytes.len() as u64];
+        let numbers: u32 = numbers.iter().map(|it| (it | 1).ilog2() / 7 + 1).sum();
+        Some(at.after(LENGTH_BYTES + 1 + path.len() + numbers as usize))
+    }
+}
+
 /// Decodes and validates a record that has passed [`verifies`].
 pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogError> {
     let damaged = |why| Err(LogError::Damaged { at, why });

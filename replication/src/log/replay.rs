@@ -69,18 +69,52 @@ pub fn replay_from(
     root: &Path,
     options: RestoreOptions,
 ) -> Result<Replayed, LogError> {
-    let mut done = Replayed { changes: 0, bytes: 0, end: Position::of(from), dropped_bytes: 0 };
-    let Some(mut segment) = Segment::open(disk, from)? else { return Ok(done) };
     let failed = |doing| move |source| LogError::Folder { doing, path: root.to_owned(), source };
+    if Segment::open(disk, from)?.is_none() {
+        return Ok(Replayed::nothing(from));
+    }
     let top = Folder::open(root).map_err(failed("open"))?;
     let mut target = Target { root: top, files: Files::default(), options };
-    loop {
+    let done = walk(disk, from, None, |at, change| {
+        target.apply(change).map_err(|source| {
+            let path = root.join(os(change.paths().next().unwrap_or_default()));
+            LogError::Replay { at, path, source }
+        })
+    })?;
+    if done.changes > 0 {
+        target.finish().map_err(failed("sync"))?;
+    }
+    Ok(done)
+}
+
+/// Calls `on_change` with each change that [`replay`] would apply, and with the position of its record. The segments
+/// of `until` and of later states are left out.
+///
+/// # Errors
+/// The disk fails, the format is unknown, or `on_change` fails.
+#[doc(hidden)]
+pub fn for_each_change<E: From<LogError>>(
+    folder: &Path,
+    from: CkptId,
+    until: Option<CkptId>,
+    on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
+) -> Result<Replayed, E> {
+    walk(&OsVfs::at(folder), from, until, on_change)
+}
+
+fn walk<E: From<LogError>>(
+    disk: &dyn Vfs,
+    from: CkptId,
+    until: Option<CkptId>,
+    mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
+) -> Result<Replayed, E> {
+    let mut done = Replayed::nothing(from);
+    while until.is_none_or(|until| done.end.state < until)
+        && let Some(segment) = Segment::open(disk, done.end.state)?
+    {
         let found = segment.scan(0, u64::MAX, |at, change| {
             done.changes += 1;
-            target.apply(change).map_err(|source| {
-                let path = root.join(os(change.paths().next().unwrap_or_default()));
-                LogError::Replay { at, path, source }
-            })
+            on_change(at, change)
         })?;
         done.bytes += found.offset;
         let Some(id) = found.next else {
@@ -89,13 +123,14 @@ pub fn replay_from(
             break;
         };
         done.end = Position::of(id);
-        let Some(next) = Segment::open(disk, id)? else { break };
-        segment = next;
-    }
-    if done.changes > 0 {
-        target.finish().map_err(failed("sync"))?;
     }
     Ok(done)
+}
+
+impl Replayed {
+    fn nothing(from: CkptId) -> Self {
+        Self { changes: 0, bytes: 0, end: Position::of(from), dropped_bytes: 0 }
+    }
 }
 
 struct Target {

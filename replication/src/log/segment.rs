@@ -19,7 +19,8 @@ use crate::vfs::{Vfs, VfsFile};
 /// position after the last record of a segment is the start of the next segment. Checksums are left to the
 /// [`Inbox`](super::Inbox).
 ///
-/// `None` if nothing continues at `from`: the segment was removed or is full, or the log broke there.
+/// `None` if nothing continues at `from`: the segment was removed or is full, the next write lacks its bytes, or the
+/// log broke there.
 ///
 /// # Errors
 /// The disk returns an error.
@@ -60,12 +61,13 @@ fn read_in(
     let (mut taken, mut next) = (0, None);
     while next.is_none()
         && let Some(encoded) = record::first(&bytes[taken..])
+        && !record::is_omitted(encoded)
     {
         taken += encoded.len();
         next = record::next_of(encoded);
     }
     bytes.truncate(taken);
-    Ok(Some((bytes, next.map_or(from.after(taken), Position::of))))
+    Ok((taken > 0).then(|| (bytes, next.map_or(from.after(taken), Position::of))))
 }
 
 /// The segments in a folder, ascending, each with the length of its file. A missing folder has none.
@@ -140,12 +142,12 @@ impl Segment {
     }
 
     /// Calls `on_change` for each change between two offsets. Stops early at a record with a wrong length or checksum.
-    pub(super) fn scan(
+    pub(super) fn scan<E: From<LogError>>(
         &self,
         from: u64,
         to: u64,
-        mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), LogError>,
-    ) -> Result<Scanned, LogError> {
+        mut on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
+    ) -> Result<Scanned, E> {
         let mut at = Position { state: self.id, offset: from };
         let mut buffer = Vec::new();
         let mut wanted = LENGTH_BYTES;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use super::segment::{Segment, limit};
-use super::{Change, Position};
+use super::{Change, LogError, Position};
 use crate::chunk::CHUNK_BYTES;
 use crate::path::RelPath;
 use crate::vfs::OsVfs;
@@ -16,8 +16,10 @@ use crate::vfs::OsVfs;
 pub struct Touched {
     pub(crate) from: Position,
     pub(crate) to: Position,
-    /// By inode number.
-    pub(crate) files: BTreeMap<u64, Ranges>,
+    /// By inode number, without those in `created`.
+    files: BTreeMap<u64, Ranges>,
+    /// The inode numbers of new entries. They need no ranges, so a burst of new files takes little memory.
+    created: BTreeSet<u64>,
     /// `None` if any name may have changed.
     pub(crate) names: Option<Names>,
     ranges: usize,
@@ -45,16 +47,23 @@ impl Touched {
     /// `None` if anything may have changed: the log between the two is broken, removed or damaged, or names too many files.
     pub fn between(folder: &Path, from: Position, to: Position) -> Option<Self> {
         let names = Some(Names::default());
-        let mut touched =
-            Self { from, to, files: BTreeMap::new(), names, ranges: 0, written: None };
+        let mut touched = Self {
+            from,
+            to,
+            files: BTreeMap::new(),
+            created: BTreeSet::new(),
+            names,
+            ranges: 0,
+            written: None,
+        };
         let (disk, mut at) = (OsVfs::at(folder), from);
         while at < to {
             let segment = Segment::open(&disk, at.state).ok()??;
             let found = segment.scan(at.offset, limit(at.state, to), |_, change| {
-                if touched.files.len() <= FILES_MAX {
+                if touched.fits() {
                     touched.add(change);
                 }
-                Ok(())
+                Ok::<_, LogError>(())
             });
             let found = found.ok()?;
             at = match found.next {
@@ -62,12 +71,59 @@ impl Touched {
                 None => Some(Position { offset: found.offset, ..at }).filter(|end| *end == to)?,
             };
         }
-        (at == to && touched.files.len() <= FILES_MAX).then_some(touched)
+        (at == to && touched.fits()).then_some(touched)
     }
 
     /// Whether the range has no change.
     pub fn is_empty(&self) -> bool {
         self.files.is_empty() && self.names.as_ref().is_some_and(|names| names.bytes == 0)
+    }
+
+    /// The two positions.
+    #[doc(hidden)]
+    pub fn span(&self) -> Range<Position> {
+        self.from..self.to
+    }
+
+    /// The inode numbers of all entries that were created or whose content has changed, each once.
+    #[doc(hidden)]
+    pub fn inodes(&self) -> impl Iterator<Item = u64> {
+        self.files.keys().chain(&self.created).copied()
+    }
+
+    /// Whether this number is among [`Touched::inodes`].
+    #[doc(hidden)]
+    pub fn has_inode(&self, inode: u64) -> bool {
+        self.files.contains_key(&inode) || self.is_created(inode)
+    }
+
+    /// Whether an entry was created with this number. Whatever had the number before is gone.
+    #[doc(hidden)]
+    pub fn is_created(&self, inode: u64) -> bool {
+        self.created.contains(&inode)
+    }
+
+    /// The changed bytes of a file, ascending and extended to whole chunks. A range may end at `u64::MAX`.
+    #[doc(hidden)]
+    pub fn ranges(&self, inode: u64) -> impl Iterator<Item = Range<u64>> {
+        let written = self.files.get(&inode).into_iter().flat_map(Ranges::ranges);
+        written.chain(self.is_created(inode).then_some(ENTIRE_FILE))
+    }
+
+    /// The paths that may have other metadata or content. The root and replaced paths may be missing. `None`: any path.
+    #[doc(hidden)]
+    pub fn changed(&self) -> Option<&BTreeSet<RelPath>> {
+        self.names.as_ref().map(|names| &names.changed)
+    }
+
+    /// The paths that were created, replaced or removed, each with its subtree. `None`: any path.
+    #[doc(hidden)]
+    pub fn replaced(&self) -> Option<&BTreeSet<RelPath>> {
+        self.names.as_ref().map(|names| &names.replaced)
+    }
+
+    fn fits(&self) -> bool {
+        self.files.len() + self.created.len() / CREATED_PER_FILE <= FILES_MAX
     }
 
     fn add(&mut self, change: Change<'_>) {
@@ -92,7 +148,8 @@ impl Touched {
             // Everything after the new size counts as changed: the file may grow again, with zeros.
             Change::Resize { inode, size, .. } => self.add_range(inode, size..u64::MAX),
             Change::Create { path, inode, .. } => {
-                self.add_range(inode, ENTIRE_FILE);
+                self.ranges -= self.files.remove(&inode).map_or(0, |parts| parts.0.len());
+                self.created.insert(inode);
                 self.add_name(path, true);
             }
             Change::Touch { inode } => self.add_range(inode, ENTIRE_FILE),
@@ -108,6 +165,9 @@ impl Touched {
     }
 
     fn add_range(&mut self, inode: u64, range: Range<u64>) {
+        if self.is_created(inode) {
+            return;
+        }
         let parts = self.files.entry(inode).or_default();
         self.ranges -= parts.0.len();
         parts.add(range);
@@ -120,6 +180,9 @@ impl Touched {
     fn add_name(&mut self, path: &[u8], is_replaced: bool) {
         // Each scan inspects the root itself anyway.
         let (Some(names), Ok(path)) = (&mut self.names, RelPath::new(path)) else { return };
+        if names.replaced.contains(&path) {
+            return;
+        }
         let cost = path.as_bytes().len() + NAME_OVERHEAD_BYTES;
         if is_replaced && path.parent().is_some_and(|parent| names.changed.insert(parent)) {
             names.bytes += cost;
@@ -158,9 +221,11 @@ impl Ranges {
 const ENTIRE_FILE: Range<u64> = 0..u64::MAX;
 /// The maximum number of files whose content has changed. Each costs about 250 bytes.
 const FILES_MAX: usize = 1 << 17;
+/// This many new entries cost as much memory as one changed file.
+const CREATED_PER_FILE: usize = 12;
 /// The maximum number of ranges of all files together. Beyond that, a file that gets one more counts as changed everywhere.
 const RANGES_MAX: usize = 1 << 19;
-/// The maximum memory for names.
-const NAMES_BYTES_MAX: usize = 16 << 20;
+/// The maximum memory for names. It holds 200,000 paths of 60 bytes.
+const NAMES_BYTES_MAX: usize = 24 << 20;
 /// The memory overhead of one name.
 const NAME_OVERHEAD_BYTES: usize = 64;

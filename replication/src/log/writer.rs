@@ -30,6 +30,7 @@ struct Open {
     file: File,
     flushed: Position,
     buffer: Vec<u8>,
+    omits_bytes: bool,
 }
 
 impl Writer {
@@ -100,7 +101,27 @@ impl Writer {
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600);
         let file = file.open(self.folder.join(id.to_string())).ok();
-        self.open = file.map(|file| Open { file, flushed: Position::of(id), buffer: Vec::new() });
+        self.open = file.map(|file| Open {
+            file,
+            flushed: Position::of(id),
+            buffer: Vec::new(),
+            omits_bytes: false,
+        });
+    }
+
+    /// Logs the writes in the rest of this segment as [`Change::Omitted`]. [`read`](super::read) ends before the first
+    /// of them, so only the next state can carry them. [`Position::is_sendable`] does not show this.
+    #[doc(hidden)]
+    pub fn omit_bytes(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.omits_bytes = true;
+        }
+    }
+
+    /// Whether [`Writer::omit_bytes`] was called for the open segment.
+    #[doc(hidden)]
+    pub fn omits_bytes(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| open.omits_bytes)
     }
 
     /// Breaks the log. Call it after a change that cannot be logged.
@@ -116,7 +137,9 @@ impl Open {
     /// False if the log breaks.
     fn push_change(&mut self, change: Change<'_>) -> bool {
         self.push(&Record::Change(match change {
-            Change::Write { path, inode, offset, bytes, .. } if !self.end().is_sendable() => {
+            Change::Write { path, inode, offset, bytes, .. }
+                if self.omits_bytes || !self.end().is_sendable() =>
+            {
                 Change::Omitted { path, inode, offset, length: bytes.len() as u64 }
             }
             change => change,

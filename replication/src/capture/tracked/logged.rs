@@ -162,7 +162,7 @@ impl TrackedFolder {
             checks_sink && chunks.any(|at| !job.sink.holds(&at.id))
         };
         let is_dirty = |cached: &CachedEntry| {
-            let is_named = |it: Inode| named.contains(&it) || touched.files.contains_key(&it.1);
+            let is_named = |it: Inode| named.contains(&it) || touched.has_inode(it.1);
             touched.names.is_none() || cached.inode().is_some_and(is_named) || lacks_chunks(cached)
         };
         let more = self.entries.iter().filter(|(_, cached)| is_dirty(cached));
@@ -344,8 +344,7 @@ impl<'s> Job<'s> {
     /// Records which parts of the dirty files must be read again.
     fn mark_stale(&mut self, touched: &Touched, checks_sink: bool) {
         let mark = |inode: Inode, body: &FileBody, parts: &mut Ranges| {
-            let written = touched.files.get(&inode.1).into_iter().flat_map(Ranges::ranges);
-            written.for_each(|range| parts.add(range));
+            touched.ranges(inode.1).for_each(|range| parts.add(range));
             if checks_sink {
                 for at in body.chunks(self.chunk_bytes).filter(|at| !self.sink.holds(&at.id)) {
                     let start = at.index * u64::from(self.chunk_bytes);

@@ -183,7 +183,7 @@ fn everything_is_read_after_a_gap_or_a_failed_scan() {
 fn too_many_names_or_ranges_cost_time_and_lose_nothing() {
     let mut fixture = Fixture::new();
     let folder = vec!["x".repeat(250); 15].join("/");
-    for number in 0..5_000 {
+    for number in 0..7_000 {
         fixture
             .service
             .writer
