@@ -127,7 +127,9 @@ impl Summary {
                     table.incoming.is_none()
                         && self.identity.is_some_and(|me| *table.voters == [me])
                 };
-                if let Some(chosen) = self.table.as_ref().filter(alone) {
+                if let Some(chosen) = self.table.as_ref().filter(alone)
+                    && chosen.version <= table.version
+                {
                     self.acted_on = self.acted_on.max(chosen.version);
                 }
                 self.table = Some((**table).clone());

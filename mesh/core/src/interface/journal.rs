@@ -406,10 +406,13 @@ impl Durable {
         }
     }
 
-    /// Stores a newer table. If this board was the only voter of the former table, the board has acted on the former
-    /// table, although the new table may need more voters.
+    /// Stores a table. If this board was the only voter of the former table, the board has acted on the former
+    /// table, although the new table may need more voters. A lower version replaces only a table that was never
+    /// announced (rule `old-voter-catches-up`).
     fn accept(&mut self, table: Table) {
+        let version = table.version;
         if let Some(former) = self.table.replace(table)
+            && former.version <= version
             && former.electorate().into_iter().eq(self.identity)
         {
             self.last_table_acted_on = self.last_table_acted_on.max(former.version);

@@ -237,6 +237,8 @@ impl Authority {
                 self.stored = remembered;
                 self.on_term_stored(ctx, remembered);
             }
+            // That table was given up during its write (rule `old-voter-catches-up`).
+            DurableVote::Table(version) if version > self.table.version => {}
             DurableVote::Table(version) => {
                 self.durable = self.durable.max(version);
                 self.on_table_stored(ctx);

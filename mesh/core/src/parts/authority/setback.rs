@@ -19,7 +19,7 @@ impl Authority {
         ctx.holdings.record_setback(Setback::Own, ctx.now);
     }
 
-    /// Stores the announced table again, if this board has signed it and no longer has it.
+    /// Stores the announced table again, if it proves that this board has forgotten a table.
     pub(crate) fn recall_signed_table(&mut self, ctx: &mut CallContext<'_>) {
         let Some(signed) = ctx.directory.newest_signed() else { return };
         let (me, master, table) =
@@ -27,7 +27,9 @@ impl Authority {
         let has_signed = |node: &NodeId| signed.by.iter().any(|(by, _)| by == node);
         // A master signs before its own disk has the table, if the others are a majority.
         let was_durable = master != me || !table.is_majority(|it| *it != me && has_signed(it));
-        if table.version <= self.table.version || !has_signed(&me) || !was_durable {
+        let proves_nothing =
+            table.version <= self.table.version || !has_signed(&me) || !was_durable;
+        if proves_nothing && !self.lacks_as_sole_voter(ctx, table.version) {
             return;
         }
         let table = table.clone();
@@ -36,9 +38,25 @@ impl Authority {
             self.enter_term(ctx, table.version.term);
             self.persist_term(ctx, 0);
         }
+        if self.durable > table.version {
+            self.durable = Version::default();
+        }
         self.table = table;
         self.persist_table(ctx);
         ctx.holdings.record_setback(Setback::Own, ctx.now);
+    }
+
+    /// Whether this board is the only voter of its table, and that table was not made from the `chosen` one.
+    ///
+    /// Nothing is chosen without the only voter, and a table has a higher number than all that it was made from. No
+    /// other board counts on a table of the only voter before it is committed, so a lower version may replace it.
+    fn lacks_as_sole_voter(&self, ctx: &CallContext<'_>, chosen: Version) -> bool {
+        let own = self.table.version;
+        own.generation == chosen.generation
+            && (own < chosen || (own.term > chosen.term && own.number <= chosen.number))
+            && self.committed < chosen
+            && !ctx.directory.voters().is_open()
+            && self.table.electorate().into_iter().eq([ctx.me.id()])
     }
 
     /// Enters the next term if another board than `master` has announced a table in this one. Returns whether it has.

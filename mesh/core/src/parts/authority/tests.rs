@@ -4,6 +4,7 @@ mod candidate;
 mod fitness;
 mod master;
 mod recovery;
+mod setback;
 mod support;
 mod voter;
 
