@@ -2,6 +2,8 @@
 
 use std::io::{self, ErrorKind};
 
+use hedgerow_replication::log::LogError;
+
 /// The result of an operation on a volume.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -49,6 +51,13 @@ impl From<io::Error> for Error {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(error),
             _ => error.downcast().unwrap_or_else(Self::Io),
         }
+    }
+}
+
+/// A fault of the log says nothing about the states of the volume.
+impl From<LogError> for Error {
+    fn from(error: LogError) -> Self {
+        Self::Io(io::Error::other(error))
     }
 }
 

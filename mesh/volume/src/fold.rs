@@ -16,7 +16,7 @@ mod plan;
 mod prepare;
 mod stage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::io;
 

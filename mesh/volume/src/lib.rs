@@ -4,9 +4,11 @@
 
 mod error;
 mod fold;
+pub mod follow;
 pub mod fs;
 pub mod manifest;
 mod packs;
+pub mod parts;
 pub mod scan;
 pub mod state;
 pub mod tree;

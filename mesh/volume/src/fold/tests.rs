@@ -2,7 +2,7 @@
 
 mod costs;
 mod histories;
-mod real;
+pub(crate) mod real;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

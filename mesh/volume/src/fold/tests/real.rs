@@ -10,7 +10,7 @@ use super::*;
 use crate::fs::OsFs;
 
 /// In memory if possible: `syncfs` would wait for the data of all other tests.
-fn scratch() -> tempfile::TempDir {
+pub(crate) fn scratch() -> tempfile::TempDir {
     let has_xattrs = |it: &tempfile::TempDir| {
         rustix::fs::setxattr(it.path(), "user.a", b"", XattrFlags::empty()).is_ok()
     };

@@ -1,0 +1,196 @@
+//! Applies a received write log to a state, without a change of the folder.
+//!
+//! One pass over the log edits names, sizes and metadata, and notes which parts of the log belong to each chunk. A chunk
+//! is put together only on demand, so it is hashed and written once, however often the service has changed it.
+//!
+//! The result is what [`log::replay`] makes of a folder that holds the state.
+
+mod attributes;
+mod changes;
+mod patches;
+mod segments;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+
+use hedgerow_replication::log::{self, Replayed};
+use hedgerow_replication::{ChunkId, CkptId};
+
+use self::changes::Draft;
+use self::patches::{Patch, Source};
+use crate::state::{CHUNK, Number, View, chunk_id};
+use crate::tree::{Root, Trees};
+use crate::volume::{Chunk, Reader, Slot, Volume, file};
+use crate::{Error, Result};
+
+/// A state and the log after it. Its memory does not grow with either.
+#[derive(Debug)]
+pub struct Tail {
+    base: Root,
+    draft: Draft,
+    replayed: Replayed,
+}
+
+impl Tail {
+    /// Reads the log in `inbox` after the state `from`, whose root is `base`. It ends at the state `until`, or at the
+    /// first record that is torn or corrupt.
+    pub fn read(
+        trees: &Trees,
+        base: &Root,
+        inbox: &Path,
+        from: CkptId,
+        until: Option<CkptId>,
+    ) -> Result<Self> {
+        let mut draft = Draft::new(trees, base, inbox)?;
+        let replayed = log::for_each_change(inbox, from, until, |at, change| {
+            draft.apply(at, change).map_err(|error| match error {
+                Error::Invalid(why) => {
+                    Error::invalid(format!("could not replay the change at {at}: {why}"))
+                }
+                other => other,
+            })
+        })?;
+        draft.close_files()?;
+        Ok(Self { base: base.clone(), draft, replayed })
+    }
+
+    /// How much of the log was read.
+    pub fn replayed(&self) -> Replayed {
+        self.replayed
+    }
+
+    /// Stages those of the `chunks` of `target` that the tail has, and returns the others.
+    ///
+    /// Each chunk is verified by its hash. So `target` may have other file numbers and later changes, and the log or
+    /// the base may be gone by now.
+    pub fn stage_for(
+        &mut self,
+        volume: &mut Volume,
+        target: &Root,
+        chunks: Vec<Chunk>,
+    ) -> Result<Vec<Chunk>> {
+        let mut lacking = Vec::new();
+        let files = chunks.chunk_by(|a, b| a.slot.number == b.slot.number);
+        for batch in files.flat_map(|it| it.chunks(BATCH_CHUNKS)) {
+            let numbers = self.candidates(target, batch[0].slot.number)?;
+            let (mut reader, mut found) = (volume.reader(), Vec::new());
+            for chunk in batch {
+                match numbers.iter().find_map(|number| self.find(&mut reader, *number, chunk)) {
+                    Some(bytes) => found.push((chunk.slot, bytes)),
+                    None => lacking.push(*chunk),
+                }
+            }
+            drop(reader);
+            found.iter().try_for_each(|(slot, bytes)| volume.put(*slot, bytes).map(drop))?;
+        }
+        Ok(lacking)
+    }
+
+    /// The state at the end of the log. Its new chunks are staged, so a fold can follow. The base must be the head or
+    /// be kept.
+    pub fn into_state(mut self, volume: &mut Volume) -> Result<Root> {
+        self.allow_appends(volume)?;
+        let mut from = Slot::default();
+        loop {
+            let batch = self.next_batch(volume.reader(), &mut from)?;
+            if batch.is_empty() {
+                return self.draft.state.finish();
+            }
+            for (slot, bytes) in batch {
+                let id = chunk_id(&bytes);
+                if id.is_some() && id != volume.head().chunk(slot.number, slot.index)? {
+                    volume.put(slot, &bytes)?;
+                }
+                self.draft.state.set_chunk(slot.number, slot.index, id)?;
+            }
+        }
+    }
+
+    /// The files of the tail that may be the file `number` of `target`. The log ends in the middle of a large upload,
+    /// which often gets its final name later.
+    fn candidates(&self, target: &Root, number: Number) -> Result<Vec<Number>> {
+        let named = target.path(number)?.map(|path| self.draft.state.resolve(&path)).transpose()?;
+        let all = [named.flatten(), Some(number), self.draft.last_written];
+        let mut all: Vec<_> = all.into_iter().flatten().collect();
+        all.dedup();
+        Ok(all)
+    }
+
+    /// The bytes of `chunk`, if the file `number` has them at the same offset. After an error, the peer sends them.
+    fn find(&mut self, reader: &mut Reader<'_>, number: Number, chunk: &Chunk) -> Option<Vec<u8>> {
+        let slot = Slot::new(number, chunk.slot.index);
+        if self.draft.patches.of(slot).next().is_none()
+            && self.draft.state.chunk(number, slot.index).ok()? != Some(chunk.id)
+        {
+            return None;
+        }
+        self.content(reader, slot, chunk.len).ok().filter(|it| ChunkId::of(it) == chunk.id)
+    }
+
+    /// Lets long appends go straight into their files. For short ones, the commit would cost more than it saves.
+    fn allow_appends(&self, volume: &mut Volume) -> Result<()> {
+        let (mut growing, mut from) = (Vec::new(), Slot::default());
+        while growing.len() < GROWING_MAX
+            && let Some(Slot { number, .. }) = self.draft.patches.next_slot(from)?
+        {
+            let nodes = file(volume.head(), number)?.zip(self.draft.state.node(number)?);
+            if nodes.is_some_and(|(old, new)| new.size >= old.size + LONG_APPEND_BYTES) {
+                growing.push(Ok(number));
+            }
+            from = Slot::new(number + 1, 0);
+        }
+        if growing.is_empty() { Ok(()) } else { volume.allow_appends(growing) }
+    }
+
+    /// The next changed chunks. Moves `from` behind them.
+    fn next_batch(
+        &mut self,
+        mut reader: Reader<'_>,
+        from: &mut Slot,
+    ) -> Result<Vec<(Slot, Vec<u8>)>> {
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_CHUNKS
+            && let Some(slot) = self.draft.patches.next_slot(*from)?
+        {
+            let Some(node) = self.draft.state.node(slot.number)? else {
+                *from = Slot::new(slot.number + 1, 0);
+                continue;
+            };
+            batch.push((slot, self.content(&mut reader, slot, node.chunk_len(slot.index))?));
+            *from = Slot::new(slot.number, slot.index + 1);
+        }
+        Ok(batch)
+    }
+
+    /// The first `len` bytes of a chunk. The base is read only if some of its bytes are left.
+    fn content(&mut self, reader: &mut Reader<'_>, slot: Slot, len: usize) -> Result<Vec<u8>> {
+        let Draft { state, patches, segments, .. } = &mut self.draft;
+        let (mut bytes, mut unpatched) = (vec![0; CHUNK as usize], vec![u8::MAX; CHUNK as usize]);
+        let mut has_base = state.chunk(slot.number, slot.index)?.is_some();
+        for list in patches.of(slot) {
+            for Patch { range, source } in list? {
+                unpatched[range.clone()].fill(0);
+                match source {
+                    Source::Base => has_base = true,
+                    Source::Zeros => bytes[range].fill(0),
+                    Source::Log(address) => segments.read(address, &mut bytes[range])?,
+                }
+            }
+        }
+        bytes.truncate(len);
+        if has_base && unpatched[..bytes.len()].contains(&u8::MAX) {
+            let old = reader.read(&self.base, slot)?;
+            for ((byte, old), mask) in bytes.iter_mut().zip(old).zip(unpatched) {
+                *byte |= old & mask;
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+/// The most chunks in memory at once.
+const BATCH_CHUNKS: usize = if cfg!(test) { 3 } else { 64 };
+const LONG_APPEND_BYTES: u64 = if cfg!(test) { CHUNK } else { 1 << 20 };
+/// Appends to further files are written twice.
+const GROWING_MAX: usize = 4096;

@@ -1,0 +1,70 @@
+//! Reads the bytes of writes from the log a second time. The checksum of a record covers only the first read, so each
+//! part has its own.
+
+use std::fs::File;
+use std::io::{BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{LogError, Position};
+
+use crate::{Error, Result};
+
+#[derive(Debug)]
+pub(super) struct Segments {
+    folder: PathBuf,
+    ids: Vec<CkptId>,
+    /// The segment that was read last, and where that read has ended. The parts of one write lie close together.
+    last: Option<(Position, BufReader<File>)>,
+}
+
+/// Where the log has some bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Address {
+    /// An index into the segments of the tail.
+    pub(super) segment: u32,
+    pub(super) offset: u32,
+    pub(super) checksum: u32,
+}
+
+impl Segments {
+    pub(super) fn new(folder: &Path) -> Self {
+        Self { folder: folder.to_owned(), ids: Vec::new(), last: None }
+    }
+
+    /// Call it in the order of the log.
+    pub(super) fn address(&mut self, at: Position, bytes: &[u8]) -> Result<Address> {
+        if self.ids.last() != Some(&at.state) {
+            self.ids.push(at.state);
+        }
+        let offset = u32::try_from(at.offset)
+            .map_err(|_| Error::invalid("its segment is longer than a board can receive"))?;
+        Ok(Address { segment: self.ids.len() as u32 - 1, offset, checksum: checksum(bytes) })
+    }
+
+    pub(super) fn read(&mut self, address: Address, into: &mut [u8]) -> Result<()> {
+        let state = self.ids[address.segment as usize];
+        let at = Position { state, offset: address.offset.into() };
+        let (end, mut file) = match self.last.take().filter(|(end, _)| end.state == state) {
+            Some(last) => last,
+            None => {
+                let file = File::open(self.folder.join(state.to_string()))?;
+                (Position::of(state), BufReader::with_capacity(BUFFER_BYTES, file))
+            }
+        };
+        file.seek_relative(at.offset as i64 - end.offset as i64)?;
+        file.read_exact(into)?;
+        if checksum(into) != address.checksum {
+            return Err(LogError::Damaged { at, why: "differs between two reads" }.into());
+        }
+        self.last = Some((Position { state, offset: at.offset + into.len() as u64 }, file));
+        Ok(())
+    }
+}
+
+fn checksum(bytes: &[u8]) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
+    u32::from_le_bytes([a, b, c, d])
+}
+
+const BUFFER_BYTES: usize = 2 << 10;
