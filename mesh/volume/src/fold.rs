@@ -11,6 +11,7 @@
 //! mean one entry before it and another one afterwards.
 
 mod apply;
+mod demand;
 mod duplicates;
 mod plan;
 mod prepare;
@@ -20,10 +21,13 @@ pub(crate) mod tests;
 
 use std::io;
 
+use hedgerow_replication::CkptId;
 use hedgerow_replication::chunk::ChunkSource;
 
-pub(crate) use self::plan::changes;
+pub use self::demand::Demand;
+pub(crate) use self::plan::{Change, changes};
 pub(crate) use self::stage::{STAGE_RESERVE_BYTES, Stage};
+use crate::fs::Spot;
 use crate::tree::Root;
 use crate::volume::{LABEL_BYTES_MAX, Slot, Volume};
 use crate::{Error, Result};
@@ -55,12 +59,23 @@ impl Volume {
     ///
     /// After an error, [`Volume::head`] tells what the folder holds, unless [`Volume::must_reopen`].
     pub fn fold(&mut self, target: &Root, label: &[u8]) -> Result<()> {
+        self.fold_as(target, label, None)
+    }
+
+    /// Folds with an empty label, and keeps the new head. After a power cut, both have happened or neither.
+    pub fn fold_and_keep(&mut self, target: &Root, id: CkptId) -> Result<()> {
+        self.fold_as(target, b"", Some(id))
+    }
+
+    fn fold_as(&mut self, target: &Root, label: &[u8], keep: Option<CkptId>) -> Result<()> {
         self.check_head()?;
         if target.is_empty() || label.len() > LABEL_BYTES_MAX {
             let why = format!("a fold needs a state, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
-        self.prepare(target, label)?;
+        let mut intent = self.prepare(target, label)?;
+        keep.map_or(Ok(()), |id| intent.keep(id, target.clone()))?;
+        self.commit(intent)?;
         self.finish_fold()?;
         self.collect_if_due()
     }
@@ -71,7 +86,7 @@ impl Volume {
         source: &dyn ChunkSource,
         cancelled: &dyn Fn() -> bool,
     ) -> Result<bool> {
-        let (mut next, mut unsaved_bytes) = (Some(Slot::default()), 0);
+        let mut next = Some(Slot::default());
         while let Some(from) = next {
             if cancelled() {
                 return Ok(false);
@@ -80,18 +95,18 @@ impl Volume {
             (lacking, next) = self.lacking(target, from, BATCH_CHUNKS)?;
             for chunk in lacking {
                 let bytes = source.read_chunk(&chunk.id).map_err(io::Error::other)?;
-                if bytes.len() != chunk.len || self.put(chunk.slot, &bytes)? != chunk.id {
-                    return Err(misfit(chunk.slot));
-                }
-                unsaved_bytes += chunk.len;
+                self.put_checked(&chunk, &bytes)?;
             }
-            if unsaved_bytes >= SAVE_BYTES {
+            if self.unsaved_bytes() >= SAVE_BYTES {
                 self.save()?;
-                unsaved_bytes = 0;
             }
         }
         Ok(true)
     }
+}
+
+fn was_cut(at: &Spot) -> Error {
+    Error::damaged(format!("another program has cut or removed {at}"))
 }
 
 fn misfit(Slot { number, index }: Slot) -> Error {
@@ -101,4 +116,4 @@ fn misfit(Slot { number, index }: Slot) -> Error {
 /// The work between two checks for a cancellation.
 const BATCH_CHUNKS: usize = if cfg!(test) { 4 } else { 128 };
 /// The most progress that a power cut loses.
-const SAVE_BYTES: usize = 256 << 20;
+const SAVE_BYTES: u64 = 256 << 20;

@@ -6,6 +6,7 @@ mod error;
 mod fold;
 pub mod follow;
 pub mod fs;
+pub mod guard;
 pub mod manifest;
 mod packs;
 pub mod parts;
@@ -15,3 +16,4 @@ pub mod tree;
 pub mod volume;
 
 pub use self::error::{Error, Result};
+pub use self::fold::Demand;

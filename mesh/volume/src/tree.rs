@@ -51,6 +51,16 @@ impl Trees {
         Ok(Self(Arc::new(Mutex::new(Writer::open(vfs)?))))
     }
 
+    /// Opens the last commit, also while another process has the index open. All writes fail.
+    pub fn open_to_read(vfs: Arc<dyn Vfs>) -> Result<Self> {
+        Ok(Self(Arc::new(Mutex::new(Writer::open_to_read(vfs)?))))
+    }
+
+    /// Whether both come from one [`Trees::open`].
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// The last commit.
     pub fn committed(&self) -> Commit {
         lock(&self.0).committed.clone()

@@ -1,4 +1,4 @@
-//! Does all that needs space or can be refused, and then commits the intent.
+//! Does all that needs space or can be refused, and returns the intent.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use hedgerow_replication::manifest::Meta;
 
 use super::plan::Change;
 use super::stage::STAGE_RESERVE_BYTES;
-use super::{changes, misfit};
+use super::{changes, misfit, was_cut};
 use crate::fs::{Area, New, Type};
 use crate::state::{self, CHUNK, Kind, Node, View};
 use crate::tree::Root;
@@ -15,7 +15,7 @@ use crate::volume::{Chunk, Phase, Record, Slot, Volume, file, file_spot, spot};
 use crate::{Error, Result};
 
 impl Volume {
-    pub(super) fn prepare(&mut self, target: &Root, label: &[u8]) -> Result<()> {
+    pub(super) fn prepare(&mut self, target: &Root, label: &[u8]) -> Result<Record> {
         let transit = Area::Transit.root();
         for name in self.fs.list(&transit)? {
             // A leftover that came back after a power cut would pass for a detached entry.
@@ -51,7 +51,7 @@ impl Volume {
         let (moves, samples) = (moves.root()?, self.resample(&head, target)?);
         self.check_space(needed_bytes)?;
         let (target, label) = (target.clone(), label.to_vec());
-        self.commit(Record { phase, target, label, moves, samples, ..self.record.clone() })
+        Ok(Record { phase, target, label, moves, samples, ..self.record.clone() })
     }
 
     /// Completes the redo and the undo of a file. Returns the size of the redo: in a hole, and on btrfs, writing it takes
@@ -81,7 +81,7 @@ impl Volume {
         }
         let at = file_spot(change.head, number)?;
         if self.fs.status(&at)?.map_or(0, |it| it.size) < trusted_bytes {
-            return Err(Error::damaged(format!("another program has cut or removed {at}")));
+            return Err(was_cut(&at));
         }
         // A damaged chunk of an older state must not stop newer states. Reading it gives an error.
         self.save_undo(change, change.head)?;

@@ -10,8 +10,10 @@ use std::io::{self, ErrorKind};
 
 use hedgerow_replication::ChunkId;
 
-use super::{changes, misfit};
-use crate::fs::{File, New};
+use super::demand::disk_bytes;
+use super::duplicates::Hints;
+use super::{changes, misfit, was_cut};
+use crate::fs::{File, New, Type};
 use crate::state::{CHUNK, Number};
 use crate::tree::{Editor, Keys, Root};
 use crate::volume::{Chunk, Phase, Record, Slot, Volume, file, file_spot};
@@ -20,6 +22,8 @@ use crate::{Error, Result};
 pub(crate) struct Stage {
     rows: Editor,
     last: Option<Destination>,
+    unsaved_bytes: u64,
+    pub(super) hints: Hints,
 }
 
 /// The file that was staged to last. It is valid until the next commit.
@@ -34,12 +38,12 @@ struct Destination {
 
 impl Stage {
     pub(crate) fn new(rows: Editor) -> Self {
-        Self { rows, last: None }
+        Self { rows, last: None, unsaved_bytes: 0, hints: Hints::default() }
     }
 
     /// The rows to commit.
     pub(crate) fn flush(&mut self) -> Result<Root> {
-        self.last = None;
+        (self.last, self.unsaved_bytes) = (None, 0);
         self.rows.root()
     }
 
@@ -59,6 +63,7 @@ impl Stage {
     }
 
     fn note(&mut self, chunk: &Chunk, in_place: bool) -> Result<()> {
+        self.unsaved_bytes += disk_bytes(chunk.len);
         self.rows.put(&chunk.slot.key(), &row(chunk, in_place))
     }
 }
@@ -98,13 +103,27 @@ impl Volume {
         target: Root,
     ) -> Result<()> {
         self.check_head()?;
-        let rows = files.map(|number| Ok((Slot::new(number?, 0).key().to_vec(), Some(Vec::new()))));
+        let rows = files.map(|number| {
+            let number = number?;
+            if self.is_cut(number)? {
+                // An append would hide that.
+                return Err(was_cut(&file_spot(self.head(), number)?));
+            }
+            Ok((Slot::new(number, 0).key().to_vec(), Some(Vec::new())))
+        });
         let growing = self.trees.apply(&self.record.growing, rows)?;
         self.commit(Record { growing, target, ..self.record.clone() })
     }
 
+    /// Whether a file of the head is missing or too short.
+    fn is_cut(&self, number: Number) -> Result<bool> {
+        let Some(node) = file(self.head(), number)? else { return Ok(false) };
+        let status = self.fs.status(&file_spot(self.head(), number)?)?;
+        Ok(status.is_none_or(|it| it.kind != Type::File || it.size < node.size))
+    }
+
     /// Examines up to `max` new chunks of `target`, and stages those that the volume has somewhere. Returns the others,
-    /// and the slot at which to continue.
+    /// and the slot at which to continue. It may leave out the copy of a chunk that it has returned: the fold stages that.
     pub fn lacking(
         &mut self,
         target: &Root,
@@ -123,7 +142,8 @@ impl Volume {
                     return Ok((lacking, Some(chunk.slot)));
                 }
                 left -= 1;
-                if !self.stage_locally(target, &chunk)? {
+                self.stage.hints.note(target, &chunk)?;
+                if !self.stage_locally(target, &chunk)? && !self.awaits_original(target, &chunk)? {
                     lacking.push(chunk);
                 }
             }
@@ -149,6 +169,19 @@ impl Volume {
         Ok(chunk.id)
     }
 
+    /// Stages a chunk that [`Volume::lacking`] has returned, and refuses other bytes.
+    pub fn put_checked(&mut self, chunk: &Chunk, bytes: &[u8]) -> Result<()> {
+        if bytes.len() != chunk.len || self.put(chunk.slot, bytes)? != chunk.id {
+            return Err(misfit(chunk.slot));
+        }
+        Ok(())
+    }
+
+    /// The disk space of the chunks that were staged since the last commit.
+    pub fn unsaved_bytes(&self) -> u64 {
+        self.stage.unsaved_bytes
+    }
+
     /// Makes the stage durable.
     pub fn save(&mut self) -> Result<()> {
         self.check_head()?;
@@ -159,9 +192,18 @@ impl Volume {
     pub fn abort(&mut self) -> Result<()> {
         self.check_head()?;
         let had_rows = self.stage.next_file(0)?.is_some();
+        // A file that another program has cut stays as it is, so that a scan notices it.
+        let mut growing = self.trees.edit(&self.record.growing);
+        for row in self.record.growing.range(Keys::all()) {
+            let (key, _) = row?;
+            if self.is_cut(Slot::from_key(&key)?.number)? {
+                growing.remove(&key)?;
+            }
+        }
+        let growing = growing.root()?;
         // The rows go before their bytes.
         self.stage = Stage::new(self.trees.edit(&Root::default()));
-        self.commit(Record { target: Root::default(), ..self.record.clone() })?;
+        self.commit(Record { target: Root::default(), growing, ..self.record.clone() })?;
         self.sweep_limbo()?;
         if !self.record.growing.is_empty() {
             // A fold to the head itself gives each growing file its size and metadata back.
@@ -187,17 +229,14 @@ impl Volume {
             let in_place = self.write_in_place(chunk.slot, &bytes)?;
             return self.stage.note(chunk, in_place).map(|()| true);
         }
-        let slot = match self.duplicate(target, chunk)? {
-            Some(slot) => slot,
-            None if chunk.slot.offset() < self.destination(chunk.slot.number)?.kept_bytes => {
-                chunk.slot
+        let is_kept = chunk.slot.offset() < self.destination(chunk.slot.number)?.kept_bytes;
+        let slots = self.duplicates(target, chunk)?.into_iter().flatten();
+        for slot in slots.chain(is_kept.then_some(chunk.slot)) {
+            if let Some(bytes) = self.files(self.head()).read(&Chunk { slot, ..*chunk })? {
+                return self.put(chunk.slot, &bytes).map(|_| true);
             }
-            None => return Ok(false),
-        };
-        match self.files(self.head()).read(&Chunk { slot, ..*chunk })? {
-            Some(bytes) => self.put(chunk.slot, &bytes).map(|_| true),
-            None => Ok(false),
         }
+        Ok(false)
     }
 
     /// Whether a file in limbo has the chunk for a kept state. A short one does not count: the fold may cut the file in
@@ -251,7 +290,7 @@ impl Volume {
         Ok(self.stage.last.insert(Destination { number, free_from, kept_bytes, file: None }))
     }
 
-    pub(super) fn check_space(&self, needed: u64) -> Result<()> {
+    pub(crate) fn check_space(&self, needed: u64) -> Result<()> {
         let free = self.fs.free_bytes()?;
         if free >= needed {
             return Ok(());

@@ -154,3 +154,49 @@ fn a_rescan_keeps_the_states_that_are_still_whole() {
     board.reopen().unwrap();
     board.check();
 }
+
+#[test]
+fn a_copy_in_one_state_and_a_replaced_file_are_not_fetched() {
+    let mut board = Board::new(0, None);
+    let one = board.with_file(&board.head(), "a", "abc");
+    let both = board.with_file(&one, "copy", "abc");
+    let demand = crate::Demand::between(&board.head(), &both).unwrap();
+    assert_eq!((demand.chunks, demand.added_entries, demand.added_bytes), (6, 2, 6 * CHUNK));
+    assert_eq!(board.cost(&both), [3, 6, 0]);
+    let replaced = board.with_file(&board.without("a"), "a", "xbc");
+    assert_eq!(board.cost(&replaced), [1, 3, 0]);
+}
+
+#[test]
+fn a_state_is_kept_exactly_if_its_fold_has_happened() {
+    for step in 0.. {
+        let mut board = Board::new(step, None);
+        board.write("gone", "g");
+        board.write("a", "ab");
+        board.volume.keep(id(0)).unwrap();
+        let target = board.with_file(&board.without("gone"), "a", "xbc");
+        board.volume.fetch(&target, &board.source, &|| false).unwrap();
+        assert!(board.volume.fold_and_keep(&target, id(0)).is_err());
+        board.disk.fail_step(board.disk.counts().steps + step);
+        if board.volume.fold_and_keep(&target, id(1)).is_ok() {
+            return assert!(step > 0 && board.volume.kept()[&id(1)] == target);
+        }
+        board.cut(Loss::Whole);
+        board.reopen().unwrap();
+        assert_eq!(board.volume.kept().contains_key(&id(1)), board.head() == target);
+        board.check();
+    }
+}
+
+#[test]
+fn neither_an_append_nor_an_abort_hides_that_a_file_was_cut() {
+    let mut board = Board::new(0, None);
+    board.write("a", "ab");
+    board.volume.keep(id(0)).unwrap();
+    let target = board.with_file(&board.head(), "a", "abc");
+    board.volume.aim(&target).unwrap();
+    board.fs.edit(&Spot::live("a")).unwrap().set_len(CHUNK).unwrap();
+    assert!(matches!(board.fold(&target), Err(Error::Damaged(_))));
+    assert_eq!(board.volume.rescan(&Scan::default()).unwrap().lost, [id(0)]);
+    assert_eq!(board.cost(&target), [2, 2, 0]);
+}
