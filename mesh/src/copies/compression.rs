@@ -9,6 +9,8 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_replication::delta::{Effort, Governor};
 use serde::{Deserialize, Serialize};
 
+use super::messages::Progress;
+
 /// The environment variable that sets one compression level for all deltas.
 const FIXED: &str = "HEDGEROW_EFFORT";
 
@@ -46,6 +48,8 @@ struct Choice {
     governor: Governor,
     /// The last compression level, and the measurements that led to it.
     last: Option<(Effort, Governor)>,
+    /// The last report of the receiver, during a long transfer.
+    progress: Option<Progress>,
 }
 
 impl Compression {
@@ -70,7 +74,9 @@ impl Compression {
     /// The compression level for the next frame.
     pub(super) fn choose(&self, feed: &Feed, is_first: bool) -> Effort {
         let mut feeds = self.feeds();
-        let Some(Choice { governor, last }) = feeds.get_mut(feed) else { return Effort::default() };
+        let Some(Choice { governor, last, .. }) = feeds.get_mut(feed) else {
+            return Effort::default();
+        };
         // The link is idle while the first frame is made, and a commit may wait for this frame.
         let highest = if is_first { Effort::Normal } else { Effort::Smallest };
         last.insert((self.fixed.unwrap_or(governor.effort().min(highest)), *governor)).0
@@ -93,6 +99,20 @@ impl Compression {
         if let Some(choice) = self.feeds().get_mut(feed) {
             choice.governor.on_delivered(bytes, busy);
         }
+    }
+
+    pub(super) fn set_progress(&self, feed: &Feed, progress: Option<Progress>) {
+        if let Some(choice) = self.feeds().get_mut(feed) {
+            choice.progress = progress;
+        }
+    }
+
+    /// Describes the longest transfer of this instance that is in progress.
+    pub(crate) fn progress(&self, instance: &str) -> Option<String> {
+        let feeds = self.feeds();
+        let own = feeds.iter().filter(|((of, _), _)| of.to_string() == instance);
+        let longest = own.filter_map(|(_, it)| it.progress).max_by_key(|it| it.seconds_left)?;
+        Some(format!("its data is being copied to another board: {longest}"))
     }
 
     /// A view of each receiver that has got a delta.

@@ -5,6 +5,7 @@
 //! turn.
 
 mod frames;
+mod in_place;
 mod segments;
 
 use std::collections::BTreeMap;
@@ -25,8 +26,7 @@ use hedgerow_replication::transfer::TransferError;
 use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
 
-use super::capture::state_bytes;
-use super::emptied::StateSize;
+use super::folder::FolderError;
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
     VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
@@ -76,6 +76,24 @@ pub(super) enum FetchError {
     /// The store cannot be used.
     #[error(transparent)]
     StoreWorker(#[from] StoreWorkerError),
+    /// The state folder of an earlier run cannot take the state.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// The disk is too small for the new files.
+    #[error("disk full: the copy needs {0} are free; free some space")]
+    DoesNotFit(String),
+    /// Another job of the store has changed the volume.
+    #[error("the data on this board has changed during the copy; it is tried again")]
+    Interrupted,
+    /// The volume was damaged, and can take a state again.
+    #[error("{0}; what is missing is copied again")]
+    Repaired(String),
+}
+
+impl From<hedgerow_volume::Error> for FetchError {
+    fn from(error: hedgerow_volume::Error) -> Self {
+        Self::StoreWorker(error.into())
+    }
 }
 
 impl FetchError {
@@ -84,6 +102,7 @@ impl FetchError {
         use hedgerow_replication::store::StoreError::DiskFull;
         match self {
             Self::StoreWorker(StoreWorkerError::Store(DiskFull { .. }))
+            | Self::StoreWorker(StoreWorkerError::Volume(hedgerow_volume::Error::Full(_)))
             | Self::Transfer(TransferError::Store(DiskFull { .. }))
             | Self::Delta(DeltaError::Store(DiskFull { .. })) => {
                 "disk full: free some space".to_owned()
@@ -95,8 +114,12 @@ impl FetchError {
     /// Whether this board's own disk is the reason.
     pub(super) fn is_own_disk(&self) -> bool {
         use hedgerow_replication::store::StoreError as E;
+        use hedgerow_volume::Error as V;
         match self {
-            Self::StoreWorker(StoreWorkerError::Io { .. } | StoreWorkerError::Stuck(_)) => true,
+            Self::StoreWorker(StoreWorkerError::Io { .. } | StoreWorkerError::Stuck(_))
+            | Self::StoreWorker(StoreWorkerError::Volume(V::Full(_) | V::Io(_) | V::Damaged(_)))
+            | Self::Folder(_)
+            | Self::DoesNotFit(_) => true,
             Self::StoreWorker(StoreWorkerError::Store(error))
             | Self::Transfer(TransferError::Store(error))
             | Self::Delta(DeltaError::Store(error)) => {
@@ -195,6 +218,12 @@ impl Fetcher {
             Response::Begin { header_bytes, all } => {
                 Ok(segments::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
             }
+            Response::Root { hash, base } => {
+                match Box::pin(in_place::receive(&queue, job, &mut channel, hash, base)).await? {
+                    (fetched, true) => Ok(fetched),
+                    (fetched, false) => return Ok(fetched),
+                }
+            }
             Response::Wait | Response::Frame { .. } => {
                 return Err(WireError::Garbled("a frame without a head".to_owned()).into());
             }
@@ -230,12 +259,19 @@ impl Fetcher {
     }
 }
 
-/// The complete states here, oldest first. Empty if none may be used as an ancestor.
+/// The complete states here, oldest first. Manifests are left out if none may be used as an ancestor.
 fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StoreWorkerError> {
     let without = worker.without_ancestor;
     let states = worker.store()?.states(STATES);
     let states = states.iter().map(|s| HeldState { id: to_checkpoint_id(s.ckpt), hash: s.hash.0 });
-    Ok(if without { Vec::new() } else { states.collect() })
+    let mut states: Vec<_> = states.filter(|_| !without).collect();
+    for id in worker.all_states()? {
+        states.extend(worker.kept_root(id)?.map(|root| HeldState { id, hash: root.hash() }));
+    }
+    if worker.has_volume() {
+        states.sort_by_key(|it| (!it.id.is_given(), it.id));
+    }
+    Ok(states)
 }
 
 /// Asks on an idle stream, or on a new one, until there is an answer.
@@ -282,15 +318,19 @@ async fn store_state(
         }
         let finished = finish(worker);
         worker.check_free_space();
-        let ckpt = finished?.ckpt();
-        worker.without_ancestor = false;
-        let manifest = worker.store()?.manifest(STATES, ckpt).map_err(StoreWorkerError::from)?;
-        worker.check_for_loss(to_checkpoint_id(ckpt), StateSize::of(&manifest));
-        // The files of the new state may need more space than those of the last one.
-        worker.check_free_space();
-        Ok(state_bytes(&manifest))
+        on_stored(worker, to_checkpoint_id(finished?.ckpt()))
     });
     stored.await?
+}
+
+/// A fetched state is durable. Returns its size.
+fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchError> {
+    worker.without_ancestor = false;
+    let state = worker.state(id)?;
+    worker.check_for_loss(id, state.size()?);
+    // The files of the new state may need more space than those of the last one.
+    worker.check_free_space();
+    Ok(state.bytes())
 }
 
 /// Cancels a waiting job when it is dropped.
@@ -348,6 +388,19 @@ impl Channel {
             }
         }
         Err(WireError::Silent)
+    }
+
+    /// Receives the next frame.
+    async fn frame(&mut self, bytes_max: usize) -> Result<Vec<u8>, FetchError> {
+        match self.answer(SILENCE_TIMEOUT).await? {
+            Response::Frame { bytes } if bytes as usize <= bytes_max => {
+                let frame = self.take(bytes as usize).await?;
+                self.credit().await?;
+                Ok(frame)
+            }
+            Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
+            _ => Err(WireError::Garbled("no frame, or a frame that is too long".to_owned()).into()),
+        }
     }
 
     /// Receives this many bytes of the transfer. The buffer grows by what arrives, not by what was announced.

@@ -21,8 +21,20 @@
 //!   Consumed{bytes} … ──▶
 //! ```
 //!
+//! Version 3 adds states in place. A sender of version 2 takes it for version 2. The receiver pulls such a state:
+//!
+//! ```text
+//!                                      ◀── Root{hash, base}, Frame   the rows that differ from `base`
+//!   Pull(Pages or Chunks) … ──▶             several at a time
+//!                                      ◀── Frame{bytes}, its bytes   one for each; or Wait, or Refused
+//!   Consumed{bytes} …, Working … ──▶
+//!   Finished ──▶                            the state is durable
+//! ```
+//!
 //! A message is a u32 LE length and a value in the node's own codec. The bytes of a transfer come raw, since
 //! a message or the header says how many there are. Every length is checked before memory is allocated for it.
+
+pub(super) mod items;
 
 use std::io;
 use std::time::Duration;
@@ -37,12 +49,15 @@ use hedgerow_network::swarm::BulkStream;
 use hedgerow_replication::delta::HEAD_BYTES_MAX;
 use hedgerow_replication::transfer::SEGMENTS_MAX;
 use hedgerow_sys::frame;
+use hedgerow_volume::tree::KEY_BYTES_MAX;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 /// The version of this protocol.
-pub(super) const VERSION: u16 = 2;
+pub(super) const VERSION: u16 = 3;
+/// The last version without states in place.
+pub(super) const VERSION_OF_DELTAS: u16 = 2;
 /// The version that sends segments instead of frames.
 pub(super) const VERSION_OF_SEGMENTS: u16 = 1;
 /// Released boards that know only that version refuse another one with exactly these words.
@@ -53,6 +68,13 @@ pub(super) const HELD_MAX: usize = 16;
 const MESSAGE_BYTES_MAX: usize = MISSING_BYTES_MAX + 256;
 /// One bit for each segment.
 pub(super) const MISSING_BYTES_MAX: usize = SEGMENTS_MAX / 8;
+/// The most [`Pull`]s that wait for their answer. The requests of one round of an import fit.
+pub(super) const PULLS_MAX: usize = 24;
+/// The most pages in one [`Pull`], and the most bytes that name them.
+pub(super) const PAGES_MAX: usize = 48;
+pub(super) const PULL_BYTES_MAX: usize = MISSING_BYTES_MAX;
+/// The most chunks in one [`Pull`].
+pub(super) const SLOTS_MAX: usize = 256;
 /// A peer that is silent for this long during a transfer is gone.
 pub(crate) const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -67,6 +89,40 @@ pub(crate) enum Request {
     Missing(Blob<MISSING_BYTES_MAX>),
     /// The receiver has this many chunks of this delta from earlier attempts.
     Done(u32),
+    /// Asks for a part of a state in place.
+    Pull(Pull),
+    /// The receiver of a state in place is still at work.
+    Working {
+        /// False if its disk has not answered since the last such message.
+        advances: bool,
+        /// How far a long transfer has come.
+        progress: Option<Progress>,
+    },
+    /// The transfer of a state in place is over.
+    Finished,
+}
+
+/// A part of a state in place. The answer is a frame with one [item](items) for each element.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Pull {
+    /// Pages of the index, by level and key.
+    Pages(List<Blob<{ KEY_BYTES_MAX + 1 }>, PAGES_MAX>),
+    /// Chunks, by file number and index.
+    Chunks(List<(u64, u64), SLOTS_MAX>),
+}
+
+/// The part of the chunks that a receiver has, and its estimate for the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(super) percent: u8,
+    pub(super) seconds_left: u64,
+}
+
+impl std::fmt::Display for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let minutes = self.seconds_left.div_ceil(60).max(1);
+        write!(f, "{} %, about {minutes} min left", self.percent)
+    }
 }
 
 /// The state that is wanted.
@@ -87,7 +143,7 @@ pub(crate) struct Want {
 pub(super) struct HeldState {
     /// Its name.
     pub(super) id: CheckpointId,
-    /// The hash of its manifest.
+    /// The hash of its manifest, or of its root.
     pub(super) hash: [u8; 32],
 }
 
@@ -116,6 +172,13 @@ pub(super) enum Response {
     Frame {
         /// Its length.
         bytes: u32,
+    },
+    /// The state is in place. A frame follows at once.
+    Root {
+        /// The hash of its root.
+        hash: [u8; 32],
+        /// The frame has the rows that differ from this state. Without one it is empty.
+        base: Option<HeldState>,
     },
 }
 

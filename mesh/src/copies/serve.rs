@@ -5,11 +5,14 @@
 //! stream.
 
 mod frames;
+mod in_place;
 mod segments;
+mod source;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -28,8 +31,8 @@ use tokio::time::timeout;
 
 use super::compression::Compression;
 use super::messages::{
-    Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_SEGMENTS, Want,
-    WireError, halves,
+    Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_DELTAS,
+    VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
 
@@ -72,16 +75,22 @@ pub(super) enum PackError {
     /// The delta cannot be made.
     #[error(transparent)]
     Delta(#[from] DeltaError),
+    /// zstd has no memory.
+    #[error("cannot compress: {0}")]
+    Compress(io::Error),
+    /// The receiver knows only manifests, and cannot get this state as one.
+    #[error("the receiving board is too old for this much data: update Hedgerow there")]
+    NeedsInPlace,
 }
 
 impl PackError {
     /// Whether the state is missing or damaged.
     fn is_loss(&self) -> bool {
         match self {
-            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
+            Self::StoreWorker(error) => error.is_loss(),
             Self::Transfer(TransferError::Store(error)) => error.is_loss(),
             Self::Delta(DeltaError::Store(error)) => error.is_loss(),
-            Self::StoreWorker(_) | Self::Transfer(_) | Self::Delta(_) => false,
+            Self::Transfer(_) | Self::Delta(_) | Self::Compress(_) | Self::NeedsInPlace => false,
         }
     }
 }
@@ -175,21 +184,24 @@ impl Server {
                 }
                 Err(error) => return Err(error),
             };
+            let is_stalled = AtomicBool::new(false);
             let answer = async {
-                match while_waiting(&mut outgoing, self.admit(peer, &want)).await? {
+                match while_waiting(&mut outgoing, self.admit(peer, &want, &is_stalled)).await? {
                     Ok(sending) => sending.run(&mut incoming, &mut outgoing, &mut pace).await,
                     Err(why) => refuse(&mut outgoing, &why).await,
                 }
             };
-            self.while_reporting(peer, answer).await?;
+            self.while_reporting(peer, &is_stalled, answer).await?;
         }
     }
 
     /// Waits for a transfer, and reports it to the node meanwhile. A transfer fails if the peer consumes nothing for
-    /// [`SILENCE_TIMEOUT`]. So one that lasts makes progress, or waits for this board.
+    /// [`SILENCE_TIMEOUT`]. So one that lasts makes progress, or waits for this board, unless the peer
+    /// says that it `is_stalled`.
     async fn while_reporting(
         &self,
         peer: NodeId,
+        is_stalled: &AtomicBool,
         transfer: impl Future<Output = Result<(), WireError>>,
     ) -> Result<(), WireError> {
         tokio::pin!(transfer);
@@ -197,13 +209,20 @@ impl Server {
             if let Ok(ended) = timeout(REPORT_INTERVAL, &mut transfer).await {
                 return ended;
             }
-            // If the queue is full, the next report follows soon.
-            let _ = self.inputs.try_send(Input::Sending(peer));
+            if !is_stalled.load(Ordering::Relaxed) {
+                // If the queue is full, the next report follows soon.
+                let _ = self.inputs.try_send(Input::Sending(peer));
+            }
         }
     }
 
     /// Checks a request, and waits for a free transfer slot.
-    async fn admit<'a>(&'a self, peer: NodeId, want: &'a Want) -> Result<Sending<'a>, Refusal> {
+    async fn admit<'a>(
+        &'a self,
+        peer: NodeId,
+        want: &'a Want,
+        is_stalled: &'a AtomicBool,
+    ) -> Result<Sending<'a>, Refusal> {
         if want.version < VERSION_OF_SEGMENTS {
             return Err(Refusal::Version);
         }
@@ -214,7 +233,7 @@ impl Server {
         let Some(queue) = self.store_workers.known(&want.instance) else {
             return Err(Refusal::NoStates);
         };
-        Ok(Sending { server: self, peer, want, queue, _slot })
+        Ok(Sending { server: self, peer, want, queue, is_stalled, _slot })
     }
 }
 
@@ -224,6 +243,8 @@ struct Sending<'a> {
     peer: NodeId,
     want: &'a Want,
     queue: Queue,
+    /// Whether the receiver waits for its disk.
+    is_stalled: &'a AtomicBool,
     _slot: SemaphorePermit<'a>,
 }
 
@@ -238,9 +259,17 @@ impl Sending<'_> {
         let _in_progress = self.server.begin_transfer(&self.want.instance, self.peer);
         pace.begin();
         let began = clock::now_ns();
-        match self.want.version {
-            VERSION_OF_SEGMENTS => self.segments(incoming, outgoing, pace).await?,
-            _ => self.frames(incoming, outgoing, pace).await?,
+        let id = self.want.id;
+        let pin = self.pack(move |worker| Ok(worker.kept_root(id)?.map(|_| worker.pins.add(id))));
+        let pin = while_waiting(outgoing, pin).await?;
+        match (self.want.version, &pin) {
+            (_, Err(why)) => return refuse(outgoing, why).await,
+            (VERSION_OF_SEGMENTS, Ok(None)) => self.segments(incoming, outgoing, pace).await?,
+            (VERSION_OF_SEGMENTS, _) => {
+                return refuse(outgoing, &PackError::NeedsInPlace.into()).await;
+            }
+            (VERSION_OF_DELTAS, _) | (_, Ok(None)) => self.frames(incoming, outgoing, pace).await?,
+            _ => self.in_place(incoming, outgoing, pace).await?,
         }
         let (bytes, window, us) = (pace.sent(), pace.window(), (clock::now_ns() - began) / 1000);
         tracing::debug!(
@@ -294,10 +323,15 @@ pub(crate) async fn credited(
             Some(_) => return Err(WireError::Garbled("not a credit".to_owned())),
             None => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         };
-        let known = locked(pace).on_consumed(consumed, clock::now_ns());
-        known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
-        credit.notify_one();
+        on_credit(pace, credit, consumed)?;
     }
+    Ok(())
+}
+
+fn on_credit(pace: &Mutex<&mut Pace>, credit: &Notify, consumed: u64) -> Result<(), WireError> {
+    let known = locked(pace).on_consumed(consumed, clock::now_ns());
+    known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+    credit.notify_one();
     Ok(())
 }
 

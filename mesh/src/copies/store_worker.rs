@@ -4,13 +4,13 @@
 //! old states never overlap. And a slow disk job delays neither another instance nor the driver.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
@@ -33,6 +33,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::capture::Tracked;
 use super::emptied::StateSize;
+use super::in_place::{self, InPlace};
 use super::log::LogFolder;
 use super::mirror::{Joined, Mirror};
 use super::pinned::Pins;
@@ -74,9 +75,23 @@ pub(crate) enum StoreWorkerError {
     /// The store reports an error.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The volume reports an error.
+    #[error(transparent)]
+    Volume(#[from] hedgerow_volume::Error),
     /// The store's thread has too many jobs, or is gone.
     #[error("the store of {0} does not keep up: is its disk failing?")]
     Stuck(Instance),
+}
+
+impl StoreWorkerError {
+    /// Whether a state cannot be read any more.
+    pub(crate) fn is_loss(&self) -> bool {
+        match self {
+            Self::Store(error) => error.is_loss(),
+            Self::Volume(error) => matches!(error, hedgerow_volume::Error::Damaged(_)),
+            Self::Io { .. } | Self::Stuck(_) => false,
+        }
+    }
 }
 
 /// All stores. Cheap to clone.
@@ -109,6 +124,7 @@ pub(crate) struct StoreWorker {
     pub(super) instance: Instance,
     folder: PathBuf,
     pub(super) store: Option<Store>,
+    pub(super) in_place: InPlace,
     /// The folder of the service.
     pub(super) service: PathBuf,
     /// How the state of the service is to be held.
@@ -125,6 +141,10 @@ pub(crate) struct StoreWorker {
     pub(super) retired: Option<Epoch>,
     /// Whether the store of a removed service could not be set aside. The next start of the agent tries again.
     pub(super) must_stay: bool,
+    /// Whether a removed service had checkpoints in this store.
+    pub(crate) has_checkpoints: bool,
+    /// The state for whose transfer the live folder was scanned, if nothing has used the folder since.
+    pub(super) receiving: Option<CheckpointId>,
     pub(super) snapshots: Option<StateSnapshots>,
     pub(super) mirror: Option<Mirror>,
     /// Removes a mirror. Drop it before the next one is begun.
@@ -239,6 +259,7 @@ impl StoreWorkers {
             instance: instance.clone(),
             folder: self.folder(instance),
             store: None,
+            in_place: InPlace::default(),
             service: self.services.join(instance.to_string()),
             engine: Engine::Auto,
             has_begun: false,
@@ -247,6 +268,8 @@ impl StoreWorkers {
             since: None,
             retired: None,
             must_stay: false,
+            has_checkpoints: false,
+            receiving: None,
             snapshots: None,
             mirror: None,
             mirror_removal: None,
@@ -278,12 +301,14 @@ impl StoreWorkers {
             while let Some(job) = queue.blocking_recv() {
                 let run = || {
                     worker.reopen_if_stopped();
+                    worker.in_place.begin_job();
                     job(&mut worker);
                 };
                 if catch_unwind(AssertUnwindSafe(run)).is_err() {
                     // The panic hook has already printed the panic. The data in memory may be wrong, so the store is opened
                     // again from the disk.
                     (worker.store, worker.previous, worker.snapshots) = (None, None, None);
+                    worker.close_volume();
                 }
             }
             drop((worker, lock));
@@ -364,9 +389,21 @@ impl StoreWorker {
 
     /// The complete states, oldest first, without the [undo states](super::undo).
     pub(super) fn stored_states(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
-        let all = self.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt));
+        let all = self.all_states()?.into_iter();
         let catalog = LazyCell::new(|| self.catalog());
         Ok(all.filter(|id| !id.is_given() || catalog.find(*id).is_none()).collect())
+    }
+
+    /// The complete states of both kinds, oldest first.
+    pub(super) fn all_states(&mut self) -> Result<Vec<CheckpointId>, StoreWorkerError> {
+        let mut all: BTreeSet<_> = self.store()?.states(STATES).iter().map(|it| it.ckpt).collect();
+        all.extend(self.kept_ids()?);
+        Ok(all.into_iter().map(to_checkpoint_id).collect())
+    }
+
+    /// When a state was stored, by the wall clock.
+    pub(super) fn arrived(&mut self, id: CheckpointId) -> Option<SystemTime> {
+        self.kept_at(id).or_else(|| self.store().ok()?.arrived(STATES, ckpt(id)))
     }
 
     /// The version that a hosted service has given its newest state here. None if there is none, or it cannot be read.
@@ -382,9 +419,8 @@ impl StoreWorker {
     /// When each complete state was stored, by the wall clock: unix seconds, rounded up. Oldest state first.
     pub(super) fn dates(&mut self) -> Vec<(CheckpointId, u64)> {
         let states = self.stored_states().unwrap_or_default().into_iter();
-        let Some(store) = &self.store else { return Vec::new() };
         let date = |id: CheckpointId| {
-            let since = store.arrived(STATES, ckpt(id))?.duration_since(UNIX_EPOCH).ok()?;
+            let since = self.arrived(id)?.duration_since(UNIX_EPOCH).ok()?;
             Some((id, since.as_secs() + u64::from(since.subsec_nanos() > 0)))
         };
         states.filter_map(date).collect()
@@ -393,12 +429,17 @@ impl StoreWorker {
     /// Tells the node if the disk is nearly full, so that the node removes the least needed states. Reports are spaced
     /// out, so that the node has time to react.
     pub(super) fn check_free_space(&mut self) {
-        let was_reported =
-            self.reported_full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_INTERVAL);
-        // A takeover without a snapshot or a mirror writes the whole state once more.
+        // A takeover without a snapshot, a mirror or a volume writes the whole state once more.
         let next = self.size.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
-        let next = next.map_or(0, |(_, size)| size.space.bytes);
-        if was_reported || !(is_nearly_full(&self.folder) || lacks_space(&self.folder, next)) {
+        let next = next.filter(|_| !self.has_volume()).map_or(0, |(_, size)| size.space.bytes);
+        if is_nearly_full(&self.folder) || lacks_space(&self.folder, next) {
+            self.report_lack_of_space();
+        }
+    }
+
+    /// Asks the node to remove the least needed states.
+    pub(super) fn report_lack_of_space(&mut self) {
+        if self.reported_full_at.is_some_and(|at| at.elapsed() < FULL_REPORT_INTERVAL) {
             return;
         }
         self.reported_full_at = Some(Instant::now());
@@ -416,6 +457,7 @@ impl StoreWorker {
             let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
             self.store()?.save_space(full);
+            let trimmed = self.keep_in_place(&pinned, full);
             let report = match self.store()?.gc(STATES, &pinned) {
                 Err(error) if error.is_loss() => return self.discard_unreadable(),
                 done => done?,
@@ -423,7 +465,7 @@ impl StoreWorker {
             for id in &report.rotten {
                 tracing::error!(instance = %self.instance, chunk = %id, "a stored chunk is corrupt: check the disk");
             }
-            return Ok(());
+            return trimmed;
         }
         (self.previous, self.size, self.has_begun) = (None, None, false);
         self.remove_mirror();
@@ -434,6 +476,8 @@ impl StoreWorker {
         if std::mem::take(&mut self.must_stay) {
             return Ok(());
         }
+        self.has_checkpoints = false;
+        self.remove_volume()?;
         self.store()?.forget(STATES)?;
         self.store = None;
         match fs::remove_dir_all(&self.folder) {
@@ -466,6 +510,9 @@ impl StoreWorker {
     /// Handles a state that cannot be read. The lost states are removed from the index, and the node is notified. Otherwise
     /// it would continue offering them or starting from them. Blocks.
     pub(crate) fn discard_damaged(&mut self, id: CheckpointId) -> Result<(), StoreWorkerError> {
+        if let Some(root) = self.kept_root(id)? {
+            return self.discard_damaged_root(id, &root);
+        }
         // Files that are unchanged since the last capture must be read again.
         self.previous = None;
         let was_there = self.stored_states()?.contains(&id);
@@ -542,7 +589,8 @@ impl StoreWorker {
         let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
         let open = || -> Result<Store, StoreWorkerError> {
             create_durably(folder).map_err(failed)?;
-            let disk = OsVfs::new(folder).map_err(failed)?;
+            in_place::hide_store_again(folder).map_err(failed)?;
+            let disk = OsVfs::new(in_place::store_root(folder)).map_err(failed)?;
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };
         let mut store = match open() {
@@ -558,7 +606,10 @@ impl StoreWorker {
                     "the copies of this instance cannot be read: they were moved aside and count as \
                      lost here; check the disk"
                 );
-                fs::rename(folder, &aside).map_err(failed)?;
+                // The volume does not depend on the store, and a file server may be writing its guard.
+                let states = in_place::store_root(folder).join(STATES);
+                let broken = if self.has_volume() { &states } else { folder };
+                fs::rename(broken, &aside).map_err(failed)?;
                 let store = open()?;
                 // The socket of a running file server is in there. Most instances have no log.
                 let _ = fs::rename(LogFolder::in_store(&aside).path(), self.log_folder().path());

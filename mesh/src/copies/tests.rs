@@ -5,11 +5,14 @@ mod bulk;
 mod captures;
 mod deltas;
 mod folders;
+mod in_place;
 mod mirror;
 mod older;
+mod places;
 mod removals;
 mod scrub;
 mod snapshots;
+mod transfer;
 mod undo;
 
 use std::collections::BTreeSet;

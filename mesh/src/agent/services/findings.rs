@@ -237,6 +237,7 @@ impl Client {
         all.extend(state.map(notice("remembered")));
         all.extend(self.services.workers.remark(name).map(notice("older-copy")));
         all.extend(fsyncs(view));
+        all.extend(self.services.compression.progress(name).map(notice("copying")));
         all.extend(failed_drill(view).map(problem("drill-failed")));
         #[cfg(feature = "containers")]
         {

@@ -3,7 +3,7 @@
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
 
-use super::super::messages::{Request, Response, SILENCE_TIMEOUT, WireError};
+use super::super::messages::Request;
 use super::super::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
 use super::{Channel, FetchError, Job, store_state};
 
@@ -19,7 +19,7 @@ pub(super) async fn receive(
         return Err(FetchError::OtherState(to_checkpoint_id(head.ckpt)));
     }
     // The sender measures the link by this frame, so it is read before anything waits for the disk.
-    let only = if all { Some(next_frame(channel).await?) } else { None };
+    let only = if all { Some(channel.frame(FRAME_BYTES_MAX).await?) } else { None };
     let mut receiver = queue.run(move |worker| open(worker, head)).await??;
     if let Some(frame) = only {
         receiver.rewind();
@@ -27,7 +27,7 @@ pub(super) async fn receive(
     } else {
         channel.outgoing.send(&Request::Done(receiver.done())).await?;
         while !receiver.is_complete() {
-            receiver = accept(queue, receiver, next_frame(channel).await?).await?;
+            receiver = accept(queue, receiver, channel.frame(FRAME_BYTES_MAX).await?).await?;
         }
     }
     let state_bytes = store_state(queue, move |worker| {
@@ -46,18 +46,6 @@ fn open(worker: &mut StoreWorker, head: Head) -> Result<DeltaReceiver, FetchErro
     let opened = DeltaReceiver::open(worker.store()?, STATES, head);
     worker.without_ancestor |= matches!(opened, Err(DeltaError::AncestorMissing { .. }));
     Ok(opened?)
-}
-
-async fn next_frame(channel: &mut Channel) -> Result<Vec<u8>, FetchError> {
-    match channel.answer(SILENCE_TIMEOUT).await? {
-        Response::Frame { bytes } if bytes as usize <= FRAME_BYTES_MAX => {
-            let frame = channel.take(bytes as usize).await?;
-            channel.credit().await?;
-            Ok(frame)
-        }
-        Response::Refused(why) => Err(FetchError::Refused(why.to_string())),
-        _ => Err(WireError::Garbled("no frame, or a frame that is too long".to_owned()).into()),
-    }
 }
 
 async fn accept(

@@ -6,24 +6,21 @@
 //!   └────────────────── Compression ◀───────────────┘
 //! ```
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_network::pace::Pace;
-use hedgerow_replication::delta::Encoder;
+use hedgerow_replication::delta::{Effort, Encoder};
 use rustix::thread::sched_getaffinity;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc};
 
 use super::super::compression::{Compression, Feed};
-use super::super::messages::{
-    Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, Want, WireError,
-};
-use super::super::store_worker::{STATES, StoreWorker};
-use super::{
-    PackError, Refusal, Sending, credited, locked, paced, refuse, states_of, while_waiting,
-};
+use super::super::messages::{Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError};
+use super::super::store_worker::StoreWorker;
+use super::source::Source;
+use super::{PackError, Refusal, Sending, credited, locked, paced, refuse, while_waiting};
 
 /// Frames that are sent and not confirmed. The window is the usual limit.
 const UNCONFIRMED_MAX: usize = 256;
@@ -38,11 +35,12 @@ impl Sending<'_> {
         let (want, compression, feed) =
             (self.want.clone(), self.server.compression.clone(), self.feed());
         let begun = self.pack(move |worker| {
-            let encoder = begin(worker, &want)?;
-            next_frame(worker, encoder, &compression, &feed, true)
+            let (source, encoder) = Source::open(worker, &want)?;
+            source.read(worker, |index, chunks| encoder.update_index_in_part(index, chunks))?;
+            Ok((next_frame(worker, &source, encoder, &compression, &feed, true)?, source))
         });
-        let (mut encoder, mut first) = match while_waiting(outgoing, begun).await? {
-            Ok((encoder, frame)) => (encoder, Some(frame)),
+        let (mut encoder, mut first, source) = match while_waiting(outgoing, begun).await? {
+            Ok(((encoder, frame), source)) => (encoder, Some(frame), Arc::new(source)),
             Err(why) => return refuse(outgoing, &why).await,
         };
         let head = Blob::try_from(encoder.head().to_bytes()).expect("a head is within its limit");
@@ -60,7 +58,7 @@ impl Sending<'_> {
         }
         let (made, frames) = mpsc::channel(1);
         let make = async {
-            self.make(encoder, first, made).await;
+            self.make(source, encoder, first, made).await;
             Ok(())
         };
         tokio::try_join!(make, self.send(frames, incoming, outgoing, pace)).map(drop)
@@ -69,6 +67,7 @@ impl Sending<'_> {
     /// Makes all further frames, or says why not.
     async fn make(
         &self,
+        source: Arc<Source>,
         mut encoder: Encoder,
         first: Option<Vec<u8>>,
         made: mpsc::Sender<Result<Vec<u8>, Refusal>>,
@@ -81,8 +80,11 @@ impl Sending<'_> {
             let (compression, feed) = (self.server.compression.clone(), self.feed());
             let next = match self.server.may_fetch(&self.want.instance, &self.peer) {
                 true => {
-                    self.pack(move |worker| next_frame(worker, encoder, &compression, &feed, false))
-                        .await
+                    let source = source.clone();
+                    self.pack(move |worker| {
+                        next_frame(worker, &source, encoder, &compression, &feed, false)
+                    })
+                    .await
                 }
                 false => Err(Refusal::NotAllowed),
             };
@@ -132,34 +134,39 @@ impl Sending<'_> {
         tokio::try_join!(write, confirm).map(drop)
     }
 
-    fn feed(&self) -> Feed {
+    pub(super) fn feed(&self) -> Feed {
         (self.want.instance.clone(), self.peer)
     }
 }
 
-fn begin(worker: &mut StoreWorker, want: &Want) -> Result<Encoder, PackError> {
-    let (store, index) = worker.store_and_index()?;
-    let (new, old) = states_of(store, want)?;
-    let encoder = Encoder::new(&new, old.as_ref());
-    encoder.update_index_in_part(index, &store.chunks(STATES));
-    Ok(encoder)
-}
-
 fn next_frame(
     worker: &mut StoreWorker,
+    source: &Source,
     mut encoder: Encoder,
     compression: &Compression,
     feed: &Feed,
     is_first: bool,
 ) -> Result<(Encoder, Vec<u8>), PackError> {
-    let (store, index) = worker.store_and_index()?;
+    let frame = measured(compression, feed, is_first, |level| {
+        Ok((source.read(worker, |index, chunks| encoder.frame(index, chunks, level))??, level))
+    })?;
+    Ok((encoder, frame))
+}
+
+/// Chooses a compression level, and measures how `make` makes a frame. `make` also returns the level that it has used.
+pub(super) fn measured(
+    compression: &Compression,
+    feed: &Feed,
+    is_first: bool,
+    make: impl FnOnce(Effort) -> Result<(Vec<u8>, Effort), PackError>,
+) -> Result<Vec<u8>, PackError> {
     let (level, cpu, began) = (compression.choose(feed, is_first), thread_cpu(), Instant::now());
-    let frame = encoder.frame(index, &store.chunks(STATES), level)?;
+    let (frame, level) = make(level)?;
     let cpu = thread_cpu().saturating_sub(cpu);
     // The agent may have priority. Time that it takes from other programs is not spare.
     let wall = began.elapsed().max(cpu.mul_f64(threads_per_core().unwrap_or(1.0)));
     compression.on_frame(feed, level, frame.len(), cpu, wall);
-    Ok((encoder, frame))
+    Ok(frame)
 }
 
 /// The number of runnable threads of all programs, divided by the number of cores.

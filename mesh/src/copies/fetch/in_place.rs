@@ -1,0 +1,238 @@
+//! Receives a state in place: first its index, then the chunks that this board has nowhere. Then it folds.
+//!
+//! Staged chunks stay if the stream breaks, also for a newer state. Only the fold is one long job of the store.
+
+mod link;
+mod session;
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::bounded::{Blob, List};
+use hedgerow_core::interface::io::Transferred;
+use hedgerow_network::swarm::BulkError;
+use hedgerow_volume::tree::{Hash, Root};
+use hedgerow_volume::volume::{Chunk, Slot};
+use hedgerow_volume::{Demand, state};
+
+use self::link::{Activity, Link};
+use self::session::Session;
+use super::super::messages::{
+    HeldState, PAGES_MAX, PULL_BYTES_MAX, PULLS_MAX, Progress, Pull, WireError, items,
+};
+use super::super::store_worker::{Queue, StoreWorker, StoreWorkerError};
+use super::{CancelOnDrop, Channel, FetchError, Job, on_stored};
+
+/// The chunks of one request. A cut loses the frame that is in flight.
+const FRAME_BYTES: usize = 256 << 10;
+/// The most pages of one state: several times what the largest volume needs.
+const INDEX_BYTES_MAX: u64 = 16 << 30;
+/// A shorter transfer shows no progress.
+const SHOWN_AFTER: Duration = Duration::from_secs(3);
+
+/// Also returns whether the stream can be used again.
+pub(super) async fn receive(
+    queue: &Queue,
+    job: &Job,
+    channel: &mut Channel,
+    hash: Hash,
+    base: Option<HeldState>,
+) -> Result<(Transferred, bool), FetchError> {
+    let activity = Arc::new(Activity::default());
+    let (mut link, driver) = Link::new(channel, &activity);
+    let receiver = Receiver {
+        queue,
+        job,
+        session: Arc::new(Mutex::new(Session::new(job.id))),
+        activity: activity.clone(),
+        cancel_guard: CancelOnDrop::default(),
+    };
+    let work = async move {
+        match receiver.receive(&mut link, hash, base).await {
+            Err(error) => Err(receiver.recover(error).await),
+            fetched => fetched,
+        }
+    };
+    let (fetched, is_usable) = tokio::try_join!(work, async { Ok(driver.await) })?;
+    Ok((Transferred { wire_bytes: channel.incoming.bytes, ..fetched }, is_usable))
+}
+
+struct Receiver<'a> {
+    queue: &'a Queue,
+    job: &'a Job,
+    session: Arc<Mutex<Session>>,
+    activity: Arc<Activity>,
+    cancel_guard: CancelOnDrop,
+}
+
+impl Receiver<'_> {
+    async fn receive(
+        &self,
+        link: &mut Link,
+        hash: Hash,
+        base: Option<HeldState>,
+    ) -> Result<Transferred, FetchError> {
+        let (head, root) = self.fetch_index(link, hash, base).await?;
+        let (activity, target) = (self.activity.clone(), root.clone());
+        // This only reads, and takes minutes for a million files.
+        let checked = tokio::task::spawn_blocking(move || {
+            activity.watch_this_thread();
+            state::check(&head, &target).and_then(|()| Demand::between(&head, &target))
+        });
+        let demand =
+            checked.await.map_err(|_| StoreWorkerError::Stuck(self.job.instance.clone()))??;
+        let full = self.run(move |session, worker| session.aim(worker, root, demand)).await?;
+        self.fetch_chunks(link, demand).await?;
+        let id = self.job.id;
+        let stored = self.run(move |session, worker| {
+            session.keep(worker)?;
+            on_stored(worker, id)
+        });
+        Ok(Transferred { wire_bytes: 0, state_bytes: stored.await?, full })
+    }
+
+    /// Returns the head, and the peer's state, which is not checked yet.
+    async fn fetch_index(
+        &self,
+        link: &mut Link,
+        hash: Hash,
+        base: Option<HeldState>,
+    ) -> Result<(Root, Root), FetchError> {
+        let rows = link.answer().await?;
+        let begun = self.run(move |_, worker| {
+            let common = base.map_or(Ok(None), |it| worker.kept_root(it.id))?;
+            let volume = worker.volume()?;
+            let trees = volume.trees();
+            let head =
+                if volume.head().is_empty() { state::empty(trees)? } else { volume.head().clone() };
+            // Any tree is a correct base. The closer it is, the fewer pages are fetched.
+            let base = match common {
+                Some(it) => trees.apply(&it, items::to_edits(&items::unpack(&rows)?).map(Ok))?,
+                None => volume.target().unwrap_or(&head).clone(),
+            };
+            Ok((head, trees.import(&base, hash, INDEX_BYTES_MAX)))
+        });
+        let (head, mut import) = begun.await?;
+        loop {
+            let groups = split(import.wanted(), PAGES_MAX, PULL_BYTES_MAX, Vec::len);
+            if groups.is_empty() {
+                return self.run(move |_, _| Ok((head, import.finish()?))).await;
+            }
+            for group in &groups {
+                let requests = group.iter().filter_map(|it| Blob::try_from(it.clone()).ok());
+                link.ask(Pull::Pages(List::capped(requests))).await;
+            }
+            for group in groups {
+                let frame = link.answer().await?;
+                let received = self.run(move |session, worker| {
+                    let mut bytes = 0;
+                    for (request, page) in answers(&group, &frame)? {
+                        import = import.receive(request, &page)?;
+                        bytes += page.len() as u64;
+                    }
+                    session.write_back(worker, bytes).map(|()| import)
+                });
+                import = received.await?;
+            }
+        }
+    }
+
+    async fn fetch_chunks(&self, link: &mut Link, demand: Demand) -> Result<(), FetchError> {
+        let mut next = Some(Slot::default());
+        let (mut planned, mut asked) = (VecDeque::<Vec<Chunk>>::new(), VecDeque::new());
+        let (mut examined, mut done, mut first_answer) = (0, 0, None);
+        loop {
+            let may_ask = asked.len() < PULLS_MAX;
+            if may_ask && let Some(chunks) = planned.pop_front() {
+                let slots = chunks.iter().map(|it| (it.slot.number, it.slot.index));
+                link.ask(Pull::Chunks(List::capped(slots))).await;
+                asked.push_back(chunks);
+            } else if may_ask && let Some(from) = next {
+                let lacking;
+                (lacking, next) =
+                    self.run(move |session, worker| session.lacking(worker, from)).await?;
+                let count = (session::BATCH_CHUNKS as u64).min(demand.chunks - examined);
+                examined += count;
+                done += count.saturating_sub(lacking.len() as u64);
+                planned.extend(split(lacking, session::BATCH_CHUNKS, FRAME_BYTES, |it| it.len));
+            } else if let Some(chunks) = asked.pop_front() {
+                let frame = link.answer().await?;
+                done += chunks.len() as u64;
+                // What earlier attempts have staged says nothing about the speed.
+                first_answer.get_or_insert((Instant::now(), done));
+                self.run(move |session, worker| session.put(worker, answers(&chunks, &frame)?))
+                    .await?;
+            } else {
+                return Ok(());
+            }
+            if let Some((at, before)) = first_answer.filter(|it| it.0.elapsed() >= SHOWN_AFTER) {
+                let left = demand.chunks.saturating_sub(done);
+                self.activity.set_progress(Progress {
+                    percent: (100 * done / (done + left)).min(99) as u8,
+                    seconds_left: at.elapsed().as_secs() * left / (done - before).max(1),
+                });
+            }
+        }
+    }
+
+    /// Removes the cause of an error, so that the next attempt can succeed. Returns the error to report.
+    async fn recover(&self, error: FetchError) -> FetchError {
+        let FetchError::StoreWorker(StoreWorkerError::Volume(cause)) = &error else { return error };
+        if session::is_damage(cause) {
+            // A failed fold makes the volume open again, so this is no step of the session.
+            if let Ok(Ok(())) = self.queue.run(session::repair).await {
+                return FetchError::Repaired(error.to_string());
+            }
+        } else if matches!(cause, hedgerow_volume::Error::Full(_)) {
+            // The stage must not keep the disk full. If this fails, the first error says enough.
+            let _ = self.queue.run(session::free_space).await;
+        }
+        error
+    }
+
+    /// Runs one step on the store's thread, unless the fetch is dropped first.
+    async fn run<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&mut Session, &mut StoreWorker) -> Result<T, FetchError> + Send + 'static,
+    ) -> Result<T, FetchError> {
+        let (session, activity) = (self.session.clone(), self.activity.clone());
+        let is_cancelled = self.cancel_guard.0.clone();
+        let done = self.queue.run(move |worker| {
+            if is_cancelled.load(Ordering::Acquire) {
+                return Err(BulkError::Closed.into());
+            }
+            activity.watch_this_thread();
+            let mut session = session.lock().unwrap_or_else(PoisonError::into_inner);
+            session.check_volume(worker)?;
+            step(&mut session, worker)
+        });
+        done.await?
+    }
+}
+
+/// Each request with its item of the frame.
+fn answers<'a, T>(requests: &'a [T], frame: &[u8]) -> Result<Vec<(&'a T, Vec<u8>)>, WireError> {
+    let items = items::unpack(frame)?;
+    if items.len() != requests.len() {
+        return Err(WireError::Garbled("a frame that does not answer its request".to_owned()));
+    }
+    Ok(requests.iter().zip(items).collect())
+}
+
+/// Makes groups that keep both limits.
+fn split<T>(all: Vec<T>, count_max: usize, bytes_max: usize, len: fn(&T) -> usize) -> Vec<Vec<T>> {
+    let (mut groups, mut bytes) = (Vec::<Vec<T>>::new(), 0);
+    for item in all {
+        bytes += len(&item);
+        match groups.last_mut().filter(|it| it.len() < count_max && bytes <= bytes_max) {
+            Some(group) => group.push(item),
+            None => {
+                bytes = len(&item);
+                groups.push(vec![item]);
+            }
+        }
+    }
+    groups
+}

@@ -1,0 +1,228 @@
+//! Sends a state in place: answers the receiver's requests for pages and chunks, in order.
+//!
+//! Each answer is one job on the store's thread, so captures continue between them.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use hedgerow_network::pace::Pace;
+use hedgerow_replication::store::StoreError;
+use hedgerow_volume::tree::{Keys, Root};
+use hedgerow_volume::volume::Slot;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::timeout;
+
+use super::super::messages::{
+    HeldState, Incoming, Outgoing, PULLS_MAX, Pull, Request, Response, SILENCE_TIMEOUT, Want,
+    WireError, items,
+};
+use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+use super::frames::measured;
+use super::{
+    KEEPALIVE_INTERVAL, PackError, Refusal, Sending, locked, on_credit, paced, refuse,
+    while_waiting,
+};
+use crate::remote::pipe::WORK_MAX;
+
+/// Changed rows up to this size are sent at once. That saves a round trip for each level of the index.
+const ROWS_BYTES_MAX: usize = 256 << 10;
+
+type Items = Vec<Vec<u8>>;
+
+/// What the concurrent parts of one transfer share.
+struct Flow<'a> {
+    pace: Mutex<&'a mut Pace>,
+    credit: Notify,
+    /// The receiver has sent something, or waits for this board.
+    alive: Notify,
+    /// Requests whose answer has not begun.
+    unanswered: AtomicUsize,
+    /// The end, the length and the start time of each frame that is not consumed yet.
+    in_flight: Mutex<VecDeque<(u64, u64, Instant)>>,
+}
+
+impl Sending<'_> {
+    pub(super) async fn in_place(
+        &self,
+        incoming: &mut Incoming,
+        outgoing: &mut Outgoing,
+        pace: &mut Pace,
+    ) -> Result<(), WireError> {
+        let want = self.want.clone();
+        let begun = self.frame(true, move |worker, root| {
+            let (base, rows) = changed_rows(worker, &want, root).unzip();
+            Ok((Response::Root { hash: root.hash(), base }, rows.unwrap_or_default()))
+        });
+        let (start, first) = match while_waiting(outgoing, begun).await? {
+            Ok(begun) => begun,
+            Err(why) => return refuse(outgoing, &why).await,
+        };
+        outgoing.send(&start).await?;
+        let flow = Flow {
+            pace: Mutex::new(pace),
+            credit: Notify::new(),
+            alive: Notify::new(),
+            unanswered: AtomicUsize::new(1),
+            in_flight: Mutex::default(),
+        };
+        let ((asked, mut pulls), (made, frames)) = (mpsc::channel(PULLS_MAX), mpsc::channel(1));
+        let make = async {
+            let mut frame = Ok(first);
+            loop {
+                let is_last = frame.is_err();
+                if made.send(frame).await.is_err() || is_last {
+                    break;
+                }
+                let Some(pull) = pulls.recv().await else { break };
+                frame = self.answer(pull).await;
+            }
+            std::future::pending().await
+        };
+        let silence =
+            async { while timeout(SILENCE_TIMEOUT, flow.alive.notified()).await.is_ok() {} };
+        let ended = tokio::select! {
+            ended = self.read_requests(incoming, &flow, &asked) => ended,
+            Err(error) = flow.write(outgoing, frames) => Err(error),
+            () = silence => Err(WireError::Silent),
+            never = make => never,
+        };
+        self.server.compression.set_progress(&self.feed(), None);
+        ended
+    }
+
+    async fn read_requests(
+        &self,
+        incoming: &mut Incoming,
+        flow: &Flow<'_>,
+        asked: &mpsc::Sender<Pull>,
+    ) -> Result<(), WireError> {
+        let garbled = |what: &str| WireError::Garbled(what.to_owned());
+        let (mut consumed, mut free_since, mut advanced_at) = (0, Instant::now(), Instant::now());
+        loop {
+            let mut is_stalled = false;
+            match incoming.receive(WORK_MAX).await? {
+                Some(Request::Consumed(total)) if total > consumed => {
+                    consumed = total;
+                    on_credit(&flow.pace, &flow.credit, total)?;
+                    let mut frames = flow.in_flight();
+                    let count = frames.partition_point(|(end, ..)| *end <= total);
+                    for (_, bytes, began) in frames.drain(..count) {
+                        let busy = began.max(free_since).elapsed();
+                        free_since = Instant::now();
+                        self.server.compression.on_delivered(&self.feed(), bytes, busy);
+                    }
+                }
+                Some(Request::Pull(pull)) => {
+                    flow.unanswered.fetch_add(1, Ordering::Relaxed);
+                    asked.try_send(pull).map_err(|_| garbled("too many requests at a time"))?;
+                }
+                Some(Request::Working { advances, progress }) => {
+                    if !self.server.may_fetch(&self.want.instance, &self.peer) {
+                        return Err(std::io::Error::other(Refusal::NotAllowed).into());
+                    }
+                    is_stalled = !advances;
+                    self.server.compression.set_progress(&self.feed(), progress);
+                }
+                Some(Request::Finished) | None => return Ok(()),
+                Some(_) => return Err(garbled("not a request for a state in place")),
+            }
+            self.is_stalled.store(is_stalled, Ordering::Relaxed);
+            if !is_stalled {
+                advanced_at = Instant::now();
+            }
+            // A disk that never answers must not take a transfer slot forever.
+            if advanced_at.elapsed() < WORK_MAX {
+                flow.alive.notify_one();
+            }
+        }
+    }
+
+    async fn answer(&self, pull: Pull) -> Result<Vec<u8>, Refusal> {
+        let made = self.frame(false, move |worker, root| {
+            let items = match pull {
+                Pull::Pages(pages) => {
+                    pages.iter().map(|it| root.export(it)).collect::<Result<_, _>>()?
+                }
+                Pull::Chunks(slots) => {
+                    let slots: Vec<_> = slots.iter().map(|it| Slot::new(it.0, it.1)).collect();
+                    worker.read_slots(root, &slots)?
+                }
+            };
+            Ok(((), items))
+        });
+        Ok(made.await?.1)
+    }
+
+    /// Makes a frame of the items that `read` takes from the wanted state.
+    async fn frame<T: Send + 'static>(
+        &self,
+        is_first: bool,
+        read: impl FnOnce(&mut StoreWorker, &Root) -> Result<(T, Items), StoreWorkerError>
+        + Send
+        + 'static,
+    ) -> Result<(T, Vec<u8>), Refusal> {
+        if !self.server.may_fetch(&self.want.instance, &self.peer) {
+            return Err(Refusal::NotAllowed);
+        }
+        let (id, compression, feed) = (self.want.id, self.server.compression.clone(), self.feed());
+        let made = self.pack(move |worker| {
+            // The volume may have been opened again, or have lost the state, since the last job.
+            let gone = || StoreError::UnknownState { instance: STATES.to_owned(), ckpt: ckpt(id) };
+            let root = worker.kept_root(id)?.ok_or_else(|| StoreWorkerError::from(gone()))?;
+            let (result, items) = read(worker, &root)?;
+            let pack = |effort| items::pack(&items, effort).map_err(PackError::Compress);
+            Ok((result, measured(&compression, &feed, is_first, pack)?))
+        });
+        made.await
+    }
+}
+
+impl Flow<'_> {
+    async fn write(
+        &self,
+        outgoing: &mut Outgoing,
+        mut frames: mpsc::Receiver<Result<Vec<u8>, Refusal>>,
+    ) -> Result<(), WireError> {
+        loop {
+            match timeout(KEEPALIVE_INTERVAL, frames.recv()).await {
+                Ok(Some(Ok(frame))) => {
+                    self.unanswered.fetch_sub(1, Ordering::Relaxed);
+                    let (start, bytes) = (locked(&self.pace).sent(), frame.len() as u64);
+                    self.in_flight().push_back((start + bytes, bytes, Instant::now()));
+                    outgoing.send(&Response::Frame { bytes: bytes as u32 }).await?;
+                    paced(outgoing, &self.pace, &self.credit, &frame).await?;
+                }
+                Ok(Some(Err(why))) => return refuse(outgoing, &why).await,
+                Ok(None) => return Ok(()),
+                Err(_elapsed) if self.unanswered.load(Ordering::Relaxed) > 0 => {
+                    self.alive.notify_one();
+                    outgoing.send(&Response::Wait).await?;
+                }
+                Err(_elapsed) => {}
+            }
+        }
+    }
+
+    fn in_flight(&self) -> MutexGuard<'_, VecDeque<(u64, u64, Instant)>> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The newest state that both boards have, and the rows that differ from it. None if there are too many.
+fn changed_rows(worker: &mut StoreWorker, want: &Want, root: &Root) -> Option<(HeldState, Items)> {
+    let (held, base) = want.held.iter().rev().find_map(|held| {
+        Some((*held, worker.kept_root(held.id).ok()?.filter(|it| it.hash() == held.hash)?))
+    })?;
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for row in base.diff(root, Keys::all()) {
+        let pair = row.map(|it| items::from_edit((it.key, it.new))).ok()?;
+        bytes += pair.iter().map(Vec::len).sum::<usize>();
+        rows.extend(pair);
+        if bytes > ROWS_BYTES_MAX || rows.len() > items::ITEMS_MAX {
+            return None;
+        }
+    }
+    Some((held, rows))
+}
