@@ -1,6 +1,8 @@
 //! The write log, and the progress reports to the follower: the agent's connection that subscribes to them. The lock of
 //! the tree guards the journal.
 
+mod bulk;
+
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -13,11 +15,14 @@ use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown};
 
+use self::bulk::Appends;
 use crate::server::Server;
 use crate::wire::{self, Progress};
 
 pub(crate) struct Journal {
     writer: Writer,
+    may_bypass: bool,
+    appends: Appends,
     tickets: Arc<Tickets>,
     changes: u64,
     follower: Option<Arc<OwnedFd>>,
@@ -45,6 +50,8 @@ impl Journal {
     pub(crate) fn new(writer: Writer, delay: Duration) -> io::Result<Journal> {
         Ok(Journal {
             writer,
+            may_bypass: false,
+            appends: Appends::default(),
             tickets: Arc::default(),
             changes: 0,
             follower: None,
@@ -74,6 +81,21 @@ impl Journal {
     pub(crate) fn append(&mut self, change: &Change<'_>) {
         self.writer.append(change);
         self.count();
+    }
+
+    /// Whether bulk data may bypass the log. Only states in place are cheap enough to carry it.
+    pub(crate) fn allow_bypass(&mut self, is_allowed: bool) {
+        self.may_bypass = is_allowed;
+    }
+
+    /// Call this before the records of a write that extends its file to `size`. They hold `bytes` of content.
+    pub(crate) fn before_append(&mut self, bytes: u64, size: u64) {
+        let is_bulk = self.may_bypass && self.appends.add(bytes, size, Instant::now());
+        if is_bulk && !self.writer.omits_bytes() && !self.is_broken() {
+            // The follower sends the log up to the last report without the mark.
+            self.publish();
+            self.writer.omit_bytes();
+        }
     }
 
     /// Marks the log as broken: a replay no longer reproduces the backing folder.
@@ -109,6 +131,7 @@ impl Journal {
 
     /// Returns the next sequence number for an fsync, and reports it to the follower.
     pub(crate) fn ticket(&mut self) -> u64 {
+        self.appends.on_fsync();
         self.tickets.issued.fetch_add(1, Ordering::SeqCst);
         self.publish().ticket
     }
@@ -143,7 +166,9 @@ impl Journal {
         self.reported = self.progress(end);
         let Some(follower) = &self.follower else { return self.report_pending = false };
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        match rustix::net::send(follower, &wire::encode(&self.reported), flags) {
+        let progress =
+            if self.writer.omits_bytes() { self.reported.with_bypass() } else { self.reported };
+        match rustix::net::send(follower, &wire::encode(&progress), flags) {
             Ok(_) => self.report_pending = false,
             Err(Errno::AGAIN) if self.report_pending => {}
             Err(Errno::AGAIN) => {

@@ -27,7 +27,7 @@ use super::push::Push;
 use super::{LogFolder, is_absent};
 use crate::copies::store_worker::StoreWorkers;
 
-/// The shortest time between two reports to the node.
+/// The shortest time between two reports to the node, unless a bypass needs a state.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// A file server that does not take a connection is tried again after this time.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -61,11 +61,13 @@ pub(super) struct Feed {
     pub(super) instance: Instance,
     pub(super) epoch: Epoch,
     pub(super) folder: LogFolder,
-    /// The end of the log, for the streams.
+    /// The position up to which the streams may send.
     pub(super) end: watch::Sender<Option<Position>>,
     shared: Mutex<Shared>,
     /// Notified when the report may have changed.
     changed: Notify,
+    /// Notified when the next report must not wait.
+    urgent: Notify,
     /// Notified when there may be a file server to connect to.
     started: Notify,
 }
@@ -192,6 +194,7 @@ impl Feeds {
             end: watch::Sender::new(None),
             shared: Mutex::new(Shared { is_running, ..Shared::default() }),
             changed: Notify::new(),
+            urgent: Notify::new(),
             started: Notify::new(),
         });
         let mut tasks = JoinSet::new();
@@ -219,21 +222,26 @@ impl Feed {
         self.update(|shared| shared.ledger.on_receipt(from, receipt, Instant::now()));
     }
 
-    /// Whether the log does not continue at the position of a board, so that it needs a newer state.
-    pub(super) fn set_stuck(&self, board: NodeId, is_stuck: bool) {
-        self.update(|shared| shared.ledger.set_stuck(board, is_stuck));
+    /// The position at which the log does not continue for a board, so that it needs a newer state.
+    pub(super) fn set_stuck(&self, board: NodeId, at: Option<Position>) {
+        self.update(|shared| shared.ledger.set_stuck(board, at));
     }
 
     /// Makes a change, and answers the fsyncs that it unblocks. One lock covers both, so no answer is based on an
     /// outdated `FsyncNeed`.
     fn update(&self, change: impl FnOnce(&mut Shared)) {
         let mut shared = self.shared();
+        let now = Instant::now();
+        let due = shared.ledger.due_bypass(now);
         change(&mut shared);
         let answer = shared.ledger.take_answer().or(shared.unsent.take());
         if let (Some(ticket), Some(server)) = (answer, &shared.server) {
             let packet = Request::Answer { ticket }.encode();
             let sent = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
             shared.unsent = (sent == Err(rustix::io::Errno::AGAIN)).then_some(ticket);
+        }
+        if shared.ledger.due_bypass(now) != due {
+            self.urgent.notify_one();
         }
         drop(shared);
         self.changed.notify_one();
@@ -256,8 +264,10 @@ impl Feed {
                     self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
                     let Err(error) = self.follow(&server).await;
                     tracing::debug!(instance = %self.instance, %error, "its file server has ended");
+                    let end = self.shared().ledger.end();
                     self.update(Shared::on_server_end);
-                    if let Some(end) = self.end.send_replace(None) {
+                    self.end.send_replace(None);
+                    if let Some(end) = end {
                         let folder = self.folder.clone();
                         drop(spawn_blocking(move || folder.close_at(end)));
                     }
@@ -286,7 +296,7 @@ impl Feed {
             let (progress, mut end) = (Progress::decode(&packet[..length])?, None);
             self.update(|shared| {
                 shared.ledger.on_progress(&progress, Instant::now());
-                end = shared.ledger.end();
+                end = shared.ledger.sendable_end();
             });
             self.end.send_if_modified(|known| std::mem::replace(known, end) != end);
         }
@@ -294,17 +304,20 @@ impl Feed {
 
     /// Reports each change to the node, and removes the segments that nobody needs.
     async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>) {
-        let (mut reported, mut cleaned) = (LogReport::default(), None);
+        let (mut reported, mut cleaned) = (Reported::default(), None);
         loop {
-            let (report, segments, has_unsent) = {
+            let (reports, segments, has_unsent, has_ages) = {
                 let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
-                let off = *is_off && !ledger.has_server();
+                let (off, now) = (*is_off && !ledger.has_server(), Instant::now());
                 let segments = ledger.end().map(|end| (ledger.oldest_needed(targets), end.state));
-                (LogReport { off, ..ledger.report(Instant::now()) }, segments, unsent.is_some())
+                let (report, due) =
+                    (LogReport { off, ..ledger.report(now) }, ledger.due_bypass(now));
+                let has_ages = report.waits_ms > 0
+                    || report.behind.iter().any(|(_, ms)| *ms > 0)
+                    || ledger.is_bypassed() && due.is_none();
+                (reported.advance(report, due), segments, unsent.is_some(), has_ages)
             };
-            let has_ages = report.waits_ms > 0 || report.behind.iter().any(|(_, ms)| *ms > 0);
-            if report != reported {
-                reported = report.clone();
+            for report in reports {
                 let input =
                     Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
                 // An error means that the driver is gone.
@@ -321,13 +334,35 @@ impl Feed {
                     feed.update(|shared| shared.ledger.free_bytes = free);
                 }));
             }
-            sleep(REPORT_EVERY).await;
+            tokio::select! {
+                () = sleep(REPORT_EVERY) => {}
+                () = self.urgent.notified() => {}
+            }
             if has_unsent {
                 self.update(|_| ());
             } else if !has_ages {
                 self.changed.notified().await;
             }
         }
+    }
+}
+
+/// What the node was told last.
+#[derive(Default)]
+struct Reported {
+    report: LogReport,
+    due_bypass: Option<CkptId>,
+}
+
+impl Reported {
+    /// The reports to send. The node captures at once only when `wants_state` turns true, so each bypass ends the
+    /// request before it.
+    fn advance(&mut self, report: LogReport, due_bypass: Option<CkptId>) -> Vec<LogReport> {
+        let before = std::mem::replace(self, Self { report: report.clone(), due_bypass });
+        if before.report.wants_state && due_bypass.is_some() && due_bypass != before.due_bypass {
+            return vec![LogReport { wants_state: false, ..report.clone() }, report];
+        }
+        if report == before.report { Vec::new() } else { vec![report] }
     }
 }
 
@@ -349,6 +384,17 @@ fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_bypass_is_a_new_request_for_a_state() {
+        let mut reported = Reported::default();
+        let sent = [1, 1, 2].map(|seq| {
+            let report = LogReport { wants_state: true, ..LogReport::default() };
+            let reports = reported.advance(report, Some(CkptId { epoch: 1, seq }));
+            reports.iter().map(|it| it.wants_state).collect::<Vec<_>>()
+        });
+        assert_eq!(sent, [vec![true], vec![], vec![false, true]]);
+    }
 
     #[test]
     fn the_log_is_off_only_for_a_run_that_never_had_a_file_server() {

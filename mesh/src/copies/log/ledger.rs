@@ -1,6 +1,6 @@
 //! Which fsyncs of a service may be answered. No input or output: the caller says what time it is.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::List;
@@ -21,6 +21,8 @@ const BURST_DISK_DIVISOR: u64 = 16;
 const LAG_BYTES: u64 = 4 << 20;
 /// The longest time that an fsync waits for boards that are slow, but make progress.
 const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Data that has bypassed the log is captured after this time, or at its fsync. So a short upload needs only one state.
+const BYPASS_DELAY: Duration = Duration::from_millis(300);
 /// Changes within this time share one timestamp.
 const AGE_STEP: Duration = Duration::from_millis(20);
 /// Maximum entries in each list. Beyond that, entries are merged.
@@ -38,8 +40,8 @@ pub(super) struct Ledger {
     pub(super) receipts: BTreeMap<NodeId, Position>,
     /// When the receipt of each of these boards has advanced last.
     advanced: BTreeMap<NodeId, Instant>,
-    /// The boards at whose position the log does not continue.
-    stuck: BTreeSet<NodeId>,
+    /// The boards whose stream has reached a position at which the log does not continue.
+    stuck: BTreeMap<NodeId, Position>,
 }
 
 #[derive(Debug, Default)]
@@ -48,13 +50,23 @@ struct Server {
     end: Option<Position>,
     /// The newest state at which the log began a new segment (a "cut").
     cut: CkptId,
-    /// The newest segment that has become too long to be sent.
+    /// The newest segment that cannot be sent to its end, because it is too long or has a bypass.
     full: Option<CkptId>,
+    /// The newest bypass.
+    bypass: Option<Bypass>,
     /// The sequence number of the newest fsync that was seen.
     ticket: u64,
     waiting: VecDeque<Waiting>,
     /// Ends of the log that some board lacks, each with the time of its oldest change.
     unconfirmed: VecDeque<(Position, Instant)>,
+}
+
+/// Bulk data is left out of the rest of a segment. No receipt can pass it, except that for a later state.
+#[derive(Clone, Copy, Debug)]
+struct Bypass {
+    /// The segment can be sent up to here.
+    from: Position,
+    since: Instant,
 }
 
 /// All fsyncs up to `ticket`.
@@ -71,7 +83,10 @@ impl Ledger {
     pub(super) fn on_progress(&mut self, progress: &Progress, now: Instant) {
         let first = || Server { ticket: progress.answered, ..Server::default() };
         let server = self.server.get_or_insert_with(first);
-        let end = progress.end.filter(|end| end.is_sendable());
+        let end = progress.bypassed_end().or(progress.end).filter(|end| end.is_sendable());
+        if let Some(end) = end.and(progress.bypassed_end()) {
+            server.on_bypass(end.state, now);
+        }
         let full = progress.end.filter(|it| end.is_none() && it.state == server.cut);
         server.full = full.map(|it| it.state).or(server.full);
         if let Some(end) = end {
@@ -105,7 +120,7 @@ impl Ledger {
         let Some(receipt) = receipt else {
             self.receipts.remove(&from);
             self.advanced.remove(&from);
-            return self.set_stuck(from, false);
+            return self.set_stuck(from, None);
         };
         if self.receipts.insert(from, receipt).is_some_and(|before| before < receipt) {
             self.advanced.insert(from, now);
@@ -116,10 +131,10 @@ impl Ledger {
         }
     }
 
-    pub(super) fn set_stuck(&mut self, board: NodeId, is_stuck: bool) {
-        match is_stuck {
-            true => self.stuck.insert(board),
-            false => self.stuck.remove(&board),
+    pub(super) fn set_stuck(&mut self, board: NodeId, at: Option<Position>) {
+        match at {
+            Some(at) => self.stuck.insert(board, at),
+            None => self.stuck.remove(&board),
         };
     }
 
@@ -150,6 +165,28 @@ impl Ledger {
         self.server.as_ref()?.end
     }
 
+    /// The position up to which the streams may send.
+    pub(super) fn sendable_end(&self) -> Option<Position> {
+        self.open_bypass().map(|it| it.from).or(self.end())
+    }
+
+    /// Whether the open segment has a bypass.
+    pub(super) fn is_bypassed(&self) -> bool {
+        self.open_bypass().is_some()
+    }
+
+    /// The open segment, if it has a bypass whose state must be captured now.
+    pub(super) fn due_bypass(&self, now: Instant) -> Option<CkptId> {
+        let Bypass { from, since } = self.open_bypass()?;
+        let is_awaited = self.server.as_ref()?.waiting.back().is_some_and(|it| it.at > Some(from));
+        (is_awaited || now - since >= BYPASS_DELAY).then_some(from.state)
+    }
+
+    fn open_bypass(&self) -> Option<Bypass> {
+        let open = self.end()?.state;
+        self.server.as_ref()?.bypass.filter(|it| it.from.state == open)
+    }
+
     /// The oldest segment that one of these boards may ask for. None if that is unknown.
     pub(super) fn oldest_needed(&self, targets: &[NodeId]) -> Option<CkptId> {
         let mut receipts = targets.iter().map(|target| self.receipts.get(target));
@@ -164,7 +201,7 @@ impl Ledger {
             |since: Instant| u32::try_from((now - since).as_millis()).unwrap_or(u32::MAX).max(1);
         let is_ahead = |has: &Position| has.state > server.cut;
         let follows = |(board, has): &(&NodeId, &Position)| {
-            server.end.is_some() && !self.stuck.contains(board) && !is_ahead(has)
+            server.end.is_some() && !self.is_stuck(server, board, **has, now) && !is_ahead(has)
         };
         let behind = self.receipts.iter().filter(follows).map(|(board, has)| {
             let oldest = server.unconfirmed.iter().find(|(end, _)| end > has);
@@ -173,10 +210,20 @@ impl Ledger {
         });
         LogReport {
             wants_state: server.end.is_none_or(|end| self.is_long(end))
+                || self.due_bypass(now).is_some()
                 || self.receipts.values().any(is_ahead),
             waits_ms: server.waiting.front().map_or(0, |it| age_ms(self.stalled_since(it, now))),
             behind: List::capped(behind),
             off: false,
+        }
+    }
+
+    /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
+    /// not come: the node must then find out which board is at fault.
+    fn is_stuck(&self, server: &Server, board: &NodeId, has: Position, now: Instant) -> bool {
+        match server.bypass.is_some_and(|it| has.state <= it.from.state) {
+            true => server.waiting.front().is_some_and(|it| now - it.since >= SLOW_WAIT_MAX),
+            false => self.stuck.get(board).is_some_and(|at| has <= *at),
         }
     }
 
@@ -194,7 +241,7 @@ impl Ledger {
             |board: &&NodeId| fsync.at.is_none_or(|at| self.receipts.get(board) < Some(&at));
         let full = self.server.as_ref().and_then(|server| server.full);
         let advanced = |board: &NodeId| match self.receipts.get(board)? {
-            // The burst was too long for the log. Its state comes in one piece, without receipts.
+            // The burst is not in the log. Its state comes in one piece, without receipts.
             has if Some(has.state) <= full => Some(now),
             _ => self.advanced.get(board).copied(),
         };
@@ -205,6 +252,14 @@ impl Ledger {
 }
 
 impl Server {
+    /// Call it before `end` advances.
+    fn on_bypass(&mut self, segment: CkptId, now: Instant) {
+        if self.bypass.is_none_or(|it| it.from.state != segment) {
+            let from = self.end.filter(|end| end.state == segment).unwrap_or(Position::of(segment));
+            (self.bypass, self.full) = (Some(Bypass { from, since: now }), Some(segment));
+        }
+    }
+
     fn track_unconfirmed(&mut self, end: Position, now: Instant) {
         let is_full = self.unconfirmed.len() >= ENTRIES_MAX;
         match self.unconfirmed.back_mut() {
@@ -273,6 +328,40 @@ mod tests {
         assert_eq!(ledger.take_answer(), None);
         ledger.on_receipt(board(1), at(2, 0), Instant::now());
         assert_eq!(ledger.take_answer(), Some(2));
+    }
+
+    #[test]
+    fn an_fsync_behind_a_bypass_gets_a_state_at_once_and_its_board_still_follows() {
+        let (mut ledger, now) = (needing(&[1]), Instant::now());
+        let progress = |ticket, end| Progress { ticket, end, ..Progress::default() };
+        ledger.on_progress(&progress(1, at(1, 100)), now);
+        ledger.on_progress(&progress(1, at(1, 200)).with_bypass(), now);
+        assert!(!ledger.report(now).wants_state && ledger.report(now + BYPASS_DELAY).wants_state);
+        ledger.on_progress(&progress(2, at(1, 300)).with_bypass(), now);
+        assert!(ledger.report(now).wants_state);
+        assert_eq!((ledger.sendable_end(), ledger.end()), (at(1, 100), at(1, 300)));
+        ledger.on_receipt(board(1), at(1, 100), now);
+        assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
+
+        ledger.on_progress(&progress(2, at(2, 0)), now);
+        ledger.set_stuck(board(1), at(1, 100));
+        let report = ledger.report(now + Duration::from_secs(9));
+        assert_eq!((report.wants_state, report.waits_ms), (false, 1));
+        assert_eq!(*report.behind, [(board(1), 9_000)]);
+        let late = ledger.report(now + SLOW_WAIT_MAX);
+        assert!(late.behind.is_empty() && late.waits_ms == 60_000);
+        ledger.on_receipt(board(1), at(2, 0), now);
+        assert_eq!((ledger.take_answer(), ledger.sendable_end()), (Some(2), at(2, 0)));
+        assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
+    }
+
+    #[test]
+    fn an_agent_that_connects_during_a_bypass_sends_nothing_of_that_segment() {
+        let mut ledger = needing(&[1]);
+        let progress = Progress { end: at(4, 300), ..Progress::default() }.with_bypass();
+        assert!(!progress.end.unwrap().is_sendable(), "an older agent sees a full segment");
+        ledger.on_progress(&progress, Instant::now());
+        assert_eq!(ledger.sendable_end(), at(4, 0));
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl Stream<'_> {
         flow: &Flow<'_>,
     ) -> Result<Infallible, WireError> {
         let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
-        let (mut sent, mut is_stuck) = (None::<Position>, false);
+        let (mut sent, mut stuck_at) = (None::<Position>, None);
         let mut reader = Reader::new(self.feed.folder.segments());
         loop {
             let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
@@ -134,8 +134,8 @@ impl Stream<'_> {
             sent = sent.max(synced);
             if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
                 let read = reader.message(from, to).await?;
-                if std::mem::replace(&mut is_stuck, read.is_none()) != is_stuck {
-                    self.feed.set_stuck(self.to, is_stuck);
+                if std::mem::replace(&mut stuck_at, read.is_none().then_some(from)) != stuck_at {
+                    self.feed.set_stuck(self.to, stuck_at);
                 }
                 if let Some((message, next)) = read {
                     let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
@@ -145,8 +145,8 @@ impl Stream<'_> {
                     sent = Some(next);
                     continue;
                 }
-            } else if std::mem::take(&mut is_stuck) {
-                self.feed.set_stuck(self.to, false);
+            } else if stuck_at.take().is_some() {
+                self.feed.set_stuck(self.to, None);
             }
             // Both senders outlive this function.
             tokio::select! {
