@@ -78,8 +78,11 @@ impl Connection {
             Request::Cut(_) if self.held_until.is_none() => {
                 return self.refuse("a cut needs a hold");
             }
-            Request::Cut(id) => self.server.with_tree(|tree| tree.journal.cut(id)),
-            Request::Backing => {}
+            Request::Cut(id) => self.server.with_tree(|tree| tree.cut(id)),
+            Request::IsGuarding if !self.server.with_tree(|tree| tree.guard.is_on()) => {
+                return self.refuse("its guard is off");
+            }
+            Request::Backing | Request::CanGuard | Request::IsGuarding => {}
             Request::Flush => self.server.pages.flush(),
             Request::Hold if self.held_until.is_some() => {}
             Request::Hold => {

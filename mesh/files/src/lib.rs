@@ -47,6 +47,9 @@ pub struct Settings {
     /// The folder to mount over. The path is absolute and has no links.
     pub state: PathBuf,
     /// The folder of the log. The server creates it, and removes the segments of earlier servers.
+    ///
+    /// It lies two levels below the folder of the store, where the server looks for the folder of its
+    /// [guard](hedgerow_volume::guard).
     pub log: PathBuf,
     /// Where the server listens. Only root can connect. The server also locks a file of this name with `.lock` added.
     pub socket: PathBuf,

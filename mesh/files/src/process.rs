@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use fuser::{Config, Session, SessionACL};
 use hedgerow_replication::log::Writer;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::{self, Guard};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
@@ -77,8 +78,9 @@ impl Running {
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
         let interval = Duration::from_millis(settings.every_ms.max(EVERY_MS_MIN).into());
+        let guard = Guard::start(log.ancestors().nth(2).unwrap_or(log).join(guard::FOLDER));
         let server = Journal::new(writer, interval / 4)
-            .and_then(|journal| Server::new(backing, journal, settings.waits))
+            .and_then(|journal| Server::new(backing, journal, guard, settings.waits))
             .map_err(could_not("open", state))?;
         let (mounted, device) =
             Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;

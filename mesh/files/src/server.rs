@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::Guard;
 
 use crate::journal::Journal;
 use crate::lock;
@@ -41,11 +42,16 @@ pub(crate) struct Ordered {
 type QueuedChange = Box<dyn FnOnce(&mut Tree) + Send>;
 
 impl Server {
-    pub(crate) fn new(backing: Folder, journal: Journal, waits: bool) -> io::Result<Server> {
+    pub(crate) fn new(
+        backing: Folder,
+        journal: Journal,
+        guard: Guard,
+        waits: bool,
+    ) -> io::Result<Server> {
         let opened = Arc::new(Opened::default());
         let listings = Arc::new(Listings::default());
         let syncs = Syncs::new(waits, journal.tickets());
-        let tree = Tree::new(&backing, opened.clone(), listings.clone(), journal)?;
+        let tree = Tree::new(&backing, opened.clone(), listings.clone(), journal, guard)?;
         Ok(Server {
             backing,
             opened,

@@ -7,6 +7,7 @@ mod attributes;
 mod caller;
 mod content;
 mod entries;
+mod guarded;
 mod reserve;
 mod search;
 mod unnamed;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use hedgerow_replication::log::{Change, is_lost_and_found};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::Guard;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::process::{Resource, getrlimit};
@@ -33,6 +35,7 @@ use crate::writeback::{Dirty, Writeback};
 
 pub(crate) struct Tree {
     pub(crate) journal: Journal,
+    pub(crate) guard: Guard,
     pub(crate) inode_map: InodeMap,
     pub(crate) writeback: Arc<Writeback>,
     nodes: Nodes,
@@ -46,6 +49,8 @@ pub(crate) struct Tree {
     orphans: HashMap<u64, Arc<OwnedFd>>,
     /// Orphans that have no hard link anywhere in the backing folder.
     nameless: HashSet<u64>,
+    /// Removed files to which the guard has made a link.
+    only_in_guard: HashSet<u64>,
     /// A reused buffer for the bytes that a write overwrites.
     old: Vec<u8>,
 }
@@ -71,12 +76,15 @@ impl Tree {
         backing: &Folder,
         opened: Arc<Opened>,
         listings: Arc<Listings>,
-        journal: Journal,
+        mut journal: Journal,
+        guard: Guard,
     ) -> io::Result<Tree> {
         let root = Arc::new(OwnedFd::from(backing.open_itself()?));
         let status = Status::of(&root)?;
+        journal.allow_bypass(guard.is_on());
         Ok(Tree {
             journal,
+            guard,
             inode_map: InodeMap { root: status.inode },
             writeback: Arc::default(),
             nodes: Nodes::new(),
@@ -87,6 +95,7 @@ impl Tree {
             folders: HashMap::new(),
             orphans: HashMap::new(),
             nameless: HashSet::new(),
+            only_in_guard: HashSet::new(),
             old: Vec::new(),
         })
     }
@@ -117,7 +126,8 @@ impl Tree {
     }
 
     pub(crate) fn status(&mut self, id: u64) -> Result<Status> {
-        Status::of(&*self.node_fd(id)?)
+        let fd = self.node_fd(id)?;
+        self.visible_status(id, &fd)
     }
 
     pub(crate) fn read_link(&mut self, id: u64) -> Result<Vec<u8>> {
@@ -147,6 +157,7 @@ impl Tree {
         self.nodes.add_name(id, kind, name, uses);
         self.orphans.remove(&id);
         self.nameless.remove(&id);
+        self.only_in_guard.remove(&id);
     }
 
     fn remove_name(&mut self, id: u64, name: &Name) {
@@ -158,9 +169,14 @@ impl Tree {
         let mut fds = Vec::new();
         for id in freed {
             self.nameless.remove(id);
-            if self.orphans.get(id).is_some_and(|fd| Status::of(fd).is_ok_and(|it| it.links == 0)) {
+            if self
+                .orphans
+                .get(id)
+                .is_some_and(|fd| self.visible_status(*id, fd).is_ok_and(|it| it.links == 0))
+            {
                 self.writeback.forget(*id);
             }
+            self.only_in_guard.remove(id);
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }
         fds

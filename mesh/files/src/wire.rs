@@ -45,6 +45,10 @@ pub enum Request {
     Cut(CkptId),
     /// Ends the hold of this connection, if it has one.
     Release,
+    /// Does nothing. A server of a release without the [guard](hedgerow_volume::guard) refuses it.
+    CanGuard,
+    /// The same, but it is also refused while the guard is off.
+    IsGuarding,
 }
 
 impl Request {
@@ -139,7 +143,28 @@ impl Control {
         self.ask(Request::Release).map(drop)
     }
 
+    /// Whether the server guards after a cut, if the folder of the guard exists then.
+    pub fn can_guard(&self) -> io::Result<bool> {
+        self.accepts(Request::CanGuard)
+    }
+
+    /// Whether the server has guarded since its start or its last cut.
+    pub fn is_guarding(&self) -> io::Result<bool> {
+        self.accepts(Request::IsGuarding)
+    }
+
+    fn accepts(&self, request: Request) -> io::Result<bool> {
+        let is_accepted = Progress::decode(&self.exchange(request)?.0).is_ok();
+        // A server that is busy or has ended refuses every request. That is an error, and not an answer.
+        if is_accepted { Ok(true) } else { self.ask(Request::Backing).map(|_| false) }
+    }
+
     fn ask(&self, request: Request) -> io::Result<(Progress, Option<OwnedFd>)> {
+        let (packet, fd) = self.exchange(request)?;
+        Ok((Progress::decode(&packet)?, fd))
+    }
+
+    fn exchange(&self, request: Request) -> io::Result<(Vec<u8>, Option<OwnedFd>)> {
         let mut packet = [0; PACKET_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -165,7 +190,7 @@ impl Control {
             RecvAncillaryMessage::ScmRights(mut fds) => fds.next(),
             _ => None,
         });
-        Ok((Progress::decode(&packet[..received.bytes])?, fd))
+        Ok((packet[..received.bytes].to_vec(), fd))
     }
 }
 

@@ -5,6 +5,7 @@
 //! anything. [`OsFs`] is the real folder; [`MemFs`] guarantees only this contract.
 
 mod mem;
+mod noted;
 mod os;
 
 use std::{fmt, io};
@@ -12,6 +13,7 @@ use std::{fmt, io};
 use hedgerow_replication::manifest::{Meta, Xattr};
 
 pub use self::mem::{Counts, MemFs};
+pub(crate) use self::noted::NOTED_MAX;
 pub use self::os::OsFs;
 
 /// A file system. No operation follows a symbolic link, and the mode of an entry never stops its owner.
@@ -32,6 +34,10 @@ pub trait Fs: Send + Sync + fmt::Debug {
     fn create(&self, at: &Spot, new: New<'_>) -> io::Result<()>;
     /// Moves an entry to a free name.
     fn rename(&self, from: &Spot, to: &Spot) -> io::Result<()>;
+    /// Moves a file from a trusted path on the same mount to `to`.
+    fn adopt(&self, _from: &std::path::Path, _to: &Spot) -> io::Result<()> {
+        Err(io::ErrorKind::NotFound.into())
+    }
     /// Gives a further, free name to anything but a folder.
     fn link(&self, from: &Spot, to: &Spot) -> io::Result<()>;
     /// Removes an entry with all that is in it. It is not an error if nothing is there.
@@ -40,6 +46,15 @@ pub trait Fs: Send + Sync + fmt::Debug {
     fn set_meta(&self, at: &Spot, meta: &Meta) -> io::Result<()>;
     /// Makes all changes durable. After a failure, write the data again: a second sync proves nothing.
     fn sync(&self) -> io::Result<()>;
+    /// As [`Fs::sync`], but only for the changes that were made through this value, or noted. If they are few, it does
+    /// not wait for other data on the disk. The first call syncs all.
+    fn sync_noted(&self) -> io::Result<()> {
+        self.sync()
+    }
+    /// Notes that somebody else has changed this inode, which was last seen at this place.
+    fn note(&self, _at: &Spot, _inode: u64) {}
+    /// Notes that somebody else may have changed anything.
+    fn note_all(&self) {}
     /// The change time that an entry would get now.
     fn now_ns(&self) -> io::Result<i64>;
     /// The space that is left.
@@ -48,6 +63,10 @@ pub trait Fs: Send + Sync + fmt::Debug {
 
 /// An open plain file.
 pub trait File: Send {
+    /// Its status, whatever has happened to its name.
+    fn status(&self) -> io::Result<Status>;
+    /// Whether [`Fs::xattrs`] would find any. This is much cheaper.
+    fn has_xattrs(&self) -> io::Result<bool>;
     /// Fills `into`, and returns the count of bytes. It is less only at the end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     /// The first byte from `offset` on that may not be in a hole.

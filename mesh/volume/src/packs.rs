@@ -51,6 +51,11 @@ impl Packs {
         Ok(self.read(decode(&place)?)?.filter(|bytes| ChunkId::of(bytes) == *id))
     }
 
+    /// Unlike `get`, this does not notice damage.
+    pub(crate) fn has(&self, id: &ChunkId) -> Result<bool> {
+        Ok(self.places.get(&id.0)?.is_some())
+    }
+
     pub(crate) fn put(&mut self, id: &ChunkId, bytes: &[u8]) -> Result<()> {
         if self.get(id)?.is_some() { Ok(()) } else { self.append(&id.0, bytes) }
     }

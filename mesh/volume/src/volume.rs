@@ -3,12 +3,16 @@
 //! **Each chunk of a kept state is in the packs, or at its own offset in the file of its number.** That file is in the
 //! folder if the head has a file with this number, and otherwise in limbo. Every read verifies the hash.
 //!
-//! Nobody else may change the folder, except between a fold or an abort and the next [`Volume::rescan`].
+//! Others may change the folder only between a fold or an abort and the next [`Volume::settle`]. Kept states survive
+//! that under a [guard](crate::guard), or after [`Volume::secure`].
 
 mod collect;
+mod ingest;
 mod read;
 mod record;
 mod rescan;
+mod reserve;
+mod secure;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +21,11 @@ use hedgerow_replication::vfs::Vfs;
 use hedgerow_replication::{ChunkId, CkptId};
 
 pub use self::collect::Space;
+pub use self::ingest::HotList;
 pub use self::read::Reader;
 pub(crate) use self::record::{Phase, Record};
 pub use self::rescan::Rescanned;
+use self::reserve::Reserve;
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};
 use crate::packs::Packs;
@@ -40,6 +46,10 @@ pub struct Volume {
     commit_failed: bool,
     /// The size of the packs after the last collection.
     collected_bytes: u64,
+    /// An estimate of what has become needless in the packs since then.
+    garbage_bytes: u64,
+    reserve: Reserve,
+    now_unix_s: u64,
 }
 
 /// The position of a chunk in a state.
@@ -69,9 +79,24 @@ impl Volume {
     ///
     /// A new volume has no head until the first [`Volume::rescan`]. After [`Error::Damaged`], empty `vfs` and rescan.
     pub fn open(vfs: Arc<dyn Vfs>, fs: Arc<dyn Fs>) -> Result<Self> {
-        let trees = Trees::open(vfs.clone())?;
+        let mut volume = Self::load(Trees::open(vfs.clone())?, vfs, fs)?;
+        // This frees space without a commit.
+        volume.packs.remove_unused()?;
+        volume.finish_fold()?;
+        volume.sweep_limbo()?;
+        Ok(volume)
+    }
+
+    /// Opens the last commit without a write, and refuses all changes. Reads fail during a fold, and may fail if
+    /// another process changes the volume.
+    pub fn open_to_read(vfs: Arc<dyn Vfs>, fs: Arc<dyn Fs>) -> Result<Self> {
+        Ok(Self { commit_failed: true, ..Self::load(Trees::open_to_read(vfs.clone())?, vfs, fs)? })
+    }
+
+    fn load(trees: Trees, vfs: Arc<dyn Vfs>, fs: Arc<dyn Fs>) -> Result<Self> {
         let record = Record::decode(&trees.committed())?;
-        let mut volume = Self {
+        Ok(Self {
+            reserve: Reserve::new(vfs.clone()),
             packs: Packs::open(vfs, trees.edit(&record.places))?,
             stage: Stage::new(trees.edit(&record.staged)),
             fs,
@@ -81,12 +106,24 @@ impl Volume {
             unsynced: true,
             commit_failed: false,
             collected_bytes: 0,
-        };
-        // This frees space without a commit.
-        volume.packs.remove_unused()?;
-        volume.finish_fold()?;
-        volume.sweep_limbo()?;
-        Ok(volume)
+            garbage_bytes: 0,
+            now_unix_s: 0,
+        })
+    }
+
+    /// Continues with another view of the same folder.
+    pub fn set_fs(&mut self, fs: Arc<dyn Fs>) {
+        (self.fs, self.unsynced) = (fs, true);
+    }
+
+    /// Sets the time for the states that are kept from now on.
+    pub fn set_time(&mut self, unix_s: u64) {
+        self.now_unix_s = unix_s;
+    }
+
+    /// When a state was first kept, in Unix seconds. `None` also if no time was set.
+    pub fn kept_at(&self, id: CkptId) -> Option<u64> {
+        self.record.times.get(&id).copied().filter(|time| *time > 0)
     }
 
     /// The index. Every state for this volume must be made in it.
@@ -111,15 +148,7 @@ impl Volume {
 
     /// Keeps the head. A head that is not kept is given up by the next fold, which then writes no undo for it.
     pub fn keep(&mut self, id: CkptId) -> Result<()> {
-        self.check_head()?;
-        let mut record = self.record.clone();
-        if record.kept.insert(id, record.head.clone()).is_some_and(|other| other != record.head) {
-            return Err(Error::invalid(format!("another state is kept as {id}: drop it first")));
-        }
-        if record.kept.len() > KEPT_MAX {
-            return Err(Error::invalid(format!("{KEPT_MAX} states are kept: drop one first")));
-        }
-        self.commit(record)
+        self.keep_as(id, &self.head().clone())
     }
 
     /// Whether a commit or the last part of a fold has failed. All changes are then refused until the next `open`.
@@ -145,7 +174,16 @@ impl Volume {
     pub(crate) fn commit(&mut self, mut record: Record) -> Result<()> {
         self.commit_failed = true;
         if std::mem::take(&mut self.unsynced) {
-            self.fs.sync()?;
+            self.fs.sync_noted()?;
+        }
+        if record.phase != Phase::Rest {
+            // A fold shows that no service has the folder.
+            record.live = Default::default();
+        }
+        let time = |id| self.record.times.get(id).copied().unwrap_or(self.now_unix_s);
+        record.times = record.kept.keys().map(|id| (*id, time(id))).collect();
+        if !record.kept.is_empty() {
+            self.reserve.fill(&*self.fs);
         }
         record.places = self.packs.sync()?;
         record.staged = self.stage.flush()?;

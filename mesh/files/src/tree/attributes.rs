@@ -94,7 +94,7 @@ impl Tree {
             .ok()
             .filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0)
             .map(|found| (found.stx_btime.tv_sec, found.stx_btime.tv_nsec));
-        Ok((Status::of(&fd)?, birth))
+        Ok((self.visible_status(id, &fd)?, birth))
     }
 
     pub(crate) fn set_attributes(&mut self, id: u64, new: &NewAttributes) -> Result<Status> {
@@ -104,7 +104,7 @@ impl Tree {
         }
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new, self.opened.writable(id).is_some());
-        let status = self.or_abandon(Status::of(&fd))?;
+        let status = self.or_abandon(self.visible_status(id, &fd))?;
         self.log_status(id, &status);
         result.map(|()| status)
     }

@@ -39,7 +39,7 @@ impl Tree {
         let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pinned = self.node_fd(id)?;
-        let status = Status::of(&pinned)?;
+        let status = self.visible_status(id, &pinned)?;
         // A process that was in the folder before the mount can put a device there.
         if status.kind() != NodeKind::File || self.inode_map.swap(status.inode) != id {
             return Err(Errno::STALE);
@@ -59,6 +59,7 @@ impl Tree {
             Ok(found) => found,
             Err(error) => return (0, Err(error)),
         };
+        self.before_change(id, &fd, size, offset..offset.saturating_add(bytes.len() as u64));
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
@@ -101,6 +102,9 @@ impl Tree {
         if ranges.is_empty() && !needs_size {
             self.journal.append(&Change::Stamp { path, stamp: after.stamp() });
         }
+        if end > write.size {
+            self.journal.before_append(ranges.iter().map(|it| it.len() as u64).sum(), after.size);
+        }
         for range in ranges {
             let (offset, bytes) = (write.offset + range.start as u64, &write.new[range]);
             self.journal.append(&Change::Write { path, inode, offset, bytes, mtime_ns });
@@ -117,6 +121,8 @@ impl Tree {
             Some(fd) => fd,
             None => self.open_file(id, true)?.0,
         };
+        let old = Status::of(&fd)?.size;
+        self.before_change(id, &fd, old, old.min(size)..old.max(size));
         match retry_on_intr(|| rustix::fs::ftruncate(&fd, size)) {
             Err(error @ (Errno::FBIG | Errno::INVAL | Errno::PERM)) => Err(error),
             result => self.after_resize(id, &fd, result, None),
@@ -142,6 +148,8 @@ impl Tree {
         let fd = self.opened.file(id)?;
         let hole = mode.intersects(zeroing).then_some((offset, length));
         let size = Status::of(&fd)?.size;
+        let start = if hole.is_some() { offset } else { size };
+        self.before_change(id, &fd, size, start..offset.saturating_add(length));
         let result = retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length));
         // After an error the kernel keeps the old size, though the file may have grown partly.
         if result.is_err() && Status::of(&fd).is_ok_and(|status| status.size > size) {

@@ -27,7 +27,7 @@ pub(crate) enum New<'a> {
 /// An entry that is about to be unlinked.
 struct Removal {
     id: u64,
-    kind: NodeKind,
+    status: Status,
     /// Set only if the node has no other known name.
     fd: Option<Arc<OwnedFd>>,
 }
@@ -57,6 +57,9 @@ impl Tree {
             let _ = rustix::fs::unlinkat(&parent, &*name.text, flags);
         })?;
         let (id, parent) = (self.inode_map.swap(status.inode), name.parent);
+        if status.kind() == NodeKind::File {
+            self.guard.created(status.inode);
+        }
         self.log_create(&name, &status, if let New::Symlink(target) = new { target } else { b"" });
         self.add_name(id, status.kind(), name, 1);
         if inherits {
@@ -116,8 +119,11 @@ impl Tree {
     pub(crate) fn remove(&mut self, name: &Name, folder: bool) -> Result<()> {
         let removal = self.prepare_removal(name)?;
         let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        rustix::fs::unlinkat(self.node_fd(name.parent)?, &*name.text, flags)?;
-        if removal.kind != NodeKind::Special
+        let parent = self.node_fd(name.parent)?;
+        self.unlink_guarded(name, &removal.status, || {
+            rustix::fs::unlinkat(&parent, &*name.text, flags)
+        })?;
+        if removal.status.kind() != NodeKind::Special
             && let Some(path) = &self.logged_name(name)
         {
             self.journal.append(&Change::Remove { path });
@@ -146,14 +152,18 @@ impl Tree {
             found => Some(found?),
         };
         let (source, target) = (self.node_fd(from.parent)?, self.node_fd(to.parent)?);
-        rustix::fs::renameat_with(&source, &*from.text, &target, &*to.text, flags)?;
+        let rename = || rustix::fs::renameat_with(&source, &*from.text, &target, &*to.text, flags);
+        let exchange = flags.contains(RenameFlags::EXCHANGE);
+        match other.as_ref().filter(|other| !exchange && other.id != id) {
+            Some(replaced) => self.unlink_guarded(to, &replaced.status, rename)?,
+            None => rename()?,
+        }
         if other.as_ref().is_some_and(|other| other.id == id) {
             // Two names of one file: nothing has happened.
             return Ok(());
         }
-        let exchange = flags.contains(RenameFlags::EXCHANGE);
         let is_logged = |kind| kind != NodeKind::Special;
-        let target_logged = other.as_ref().is_some_and(|other| is_logged(other.kind));
+        let target_logged = other.as_ref().is_some_and(|other| is_logged(other.status.kind()));
         self.log_rename((from, is_logged(kind)), (to, target_logged), exchange);
         if flags.contains(RenameFlags::WHITEOUT) {
             match chown_to_caller(&source, &from.text, None, 0, caller) {
@@ -205,7 +215,7 @@ impl Tree {
             self.check_descriptors()?;
         }
         let fd = if is_last { Some(self.node_fd(id)?) } else { None };
-        Ok(Removal { id, kind: status.kind(), fd })
+        Ok(Removal { id, status, fd })
     }
 
     fn finish_removal(&mut self, removal: Removal, name: &Name) {

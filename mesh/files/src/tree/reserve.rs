@@ -7,8 +7,9 @@ use rustix::io::{Errno, Result};
 use super::{Caller, Status, Tree};
 
 impl Tree {
-    /// Fails if this many new bytes would take reserved blocks.
-    pub(super) fn check_reserve(&self, caller: Caller, bytes: u64) -> Result<()> {
+    /// Fails if this many new bytes would take reserved blocks. The guard gives way first.
+    pub(super) fn check_reserve(&mut self, caller: Caller, bytes: u64) -> Result<()> {
+        self.guard.leave_space(bytes);
         if caller.uid == 0 {
             return Ok(());
         }
@@ -22,7 +23,7 @@ impl Tree {
 
     /// The same check for a range of an open file. A database on a full disk can still overwrite its pages.
     pub(crate) fn check_range(
-        &self,
+        &mut self,
         caller: Caller,
         id: u64,
         offset: u64,

@@ -5,6 +5,7 @@
 mod control;
 mod disk;
 mod folder;
+mod guard;
 mod harness;
 mod lifecycle;
 mod random;

@@ -39,7 +39,7 @@ impl<'a> Change<'a> {
         self.old.as_ref().filter(|node| node.kind == Kind::File)
     }
 
-    pub(super) fn new_file(&self) -> Option<&Node> {
+    pub(crate) fn new_file(&self) -> Option<&Node> {
         self.new.as_ref().filter(|node| node.kind == Kind::File)
     }
 

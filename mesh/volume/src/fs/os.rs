@@ -8,7 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use hedgerow_replication::capture::{LOST_AND_FOUND, xattrs};
+use hedgerow_replication::capture::{LOST_AND_FOUND, is_copied_xattr, xattrs};
 use hedgerow_replication::manifest::{Meta, Xattr};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::beneath::{self, Access, Folder, Kind, Pinned};
@@ -17,9 +17,12 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
+use super::noted::Noted;
 use super::{Area, File, Fs, Names, New, Spot, Status, Type};
 
 /// A folder on a Linux file system with a journal, hard links and modes. exFAT is not one.
+///
+/// It holds descriptors, so it keeps working when its folder is renamed, or covered by a mount.
 #[derive(Debug)]
 pub struct OsFs {
     /// One for each [`Area`].
@@ -28,21 +31,39 @@ pub struct OsFs {
     limbo: std::fs::File,
     device: u64,
     options: RestoreOptions,
+    noted: Noted,
 }
 
 impl OsFs {
     /// Opens two existing folders of one mount. No service may be able to change these paths, or to see `limbo`.
     pub fn open(folder: &Path, limbo: &Path, options: RestoreOptions) -> io::Result<Self> {
-        let (live, private) = (Folder::open(folder)?, Folder::open(limbo)?);
+        Self::beneath(Folder::open(folder)?, limbo, options)
+    }
+
+    /// As [`OsFs::open`], for a folder that no path leads to, because its file server is mounted over it.
+    pub fn beneath(folder: Folder, limbo: &Path, options: RestoreOptions) -> io::Result<Self> {
+        // This handle follows no link, however `folder` was opened.
+        let (live, private) = (folder.folder("")?, Folder::open(limbo)?);
         let device = live.status("")?.device;
         if private.status("")?.device != device {
-            let (folder, limbo) = (folder.display(), limbo.display());
-            let why = format!("{limbo} must be on the same file system as {folder}");
+            let why = format!("{} must be on the same file system as the data", limbo.display());
             return Err(io::Error::new(ErrorKind::CrossesDevices, why));
         }
         let roots =
             [live, private.make_folders("files", 0o700)?, private.make_folders("transit", 0o700)?];
-        Ok(Self { roots, limbo: private.open_itself()?, device, options })
+        Ok(Self { roots, limbo: private.open_itself()?, device, options, noted: Noted::default() })
+    }
+
+    /// A folder that is no volume: use only [`Area::Live`].
+    pub(crate) fn plain(folder: Folder, options: RestoreOptions) -> io::Result<Self> {
+        let (limbo, device) = (folder.open_itself()?, folder.status("")?.device);
+        Ok(Self {
+            roots: [folder.try_clone()?, folder.try_clone()?, folder],
+            limbo,
+            device,
+            options,
+            noted: Noted::default(),
+        })
     }
 
     fn split<'a>(&'a self, at: &'a Spot) -> (&'a Folder, &'a Path) {
@@ -60,6 +81,8 @@ impl OsFs {
         let result = match act(root, path) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 let widened: Vec<_> = spots.iter().flat_map(|at| self.widen(at)).collect();
+                // A short change of a mode can reach the disk, so its end must reach it too.
+                self.noted.add_all();
                 let result = act(root, path);
                 widened.iter().try_for_each(|it| it.set_mode(it.status().mode)).and(result)
             }
@@ -81,8 +104,41 @@ impl OsFs {
     }
 
     fn file(&self, at: &Spot, access: Access) -> io::Result<Box<dyn File>> {
-        let file = self.run("open", &[at], |root, path| root.pin(path)?.open(access))?;
-        Ok(Box::new(OsFile(file)))
+        self.run("open", &[at], |root, path| {
+            let entry = root.pin(path)?;
+            let (file, inode) = (entry.open(access)?, entry.status().inode);
+            Ok(Box::new(OsFile { file, inode, noted: self.noted.clone() }) as Box<dyn File>)
+        })
+    }
+
+    /// What cannot be opened, such as a symbolic link, needs a sync of all. So does an inode that has moved away.
+    fn note_path(&self, root: &Folder, path: &Path, inode: Option<u64>) {
+        if self.noted.is_all() {
+            return;
+        }
+        let entry = root.pin(path).ok();
+        match entry.filter(|it| inode.is_none_or(|inode| inode == it.status().inode)) {
+            Some(entry) => self.noted.add(entry.status().inode, || match entry.status().kind {
+                Kind::Folder => entry.into_folder()?.open_itself(),
+                _ => entry.open(Access::Read),
+            }),
+            None => self.noted.add_all(),
+        }
+    }
+
+    fn note_entry(&self, at: &Spot) {
+        let (root, path) = self.split(at);
+        self.note_path(root, path, None);
+    }
+
+    fn note_parent(&self, at: &Spot) {
+        let (root, path) = self.split(at);
+        self.note_path(root, path.parent().unwrap_or(path), None);
+    }
+
+    fn note_new_name(&self, at: &Spot) {
+        self.note_parent(at);
+        self.note_entry(at);
     }
 
     /// Unlike a restore, this meets entries with old or inherited attributes, and read-only ones.
@@ -151,25 +207,43 @@ impl Fs for OsFs {
             New::Whiteout => root.at(path, |folder, name| {
                 rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0)
             }),
-        })
+        })?;
+        self.note_new_name(at);
+        Ok(())
     }
 
     fn rename(&self, from: &Spot, to: &Spot) -> io::Result<()> {
         let (into, name) = self.split(to);
-        self.run("move", &[from, to], |root, path| root.rename(path, into, name))
+        self.run("move", &[from, to], |root, path| root.rename(path, into, name))?;
+        self.note_parent(from);
+        self.note_new_name(to);
+        Ok(())
+    }
+
+    fn adopt(&self, from: &Path, to: &Spot) -> io::Result<()> {
+        let (root, path) = self.split(to);
+        root.at(path, |folder, name| rustix::fs::renameat(CWD, from, folder, name))?;
+        self.note_parent(to);
+        Ok(())
     }
 
     fn link(&self, from: &Spot, to: &Spot) -> io::Result<()> {
         let (into, name) = self.split(to);
-        self.run("link", &[from, to], |root, path| root.hard_link(path, into, name))
+        self.run("link", &[from, to], |root, path| root.hard_link(path, into, name))?;
+        self.note_new_name(to);
+        Ok(())
     }
 
     fn remove(&self, at: &Spot) -> io::Result<()> {
-        self.run("remove", &[at], |root, path| root.remove_tree(path))
+        self.note_parent(at);
+        self.run("remove", &[at], |root, path| root.remove_tree(path))?;
+        self.noted.close_removed();
+        Ok(())
     }
 
     fn set_meta(&self, at: &Spot, meta: &Meta) -> io::Result<()> {
         let status = self.run("look at", &[at], |root, path| root.status(path))?;
+        self.note_entry(at);
         // The owner comes first, because that change clears setuid and capabilities.
         if !self.options.ignore_owners && (status.uid, status.gid) != (meta.uid, meta.gid) {
             self.run("change the owner of", &[at], |root, path| {
@@ -182,17 +256,35 @@ impl Fs for OsFs {
             tv_nsec: meta.mtime_ns.rem_euclid(SECOND_NS) as _,
         };
         let times = Timestamps { last_access: time, last_modification: time };
-        let set = |path| Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?);
-        self.run("set the time of", &[at], |root, path| by_name(root, path, set))?;
         if status.is_link() {
-            return Ok(());
+            let set =
+                |path| Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?);
+            return self.run("set the time of", &[at], |root, path| by_name(root, path, set));
         }
         let entry = self.run("look at", &[at], |root, path| root.pin(path))?;
+        entry.set_times(&times).map_err(failed("set the time of", at))?;
+        if entry.status().mode == meta.mode {
+            return Ok(());
+        }
         entry.set_mode(meta.mode).map_err(failed("change the mode of", at))
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::syncfs(&self.limbo)?)
+        self.note_all();
+        self.sync_noted()
+    }
+
+    fn sync_noted(&self) -> io::Result<()> {
+        self.noted.sync(&self.limbo)
+    }
+
+    fn note(&self, at: &Spot, inode: u64) {
+        let (root, path) = self.split(at);
+        self.note_path(root, path, Some(inode));
+    }
+
+    fn note_all(&self) {
+        self.noted.add_all();
     }
 
     fn now_ns(&self) -> io::Result<i64> {
@@ -206,13 +298,41 @@ impl Fs for OsFs {
     }
 }
 
-struct OsFile(std::fs::File);
+struct OsFile {
+    file: std::fs::File,
+    inode: u64,
+    noted: Noted,
+}
+
+impl OsFile {
+    fn to_change(&self) -> &std::fs::File {
+        self.noted.add(self.inode, || self.file.try_clone());
+        &self.file
+    }
+}
 
 impl File for OsFile {
+    fn status(&self) -> io::Result<Status> {
+        Ok(convert(&beneath::Status::of(&self.file)?))
+    }
+
+    fn has_xattrs(&self) -> io::Result<bool> {
+        let list = |bytes_max: usize| {
+            let mut names = vec![0_u8; bytes_max];
+            let len = rustix::fs::flistxattr(&self.file, &mut names[..])?;
+            Ok(names[..len].split(|byte| *byte == 0).any(is_copied_xattr))
+        };
+        match list(256) {
+            Err(Errno::NOTSUP) => Ok(false),
+            Err(Errno::RANGE) => Ok(list(XATTR_LIST_BYTES_MAX)?),
+            found => Ok(found?),
+        }
+    }
+
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < into.len() {
-            match self.0.read_at(&mut into[done..], offset + done as u64) {
+            match self.file.read_at(&mut into[done..], offset + done as u64) {
                 Ok(0) => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 count => done += count?,
@@ -222,24 +342,24 @@ impl File for OsFile {
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        match rustix::fs::seek(&self.0, SeekFrom::Data(offset)) {
+        match rustix::fs::seek(&self.file, SeekFrom::Data(offset)) {
             Err(Errno::NXIO) => Ok(None),
-            Err(Errno::INVAL) => Ok((offset < self.0.metadata()?.len()).then_some(offset)),
+            Err(Errno::INVAL) => Ok((offset < self.file.metadata()?.len()).then_some(offset)),
             start => Ok(Some(start?)),
         }
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
+        self.to_change().write_all_at(bytes, offset)
     }
 
     fn set_len(&self, size: u64) -> io::Result<()> {
-        self.0.set_len(size)
+        self.to_change().set_len(size)
     }
 
     fn punch(&self, offset: u64, len: u64) -> io::Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(rustix::fs::fallocate(&self.0, flags, offset, len)?)
+        Ok(rustix::fs::fallocate(self.to_change(), flags, offset, len)?)
     }
 }
 
@@ -282,3 +402,40 @@ fn convert(status: &beneath::Status) -> Status {
 }
 
 const SECOND_NS: i64 = 1_000_000_000;
+/// The limit of Linux.
+const XATTR_LIST_BYTES_MAX: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_change_is_noted_for_the_next_sync_also_after_a_rename_of_the_folder() {
+        let (top, limbo) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let top = Folder::open(top.path()).unwrap();
+        let live = top.make_folders("private", 0o700).unwrap();
+        let fs = OsFs::beneath(live, limbo.path(), RestoreOptions::default()).unwrap();
+        top.rename("private", &top, "live").unwrap();
+        let [root, folder, old, new] = ["", "d", "f", "d/f"].map(Spot::live);
+        let status = |at: &Spot| fs.status(at).unwrap().unwrap();
+        let syncs = |done: io::Result<()>, spots: &[&Spot]| {
+            done.unwrap();
+            let mut inodes: Vec<_> = spots.iter().map(|at| status(at).inode).collect();
+            inodes.sort_unstable();
+            assert_eq!(fs.noted.inodes(), Some(inodes));
+            fs.sync_noted().unwrap();
+        };
+        assert!(fs.noted.is_all());
+        syncs(fs.sync_noted(), &[]);
+        syncs(fs.create(&folder, New::Folder), &[&root, &folder]);
+        syncs(fs.create(&old, New::File), &[&root, &old]);
+        let file = fs.edit(&old).unwrap();
+        syncs(fs.rename(&old, &new), &[&root, &folder, &new]);
+        syncs(file.write_at(0, b"x"), &[&new]);
+        syncs(fs.set_meta(&new, &status(&new).meta(Vec::new())), &[&new]);
+        syncs(file.set_len(0).and(fs.remove(&new)), &[&folder]);
+        assert!(top.has("live/d"));
+        fs.note(&folder, status(&root).inode);
+        assert!(fs.noted.is_all());
+    }
+}

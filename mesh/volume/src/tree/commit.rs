@@ -76,10 +76,7 @@ impl Head {
     /// Finds the valid head, and makes both copies of it durable.
     pub(super) fn recover(file: &PageFile) -> Result<Self> {
         let spare = Self::read(file, SPARE);
-        let head = match Self::read(file, MAIN) {
-            Err(Error::Damaged(_)) => Self::read(file, SPARE)?,
-            main => main?,
-        };
+        let head = Self::find(file)?;
         if spare.ok() != Some(head) {
             head.write(file, SPARE)?;
             file.sync()?;
@@ -88,6 +85,13 @@ impl Head {
         head.write(file, MAIN)?;
         file.sync()?;
         Ok(head)
+    }
+
+    pub(super) fn find(file: &PageFile) -> Result<Self> {
+        match Self::read(file, MAIN) {
+            Err(Error::Damaged(_)) => Self::read(file, SPARE),
+            main => main,
+        }
     }
 
     /// Where the next pages go. A torn write there cannot reach a committed block.

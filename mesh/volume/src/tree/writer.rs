@@ -43,6 +43,16 @@ impl Writer {
         };
         // After a failed sync of the folder, only a new name is sure to become durable.
         publish(&*vfs, &name)?;
+        Self::at(vfs, &file, head)
+    }
+
+    pub(super) fn open_to_read(vfs: Arc<dyn Vfs>) -> Result<Self> {
+        let number = numbers(&*vfs)?.into_iter().max().unwrap_or(0);
+        let file = PageFile::new(vfs.open(&name(number))?);
+        Ok(Self { failed: true, ..Self::at(vfs, &file, Head::find(&file)?)? })
+    }
+
+    fn at(vfs: Arc<dyn Vfs>, file: &Arc<PageFile>, head: Head) -> Result<Self> {
         let mut writer = Self {
             vfs,
             file: file.clone(),
@@ -52,7 +62,7 @@ impl Writer {
             tops: Vec::new(),
             failed: false,
         };
-        writer.committed = Commit::read(&file, head.record, |link| writer.root_at(link))?;
+        writer.committed = Commit::read(file, head.record, |link| writer.root_at(link))?;
         Ok(writer)
     }
 

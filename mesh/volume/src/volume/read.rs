@@ -1,10 +1,11 @@
 //! Verified reads of states.
 
+use std::io::ErrorKind::{InvalidInput, NotADirectory};
 use std::sync::Arc;
 
 use hedgerow_replication::ChunkId;
 
-use super::{Chunk, Slot, Volume, file, file_spot, spot};
+use super::{Chunk, Phase, Slot, Volume, file, file_spot, spot};
 use crate::fs::{File, Fs};
 use crate::packs::is_loss;
 use crate::state::{Number, View};
@@ -44,7 +45,11 @@ impl Reader<'_> {
     /// A chunk of the head, of a kept state, or of the staged part of a target. A hole gives zeros, and a slot behind
     /// the end of the file gives nothing.
     pub fn read(&mut self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
-        self.volume.check_head()?;
+        if self.volume.record.phase != Phase::Rest {
+            return Err(Error::invalid(
+                "the volume is between two states: let the agent finish that",
+            ));
+        }
         let Slot { number, index } = slot;
         let node = file(state, number)?
             .ok_or_else(|| Error::invalid(format!("the state has no file {number}")))?;
@@ -73,6 +78,10 @@ impl Files {
             Some((_, file)) => file,
             None => match self.fs.open(&file_spot(&self.state, number)?) {
                 Err(error) if is_loss(&error) => return Ok(None),
+                // Another kind of entry has taken a name of the path.
+                Err(error) if matches!(error.kind(), InvalidInput | NotADirectory) => {
+                    return Ok(None);
+                }
                 file => file?,
             },
         };

@@ -1,62 +1,252 @@
-//! Takes over a folder that somebody else has changed.
+//! Follows a folder that somebody else changes: [`Volume::track`] reads it, and [`Volume::settle`] commits the result.
+//!
+//! While a service runs, the last scan needs a hold. A state that is kept also needs a cut within that hold, because
+//! the guard protects only the bytes of the last cut.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use hedgerow_replication::CkptId;
+use hedgerow_replication::{ChunkId, CkptId};
 
-use super::Volume;
-use crate::Result;
-use crate::fold::changes;
-use crate::scan::{Scan, scan};
-use crate::state;
+use super::ingest::pack_hot;
+use super::{Chunk, LABEL_BYTES_MAX, Slot, Volume, file};
+use crate::fold::{Change, changes};
+use crate::fs::Area;
+use crate::guard::{self, EXTENT, Extent};
+use crate::scan::{Inodes, Scan, note_changes, scan};
+use crate::state::{self, Node, Number, View};
+use crate::tree::Root;
+use crate::{Error, Result};
 
-/// The result of [`Volume::rescan`].
+/// The result of [`Volume::rescan`] or [`Volume::track`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Rescanned {
     /// The content that the scan had to read.
     pub read_bytes: u64,
-    /// The kept states that were dropped, because bytes of them are no longer in the folder.
+    /// The kept states that were dropped, because bytes of them are no longer in the folder. Tracking drops none.
     pub lost: Vec<CkptId>,
 }
 
+/// The result of the last scan, until it becomes the head.
+#[derive(Clone, Default)]
+pub(super) struct Draft {
+    pub(super) state: Root,
+    inodes: Root,
+    is_open: bool,
+    /// The folder of the guard, with the generation and offset of its end.
+    guard: Option<(PathBuf, (u64, u64))>,
+}
+
 impl Volume {
-    /// Aborts the stage, and makes the head what the folder holds. A head that changes loses its label.
+    /// Aborts the stage, and makes the head what an unguarded folder holds. A head that changes loses its label.
     pub fn rescan(&mut self, options: &Scan<'_>) -> Result<Rescanned> {
+        let read_bytes = self.track(options, None)?.read_bytes;
+        let label = if self.tracked() == self.head() { self.label().to_vec() } else { Vec::new() };
+        Ok(Rescanned { read_bytes, lost: self.settle(&label, None)? })
+    }
+
+    /// Aborts the stage, ingests the guard, and continues [`Volume::tracked`] with a scan. The result is only in memory.
+    ///
+    /// The changes in [`Scan::touched`] must lie before this call, so that their extents are known to be hot.
+    pub fn track(&mut self, options: &Scan<'_>, guard: Option<&Path>) -> Result<Rescanned> {
         self.check_open()?;
-        let old = match self.head().is_empty() {
-            true => state::empty(&self.trees)?,
-            false => self.abort().map(|()| self.head().clone())?,
+        if guard.is_some() {
+            // These files are the service's now, so an abort must not cut them.
+            self.record.growing = Root::default();
+        }
+        if self.target().is_some()
+            || !self.record.growing.is_empty()
+            || self.stage.next_file(0)?.is_some()
+        {
+            self.abort()?;
+        }
+        guard.map_or(Ok(()), |guard| self.ingest(guard))?;
+        // A replaced file goes to limbo under its number, so its successor needs another one.
+        let by_name = options.by_name && !guard.map_or(Ok(false), guard::has_links)?;
+        let (state, inodes) = match &self.record.live.draft {
+            Some(draft) => (draft.state.clone(), draft.inodes.clone()),
+            None => (self.head_or_empty()?, self.record.inodes.clone()),
         };
-        let found = scan(&self.trees, &*self.fs, &old, &self.record.inodes, options)?;
+        let (packs, fs, hot) = (RefCell::new(&mut self.packs), &*self.fs, &self.record.live.hot);
+        let on_chunk = |inode, slot: Slot, id: &ChunkId, bytes: &[u8]| {
+            if hot.get(&Extent { inode, index: slot.offset() / EXTENT }.key())?.is_some() {
+                pack_hot(&mut packs.borrow_mut(), fs, id, bytes)?;
+            }
+            (options.on_chunk)(inode, slot, id, bytes)
+        };
+        let found = scan(
+            &self.trees,
+            fs,
+            &state,
+            &inodes,
+            &Scan { on_chunk: &on_chunk, by_name, ..*options },
+        )?;
+        let live = &mut self.record.live;
+        let end = live.ingested.last_key_value().map_or((0, 0), |(number, end)| (*number, *end));
+        let (guard, is_open) = (guard.map(|it| (it.to_owned(), end)), options.is_open);
+        live.draft = Some(Draft { state: found.state, inodes: found.inodes, is_open, guard });
+        Ok(Rescanned { read_bytes: found.read_bytes, lost: Vec::new() })
+    }
+
+    /// What the last [`Volume::track`] has found, or else the head. After an open scan, it is not a valid state.
+    pub fn tracked(&self) -> &Root {
+        self.record.live.draft.as_ref().map_or(self.head(), |draft| &draft.state)
+    }
+
+    /// Makes [`Volume::tracked`] the head, and keeps it as `keep`. A guarded service may write meanwhile.
+    ///
+    /// Returns the kept states that were dropped, because bytes of them are gone.
+    pub fn settle(&mut self, label: &[u8], keep: Option<CkptId>) -> Result<Vec<CkptId>> {
+        self.check_open()?;
+        let old = self.head_or_empty()?;
+        let unchanged =
+            || Draft { state: old.clone(), inodes: self.record.inodes.clone(), ..Draft::default() };
+        let draft = self.record.live.draft.clone().unwrap_or_else(unchanged);
+        if draft.is_open || label.len() > LABEL_BYTES_MAX {
+            let why =
+                format!("a head needs a closed scan, and a label of up to {LABEL_BYTES_MAX} bytes");
+            return Err(Error::invalid(why));
+        }
+        let lost = self.preserve(&old, &draft)?;
+        let mut record = self.record.clone();
+        record.kept.retain(|id, _| !lost.contains(id));
+        record.samples = self.resample(&old, &draft.state)?;
+        // The scan may have seen bytes that are only in the page cache.
+        note_changes(&*self.fs, &old, &draft.state, &draft.inodes)?;
+        self.unsynced = true;
+        if !lost.is_empty() || (keep.is_some() && !record.live.secured.is_empty()) {
+            self.garbage_bytes += self.packs.file_bytes();
+        }
+        if let Some(id) = keep {
+            record.keep(id, draft.state.clone())?;
+            (record.live.at_cut, record.live.secured) = Default::default();
+        } else if draft.guard.is_some() && record.live.at_cut.is_empty() {
+            record.live.at_cut = old;
+        }
+        (record.head, record.inodes) = (draft.state, draft.inodes);
+        (record.label, record.live.draft) = (label.to_vec(), None);
+        self.commit(record)?;
+        // The rest only frees space, and is tried again later. Its error must not hide what was kept and lost.
+        if let Some((guard, seen)) = &draft.guard {
+            let _ = self.trim_guard(guard, *seen, keep.is_some());
+        }
+        if !lost.is_empty() {
+            let _ = self.sweep_limbo();
+        }
+        let _ = self.collect_if_due();
+        Ok(lost.into_iter().collect())
+    }
+
+    /// Secures all, and makes the empty state the head. The folder is no longer the volume's: give it an empty one.
+    ///
+    /// Returns the kept states that were dropped, because bytes of them were gone already.
+    pub fn forget_folder(&mut self) -> Result<Vec<CkptId>> {
+        self.secure(b"")?;
+        self.record.growing = Root::default();
+        self.abort()?;
+        self.record.live.draft =
+            Some(Draft { state: state::empty(&self.trees)?, ..Draft::default() });
+        let lost = self.settle(&[], None)?;
+        self.record.live = Default::default();
+        Ok(lost)
+    }
+
+    fn head_or_empty(&self) -> Result<Root> {
+        if self.head().is_empty() { state::empty(&self.trees) } else { Ok(self.head().clone()) }
+    }
+
+    /// Makes the invariant true for the new head. Returns the states for which that is not possible.
+    fn preserve(&mut self, old: &Root, draft: &Draft) -> Result<BTreeSet<CkptId>> {
+        let mut end = 0;
+        for state in self.kept().values() {
+            end = end.max(state.totals()?.next);
+        }
+        // No kept state has the later numbers.
+        let relevant = || {
+            changes(old, &draft.state, 0)
+                .take_while(|it| !it.as_ref().is_ok_and(|it| it.number >= end))
+        };
         let (mut lost, mut clashes) = (BTreeSet::new(), false);
-        for change in changes(&old, &found.state, 0) {
+        for change in relevant() {
             let change = change?;
-            let layout = if change.old_file().is_some() { &found.state } else { &old };
-            lost.extend(self.save_undo(&change, layout)?);
-            clashes |= change.adds_file() && self.fs.status(&change.parked())?.is_some();
+            let users = match (change.old_file(), change.new_file()) {
+                (Some(_), Some(_)) => self.save_undo(&change, &draft.state),
+                (Some(node), None) => self.preserve_removed(&change, node, draft),
+                (None, Some(_)) if self.fs.status(&change.parked())?.is_some() => {
+                    clashes = true;
+                    self.save_undo(&change, old)
+                }
+                _ => continue,
+            };
+            lost.extend(match users {
+                // The new state matters more than the older ones.
+                Err(Error::Full(_)) => {
+                    self.kept_with(|it| Ok(file(it, change.number)?.is_some()))?
+                }
+                users => users?,
+            });
         }
         if clashes {
             // New files have got the numbers of files in limbo. Those give way when their undo is durable.
             self.save()?;
-            for change in changes(&old, &found.state, 0) {
+            for change in relevant() {
                 let change = change?;
                 if change.adds_file() {
                     self.fs.remove(&change.parked())?;
                 }
             }
         }
-        let mut record = self.record.clone();
-        record.kept.retain(|id, _| !lost.contains(id));
-        record.samples = self.resample(&old, &found.state)?;
-        if found.state != record.head {
-            record.label.clear();
+        Ok(lost)
+    }
+
+    fn preserve_removed(
+        &mut self,
+        change: &Change<'_>,
+        node: &Node,
+        draft: &Draft,
+    ) -> Result<BTreeSet<CkptId>> {
+        let (number, limbo) = (change.number, Area::Limbo.numbered(change.number));
+        if self.kept_size(number)?.is_none() {
+            return Ok(BTreeSet::new());
         }
-        // The scan may have seen bytes that are only in the page cache.
-        self.unsynced = true;
-        (record.head, record.inodes) = (found.state, found.inodes);
-        self.commit(record)?;
-        self.sweep_limbo()?;
-        Ok(Rescanned { read_bytes: found.read_bytes, lost: lost.into_iter().collect() })
+        let inode = Inodes::new(&self.trees, &self.record.inodes).inode(number)?;
+        if let Some(((guard, _), inode)) = draft.guard.as_ref().zip(inode) {
+            guard::found(self.fs.adopt(&guard::link(guard, inode), &limbo))?;
+        }
+        match self.fs.status(&limbo)? {
+            Some(it) if (it.size, it.mtime_ns) == (node.size, node.stamp.mtime_ns) => {
+                Ok(BTreeSet::new())
+            }
+            Some(_) if self.verify_removed(number, node, &draft.state)?.is_empty() => {
+                Ok(BTreeSet::new())
+            }
+            Some(_) => {
+                // The service may have written to the open file since the scan.
+                draft.guard.as_ref().map_or(Ok(()), |(guard, _)| self.ingest(guard))?;
+                self.verify_removed(number, node, &draft.state)
+            }
+            // A copy of the file may have taken its name.
+            None => self.save_undo(change, &self.head().clone()),
+        }
+    }
+
+    /// The states that miss a chunk of a file that was changed, and then moved to limbo.
+    fn verify_removed(&self, number: Number, node: &Node, new: &Root) -> Result<BTreeSet<CkptId>> {
+        let (mut files, mut lost) = (self.files(new), BTreeSet::new());
+        for chunk in self.head().chunks(number, 0..u64::MAX) {
+            let (index, id) = chunk?;
+            if !self.packs.has(&id)? && files.read(&Chunk::new(number, node, index, id))?.is_none()
+            {
+                lost.extend(self.kept_with(|it| Ok(it.chunk(number, index)? == Some(id)))?);
+            }
+        }
+        Ok(lost)
+    }
+
+    fn kept_with(&self, has: impl Fn(&Root) -> Result<bool>) -> Result<BTreeSet<CkptId>> {
+        let ids = self.kept().iter().map(|(id, state)| Ok(has(state)?.then_some(*id)));
+        ids.filter_map(Result::transpose).collect()
     }
 }

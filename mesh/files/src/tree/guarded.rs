@@ -1,0 +1,48 @@
+//! Tells the [guard](hedgerow_volume::guard) of each change that destroys bytes, and hides its links from the service.
+
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+
+use hedgerow_replication::CkptId;
+use rustix::io::Result;
+
+use super::{Status, Tree};
+use crate::nodes::{Name, NodeKind};
+
+impl Tree {
+    /// Begins the segment of a state, whose bytes the guard protects from now on.
+    pub(crate) fn cut(&mut self, id: CkptId) {
+        self.guard.cut();
+        self.journal.allow_bypass(self.guard.is_on());
+        self.journal.cut(id);
+    }
+
+    pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
+        self.guard.before_change(fd, self.inode_map.swap(id), size, range);
+    }
+
+    /// Runs `act`, which takes `name` away from the entry with this status.
+    pub(super) fn unlink_guarded(
+        &mut self,
+        name: &Name,
+        status: &Status,
+        act: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let (parent, id) = (self.node_fd(name.parent)?, self.inode_map.swap(status.inode));
+        let is_last = status.kind() == NodeKind::File && status.links == 1;
+        if !(is_last && self.guard.before_removal(&parent, &name.text, status.inode)) {
+            return act();
+        }
+        act().inspect_err(|_| self.guard.removal_failed(status.inode))?;
+        if self.nodes.kind(id).is_some() {
+            self.only_in_guard.insert(id);
+        }
+        Ok(())
+    }
+
+    /// The status of a node as the service must see it. SQLite, for example, checks whether its file was removed.
+    pub(super) fn visible_status(&self, id: u64, fd: &OwnedFd) -> Result<Status> {
+        let status = Status::of(fd)?;
+        Ok(if self.only_in_guard.contains(&id) { Status { links: 0, ..status } } else { status })
+    }
+}

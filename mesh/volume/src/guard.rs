@@ -1,0 +1,172 @@
+//! Saves what a service is about to destroy, so that the kept states of its volume stay readable.
+//!
+//! The file server has the [`Guard`], and the volume ingests what it saves. They share only a folder:
+//!
+//! ```text
+//! removed/INODE   a hard link to a file that has lost its last name
+//! NUMBER          a generation: record*
+//! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
+//! ```
+//!
+//! A record makes an extent *hot*: the service may overwrite it without a further record, and each capture packs its
+//! changed chunks. A generation begins with the extents that are hot already. The bytes need no checksum, because they
+//! are found by their hash.
+//!
+//! A read-only generation has a *gap*: something was overwritten without a record. This mark needs no free space.
+
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+pub use self::writer::Guard;
+
+/// Empties the folder of a guard. Call it only while no file server runs, after the volume has settled.
+pub fn clear(folder: &Path) -> io::Result<()> {
+    remove_links(folder, |_| Ok(true))?;
+    remove_generations(folder, u64::MAX)?;
+    found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
+}
+
+/// An aligned part of a file, of [`EXTENT`] bytes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Extent {
+    pub(crate) inode: u64,
+    pub(crate) index: u64,
+}
+
+impl Extent {
+    pub(crate) fn bytes(self) -> Range<u64> {
+        let start = self.index.saturating_mul(EXTENT);
+        start..start.saturating_add(EXTENT)
+    }
+
+    pub(crate) fn key(self) -> [u8; 16] {
+        (u128::from(self.inode) << 64 | u128::from(self.index)).to_be_bytes()
+    }
+
+    pub(crate) fn from_key(key: &[u8]) -> Option<Self> {
+        let both = u128::from_be_bytes(*key.first_chunk()?);
+        Some(Self { inode: (both >> 64) as u64, index: both as u64 })
+    }
+
+    fn header(self, len: u32) -> Vec<u8> {
+        let body = [&self.key()[..], &len.to_be_bytes()].concat();
+        [&body, &blake3::hash(&body).as_bytes()[..HEADER_BYTES - body.len()]].concat()
+    }
+}
+
+/// Reads the records that a generation had when it was opened.
+pub(crate) struct Generation {
+    file: File,
+    len: u64,
+    /// Where the next record begins.
+    pub(crate) offset: u64,
+    pub(crate) has_gap: bool,
+}
+
+impl Generation {
+    /// `None` if the guard has removed it to free space.
+    pub(crate) fn open(folder: &Path, number: u64, offset: u64) -> io::Result<Option<Self>> {
+        let Some(file) = found(File::open(generation(folder, number)))? else { return Ok(None) };
+        let status = file.metadata()?;
+        Ok(Some(Self { file, len: status.len(), offset, has_gap: status.permissions().readonly() }))
+    }
+
+    /// The next extent, and where its bytes are. A torn record is the end: its overwrite has not begun.
+    pub(crate) fn next_record(&mut self) -> io::Result<Option<(Extent, Range<u64>)>> {
+        let start = self.offset + HEADER_BYTES as u64;
+        let header = self.read(self.offset..start)?;
+        let Some((extent, &[a, b, c, d])) = Extent::from_key(&header).zip(header.get(16..20))
+        else {
+            return Ok(None);
+        };
+        let len = u32::from_be_bytes([a, b, c, d]);
+        let end = start + u64::from(len);
+        if header != extent.header(len) || u64::from(len) > EXTENT || end > self.len {
+            return Ok(None);
+        }
+        self.offset = if len == 0 { end } else { end.next_multiple_of(SECTOR) };
+        Ok(Some((extent, start..end)))
+    }
+
+    /// Gives nothing if the bytes are gone.
+    pub(crate) fn read(&mut self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        match self.file.read_exact_at(&mut bytes, range.start) {
+            Err(error) if crate::packs::is_loss(&error) => {
+                self.has_gap |= error.kind() != ErrorKind::UnexpectedEof;
+                Ok(Vec::new())
+            }
+            result => result.map(|()| bytes),
+        }
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+/// The numbers of all generations, ascending.
+pub(crate) fn generations(folder: &Path) -> io::Result<Vec<u64>> {
+    let mut all = numbers(folder)?.collect::<io::Result<Vec<_>>>()?;
+    all.sort_unstable();
+    Ok(all)
+}
+
+pub(crate) fn remove_generations(folder: &Path, before: u64) -> io::Result<()> {
+    let mut old = generations(folder)?.into_iter().filter(|number| *number < before);
+    old.try_for_each(|number| found(fs::remove_file(generation(folder, number))).map(drop))
+}
+
+pub(crate) fn link(folder: &Path, inode: u64) -> PathBuf {
+    folder.join(REMOVED).join(inode.to_string())
+}
+
+pub(crate) fn has_links(folder: &Path) -> io::Result<bool> {
+    Ok(numbers(&folder.join(REMOVED))?.next().is_some())
+}
+
+pub(crate) fn remove_links(
+    folder: &Path,
+    is_garbage: impl Fn(u64) -> io::Result<bool>,
+) -> io::Result<()> {
+    for inode in numbers(&folder.join(REMOVED))? {
+        let inode = inode?;
+        if is_garbage(inode)? {
+            found(fs::remove_file(link(folder, inode)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Two processes remove files here, so a missing one is no error.
+pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn generation(folder: &Path, number: u64) -> PathBuf {
+    folder.join(number.to_string())
+}
+
+fn numbers(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<u64>> + use<>> {
+    let entries = found(fs::read_dir(folder))?.into_iter().flatten();
+    Ok(entries.filter_map(|it| it.map(|it| it.file_name().to_str()?.parse().ok()).transpose()))
+}
+
+/// The folder of the guard, below the folder of an instance's store.
+pub const FOLDER: &str = ".in-place/guard";
+/// The unit that is saved, in bytes. A larger one needs fewer syncs, and copies more.
+pub(crate) const EXTENT: u64 = if cfg!(test) { 32 << 10 } else { 256 << 10 };
+const REMOVED: &str = "removed";
+const HEADER_BYTES: usize = 32;
+/// A later record must not tear a sector with a synced one.
+const SECTOR: u64 = 4096;

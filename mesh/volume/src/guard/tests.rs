@@ -1,0 +1,310 @@
+//! A guarded service in a real folder, with the index on a simulated disk.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{Change, NewEntry, Position, Touched, Writer};
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_replication::vfs::{Loss, MemVfs};
+
+use super::*;
+use crate::fs::OsFs;
+use crate::scan::Scan;
+use crate::state::random::Edits;
+use crate::state::{CHUNK, ROOT, View};
+use crate::volume::{Slot, Volume};
+
+#[test]
+fn kept_states_survive_random_guarded_changes() {
+    let seeds = std::env::var("HEDGEROW_SEEDS").map_or(6, |it| it.parse().unwrap());
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let mut run = Run::new(seed);
+        (0..60).for_each(|_| run.step());
+        run.kept.clear();
+        let ids: Vec<_> = run.volume.kept().keys().copied().collect();
+        run.volume.drop_states(&ids).unwrap();
+        (0..4).for_each(|_| assert_eq!(run.capture(), []));
+        run.volume.collect().unwrap();
+        let space = run.volume.space().unwrap();
+        assert_eq!((space.pack_bytes, space.limbo_bytes), (0, 0));
+        assert_eq!(generations(&run.at("guard")).unwrap().len(), 1);
+        assert!(!has_links(&run.at("guard")).unwrap());
+    }
+}
+
+#[test]
+fn a_hot_extent_is_saved_once_and_a_gap_is_noticed() {
+    let mut run = Run::new(0);
+    let guard = run.at("guard");
+    let rewrite = |run: &mut Run| {
+        run.write("a", 0..EXTENT);
+        assert_eq!(run.capture(), []);
+        generations(&guard).unwrap()
+    };
+    rewrite(&mut run);
+    let settled = rewrite(&mut run);
+    (0..5).for_each(|_| assert_eq!(rewrite(&mut run), settled));
+    run.write("a", EXTENT..2 * EXTENT);
+    run.capture();
+    run.guard.leave_space(u64::MAX);
+    run.write("a", EXTENT..EXTENT + 9);
+    assert_eq!(run.volume.hot_list(&guard).unwrap(), None);
+    let newest = run.kept.pop_last().unwrap().0;
+    assert_eq!(run.capture(), [newest]);
+    assert_eq!(run.volume.hot_list(&guard).unwrap(), Some(Vec::new()));
+    run.check();
+    (0..99).for_each(|_| run.guard = Guard::start(guard.clone()));
+    assert!(generations(&guard).unwrap().len() <= writer::GENERATIONS_MAX);
+}
+
+#[test]
+fn secured_states_need_no_folder() {
+    let mut run = Run::new(0);
+    run.write("a", 0..EXTENT);
+    run.write("b", 0..9);
+    run.volume.set_time(7);
+    run.capture();
+    let (id, state) = run.volume.kept().clone().pop_last().unwrap();
+    assert_eq!(run.volume.bytes_to_secure(b"").unwrap(), EXTENT + 9);
+    run.volume.secure(b"a").unwrap();
+    run.volume.collect().unwrap();
+    fs::remove_file(run.at("folder/a")).unwrap();
+    assert_eq!(run.volume.forget_folder().unwrap(), []);
+    run.volume.collect().unwrap();
+    run.check();
+    run.volume.drop_states(&[id]).unwrap();
+    run.volume.collect().unwrap();
+    assert!(run.volume.keep_as(id, &state).is_err());
+    for bytes in run.kept[&id].values().flat_map(|it| it.chunks(CHUNK as usize)) {
+        run.volume.pack(bytes).unwrap();
+    }
+    run.volume.collect().unwrap();
+    run.volume.keep_as(id, &state).unwrap();
+    run.volume = Volume::open_to_read(Arc::new(run.vfs.clone()), run.volume.fs.clone()).unwrap();
+    assert_eq!(run.volume.kept_at(id), Some(7));
+    run.check();
+}
+
+struct Run {
+    top: tempfile::TempDir,
+    random: Edits,
+    guard: Guard,
+    log: Writer,
+    scanned: Option<Position>,
+    cuts: u64,
+    vfs: MemVfs,
+    volume: Volume,
+    kept: BTreeMap<CkptId, BTreeMap<&'static str, Vec<u8>>>,
+    /// The last file that lost all names. The service still has it open.
+    removed: Option<File>,
+}
+
+impl Run {
+    fn new(seed: u64) -> Self {
+        // Syncs cost nothing there.
+        let top = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let [folder, limbo, guard, log] = ["folder", "limbo", "guard", "log"].map(|name| {
+            fs::create_dir(top.path().join(name)).unwrap();
+            top.path().join(name)
+        });
+        let (vfs, fs) = (MemVfs::new(seed), OsFs::open(&folder, &limbo, RestoreOptions::default()));
+        let volume = Volume::open(Arc::new(vfs.clone()), Arc::new(fs.unwrap())).unwrap();
+        let (guard, log) = (Guard::start(guard), Writer::new(&log).unwrap());
+        let (random, kept) = (Edits::new(seed), BTreeMap::new());
+        let mut run = Self {
+            top,
+            random,
+            guard,
+            log,
+            scanned: None,
+            cuts: 0,
+            vfs,
+            volume,
+            kept,
+            removed: None,
+        };
+        run.capture();
+        run
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.top.path().join(path)
+    }
+
+    fn step(&mut self) {
+        self.change();
+        match self.random.below(12) {
+            0 | 1 => self.track(true),
+            2 => self.volume.collect().unwrap(),
+            3 => self.volume.ingest(&self.at("guard")).unwrap(),
+            // A capture that fails after its cut.
+            4 => _ = self.cut(),
+            5 => self.restart(),
+            6 | 7 => {
+                self.track(false);
+                assert_eq!(self.volume.settle(&[], None).unwrap(), []);
+                self.check();
+            }
+            _ => {
+                let (id, content) = (self.cut(), self.content());
+                self.change();
+                assert_eq!(self.volume.settle(&[], Some(id)).unwrap(), []);
+                self.kept.insert(id, content);
+            }
+        }
+        if self.kept.len() > 3 {
+            let id = self.random.pick(&self.kept.keys().copied().collect::<Vec<_>>());
+            self.kept.remove(&id);
+            self.volume.drop_states(&[id]).unwrap();
+        }
+    }
+
+    fn restart(&mut self) {
+        let guard = self.at("guard");
+        if self.random.below(2) == 0 {
+            let newest = generation(&guard, generations(&guard).unwrap().pop().unwrap());
+            let file = File::options().write(true).open(newest).unwrap();
+            let torn = Extent { inode: 1, index: 0 }.header(99);
+            file.write_all_at(&torn, file.metadata().unwrap().len().next_multiple_of(SECTOR))
+                .unwrap();
+            (self.guard, self.removed) = (Guard::start(guard.clone()), None);
+        }
+        self.vfs.crash(Loss::Whole);
+        self.volume = Volume::open(Arc::new(self.vfs.clone()), self.volume.fs.clone()).unwrap();
+        self.scanned = None;
+        // The hot list has each overwritten chunk.
+        let (head, hot) = (self.volume.head(), self.volume.hot_list(&guard).unwrap().unwrap());
+        let inodes = crate::scan::Inodes::new(self.volume.trees(), &self.volume.record.inodes);
+        for (name, bytes) in self.content() {
+            let inode = self.at("folder").join(name).metadata().unwrap().ino();
+            let Some(number) = inodes.number(inode).unwrap() else { continue };
+            let size = head.node(number).unwrap().unwrap().size as usize;
+            for (index, bytes) in
+                (0..).zip(bytes.chunks(CHUNK as usize)).filter(|_| size == bytes.len())
+            {
+                let is_hot = |it: &Range<u64>| it.start / CHUNK <= index && index * CHUNK < it.end;
+                let is_same = head.chunk(number, index).unwrap() == crate::state::chunk_id(bytes);
+                assert!(is_same || hot.iter().any(|it| it.0 == number && is_hot(&it.1)));
+            }
+        }
+    }
+
+    fn change(&mut self) {
+        let (name, other) = (self.random.pick(&NAMES), self.random.pick(&NAMES));
+        let [source, target] = [name, other].map(|it| self.at("folder").join(it));
+        let inode_of = |path: &Path| path.metadata().ok().map(|it| it.ino());
+        let (from, to, size) = (name.as_bytes(), other.as_bytes(), self.random.below(6 * CHUNK));
+        match (self.random.below(12), inode_of(&source)) {
+            (0, Some(_)) => {
+                self.before_removal(name);
+                fs::remove_file(source).unwrap();
+                self.log.append(&Change::Remove { path: from });
+            }
+            (1, Some(inode)) if inode_of(&target) != Some(inode) => {
+                self.before_removal(other);
+                fs::rename(source, target).unwrap();
+                self.log.append(&Change::Rename { from, to, exchange: false });
+            }
+            (2, Some(_)) if fs::hard_link(&source, &target).is_ok() => {
+                self.log.append(&Change::Link { from, to })
+            }
+            (3, Some(inode)) => {
+                let (file, old) = (self.open(name), source.metadata().unwrap().len());
+                self.guard.before_change(&file, inode, old, old.min(size)..old.max(size));
+                file.set_len(size).unwrap();
+                self.log.append(&Change::Resize { path: from, inode, size, mtime_ns: 0 });
+            }
+            (4, _) => _ = self.removed.take().map(|file| self.overwrite(&file, 0..size)),
+            _ => {
+                let len = self.random.pick(&[1, 4096, 3 * CHUNK]);
+                self.write(name, size..size + len);
+            }
+        }
+    }
+
+    fn before_removal(&mut self, name: &str) {
+        if let Ok(status) = self.at("folder").join(name).metadata()
+            && status.nlink() == 1
+        {
+            let folder = File::open(self.at("folder")).unwrap();
+            self.guard.before_removal(folder, name.as_bytes(), status.ino());
+            self.removed = Some(self.open(name));
+        }
+    }
+
+    fn open(&mut self, name: &str) -> File {
+        let path = self.at("folder").join(name);
+        if let Ok(new) = File::create_new(&path) {
+            let (path, inode) = (name.as_bytes(), new.metadata().unwrap().ino());
+            let stamp = self.volume.head().node(ROOT).unwrap().unwrap().stamp;
+            self.guard.created(inode);
+            self.log.append(&Change::Create { path, inode, entry: NewEntry::File, stamp });
+        }
+        File::options().read(true).write(true).open(path).unwrap()
+    }
+
+    fn write(&mut self, name: &str, range: Range<u64>) {
+        let (file, path, offset) = (self.open(name), name.as_bytes(), range.start);
+        let (inode, bytes) = self.overwrite(&file, range);
+        self.log.append(&Change::Write { path, inode, offset, bytes: &bytes, mtime_ns: 0 });
+    }
+
+    fn overwrite(&mut self, file: &File, range: Range<u64>) -> (u64, Vec<u8>) {
+        let (status, seed) = (file.metadata().unwrap(), self.random.below(1 << 32).to_be_bytes());
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        blake3::Hasher::new().update(&seed).finalize_xof().fill(&mut bytes);
+        self.guard.before_change(file, status.ino(), status.len(), range.clone());
+        file.write_all_at(&bytes, range.start).unwrap();
+        (status.ino(), bytes)
+    }
+
+    fn track(&mut self, is_open: bool) {
+        let end = self.log.flush();
+        let span = std::mem::replace(&mut self.scanned, end).zip(end);
+        let touched = span.and_then(|(from, to)| Touched::between(&self.at("log"), from, to));
+        if is_open {
+            self.change();
+        }
+        let scan = Scan { touched: touched.as_ref(), is_open, ..Scan::default() };
+        self.volume.track(&scan, Some(&self.at("guard"))).unwrap();
+    }
+
+    fn cut(&mut self) -> CkptId {
+        self.track(false);
+        self.cuts += 1;
+        let id = CkptId { epoch: 1, seq: self.cuts };
+        self.guard.cut();
+        self.log.cut(id);
+        self.scanned = self.log.flush();
+        id
+    }
+
+    fn capture(&mut self) -> Vec<CkptId> {
+        let id = self.cut();
+        self.kept.insert(id, self.content());
+        self.volume.settle(&[], Some(id)).unwrap()
+    }
+
+    fn content(&self) -> BTreeMap<&'static str, Vec<u8>> {
+        let read = |name| Some((name, fs::read(self.at("folder").join(name)).ok()?));
+        NAMES.into_iter().filter_map(read).collect()
+    }
+
+    fn check(&self) {
+        for (id, files) in &self.kept {
+            let state = &self.volume.kept()[id];
+            assert_eq!(state.children(ROOT).count(), files.len());
+            for (name, bytes) in files {
+                let number = state.resolve(name.as_bytes()).unwrap().unwrap();
+                for (index, bytes) in (0..).zip(bytes.chunks(CHUNK as usize)) {
+                    assert!(self.volume.read(state, Slot::new(number, index)).unwrap() == bytes);
+                }
+            }
+        }
+    }
+}
+
+const NAMES: [&str; 4] = ["a", "b", "c", "d"];

@@ -1,0 +1,289 @@
+//! The file server's side. Nothing here fails a change: the guard leaves a gap instead, and older states are lost.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use rustix::fs::{AtFlags, CWD};
+
+use super::{EXTENT, Extent, REMOVED, SECTOR};
+use super::{generation, generations, link, remove_generations, remove_links};
+use crate::state::CHUNK;
+
+/// Protects the bytes that a folder held at the last cut. Tell it of each change beforehand.
+#[derive(Debug)]
+pub struct Guard {
+    folder: PathBuf,
+    is_on: bool,
+    /// `None` from a gap until the next cut.
+    open: Option<Open>,
+    /// For each hot extent, the count of cuts at its last change.
+    hot: BTreeMap<Extent, u64>,
+    cuts: u64,
+    /// The sizes at the last cut, of the files that have changed since. All bytes of other files count as old.
+    old_sizes: BTreeMap<u64, u64>,
+    /// Whether the folder may have saved bytes or links.
+    takes_space: bool,
+}
+
+/// The generation that takes new records.
+#[derive(Debug)]
+struct Open {
+    path: PathBuf,
+    file: File,
+    end: u64,
+    /// The size of the earlier generations.
+    earlier_bytes: u64,
+    has_saved: bool,
+}
+
+impl Guard {
+    /// The guard is on if `folder` exists, now or at a later cut. No service may be able to change that path.
+    pub fn start(folder: PathBuf) -> Self {
+        // An earlier server may have died between a link and its removal.
+        let _ = remove_links(&folder, |inode| {
+            Ok(fs::symlink_metadata(link(&folder, inode)).is_ok_and(|it| it.nlink() > 1))
+        });
+        let (is_on, hot, old_sizes) = (folder.is_dir(), BTreeMap::new(), BTreeMap::new());
+        let mut guard =
+            Self { folder, is_on, open: None, hot, cuts: 0, old_sizes, takes_space: is_on };
+        if is_on {
+            guard.begin();
+        }
+        guard
+    }
+
+    /// Whether the folder existed at the start, or at the last cut.
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// All bytes are old from now on. It does not sync, as a rule.
+    pub fn cut(&mut self) {
+        self.cuts += 1;
+        self.old_sizes.clear();
+        let is_intact = self.open.as_ref().is_some_and(|open| open.path.exists());
+        self.is_on = self.folder.is_dir();
+        if !self.is_on {
+            self.open = None;
+            return self.hot.clear();
+        }
+        if !is_intact {
+            // The changes before this cut are unknown. That matters if its capture fails.
+            self.begin();
+            self.leave_gap();
+        }
+        if self.cool_down() || self.open.as_ref().is_none_or(|open| open.has_saved) {
+            self.begin();
+        }
+    }
+
+    /// Notes a new file, which has no old bytes.
+    pub fn created(&mut self, inode: u64) {
+        if self.is_on {
+            self.old_sizes.remove(&inode);
+            self.old_size(inode, 0);
+        }
+    }
+
+    /// Call this before `range` of a readable file of `size` bytes is written, zeroed, cut off or added.
+    pub fn before_change(&mut self, file: impl AsFd, inode: u64, size: u64, range: Range<u64>) {
+        if self.open.is_none() || range.is_empty() {
+            return;
+        }
+        // Growth changes the hash of a short last chunk, and can tear its last sector.
+        let start = range.start.min(size) / CHUNK * CHUNK;
+        let end = range.end.min(size).min(self.old_size(inode, size));
+        if start < end
+            && self.save(file.as_fd(), inode, start / EXTENT..end.div_ceil(EXTENT)).is_err()
+        {
+            self.leave_gap();
+        }
+    }
+
+    /// Call this before a plain file loses its last name. Returns whether the guard has linked it.
+    pub fn before_removal(&mut self, parent: impl AsFd, name: &[u8], inode: u64) -> bool {
+        // Changes of names reach the disk in order, so the link needs no sync.
+        let is_linked = self.is_on
+            && self.old_sizes.remove(&inode) != Some(0)
+            && free_bytes(&self.folder) >= SERVICE_BYTES
+            && rustix::fs::linkat(parent, name, CWD, link(&self.folder, inode), AtFlags::empty())
+                .is_ok();
+        self.takes_space |= is_linked;
+        is_linked
+    }
+
+    /// Takes the link back, because the file has kept its name.
+    pub fn removal_failed(&self, inode: u64) {
+        let _ = fs::remove_file(link(&self.folder, inode));
+    }
+
+    /// Call this before the service takes up to `bytes` of the disk. If they do not fit, the guard frees all its space.
+    pub fn leave_space(&mut self, bytes: u64) {
+        if !self.takes_space {
+            return;
+        }
+        let disk = match &self.open {
+            Some(open) => rustix::fs::fstatvfs(&open.file),
+            None => rustix::fs::statvfs(&self.folder),
+        };
+        if disk.is_ok_and(|it| {
+            it.f_bavail.saturating_mul(it.f_frsize) < bytes.saturating_add(SERVICE_BYTES)
+        }) {
+            self.give_up();
+        }
+    }
+
+    fn old_size(&mut self, inode: u64, size: u64) -> u64 {
+        if self.old_sizes.len() > FILES_MAX {
+            self.old_sizes.clear();
+        }
+        *self.old_sizes.entry(inode).or_insert(size)
+    }
+
+    /// Makes these extents hot, with at most one sync of their bytes.
+    fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: Range<u64>) -> io::Result<()> {
+        let mut cold = Vec::new();
+        for extent in indexes.map(|index| Extent { inode, index }) {
+            match self.hot.get_mut(&extent) {
+                Some(changed) => *changed = self.cuts,
+                None if cold.len() as u64 * EXTENT >= CHANGE_BYTES_MAX => break,
+                None => cold.push(extent),
+            }
+        }
+        let Some(open) = self.open.as_mut().filter(|_| !cold.is_empty()) else { return Ok(()) };
+        let file = File::from(file.try_clone_to_owned()?);
+        let (status, needed) = (file.metadata()?, cold.len() as u64 * EXTENT);
+        if status.nlink() == 0 {
+            // No state has this file.
+            return Ok(());
+        }
+        if needed >= CHANGE_BYTES_MAX
+            || open.earlier_bytes + open.end + needed > SAVED_BYTES_MAX
+            || self.hot.len() + cold.len() > EXTENTS_MAX
+            || free_bytes(&self.folder) < needed + 2 * SERVICE_BYTES
+        {
+            return Err(ErrorKind::QuotaExceeded.into());
+        }
+        self.takes_space = true;
+        for extent in cold {
+            let Range { start, end } = extent.bytes();
+            let mut bytes = vec![0; end.min(status.len()).saturating_sub(start) as usize];
+            file.read_exact_at(&mut bytes, start)?;
+            open.append(extent, &bytes)?;
+            self.hot.insert(extent, self.cuts);
+        }
+        open.file.sync_data()?;
+        if !std::mem::replace(&mut open.has_saved, true) {
+            File::open(&self.folder)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// A hot extent has a second copy in the packs, so only recent ones stay hot. Returns whether any has left.
+    fn cool_down(&mut self) -> bool {
+        let count_max = HOT_BYTES_MAX.min(free_bytes(&self.folder) / 4) / EXTENT;
+        let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
+        let count = recent.len();
+        recent.retain(|(_, changed)| self.cuts - changed <= HOT_CUTS);
+        recent.sort_by_key(|(_, changed)| *changed);
+        self.hot.extend(recent.into_iter().rev().take(count_max as usize));
+        self.hot.len() < count
+    }
+
+    fn begin(&mut self) {
+        if generations(&self.folder).is_ok_and(|all| all.len() >= GENERATIONS_MAX) {
+            self.give_up();
+        }
+        match Open::create(&self.folder, self.hot.keys()) {
+            Ok(open) => self.open = Some(open),
+            Err(_) => self.leave_gap(),
+        }
+    }
+
+    /// Stops saving until the next cut. No extent stays hot, because its record may be missing.
+    fn leave_gap(&mut self) {
+        self.open = None;
+        self.hot.clear();
+        let marked = self.newest().and_then(|number| {
+            let file = File::open(generation(&self.folder, number))?;
+            file.set_permissions(Permissions::from_mode(0o400))?;
+            file.sync_all()
+        });
+        if marked.is_err() {
+            // A folder without generations also says that nothing is known.
+            let _ = super::clear(&self.folder);
+        }
+    }
+
+    /// Leaves only an empty generation with a gap.
+    fn give_up(&mut self) {
+        let newest = self.newest();
+        let open =
+            |number: &u64| File::options().write(true).open(generation(&self.folder, *number));
+        let file = newest.as_ref().map(open);
+        self.leave_gap();
+        if let Ok(Ok(file)) = file {
+            let _ = file.set_len(0);
+        }
+        let _ = newest.and_then(|number| remove_generations(&self.folder, number));
+        let _ = remove_links(&self.folder, |_| Ok(true));
+        self.takes_space = false;
+    }
+
+    fn newest(&self) -> io::Result<u64> {
+        Ok(generations(&self.folder)?.pop().ok_or(ErrorKind::NotFound)?)
+    }
+}
+
+impl Open {
+    fn create<'a>(folder: &Path, hot: impl Iterator<Item = &'a Extent>) -> io::Result<Self> {
+        let _ = DirBuilder::new().mode(0o700).create(folder.join(REMOVED));
+        let earlier = generations(folder)?;
+        let sizes = earlier.iter().filter_map(|it| fs::metadata(generation(folder, *it)).ok());
+        // The volume knows a generation by its number, so an emptied folder must not repeat one.
+        let now_us = || UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64);
+        let path =
+            generation(folder, earlier.last().map_or_else(now_us, |it| it.saturating_add(1)));
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        let list: Vec<u8> = hot.flat_map(|extent| extent.header(0)).collect();
+        file.write_all_at(&list, 0)?;
+        let (end, earlier_bytes) = (list.len() as u64, sizes.map(|it| it.len()).sum());
+        let mut open = Self { path, file, end, earlier_bytes, has_saved: false };
+        // A repeated extent pads the list to a sector.
+        Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
+        Ok(open)
+    }
+
+    fn append(&mut self, extent: Extent, bytes: &[u8]) -> io::Result<()> {
+        // Zeros are holes, and need no copy. One byte stays, so that the record has padding.
+        let bytes = if bytes.iter().all(|byte| *byte == 0) { &[0] } else { bytes };
+        let record = [&extent.header(bytes.len() as u32), bytes].concat();
+        self.file.write_all_at(&record, self.end)?;
+        self.end = (self.end + record.len() as u64).next_multiple_of(SECTOR);
+        Ok(())
+    }
+}
+
+fn free_bytes(folder: &Path) -> u64 {
+    rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// The free space that the guard leaves to the service.
+const SERVICE_BYTES: u64 = 4 << 20;
+/// The limit for one truncation or hole. All other changes wait while it is saved.
+const CHANGE_BYTES_MAX: u64 = 256 << 20;
+/// The limits of the folder while no capture empties it.
+const SAVED_BYTES_MAX: u64 = 4 << 30;
+pub(super) const GENERATIONS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
+/// The limits of the two tables in memory, of about 3 MB each.
+const EXTENTS_MAX: usize = 1 << 16;
+const FILES_MAX: usize = if cfg!(test) { 3 } else { 1 << 16 };
+/// How much stays hot at a cut, and for how many cuts without a change.
+const HOT_BYTES_MAX: u64 = 1 << 30;
+const HOT_CUTS: u64 = if cfg!(test) { 2 } else { 32 };

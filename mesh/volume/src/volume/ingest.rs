@@ -1,0 +1,138 @@
+//! The volume's side of the [guard].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::Path;
+
+use hedgerow_replication::ChunkId;
+
+use super::Volume;
+use crate::Result;
+use crate::fold::{STAGE_RESERVE_BYTES, changes};
+use crate::fs::Fs;
+use crate::guard::{self, EXTENT, Extent, Generation};
+use crate::packs::Packs;
+use crate::scan::Inodes;
+use crate::state::{CHUNK, Number, chunk_id};
+use crate::tree::Keys;
+
+/// Ranges of bytes in files, for [`Scan::hot`](crate::scan::Scan::hot).
+pub type HotList = Vec<(Number, Range<u64>)>;
+
+impl Volume {
+    /// Makes the bytes readable that the guard has saved since the last call. Renamed and removed files need a
+    /// [`Volume::settle`].
+    pub fn ingest(&mut self, guard: &Path) -> Result<()> {
+        self.check_open()?;
+        let mut hot = self.trees.edit(&self.record.live.hot);
+        let mut ingested = BTreeMap::new();
+        for number in guard::generations(guard)? {
+            let offset = self.record.live.ingested.get(&number).copied().unwrap_or(0);
+            let Some(mut generation) = Generation::open(guard, number, offset)? else { continue };
+            while let Some((extent, place)) = generation.next_record()? {
+                if hot.get(&extent.key())?.is_none() {
+                    hot.put(&extent.key(), &[])?;
+                }
+                // Also chunks that no state has yet: the next one may, and they are not saved again.
+                for bytes in generation.read(place)?.chunks(CHUNK as usize) {
+                    if let Some(id) = chunk_id(bytes) {
+                        pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
+                    }
+                }
+            }
+            ingested.insert(number, generation.offset);
+        }
+        (self.record.live.hot, self.record.live.ingested) = (hot.root()?, ingested);
+        Ok(())
+    }
+
+    /// What guarded runs may have overwritten since the head was read. `None` if that is not known: read all files.
+    pub fn hot_list(&self, guard: &Path) -> Result<Option<HotList>> {
+        let Some((extents, false)) = hot_extents(guard)? else { return Ok(None) };
+        let (inodes, mut list) = (Inodes::new(&self.trees, &self.record.inodes), Vec::new());
+        for extent in extents {
+            list.extend(inodes.number(extent.inode)?.map(|number| (number, extent.bytes())));
+        }
+        // The guard ignores the bytes that were added after the last cut.
+        let at_cut = Some(&self.record.live.at_cut).filter(|it| !it.is_empty());
+        for change in changes(at_cut.unwrap_or(self.head()), self.head(), 0) {
+            let change = change?;
+            let start = change.old_file().map_or(0, |old| old.size);
+            let grown = change.new_file().filter(|new| new.size > start);
+            list.extend(grown.map(|new| (change.number, start..new.size)));
+            if list.len() > HOT_LIST_MAX {
+                return Ok(None);
+            }
+        }
+        Ok(Some(list))
+    }
+
+    /// Removes from the guard what the committed head has made needless. `seen` is the end of the guard when the head
+    /// was read, as generation and offset. `is_cut` says that nothing was changed between that and a cut.
+    pub(super) fn trim_guard(
+        &mut self,
+        guard: &Path,
+        seen: (u64, u64),
+        is_cut: bool,
+    ) -> Result<()> {
+        let inodes = Inodes::new(&self.trees, &self.record.inodes);
+        guard::remove_links(guard, |inode| Ok(inodes.number(inode)?.is_none()))?;
+        let (all, (mut first, offset)) = (guard::generations(guard)?, seen);
+        if let Some(newest) = all.last().filter(|newest| is_cut && **newest > first) {
+            first = first_needed(guard, &all, (first, offset))?.unwrap_or(*newest);
+        }
+        if all.first().is_none_or(|oldest| *oldest >= first) {
+            return Ok(());
+        }
+        // From now on, only this generation lists the extents that have stayed hot.
+        Generation::open(guard, first, 0)?.map_or(Ok(()), |it| it.sync())?;
+        std::fs::File::open(guard)?.sync_all()?;
+        guard::remove_generations(guard, first)?;
+        let Some((extents, _)) = hot_extents(guard)? else { return Ok(()) };
+        let mut hot = self.trees.edit(&self.record.live.hot);
+        for row in self.record.live.hot.range(Keys::all()) {
+            let (key, _) = row?;
+            if Extent::from_key(&key).is_none_or(|it| !extents.contains(&it)) {
+                hot.remove(&key)?;
+                self.garbage_bytes += EXTENT;
+            }
+        }
+        self.record.live.hot = hot.root()?;
+        Ok(())
+    }
+}
+
+/// A full disk must not stop new states. A state that misses this chunk is found lost once the chunk is overwritten.
+pub(super) fn pack_hot(packs: &mut Packs, fs: &dyn Fs, id: &ChunkId, bytes: &[u8]) -> Result<()> {
+    if fs.free_bytes()? < STAGE_RESERVE_BYTES { Ok(()) } else { packs.put(id, bytes) }
+}
+
+/// The first generation with a record behind `seen`.
+fn first_needed(guard: &Path, all: &[u64], seen: (u64, u64)) -> Result<Option<u64>> {
+    for &number in all.iter().filter(|number| **number >= seen.0) {
+        let offset = if number == seen.0 { seen.1 } else { 0 };
+        if let Some(mut generation) = Generation::open(guard, number, offset)?
+            && generation.next_record()?.is_some()
+        {
+            return Ok(Some(number));
+        }
+    }
+    Ok(None)
+}
+
+/// The extents of all generations, and whether there is a gap. `None` without a generation, or with too many extents.
+fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
+    let (all, mut extents, mut has_gap) = (guard::generations(guard)?, BTreeSet::new(), false);
+    for number in &all {
+        let Some(mut generation) = Generation::open(guard, *number, 0)? else { return Ok(None) };
+        while let Some((extent, _)) = generation.next_record()? {
+            if extents.insert(extent) && extents.len() > HOT_LIST_MAX {
+                return Ok(None);
+            }
+        }
+        has_gap |= generation.has_gap;
+    }
+    Ok((!all.is_empty()).then_some((extents, has_gap)))
+}
+
+const HOT_LIST_MAX: usize = 1 << 17;

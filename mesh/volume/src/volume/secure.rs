@@ -1,0 +1,148 @@
+//! Keeps states through the packs alone: before an unguarded change of the folder, or without a fold.
+
+use hedgerow_replication::{ChunkId, CkptId};
+
+use super::{Chunk, Slot, Volume, file};
+use crate::fold::{STAGE_RESERVE_BYTES, changes};
+use crate::state::{self, CHUNK, Node, Number, Queue, View};
+use crate::tree::Root;
+use crate::{Error, Result};
+
+impl Volume {
+    /// Packs what kept states need of the files at or below `path`. The head must be what the folder holds.
+    ///
+    /// It lasts until a fold, or until [`Volume::settle`] keeps a state. Chunks that are gone already are skipped.
+    pub fn secure(&mut self, path: &[u8]) -> Result<()> {
+        self.check_head()?;
+        let (head, mut left) = (self.head().clone(), self.queue_of(path)?);
+        let (mut files, mut secured) =
+            (self.files(&head), self.trees.edit(&self.record.live.secured));
+        while let Some((number, node)) = next_file(&head, &mut left)? {
+            secured.put(&Slot::new(number, 0).key(), &[])?;
+            for chunk in head.chunks(number, 0..u64::MAX) {
+                let chunk = chunk.map(|(index, id)| Chunk::new(number, &node, index, id))?;
+                if self.is_kept(&chunk)?
+                    && let Some(bytes) = files.read(&chunk)?
+                {
+                    self.pack(&bytes)?;
+                }
+            }
+        }
+        self.record.live.secured = secured.root()?;
+        self.save()
+    }
+
+    /// The most space that [`Volume::secure`] takes. It reads no content.
+    pub fn bytes_to_secure(&self, path: &[u8]) -> Result<u64> {
+        let (mut left, mut bytes) = (self.queue_of(path)?, 0);
+        while let Some((number, node)) = next_file(self.head(), &mut left)? {
+            for chunk in self.head().chunks(number, 0..u64::MAX) {
+                let chunk = chunk.map(|(index, id)| Chunk::new(number, &node, index, id))?;
+                if self.is_kept(&chunk)? && !self.packs.has(&chunk.id)? {
+                    bytes += chunk.len as u64;
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Puts a chunk into the packs, for [`Volume::keep_as`]. Until then, a collection spares it only if it belongs to
+    /// the state of the last [`Volume::lacking_to_keep`].
+    pub fn pack(&mut self, bytes: &[u8]) -> Result<ChunkId> {
+        self.check_open()?;
+        if !(1..=CHUNK).contains(&(bytes.len() as u64)) {
+            return Err(Error::invalid(format!(
+                "a chunk has 1 to {CHUNK} bytes, not {}",
+                bytes.len()
+            )));
+        }
+        let id = ChunkId::of(bytes);
+        if self.packs.get(&id)?.is_none() {
+            self.check_space(STAGE_RESERVE_BYTES).inspect_err(|_| self.garbage_bytes += CHUNK)?;
+            self.packs.put(&id, bytes)?;
+        }
+        Ok(id)
+    }
+
+    /// Examines up to `max` chunks in which `state` differs from the head. Returns those that must be packed before it
+    /// can be kept, and the slot at which to continue.
+    pub fn lacking_to_keep(
+        &mut self,
+        state: &Root,
+        from: Slot,
+        max: usize,
+    ) -> Result<(Vec<Chunk>, Option<Slot>)> {
+        self.check_head()?;
+        self.record.live.incoming = state.clone();
+        let (mut files, mut lacking, mut left) = (self.files(self.head()), Vec::new(), max.max(1));
+        for change in changes(self.head(), state, from.number) {
+            let change = change?;
+            let (number, Some(node)) = (change.number, change.new_file()) else { continue };
+            let in_limbo = change.adds_file() && self.kept_size(number)?.is_some();
+            let first = if number == from.number { from.index } else { 0 };
+            for chunk in state::chunk_diff(self.head(), state, number, first) {
+                let (index, _, Some(id)) = chunk? else { continue };
+                let chunk = Chunk::new(number, node, index, id);
+                if left == 0 {
+                    return Ok((lacking, Some(chunk.slot)));
+                }
+                left -= 1;
+                let is_packed = self.packs.get(&id)?.is_some_and(|it| it.len() == chunk.len);
+                if !(is_packed || (in_limbo && files.read(&chunk)?.is_some())) {
+                    lacking.push(chunk);
+                }
+            }
+        }
+        Ok((lacking, None))
+    }
+
+    /// Keeps a state that is kept under another id, or that lacks no chunk. The folder does not change.
+    pub fn keep_as(&mut self, id: CkptId, state: &Root) -> Result<()> {
+        self.check_head()?;
+        let is_whole = state == self.head() || self.kept().values().any(|it| it == state);
+        let mut next = (!is_whole).then(Slot::default);
+        while let Some(from) = next {
+            let lacking;
+            (lacking, next) = self.lacking_to_keep(state, from, BATCH_CHUNKS)?;
+            if state.is_empty() || !lacking.is_empty() {
+                return Err(Error::invalid(format!("the state {id} lacks data: fetch it again")));
+            }
+        }
+        let mut record = self.record.clone();
+        record.keep(id, state.clone())?;
+        if record.live.incoming == *state {
+            record.live.incoming = Root::default();
+        }
+        self.commit(record)
+    }
+
+    fn is_kept(&self, chunk: &Chunk) -> Result<bool> {
+        for state in self.kept().values().rev() {
+            if state.chunk(chunk.slot.number, chunk.slot.index)? == Some(chunk.id) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn queue_of(&self, path: &[u8]) -> Result<Queue<Number>> {
+        let mut queue = Queue::new(&self.trees);
+        if let Some(number) = self.head().resolve(path)?.filter(|_| !self.kept().is_empty()) {
+            queue.push(&number)?;
+        }
+        Ok(queue)
+    }
+}
+
+/// The next plain file at or below the entries in `left`.
+fn next_file(state: &Root, left: &mut Queue<Number>) -> Result<Option<(Number, Node)>> {
+    while let Some(number) = left.pop()? {
+        if let Some(node) = file(state, number)? {
+            return Ok(Some((number, node)));
+        }
+        state.children(number).try_for_each(|child| left.push(&child?.1))?;
+    }
+    Ok(None)
+}
+
+const BATCH_CHUNKS: usize = 1024;
