@@ -20,6 +20,8 @@ pub fn check(valid: &Root, new: &Root) -> Result<()> {
     // Each pass relies on the one before it.
     check_rows(valid, new)?;
     let (mut last, mut moves_folder) = (0, false);
+    // Neighbouring entries mostly have the same folder.
+    let mut folder = (ROOT, Some(Vec::new()));
     for row in valid.diff(new, Keys::all()) {
         let row = row?;
         let (number, key) = Key::parse(&row.key)?;
@@ -31,7 +33,10 @@ pub fn check(valid: &Root, new: &Root) -> Result<()> {
             Key::Link(parent, name) => {
                 check_name(new, number, &Link::new(parent, name))?;
                 if row.new.is_some() {
-                    let len = new.path(parent)?.map_or(usize::MAX, |it| join(&it, name).len());
+                    if folder.0 != parent {
+                        folder = (parent, new.path(parent)?);
+                    }
+                    let len = folder.1.as_ref().map_or(usize::MAX, |it| join(it, name).len());
                     require(len <= PATH_BYTES_MAX, number, "has no path, or too long a path")?;
                     moves_folder |= is_folder(valid, number)?;
                 }

@@ -7,8 +7,8 @@ use std::{fmt, mem};
 
 use hedgerow_replication::vfs::VfsFile;
 
-use super::lock;
 use super::page::{Link, Page};
+use super::{Keys, lock};
 use crate::{Error, Result};
 
 pub(super) struct PageFile {
@@ -22,6 +22,15 @@ struct Cache {
     recent: BTreeMap<u64, Arc<Page>>,
     recent_bytes: usize,
     older: BTreeMap<u64, Arc<Page>>,
+    /// The latest first. Most look-ups are near an earlier one, and need not start at the top.
+    leaves: Vec<Leaf>,
+}
+
+/// The page that has all rows in `keys` of the tree `top`.
+struct Leaf {
+    top: Link,
+    keys: Keys,
+    page: Arc<Page>,
 }
 
 impl PageFile {
@@ -44,6 +53,38 @@ impl PageFile {
         cache.recent_bytes += page.memory_bytes();
         cache.recent.insert(link.offset, page.clone());
         Ok(page)
+    }
+
+    /// The first page on the way from `top` to `key` that is not above `level`.
+    pub(super) fn descend(&self, top: Link, level: u8, key: &[u8]) -> Result<Arc<Page>> {
+        if let Some(page) = self.known_leaf(top, |keys| level == 0 && keys.contains(key)) {
+            return Ok(page);
+        }
+        let (mut page, mut keys) = (self.page(top)?, Keys::all());
+        while page.level() > level {
+            let at = page.seek(key);
+            if at > 0 {
+                page.key(at).clone_into(&mut keys.start);
+            }
+            if let Some(end) = page.next_key(at) {
+                end.clone_into(keys.end.get_or_insert_default());
+            }
+            page = self.page(page.children[at])?;
+        }
+        if level == 0 {
+            let leaves = &mut lock(&self.cache).leaves;
+            leaves.truncate(LEAVES_MAX - 1);
+            leaves.insert(0, Leaf { top, keys, page: page.clone() });
+        }
+        Ok(page)
+    }
+
+    /// A recently found page at level 0 whose range of keys `fits`.
+    pub(super) fn known_leaf(&self, top: Link, fits: impl Fn(&Keys) -> bool) -> Option<Arc<Page>> {
+        let leaves = &mut lock(&self.cache).leaves;
+        let at = leaves.iter().position(|it| it.top == top && fits(&it.keys))?;
+        leaves[..=at].rotate_right(1);
+        Some(leaves[0].page.clone())
     }
 
     /// Reads and verifies a page without the cache.
@@ -86,3 +127,4 @@ impl fmt::Debug for PageFile {
 }
 
 const CACHE_BYTES_MAX: usize = 6 << 20;
+const LEAVES_MAX: usize = 16;

@@ -56,13 +56,20 @@ impl Root {
 
     /// The rows in `keys`.
     pub fn range(&self, keys: Keys) -> Rows {
-        let added = Self::default().diff(self, keys);
-        Box::new(added.map(|it| it.map(|it| (it.key, it.new.unwrap_or_default()))))
+        let mut cursor = Cursor::of_rows(self, keys);
+        Box::new(until_error(move || {
+            while cursor.peek()?.is_some() {
+                if let Some(row) = cursor.step()? {
+                    return Ok(Some(row));
+                }
+            }
+            Ok(None)
+        }))
     }
 
     /// What differs in `keys` from this root to `new`. Equal subtrees are not read.
     pub fn diff(&self, new: &Self, keys: Keys) -> Diff {
-        let (mut old, mut new) = (Cursor::new(self, keys.clone()), Cursor::new(new, keys));
+        let (mut old, mut new) = (Cursor::of_rows(self, keys.clone()), Cursor::of_rows(new, keys));
         Box::new(until_error(move || next_difference(&mut old, &mut new)))
     }
 
@@ -72,12 +79,7 @@ impl Root {
 
     /// The first page on the way to `key` that is not above `level`.
     pub(super) fn page(&self, level: u8, key: &[u8]) -> Result<Option<Arc<Page>>> {
-        let Some(Top { file, link }) = self.top() else { return Ok(None) };
-        let mut page = file.page(link)?;
-        while page.level() > level {
-            page = file.page(page.children[page.seek(key)])?;
-        }
-        Ok(Some(page))
+        self.top().map(|top| top.file.descend(top.link, level, key)).transpose()
     }
 }
 
@@ -140,6 +142,15 @@ impl Keys {
         self.end.as_deref().is_none_or(|end| key < end)
     }
 
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.ends_after(key)
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        self.start <= other.start
+            && (self.end.is_none() || (other.end.is_some() && other.end <= self.end))
+    }
+
     pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         let start = &self.start[..];
         let end = self.end.as_deref().map(|end| Bound::Excluded(end.max(start)));
@@ -167,6 +178,18 @@ pub(super) struct Entry<'a> {
 impl Cursor {
     pub(super) fn new(root: &Root, keys: Keys) -> Self {
         Self { top: root.top(), started: false, keys, path: Vec::new() }
+    }
+
+    /// Leaves out the parents if one known page has all rows.
+    fn of_rows(root: &Root, keys: Keys) -> Self {
+        let mut cursor = Self::new(root, keys);
+        if let Some(top) = &cursor.top
+            && let Some(page) = top.file.known_leaf(top.link, |it| it.covers(&cursor.keys))
+        {
+            let at = page.seek(&cursor.keys.start);
+            (cursor.path, cursor.started) = (vec![(page, at)], true);
+        }
+        cursor
     }
 
     pub(super) fn peek(&mut self) -> Result<Option<Entry<'_>>> {
