@@ -24,7 +24,7 @@ use hedgerow_replication::log::Stamp;
 pub use self::check::check;
 pub use self::diff::{Difference, chunk_diff, diff, diff_from};
 pub use self::edit::{Editor, empty};
-pub(crate) use self::rebuild::{Queue, Rebuild};
+pub(crate) use self::rebuild::{Numbers, Queue, Rebuild};
 pub(crate) use self::rows::Value;
 pub use self::view::View;
 use crate::{Error, Result};

@@ -129,6 +129,14 @@ impl Disk {
         found.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{at} is missing")))
     }
 
+    fn status(&self, inode: usize) -> Status {
+        let Inode { kind, ctime_ns, size, ref meta, ref sectors, .. } = self.inodes[inode];
+        let Meta { mode, uid, gid, mtime_ns, .. } = *meta;
+        let links = self.links.get(&inode).copied().unwrap_or(1);
+        let (inode, disk_bytes) = (inode as u64 + 1, sectors.len() as u64 * SECTOR);
+        Status { kind, mode, uid, gid, size, disk_bytes, inode, links, mtime_ns, ctime_ns }
+    }
+
     fn find_a(&self, kind: Type, at: &Spot) -> io::Result<usize> {
         let found = Some(self.find(at)?).filter(|&inode| self.inodes[inode].kind == kind);
         found.ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, format!("{at} is no {kind:?}")))
@@ -243,23 +251,7 @@ impl Inode {
 impl Fs for MemFs {
     fn status(&self, at: &Spot) -> io::Result<Option<Status>> {
         let disk = self.lock();
-        let Ok(inode) = disk.find(at) else { return Ok(None) };
-        let Inode { kind, ctime_ns, size, ref meta, ref sectors, .. } = disk.inodes[inode];
-        let Meta { mode, uid, gid, mtime_ns, .. } = *meta;
-        let links = disk.links.get(&inode).copied().unwrap_or(1);
-        let (inode, disk_bytes) = (inode as u64 + 1, sectors.len() as u64 * SECTOR);
-        Ok(Some(Status {
-            kind,
-            mode,
-            uid,
-            gid,
-            size,
-            disk_bytes,
-            inode,
-            links,
-            mtime_ns,
-            ctime_ns,
-        }))
+        Ok(disk.find(at).ok().map(|inode| disk.status(inode)))
     }
 
     fn xattrs(&self, at: &Spot) -> io::Result<Vec<Xattr>> {
@@ -361,6 +353,14 @@ struct MemFile {
 }
 
 impl File for MemFile {
+    fn status(&self) -> io::Result<Status> {
+        Ok(self.fs.lock().status(self.inode))
+    }
+
+    fn has_xattrs(&self) -> io::Result<bool> {
+        Ok(!self.fs.lock().inodes[self.inode].meta.xattrs.is_empty())
+    }
+
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut disk = self.fs.lock();
         let inode = &disk.inodes[self.inode];

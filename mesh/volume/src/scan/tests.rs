@@ -1,5 +1,7 @@
 //! The scan against a capture, and the editor against the kernel.
 
+mod open;
+
 use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::{FileExt, symlink};
@@ -16,7 +18,7 @@ use crate::fs::{MemFs, New, OsFs};
 use crate::manifest::entries;
 use crate::state::random::Edits;
 use crate::state::tests::{all, seeds, start};
-use crate::state::{Editor, check};
+use crate::state::{CHUNK, Editor, Kind, check, chunk_id};
 
 struct Index {
     trees: Trees,

@@ -40,8 +40,13 @@ impl Editor {
     }
 
     /// The new state. It is not committed.
-    pub fn finish(mut self) -> Result<Root> {
+    pub fn finish(self) -> Result<Root> {
         self.totals.check_limits(&Totals::default())?;
+        self.draft()
+    }
+
+    /// The rows as they are, also beyond the limits.
+    pub(crate) fn draft(mut self) -> Result<Root> {
         self.put(&Key::Totals.of(0), &self.totals.encode())?;
         self.rows.root()
     }
@@ -117,7 +122,8 @@ impl Editor {
 
     /// Sets mode, owner and time.
     pub fn set_stamp(&mut self, number: Number, stamp: Stamp) -> Result<()> {
-        self.put_node(number, &Node { stamp, ..self.existing(number)? })
+        let node = self.existing(number)?;
+        if node.stamp == stamp { Ok(()) } else { self.put_node(number, &Node { stamp, ..node }) }
     }
 
     /// Sets or removes an extended attribute. It is not an error to remove one that is absent.
@@ -159,7 +165,7 @@ impl Editor {
         let changed = size.min(node.size) / CHUNK..node.size.div_ceil(CHUNK);
         self.put_node(number, &Node { size, ..node })?;
         self.totals.bytes = bytes;
-        self.punch(number, changed)
+        if changed.is_empty() { Ok(()) } else { self.punch(number, changed) }
     }
 
     /// Sets the hash of a chunk inside a file, or makes it a hole.
@@ -224,7 +230,7 @@ impl Editor {
         }
     }
 
-    fn find(&self, at: &Link) -> Result<Option<Child>> {
+    pub(super) fn find(&self, at: &Link) -> Result<Option<Child>> {
         Child::decode_any(&self.row(&at.child_key())?)
     }
 
@@ -302,7 +308,7 @@ impl Editor {
         if !node.is_valid() {
             return Err(Error::invalid("a mode, a size or the text of a link is beyond its limit"));
         }
-        self.put(&Key::Node.of(number), &node.encode())
+        self.rows.put(&Key::Node.of(number), &node.encode())
     }
 
     fn put_group(&mut self, key: &[u8], old: &Group, new: &Group) -> Result<()> {

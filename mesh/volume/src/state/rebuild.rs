@@ -15,16 +15,17 @@ use crate::tree::{self, Root, Trees};
 
 pub(crate) struct Rebuild {
     pub(crate) editor: Editor,
-    /// A bit for each number that belongs to an entry of the listing.
-    claimed: tree::Editor,
-    unlinked: Queue<Number>,
+    /// The numbers that belong to an entry of the listing.
+    claimed: Numbers,
+    /// The entries that have lost a name.
+    pub(crate) unlinked: Queue<Number>,
 }
 
 impl Rebuild {
     pub(crate) fn new(trees: &Trees, previous: &Root) -> Result<Self> {
         let mut editor = Editor::new(trees, previous)?;
         editor.spare = editor.totals;
-        let claimed = trees.edit(&Root::default());
+        let claimed = Numbers::new(trees);
         let mut rebuild = Self { editor, claimed, unlinked: Queue::new(trees) };
         rebuild.claim(ROOT)?;
         Ok(rebuild)
@@ -37,16 +38,19 @@ impl Rebuild {
     }
 
     pub(crate) fn is_claimed(&self, number: Number) -> Result<bool> {
-        Ok(self.claims_around(number)? >> (number % 64) & 1 == 1)
+        self.claimed.contains(number)
     }
 
     pub(crate) fn claim(&mut self, number: Number) -> Result<()> {
-        let bits = self.claims_around(number)? | 1 << (number % 64);
-        self.claimed.put(&(number / 64).encode(), &bits.encode())
+        self.claimed.insert(number).map(drop)
     }
 
-    fn claims_around(&self, number: Number) -> Result<u64> {
-        Ok(u64::decode_any(&self.claimed.get(&(number / 64).encode())?)?.unwrap_or(0))
+    /// The entry with this name, if it is a claimed folder.
+    pub(crate) fn claimed_folder(&self, parent: Number, name: &[u8]) -> Result<Option<Number>> {
+        match self.editor.find(&Link::new(parent, name))? {
+            Some(Child { number, is_folder: true }) if self.is_claimed(number)? => Ok(Some(number)),
+            _ => Ok(None),
+        }
     }
 
     /// Gives the name to the entry `kept`, which has this kind, or else to a new one. Claims its number.
@@ -81,16 +85,46 @@ impl Rebuild {
     /// Removes the entries that no path leads to, and reports each of them.
     pub(crate) fn finish(mut self, mut removed: impl FnMut(Number) -> Result<()>) -> Result<Root> {
         while let Some(number) = self.unlinked.pop()? {
-            if self.editor.first_link(number)?.is_some() || self.editor.node(number)?.is_none() {
-                continue;
+            if self.remove_if_nameless(number)? {
+                removed(number)?;
             }
-            for child in self.editor.children(number) {
-                self.unlink(&Link { parent: number, name: child?.0 })?;
-            }
-            self.editor.remove_node(number)?;
-            removed(number)?;
         }
         self.editor.finish()
+    }
+
+    /// Returns whether the entry was removed. The entries in it are then unlinked.
+    pub(crate) fn remove_if_nameless(&mut self, number: Number) -> Result<bool> {
+        if self.editor.first_link(number)?.is_some() || self.editor.node(number)?.is_none() {
+            return Ok(false);
+        }
+        for child in self.editor.children(number) {
+            self.unlink(&Link { parent: number, name: child?.0 })?;
+        }
+        self.editor.remove_node(number).map(|()| true)
+    }
+}
+
+/// A set with a bit for each number. It moves to the disk when it grows.
+pub(crate) struct Numbers(tree::Editor);
+
+impl Numbers {
+    pub(crate) fn new(trees: &Trees) -> Self {
+        Self(trees.edit(&Root::default()))
+    }
+
+    pub(crate) fn contains(&self, number: Number) -> Result<bool> {
+        Ok(self.bits_around(number)? >> (number % 64) & 1 == 1)
+    }
+
+    /// Returns whether the number is new.
+    pub(crate) fn insert(&mut self, number: Number) -> Result<bool> {
+        let (bits, bit) = (self.bits_around(number)?, 1_u64 << (number % 64));
+        self.0.put(&(number / 64).encode(), &(bits | bit).encode())?;
+        Ok(bits & bit == 0)
+    }
+
+    fn bits_around(&self, number: Number) -> Result<u64> {
+        Ok(u64::decode_any(&self.0.get(&(number / 64).encode())?)?.unwrap_or(0))
     }
 }
 

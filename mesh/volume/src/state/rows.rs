@@ -162,6 +162,16 @@ impl Value for u64 {
     }
 }
 
+impl Value for (u64, u64) {
+    fn encode(&self) -> Vec<u8> {
+        [self.0, self.1].map(u64::to_be_bytes).concat()
+    }
+
+    fn decode(mut bytes: &[u8]) -> Result<Self> {
+        Ok((integer(&mut bytes)?, integer(&mut bytes)?))
+    }
+}
+
 impl Value for Link {
     fn encode(&self) -> Vec<u8> {
         [&self.parent.to_be_bytes()[..], &self.name].concat()
