@@ -439,13 +439,24 @@ fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Result<()> {
     const NAMES_AT_ONCE: usize = 256;
     let (source, target) = (path_of(from)?, path_of(into)?);
     for names in names.chunks(NAMES_AT_ONCE) {
-        let mut cp = Command::new("cp");
-        cp.args(["-a", "--"]).args(names.iter().map(|name| source.join::<&OsStr>(name)));
-        let done = cp.arg(&target).stdin(Stdio::null()).output()?;
-        if !done.status.success() {
-            let stderr = String::from_utf8_lossy(&done.stderr);
-            return Err(io::Error::other(stderr.lines().next().unwrap_or("cp failed").to_owned()));
-        }
+        cp("-a", names.iter().map(|name| source.join::<&OsStr>(name)), &target)?;
     }
     Ok(rustix::fs::syncfs(into.open_itself()?)?)
+}
+
+/// Replaces `name` in `into` with a tree of hard links to all files in `from`, durably.
+pub(super) fn link_tree(from: &Folder, into: &Folder, name: &str) -> io::Result<()> {
+    into.remove_tree(name)?;
+    cp("-al", [path_of(from)?], &path_of(into)?.join(name))?;
+    Ok(rustix::fs::syncfs(into.open_itself()?)?)
+}
+
+fn cp(options: &str, from: impl IntoIterator<Item = PathBuf>, to: &Path) -> io::Result<()> {
+    let mut cp = Command::new("cp");
+    let done = cp.args([options, "--"]).args(from).arg(to).stdin(Stdio::null()).output()?;
+    if done.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&done.stderr);
+    Err(io::Error::other(stderr.lines().next().unwrap_or("cp failed").to_owned()))
 }

@@ -30,13 +30,16 @@ use hedgerow_replication::log::LogError;
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
 use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_sys::clock;
+use hedgerow_volume::Error;
 
 pub(crate) use self::diagnosis::{can_hold, fault};
 pub(crate) use self::identity::forget_disk;
 use self::identity::{FolderMatch, StateFolder, is_empty};
+use super::in_place::Selection;
 use super::log;
 use super::snapshots::{NoSnapshot, is_own_link, plain_place};
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+use super::state::State;
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError};
 
 /// The marker's name in the service's folder.
 const MARK: &str = ".hedgerow-epoch";
@@ -154,13 +157,13 @@ pub(crate) fn begin(
             FolderMatch::Empty(_) | FolderMatch::New(_) | FolderMatch::Same => {}
         }
     }
-    worker.set_superseded_aside(epoch)?;
+    preserve::before_begin(worker, epoch, begin)?;
     let found = StateFolder::find(service, state)?;
     let folder = found.path();
     let lost_power = begun.is_some_and(EpochMarker::lost_power);
     match (begin, begun.is_some(), found.device.is_some()) {
         (Begin::GoOn { after_power_cut: Some(id) }, true, _) if lost_power => {
-            put_in_place(worker, id, &link, folder)?;
+            put_in_place(worker, id, (service, state), folder)?;
         }
         (Begin::GoOn { .. }, true, true) if lost_power => {}
         (Begin::GoOn { .. } | Begin::From(_), true, true) => {
@@ -176,7 +179,7 @@ pub(crate) fn begin(
             if parent.starts_with(service) {
                 make(service, parent)?;
             }
-            put_in_place(worker, id, &link, folder)?;
+            put_in_place(worker, id, (service, state), folder)?;
             if id.is_given() {
                 // The state may have the epochs of another mesh.
                 worker.since = Some(epoch);
@@ -186,7 +189,7 @@ pub(crate) fn begin(
             if let Some(mark) = mark.as_ref().filter(|_| is_fresh && !begun && !is_empty(folder)) {
                 // This board has missed that a service of this name was removed.
                 let why = preserve::why_removed(service, mark, "the files of a removed service");
-                preserve::set_aside(worker, service, state, why)?;
+                preserve::set_aside(worker, (service, state), why, None)?;
             }
             make_empty(worker, service, state)?;
             worker.since = Some(epoch);
@@ -279,11 +282,8 @@ pub(crate) fn is_empty_in_use(service: &Path, mark: &EpochMarker) -> Result<bool
 
 /// Whether the newest state in the store has files.
 fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
-    let store = worker.store()?;
-    let Some(newest) = store.states(STATES).last().map(|state| state.ckpt) else {
-        return Ok(false);
-    };
-    Ok(store.manifest(STATES, newest).is_ok_and(|state| !state.entries.is_empty()))
+    let Some(newest) = worker.all_states()?.pop() else { return Ok(false) };
+    Ok(worker.state(newest).is_ok_and(|state| !state.is_empty()))
 }
 
 /// Makes an empty state folder, unless there is one.
@@ -298,16 +298,27 @@ fn make_empty(worker: &mut StoreWorker, service: &Path, state: &str) -> Result<(
     }
 }
 
-/// Replaces the folder, in one step, with a state from the store. `link` leads to the folder, or is the folder.
+/// Replaces the state folder with a state from the store. `folder` is its path without links.
 fn put_in_place(
     worker: &mut StoreWorker,
     id: CheckpointId,
-    link: &Path,
+    (service, state): (&Path, &str),
     folder: &Path,
 ) -> Result<(), FolderError> {
     // The files are about to be replaced.
     worker.previous = None;
-    if !worker.begin_from_snapshot(id, link) {
+    let (link, root) = (&service.join(state), worker.kept_root(id)?);
+    if let Some(root) = root.as_ref().filter(|_| worker.can_be_live(state)) {
+        worker.free_snapshots();
+        return match worker.begin_from_volume((id, root), state) {
+            Err(StoreWorkerError::Volume(error)) => Err(on_failed_fold(worker, id, error)),
+            begun => Ok(begun?),
+        };
+    }
+    if worker.is_live() && worker.state(id).is_ok() {
+        worker.leave_live_folder()?;
+    }
+    if root.is_some() || !worker.begin_from_snapshot(id, link) {
         restore_in_place(worker, id, link, folder)?;
     }
     if worker.replays_log {
@@ -317,6 +328,19 @@ fn put_in_place(
         log::replay(worker, id, &real, restore_options()).map_err(FolderError::Replay)?;
     }
     Ok(())
+}
+
+/// Tells a fault of the log from one of the state `id`, which is discarded if it is damaged.
+fn on_failed_fold(worker: &mut StoreWorker, id: CheckpointId, error: Error) -> FolderError {
+    let error = match error {
+        Error::Io(error) => match error.downcast() {
+            Ok(error) => return FolderError::Replay(error),
+            Err(error) => Error::Io(error).into(),
+        },
+        Error::Full(_) => error.into(),
+        _ => worker.discard_damaged(id).err().unwrap_or_else(|| error.into()),
+    };
+    FolderError::StoreWorker(error)
 }
 
 fn restore_in_place(
@@ -329,14 +353,15 @@ fn restore_in_place(
         // What the service has written here stays until the state is complete.
         true => {
             let plain = plain_place(link)?;
-            restore_to(worker, id, &plain)
+            worker
+                .write_state(id, &plain)
                 .and_then(|()| Ok(worker.replace_snapshots(link, &plain)?))
         }
         false => {
             worker.free_snapshots();
             match worker.begin_from_mirror(id, folder) {
                 true => Ok(()),
-                false => restore_to(worker, id, folder),
+                false => worker.write_state(id, folder),
             }
         }
     };
@@ -346,19 +371,26 @@ fn restore_in_place(
     placed
 }
 
-fn restore_to(
-    worker: &mut StoreWorker,
-    id: CheckpointId,
-    folder: &Path,
-) -> Result<(), FolderError> {
-    let store = worker.store()?;
-    let state = store.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
-    match restore(&state, &store.chunks(STATES), folder, restore_options()) {
-        Err(error @ RestoreError::OldStays { .. }) => {
-            tracing::warn!(%error, "the state was put in place");
-            Ok(())
+impl StoreWorker {
+    /// Replaces `folder`, in one step, with a plain copy of a stored state. The folder above it must exist.
+    pub(crate) fn write_state(
+        &mut self,
+        id: CheckpointId,
+        folder: &Path,
+    ) -> Result<(), FolderError> {
+        let state = match self.state(id)? {
+            State::Listed(state) => state,
+            State::InPlace { root, .. } => {
+                return Ok(self.write_copy(Selection { root: &root, without: None }, folder)?);
+            }
+        };
+        match restore(&state, &self.store()?.chunks(STATES), folder, restore_options()) {
+            Err(error @ RestoreError::OldStays { .. }) => {
+                tracing::warn!(%error, "the state was put in place");
+                Ok(())
+            }
+            other => Ok(other?),
         }
-        other => Ok(other?),
     }
 }
 
@@ -371,7 +403,7 @@ impl FolderError {
     /// Whether the state cannot be read any more.
     fn is_loss(&self) -> bool {
         match self {
-            Self::StoreWorker(StoreWorkerError::Store(error)) => error.is_loss(),
+            Self::StoreWorker(error) => error.is_loss(),
             Self::Restore(RestoreError::Content { source, .. }) => source.is_loss(),
             _ => false,
         }

@@ -27,7 +27,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_shim::file_server::{SEGMENTS, SOCKET};
 
 pub(crate) use self::feed::Feeds;
-pub(crate) use self::inbox::{Inboxes, Session, replay};
+pub(crate) use self::inbox::{Inboxes, Session, replay, report_replay};
 pub(crate) use self::receive::receive;
 
 /// The name in the folder of the store. The store skips names that begin with a dot.

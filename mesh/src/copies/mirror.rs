@@ -17,12 +17,14 @@ use std::thread::JoinHandle;
 
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::{CkptId, SealedManifest, Store};
+use hedgerow_volume::state::{ROOT, View as _};
 use hedgerow_volume::volume::Slot;
 
 use self::files::Files;
 pub(super) use self::files::MirrorSlice;
 use super::capture::state_bytes;
 use super::folder::EpochMarker;
+use super::in_place::store_root;
 use super::snapshots::{is_large, is_own_folder, is_own_link};
 use super::space::Space;
 use super::store_worker::{STATES, StoreWorker, ckpt, lacks_space};
@@ -56,6 +58,10 @@ pub(super) struct Joined(Option<JoinHandle<()>>);
 impl StoreWorker {
     /// A state has arrived on this standby, and the mirror follows. `state` names the state folder.
     pub(super) fn mirror_newest(&mut self, state: &str) {
+        self.in_place.state = Some(state.to_owned());
+        if let Some(Err(error)) = self.discard_outdated_folder(state) {
+            tracing::warn!(instance = %self.instance, %error, "its outdated state folder stays");
+        }
         if let Err(error) = self.update_mirror(Some(state)) {
             tracing::warn!(instance = %self.instance, %error, "no mirror of the state: a start here takes longer");
         }
@@ -73,6 +79,10 @@ impl StoreWorker {
     /// `state` is unknown when the agent starts.
     fn update_mirror(&mut self, state: Option<&str>) -> io::Result<()> {
         let Some(id) = self.stored_states().map_err(io::Error::other)?.pop() else { return Ok(()) };
+        if self.kept_root(id).map_err(io::Error::other)?.is_some() {
+            // The volume has its plain files.
+            return Ok(());
+        }
         let mark = EpochMarker::read(&self.service).ok().flatten();
         if (self.has_begun || state.is_none()) && mark.is_some_and(|mark| mark.epoch >= id.epoch) {
             // This board has taken over since the state arrived.
@@ -87,7 +97,9 @@ impl StoreWorker {
         self.mirror_removal = None;
         let files = Files::of(self.folder());
         let mut has_files = files.exist();
-        if let Some(state) = state.filter(|state| self.is_folder_outdated(state, &to)) {
+        if let Some(state) =
+            state.filter(|state| self.is_folder_outdated(state, (id.epoch, &to.root)))
+        {
             self.previous = None;
             // After an error the folder stays, and the mirror is written from the store.
             has_files |= files.adopt(&self.service, state).is_ok();
@@ -110,7 +122,7 @@ impl StoreWorker {
         store.manifest(STATES, ckpt(id)).map_err(io::Error::other)
     }
 
-    fn can_exchange(&self, folder: &Path) -> bool {
+    pub(super) fn can_exchange(&self, folder: &Path) -> bool {
         !is_own_link(folder) && is_own_folder(&self.service, folder)
     }
 
@@ -157,6 +169,24 @@ impl StoreWorker {
             mirror.wake();
         }
         Some(slice)
+    }
+
+    /// A state in place needs no mirror, so an outdated state folder has no use. None: there is no such folder.
+    fn discard_outdated_folder(&mut self, state: &str) -> Option<io::Result<()>> {
+        let id = self.stored_states().ok()?.pop()?;
+        let root = self.kept_root(id).ok()??.meta(ROOT).ok()?;
+        let is_outdated = self.is_folder_outdated(state, (id.epoch, &root))
+            && self.can_exchange(&self.service.join(state));
+        is_outdated.then(|| self.discard_folder(state))
+    }
+
+    /// Takes away a state folder that no rule sets aside, and deletes it in the background.
+    pub(super) fn discard_folder(&mut self, state: &str) -> io::Result<()> {
+        self.previous = None;
+        self.remove_mirror();
+        Files::of(self.folder()).adopt(&self.service, state)?;
+        self.remove_mirror_in_background();
+        Ok(())
     }
 
     /// Frees the space of the mirror.
@@ -221,7 +251,7 @@ impl Shared {
         let mut files = locked(&self.files);
         let wanted = *locked(&self.wanted);
         // The store continues changing meanwhile.
-        let store = Store::open_to_read(&self.store).map_err(io::Error::other)?;
+        let store = Store::open_to_read(&store_root(&self.store)).map_err(io::Error::other)?;
         let to = store.manifest(STATES, wanted).map_err(io::Error::other)?;
         let chunks = store.chunks(STATES);
         files.follow(&to, &chunks, &|| self.is_stopped()).map_err(io::Error::from)

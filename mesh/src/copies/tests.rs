@@ -5,6 +5,7 @@ mod bulk;
 mod captures;
 mod deltas;
 mod folders;
+mod given;
 mod in_place;
 mod mirror;
 mod older;

@@ -69,11 +69,12 @@ impl Backend for Oci {
             WithMemory::set(thread, &job.folder);
             fallback = Fallback::new(job, &state)?;
         }
+        let store = state.queue(job).ok();
         state.prepare(thread, job, None, thread.launch())?;
         disks::forget_others(&job.folder, &all.containers);
         fallback.iter_mut().try_for_each(|it| it.choose_first(thread, run))?;
-        let plan = || self.images.command(job, has_data, Some(run));
-        let config = self.shims.describe(job, run, plan()?)?;
+        let plan = |store| self.images.command(job, (has_data, store), Some(run));
+        let config = self.shims.describe(job, run, plan(store)?)?;
         if need_veth(&all.containers) {
             self.firewall.wait();
         }
@@ -87,7 +88,7 @@ impl Backend for Oci {
             match (&exit, Reports::of(&job.folder).failure(), &mut fallback) {
                 (Exit::Failed { .. }, Some(Failure::NotRestored(why)), Some(fallback)) => {
                     fallback.step(thread, &why)?;
-                    plan()?;
+                    plan(None)?;
                 }
                 _ => return Ok(exit),
             }
@@ -97,9 +98,10 @@ impl Backend for Oci {
     fn prepare_job(&self, thread: &Thread, job: &Job, state: State) -> Result<(), NotRun> {
         let (state, all) = state.needs(thread, job, self.with_disks(job))?;
         let (state, ()) = state.needs(thread, job, self.images.check(&all, &job.swarm))?;
+        let store = state.queue(job).ok();
         state.prepare(thread, job, None, thread.launch())?;
         // This populates new volumes, so the standby gets their files.
-        self.images.command(job, true, None)?;
+        self.images.command(job, (true, store), None)?;
         Plan::load(&job.folder).unwrap_or_default().remove_secrets(&job.folder);
         Ok(())
     }

@@ -30,6 +30,7 @@ use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
 use hedgerow_shim::enter::{ENTERS, INSIDE, Setting};
 use hedgerow_shim::instance::Files;
 use hedgerow_shim::owner::Owner;
+use hedgerow_sys::beneath::Resolution;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
@@ -39,6 +40,7 @@ use super::Workloads;
 use super::everywhere::Ordinal;
 use crate::copies::aside::Aside;
 use crate::copies::folder::links;
+use crate::copies::store_worker::Queue;
 
 /// A service on this board.
 #[derive(Debug)]
@@ -51,6 +53,8 @@ pub(crate) struct Site {
     shim: Option<(Files, Pid)>,
     /// The executable that runs shims.
     program: PathBuf,
+    /// Its store, while it does not run.
+    store: Option<Queue>,
 }
 
 /// What a helper does.
@@ -149,7 +153,8 @@ impl Workloads {
             .chain(everywhere)
             .find_map(|(it, all)| launcher.files(&it.service, it.ordinal).ok().zip(all.shim(&it)));
         let (name, folder) = (instance.to_string(), self.folder(instance));
-        Site { name, folder, spec, shim, program: launcher.program().to_owned() }
+        let store = self.store_workers.known(instance).filter(|_| shim.is_none());
+        Site { name, folder, spec, shim, store, program: launcher.program().to_owned() }
     }
 }
 
@@ -227,7 +232,28 @@ impl Site {
                 },
             },
         };
+        if writes && let Ok((folder, path)) = &root.folder {
+            self.before_copy_to(folder.join(path.trim_start_matches('/')), &details)?;
+        }
         Ok(if writes { Work::Put(details, root) } else { Work::Get(details, root) })
+    }
+
+    /// A stopped service has no file server, which would save what its stored states need of the replaced files.
+    fn before_copy_to(&self, mut target: PathBuf, details: &CopyDetails) -> Result<(), Refusal> {
+        let Some((store, state)) = self.store.as_ref().zip(links::started_in(&self.folder)) else {
+            return Ok(());
+        };
+        if target.is_dir() {
+            target.extend(&details.name);
+        }
+        let target = Resolution::of(&target).map_or(target, |it| it.real);
+        let path = match target.strip_prefix(&state) {
+            Ok(inside) => inside.to_owned(),
+            Err(_) if state.starts_with(&target) => PathBuf::new(),
+            Err(_) => return Ok(()),
+        };
+        let secured = store.wait(move |worker| worker.before_change(&path)).map_err(failed)?;
+        secured.map_err(|why| failed(format!("{why}, or copy while the service runs")))
     }
 
     /// Where the data of the service is set aside.

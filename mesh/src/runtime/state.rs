@@ -86,6 +86,7 @@ impl State {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
         let (engine, has_log) = (engine_of(&job.spec), job.spec.later.log.is_some());
+        let is_guarded = super::write_log::is_on(job);
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
             let _meter = worker.meter(Phase::Prepare);
@@ -98,6 +99,7 @@ impl State {
                     if has_log {
                         worker.make()?;
                     }
+                    worker.before_run(&state, is_guarded);
                     links::starts(&folder, Some(&state))?;
                     Ok(ownership::hand_over(&folder, &state, owner.as_ref())?)
                 }

@@ -24,7 +24,7 @@ pub(super) fn check(spec: &ServiceSpec) -> Result<(), StartError> {
 pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
     let Some((fsync, folder)) = job.spec.later.log.zip(run.log.as_ref()) else { return Ok(None) };
     check(&job.spec)?;
-    if hedgerow_files::check().is_err() || !may_serve_folder(job) {
+    if !is_on(job) {
         // The next agent must know that the standby lacks the fsyncs of this run (rule `giving-way-keeps-data`).
         let recorded = folder.record_off(run.epoch);
         recorded.map_err(|source| StartError::Io { path: folder.path().to_owned(), source })?;
@@ -38,6 +38,11 @@ pub(super) fn of(job: &Job, run: &Run) -> Result<Option<WriteLog>, StartError> {
         waits: fsync != Fsync::Local,
         every_ms: job.spec.replicate.every_ms,
     }))
+}
+
+/// Whether a run gets a file server.
+pub(super) fn is_on(job: &Job) -> bool {
+    job.spec.later.log.is_some() && hedgerow_files::check().is_ok() && may_serve_folder(job)
 }
 
 /// Only a file that asks for the log puts a file server over a user's link or disk.

@@ -56,6 +56,7 @@ pub(super) struct Sweep {
     starting: Vec<Instance>,
     /// See [`rewound`].
     rewound: BTreeMap<Instance, Row>,
+    with_checkpoints: BTreeSet<Instance>,
     last: Epoch,
     is_due: Arc<AtomicBool>,
 }
@@ -194,6 +195,7 @@ impl Sweeper {
                 .map(|row| row.instance())
                 .collect(),
             rewound: rewound(node).map(|row| (row.instance(), row.clone())).collect(),
+            with_checkpoints: self.with_checkpoints.clone(),
             // An upper bound: each new epoch needs a new table, and a new service begins above the number of its table.
             last: Epoch(table.version.generation.first_epoch().0 + table.version.number),
             is_due: self.is_due.clone(),
@@ -270,6 +272,7 @@ impl Sweep {
         abandoned: Option<Epoch>,
     ) -> bool {
         let (workers, of, last) = (self.workers.clone(), instance.clone(), self.last);
+        let has_checkpoints = self.with_checkpoints.contains(instance);
         // A start prepares its folder on the same thread.
         let job = move |worker: &mut StoreWorker| {
             if workers.has(&of) {
@@ -279,7 +282,10 @@ impl Sweep {
                 Some(epoch) => worker
                     .set_superseded_aside(epoch)
                     .and_then(|()| worker.set_replaced_aside(abandoned)),
-                None => worker.retire(last),
+                None => {
+                    worker.has_checkpoints |= has_checkpoints;
+                    worker.retire(last)
+                }
             };
             done.inspect_err(|error| tracing::debug!(instance = %of, %error, "its files stay"))
                 .is_ok()

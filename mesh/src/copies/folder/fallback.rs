@@ -74,6 +74,7 @@ pub(crate) fn begin_from(
     state: &str,
     id: CheckpointId,
 ) -> Result<(), FolderError> {
-    put_in_place(worker, id, &service.join(state), StateFolder::find(service, state)?.path())?;
+    put_in_place(worker, id, (service, state), StateFolder::find(service, state)?.path())?;
+    worker.before_run(state, false);
     StateFolder::find(service, state)?.keep()
 }

@@ -133,6 +133,11 @@ pub(crate) fn is_served(service: &Path) -> bool {
     started_in(service).is_some_and(|state| hedgerow_files::is_mounted(&state))
 }
 
+/// Whether the service was started here, and has not [ended].
+pub(crate) fn may_run(service: &Path) -> bool {
+    is_served(service) || started_in(service).is_some() && End::read(service).is_none()
+}
+
 /// Removes the mount that a killed file server has left. No process of the service may be left.
 pub(super) fn unmount(service: &Path) {
     if let Some(Err(error)) = started_in(service).map(|it| hedgerow_files::unmount_dead(&it)) {

@@ -11,28 +11,32 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod volume;
+
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path};
 
 use hedgerow_core::base::id::Epoch;
-use hedgerow_core::interface::io::STATES_KEPT_MAX;
+use hedgerow_core::interface::io::{Begin, STATES_KEPT_MAX};
 use hedgerow_core::interface::lineage::Preserve;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::log::segments;
-use hedgerow_replication::{SealedManifest, place};
+use hedgerow_replication::manifest::Meta;
+use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
-use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options, restore_to};
+use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options};
 use crate::board::home::COPIES;
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
-use crate::copies::capture::state_bytes;
+use crate::copies::in_place::Selection;
 use crate::copies::log;
 use crate::copies::progress::Phase;
 use crate::copies::removed::{Origin, STORE_REASON};
 use crate::copies::snapshots::{self, is_own_link};
-use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
+use crate::copies::state::State;
+use crate::copies::store_worker::{StoreWorker, ckpt, lacks_space};
 use crate::copies::trial::is_unpassed;
 
 /// An extended attribute of the state folder, which is replicated with its states: the epoch in which the service began
@@ -44,7 +48,7 @@ const BEFORE_SINCE: &str = "the files that the service had here before it was re
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
 /// A state is unpacked only if the disk has this much extra free space, bytes.
-const RESERVE_BYTES: u64 = 128 << 20;
+pub(in crate::copies) const RESERVE_BYTES: u64 = 128 << 20;
 
 /// Why the writes of an epoch are in no later state.
 #[derive(Clone, Copy, Debug)]
@@ -167,7 +171,7 @@ impl StoreWorker {
         if !self.stored_states()?.contains(&id) {
             return Ok(());
         }
-        self.unpack(id, why, false)
+        self.unpack(id, why, false, None)
     }
 
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
@@ -190,20 +194,35 @@ impl StoreWorker {
         }
         let newest = self.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
-            Some(id) => self.unpack(id, Superseded::Restored.why(), false),
+            Some(id) => {
+                let next = self.state(base).ok();
+                self.unpack(id, Superseded::Restored.why(), false, next.as_ref())
+            }
             None => Ok(()),
         }
     }
 
     /// Sets the folder aside if it has superseded writes of an epoch before this one. The service must not run.
     pub(crate) fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
+        match self.waits_for_next_state()? {
+            true => Ok(()),
+            false => self.set_superseded_aside_for(epoch, None),
+        }
+    }
+
+    /// `next` is as for [`set_aside`].
+    fn set_superseded_aside_for(
+        &mut self,
+        epoch: Epoch,
+        next: Option<&State>,
+    ) -> Result<(), FolderError> {
         let service = self.service.clone();
         for kind in Superseded::ALL {
             if kind.recorded_epoch(&service).is_none_or(|saved| saved >= epoch) {
                 continue;
             }
             if let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch < epoch) {
-                set_aside(self, &service, &mark.state, kind.why())?;
+                set_aside(self, (&service, &mark.state), kind.why(), next)?;
             }
             forget(&service, kind.file())?;
         }
@@ -219,28 +238,32 @@ impl StoreWorker {
         let service = self.service.clone();
         let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
         if abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)? {
+            if self.waits_for_next_state()? {
+                return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
+            }
             // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
             let _ = self.snapshots();
-            set_aside(self, &service, &mark.state, Why::new("replaced", BEFORE_SINCE))?;
+            set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None)?;
         }
         Ok(())
     }
 
-    /// Whether the folder `state` is only an older version of the stored state `newest`, so that no rule sets it aside.
+    /// Whether the folder `state` is only an older version of the newest stored state, which has this epoch and root.
     /// That needs a state of a later epoch: until then, only the folder has the last fsyncs on this board.
     pub(in crate::copies) fn is_folder_outdated(
         &self,
         state: &str,
-        newest: &SealedManifest,
+        (epoch, root): (Epoch, &Meta),
     ) -> bool {
-        let (service, epoch) = (&self.service, Epoch(newest.ckpt.epoch));
+        let service = &self.service;
         let Ok(Some(mark)) = EpochMarker::read(service) else { return false };
         let mut notes =
             Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
         let Ok(folder) = Folder::open(service) else { return false };
         self.continued_by == Some(epoch)
             && mark.state == state
-            && (read_since(newest)..epoch).contains(&mark.epoch)
+            && !self.is_live()
+&& (read_since(root)..epoch).contains(&mark.epoch)
             && !notes.any(|it| folder.has(it.file()))
             // After a run without the log, the successor may lack fsyncs.
             && self.log_folder().last_off() < Some(mark.epoch)
@@ -257,8 +280,7 @@ impl StoreWorker {
         let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
             return Ok(false);
         };
-        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
-        Ok(epoch < read_since(&state))
+        Ok(epoch < read_since(&self.state(id)?.root_meta()?))
     }
 
     /// Sets the folder of a removed service aside. `last` is the highest epoch that the service can have had: a later one
@@ -275,7 +297,14 @@ impl StoreWorker {
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
             mark.epoch.0
         );
-        if set_aside(self, &service, &mark.state, why_removed(&service, &mark, &about))? {
+        let why = why_removed(&service, &mark, &about);
+        let is_old = |id: &CheckpointId| id.epoch <= last;
+        let had_files = match self.has_live_files(&mark) && self.stored_states()?.iter().all(is_old)
+        {
+            true => self.retire_live(&mark.state, why)?,
+            false => set_aside(self, (&service, &mark.state), why, None)?,
+        };
+        if had_files {
             let is_complete = !mark.lost_power() && !is_unpassed(&service, mark.epoch);
             self.retired = is_complete.then_some(mark.epoch);
         }
@@ -302,37 +331,61 @@ impl StoreWorker {
     /// The store of a removed service is about to be deleted. Sets aside what only the store has. If that fails, the store
     /// stays.
     pub(crate) fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
+        self.has_checkpoints = has_checkpoints;
+        let mark = EpochMarker::read(&self.service).ok().flatten();
+        if mark.is_some_and(|mark| self.has_live_files(&mark)) {
+            // The states need the folder, in which the service may still run. `retire` takes both.
+            self.must_stay = true;
+            return Ok(());
+        }
+        if Folder::open(self.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
+            return Ok(());
+        }
         let mut packed = None;
-        let unpacked = self.unpack_last_copies(&mut packed).inspect_err(|error| {
+        let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
             tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
         });
-        if unpacked.is_ok() && !has_checkpoints && !self.has_older_states() {
+        if unpacked.is_ok_and(|is_gone| is_gone || !self.has_older_states()) {
             return Ok(());
         }
         self.set_store_aside(packed).inspect_err(|_| self.must_stay = true)
     }
 
-    /// Whether the store has states that are kept for an operator: from before an update, or of earlier hours.
+    /// Whether the store has states that are kept for an operator: checkpoints, from before an update, or of earlier hours.
     fn has_older_states(&mut self) -> bool {
         let dates = self.dates();
         let newest = dates.iter().map(|(_, at)| *at).max().unwrap_or(0);
-        self.has_undo_states() || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
+        self.has_checkpoints
+            || self.has_undo_states()
+            || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
     }
 
     /// The entry has the layout of a data folder, so `export` reads it. `packed` is the newest data of this board, if
     /// only the store has it.
     fn set_store_aside(&mut self, packed: Option<CheckpointId>) -> Result<(), FolderError> {
+        if self.is_live() {
+            self.leave_live_folder()?;
+        }
+        let why = self.why_store(packed);
+        self.move_store_aside(why)
+    }
+
+    fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
         let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
         let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
         let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
-        let (aside, store) = (Aside::of(&self.service), self.folder().to_owned());
-        let name = store.file_name().unwrap_or_default();
         let about = format!(
             "the states {} of the removed service: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
             states.join(", "),
             self.instance
         );
-        let why = Why { origin: packed.map(Origin::of_copy), ..Why::new(STORE_REASON, about) };
+        Why { origin: packed.map(Origin::of_copy), ..Why::new(STORE_REASON, about) }
+    }
+
+    fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
+        let (aside, store) = (Aside::of(&self.service), self.folder().to_owned());
+        let name = store.file_name().unwrap_or_default();
+        self.close_volume();
         self.remove_mirror();
         self.store = None;
         let moved = aside.write(COPIES, why.clone(), |to| {
@@ -345,23 +398,45 @@ impl StoreWorker {
         moved.or_else(|_| take(&aside, &store, why)).map_err(failed(&store))
     }
 
+    /// As [`Self::unpack_last_copies`], but a state in place is not copied. Returns whether the store is gone.
+    fn retire_last_copies(
+        &mut self,
+        packed: &mut Option<CheckpointId>,
+    ) -> Result<bool, FolderError> {
+        if let Some(id) = self.last_copy()?.filter(|_| !self.is_live())
+            && let Some(root) = self.kept_root(id)?
+        {
+            return self
+                .retire_private(id, &root)
+                .map(|()| true)
+                .inspect_err(|_| *packed = Some(id));
+        }
+        self.unpack_last_copies(packed).map(|()| false)
+    }
+
     /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
     /// If that fails for the newest state, `packed` names it.
     fn unpack_last_copies(&mut self, packed: &mut Option<CheckpointId>) -> Result<(), FolderError> {
+        if let Some(id) = self.last_copy()? {
+            self.unpack(id, why_last_copy(), true, None).inspect_err(|_| *packed = Some(id))?;
+        }
+        self.unpack_full_state()
+    }
+
+    fn unpack_full_state(&mut self) -> Result<(), FolderError> {
+        let all = self.stored_states()?;
+        let full = self.full_state().filter(|id| all.contains(id));
+        full.map_or(Ok(()), |id| self.unpack(id, why_last_copy(), true, None))
+    }
+
+    /// The newest state, if it is newer than the folder here.
+    fn last_copy(&mut self) -> Result<Option<CheckpointId>, FolderError> {
         let has_state = |mark: &EpochMarker| {
             !is_unpassed(&self.service, mark.epoch)
                 && has_files(&self.service.join(&mark.state)).unwrap_or(false)
         };
         let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
-        let (last_run, all) = (last_run.max(self.retired), self.stored_states()?);
-        let newest = all.last().copied().filter(|id| Some(id.epoch) > last_run);
-        let full = self.full_state().filter(|id| all.contains(id));
-        let why =
-            Why::new("removed", "a copy of the removed service, which may lack the last writes");
-        if let Some(id) = newest {
-            self.unpack(id, why.clone(), true).inspect_err(|_| *packed = newest)?;
-        }
-        full.map_or(Ok(()), |id| self.unpack(id, why, true))
+        Ok(self.stored_states()?.pop().filter(|id| Some(id.epoch) > last_run.max(self.retired)))
     }
 
     /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.
@@ -381,31 +456,45 @@ impl StoreWorker {
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
     /// that this board has received after it: those writes were acknowledged. With `needs_log`, a log that cannot be
     /// applied is an error, so that the caller can keep the store with the log in it. Otherwise such a log is set
-    /// aside too.
+    /// aside too. `next` is as for [`set_aside`].
     fn unpack(
         &mut self,
         id: CheckpointId,
-        mut why: Why,
+        why: Why,
         needs_log: bool,
+        next: Option<&State>,
     ) -> Result<(), FolderError> {
-        why.about += &format!(", state {}", ckpt(id));
-        why.origin = Some(Origin::of_copy(id));
+        let (mut why, state) = (of_copy(id, why), self.state(id)?);
         let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
-        let state = self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
         let is_newest = self.stored_states()?.last() == Some(&id);
         let has_log = is_newest && !is_empty(&self.log_folder().inbox());
-        if state.entries.is_empty() && !has_log
-            || aside.entries().iter().any(|it| it.note.why == why)
-        {
+        let is_same = |it: &Why| it.origin == why.origin && it.about.starts_with(&why.about);
+        if state.is_empty() && !has_log || aside.entries().iter().any(|it| is_same(&it.note.why)) {
             return Ok(());
         }
-        if lacks_space(&place, state_bytes(&state) + RESERVE_BYTES) {
+        if let State::InPlace { root, .. } = &state
+            && !self.is_live()
+            && let without @ Some(_) = self.select(root, next, &mut why)?.without
+        {
+            // Only a fold shows which files the log changes.
+            if self.fold_to((id, root), has_log).is_err() {
+                self.copy_aside(Selection { root, without }, "", why)?;
+                return if has_log {
+                    self.set_log_aside(id).map_err(failed(&place))
+                } else {
+                    Ok(())
+                };
+            }
+            let root = &self.volume()?.head().clone();
+            return self.copy_aside(Selection { root, without }, "", why);
+        }
+        if lacks_space(&place, state.bytes() + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
         let _meter = self.meter(Phase::SetAside);
         let mut lacks_log = false;
         let write = |to: &Path| {
-            restore_to(self, id, to).map_err(io::Error::other)?;
+            self.write_state(id, to).map_err(io::Error::other)?;
             if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
                 if needs_log {
                     return Err(io::Error::other(format!(
@@ -445,6 +534,23 @@ impl StoreWorker {
     }
 }
 
+/// Sets aside the superseded writes that a start of `epoch` would replace.
+pub(super) fn before_begin(
+    worker: &mut StoreWorker,
+    epoch: Epoch,
+    begin: Begin,
+) -> Result<(), FolderError> {
+    let next = match begin {
+        Begin::From(id) if worker.is_live() => match worker.state(id) {
+            // The start fails and replaces nothing.
+            Err(error) if error.is_loss() => return Ok(()),
+            next => Some(next?),
+        },
+        _ => None,
+    };
+    worker.set_superseded_aside_for(epoch, next.as_ref())
+}
+
 /// Sets aside what a start of `epoch` from the state `id` would replace, unless that is an older version of the state.
 pub(super) fn before_replacing(
     worker: &mut StoreWorker,
@@ -453,11 +559,23 @@ pub(super) fn before_replacing(
     id: CheckpointId,
 ) -> Result<(), FolderError> {
     // If the state cannot be read, the start fails and replaces nothing.
-    let Ok(stored) = worker.store()?.manifest(STATES, ckpt(id)) else { return Ok(()) };
+    let next = match worker.state(id) {
+        Err(error) if error.is_loss() => return Ok(()),
+        next => next?,
+    };
+    set_aside_unless_older(worker, (service, state), (mark, epoch), &next)
+}
+
+fn set_aside_unless_older(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    (mark, epoch): (Option<&EpochMarker>, Epoch),
+    next: &State,
+) -> Result<(), FolderError> {
     // No folder of this mesh is an older version of a state that an operator has uploaded.
-    let since = if id.is_given() { epoch } else { read_since(&stored) };
+    let since = if next.id().is_given() { epoch } else { read_since(&next.root_meta()?) };
     if mark.is_some_and(|mark| Superseded::Trial.recorded_epoch(service) == Some(mark.epoch)) {
-        set_aside(worker, service, state, Superseded::Trial.why())?;
+        set_aside(worker, (service, state), Superseded::Trial.why(), Some(next))?;
         Superseded::Trial.withdraw(service);
         return Ok(());
     }
@@ -466,7 +584,20 @@ pub(super) fn before_replacing(
         Some(_) => BEFORE_SINCE,
         None => "the files that were in the state folder when the service moved here",
     };
-    set_aside(worker, service, state, Why::new("replaced", why)).map(drop)
+    set_aside(worker, (service, state), Why::new("replaced", why), Some(next)).map(drop)
+}
+
+fn why_last_copy() -> Why {
+    Why::new("removed", "a copy of the removed service, which may lack the last writes")
+}
+
+/// Adds that the data is the state `id`.
+fn of_copy(id: CheckpointId, why: Why) -> Why {
+    Why {
+        about: format!("{}, state {}", why.about, ckpt(id)),
+        origin: Some(Origin::of_copy(id)),
+        ..why
+    }
 }
 
 /// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
@@ -484,13 +615,13 @@ pub(super) fn change_folder(
     old: &str,
 ) -> Result<(), FolderError> {
     let about = format!("the state folder `{old}`, which the service file does not name");
-    set_aside(worker, service, old, Why::new("state-folder", about))?;
+    set_aside(worker, (service, old), Why::new("state-folder", about), None)?;
     forget_disk(service).map_err(failed(service))
 }
 
 /// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
-fn read_since(state: &SealedManifest) -> Epoch {
-    let since = state.root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
+fn read_since(root: &Meta) -> Epoch {
+    let since = root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
     Epoch(since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok()).unwrap_or(0))
 }
 
@@ -501,9 +632,21 @@ pub(super) fn store_since(state: &Path, epoch: Epoch) {
     let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
 }
 
-/// Sets the content of a state folder aside, and returns whether it had any. An operator's link or mount point stays, with an
-/// empty folder.
+/// Sets the content of a state folder aside, and returns whether it had any. `next` is the state that replaces it.
 pub(super) fn set_aside(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    why: Why,
+    next: Option<&State>,
+) -> Result<bool, FolderError> {
+    match worker.is_live_in(state) {
+        true => worker.set_live_aside(state, why, next),
+        false => move_aside(worker, service, state, why),
+    }
+}
+
+/// As [`set_aside`], for files that no state needs. An operator's link or mount point stays, with an empty folder.
+fn move_aside(
     worker: &mut StoreWorker,
     service: &Path,
     state: &str,

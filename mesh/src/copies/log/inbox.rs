@@ -278,6 +278,11 @@ pub(crate) fn replay(
 ) -> Result<(), LogError> {
     let _guard = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
     let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
+    report_replay(worker, &replayed);
+    Ok(())
+}
+
+pub(crate) fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
     tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
     if replayed.dropped_bytes > 0 {
         tracing::warn!(
@@ -287,5 +292,4 @@ pub(crate) fn replay(
             replayed.dropped_bytes
         );
     }
-    Ok(())
 }

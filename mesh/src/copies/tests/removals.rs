@@ -25,6 +25,8 @@ const ALLOWED: &[(&str, usize, &str)] = &[
     ("src/copies/folder/links.rs", 1, "a marker"),
     ("src/copies/folder/notes.rs", 2, "markers"),
     ("src/copies/folder/preserve.rs", 1, "a marker"),
+    ("src/copies/in_place.rs", 3, "a marker; an empty store, or one with older states"),
+    ("src/copies/in_place/open.rs", 4, "parts of a volume that no state needs; no live folder"),
     ("src/copies/mirror/files.rs", 5, "copies of stored states; folders that it has taken"),
     ("src/copies/snapshots.rs", 1, "copies of stored states; after `before_replacing`"),
     ("src/copies/store_worker.rs", 1, "after `retire_store`"),
@@ -49,8 +51,15 @@ const DATA_FOLDERS: [&str; 6] = [
     "containers/src",
 ];
 /// These remove or replace a file, a state folder, or stored states.
-const REPLACING_CALLS: [&str; 7] =
-    ["remove_file", "rename(", "set_len(0)", "place.put()", "restore_to(", "put_in_place(", ".gc("];
+const REPLACING_CALLS: [&str; 7] = [
+    "remove_file",
+    "rename(",
+    "set_len(0)",
+    "place.put()",
+    ".write_state(",
+    "put_in_place(",
+    ".gc(",
+];
 const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("containers/src/exec.rs", 1, "a work file"),
     ("containers/src/memory.rs", 1, "a marker"),
@@ -65,10 +74,15 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("containers/src/volumes.rs", 1, "a new volume gets its name"),
     ("src/copies/clone.rs", 1, "a marker"),
     ("src/copies/emptied.rs", 1, "a marker"),
-    ("src/copies/folder.rs", 6, "after `before_replacing`; writes that were not committed"),
+    ("src/copies/folder.rs", 5, "after `before_replacing`; writes that were not committed"),
     ("src/copies/folder/fallback.rs", 1, "kept memory: newer files are set aside or stored"),
     ("src/copies/folder/links.rs", 1, "a marker"),
     ("src/copies/folder/preserve.rs", 3, "moves into `Aside`; a link"),
+    ("src/copies/folder/preserve/volume.rs", 1, "links in a store that is set aside"),
+    ("src/copies/in_place.rs", 1, "the store moves"),
+    ("src/copies/in_place/open.rs", 1, "parts of a volume that no state needs; no live folder"),
+    ("src/copies/in_place/place.rs", 2, "after `set_aside_unless_older`"),
+    ("src/copies/in_place/given.rs", 1, "an upload becomes the first volume of its instance"),
     ("src/copies/limit.rs", 1, "a marker"),
     ("src/copies/mirror/files.rs", 6, "after `before_replacing` or `is_folder_outdated`"),
     ("src/copies/snapshots.rs", 1, "after `before_replacing`"),
@@ -76,6 +90,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("src/copies/spool.rs", 1, "a temporary file"),
     ("src/copies/store_worker.rs", 3, "retention; a damaged store gets a new name"),
     ("src/copies/undo/catalog.rs", 2, "records of kept states"),
+    ("src/copies/uploads/in_place.rs", 1, "a complete upload gets its name"),
     ("src/hosted/state.rs", 1, "the service has written its next state"),
     ("src/runtime/containers/blobs/fetch.rs", 1, "a part of a download"),
     ("src/runtime/containers/fallback.rs", 1, "a marker"),

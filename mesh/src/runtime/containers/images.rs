@@ -33,6 +33,7 @@ use super::preserve::Volumes;
 use crate::board::home::IMAGES;
 use crate::board::registries;
 use crate::copies::messages::WireError;
+use crate::copies::store_worker::Queue;
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::OciError;
 
@@ -202,7 +203,7 @@ impl Images {
     pub(super) fn command(
         &self,
         job: &Job,
-        has_data: bool,
+        (has_data, states): (bool, Option<Queue>),
         run: Option<&Run>,
     ) -> Result<Vec<String>, OciError> {
         let Job { instance, folder, swarm, .. } = job;
@@ -221,7 +222,8 @@ impl Images {
                 || job.spec.later.placement.instances() > 1
                 || job.spec.later.scaling.is_some(),
         };
-        let volumes = has_data.then(|| Volumes::open(folder)).transpose()?;
+        let volumes =
+            has_data.then(|| Volumes::open(folder).map(|it| it.with_store(states))).transpose()?;
         if let Some((old, volumes)) = run.and_then(|it| it.replaces.as_ref()).zip(volumes.as_ref())
         {
             judged::refuse_dropped_volumes(&store, old, &plan, volumes)?;

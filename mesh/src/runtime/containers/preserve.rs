@@ -23,6 +23,7 @@ use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
 use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{EpochMarker, FolderError};
 use crate::copies::last_images;
+use crate::copies::store_worker::{Queue, StoreWorker};
 use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
@@ -43,6 +44,8 @@ pub(in crate::runtime) struct Volumes {
     state: OpenState,
     /// The texts of the last order that ran.
     texts: BTreeMap<String, String>,
+    /// The store whose states may need these files.
+    store: Option<Queue>,
 }
 
 /// What a volume contained right after its import.
@@ -59,7 +62,24 @@ impl Volumes {
         let state = OpenState::open(service, VOLUMES)?;
         let texts = state.folder.read(TEXT_NOTES, TEXT_NOTES_BYTES_MAX).ok();
         let texts = texts.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-        Ok(Self { service: service.to_owned(), state, texts })
+        Ok(Self { service: service.to_owned(), state, texts, store: None })
+    }
+
+    pub(super) fn with_store(self, store: Option<Queue>) -> Self {
+        Self { store, ..self }
+    }
+
+    /// No file server guards the volumes yet, see [`StoreWorker::before_change`].
+    fn before_change(&self, path: impl Into<PathBuf>) -> io::Result<()> {
+        let path = path.into();
+        let Some(store) = self.store.as_ref().filter(|_| self.state.folder.has(&path)) else {
+            return Ok(());
+        };
+        let secure = move |worker: &mut StoreWorker| match path.starts_with(MARKERS) {
+            true => worker.before_own_change(&path),
+            false => worker.before_change(&path),
+        };
+        store.wait(secure).map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// The names of all volumes.
@@ -100,6 +120,10 @@ impl Volumes {
     /// Sets aside what the start of these containers would leave behind or overwrite. Returns the volumes that are
     /// about to be imported. No container may run.
     pub(super) fn set_aside(&self, all: &Containers, plan: &Plan) -> io::Result<Vec<String>> {
+        // This also covers the import that follows. A service must start on a full disk, and markers rarely change.
+        if let Err(error) = self.before_change(MARKERS) {
+            tracing::warn!(%error, "service {}: a new import would cost older states", plan.service);
+        }
         self.change_volumes(all, plan)?;
         let mut new = Vec::new();
         for (name, seed) in &all.seeds {
@@ -236,6 +260,7 @@ impl Volumes {
 
     /// Removes a volume, or sets it aside. After a failure at any step, a later volume of this name still gets its import.
     fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
+        self.before_change(name)?;
         let (folder, found) = (&self.state.folder, self.inspect(name));
         // Only texts in a read-only volume surely come from files beside the compose file, and not from `--import`.
         let is_spare = found.seed.is_some() && self.has_only_texts(name);
@@ -258,6 +283,7 @@ impl Volumes {
 
     /// The file is copied, because it must keep its owner and its mode.
     fn replace_text(&self, name: &str, text: &str) -> io::Result<()> {
+        self.before_change(name)?;
         let pinned = self.state.folder.pin(name)?;
         let about = format!("the file `{name}`, which was edited in its volume");
         let last = name.rsplit('/').next().unwrap_or(name);
@@ -283,6 +309,7 @@ impl Volumes {
             if fits && (all.disk || all.memory) {
                 continue;
             }
+            self.before_change(Path::new(LAYERS).join(&name))?;
             let upper = Path::new(LAYERS).join(&name).join("upper");
             // The runtime makes empty files to mount on.
             if self.has_files(&upper, |_, length| length > 0) {

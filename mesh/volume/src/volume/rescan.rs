@@ -90,6 +90,13 @@ impl Volume {
         Ok(Rescanned { read_bytes: found.read_bytes, lost: Vec::new() })
     }
 
+    /// Whether a folder at rest still holds the head. Unlike [`Volume::track`], this leaves the stage alone.
+    pub fn is_unchanged(&self) -> Result<bool> {
+        let found =
+            scan(&self.trees, &*self.fs, self.head(), &self.record.inodes, &Scan::default())?;
+        Ok(found.state == *self.head())
+    }
+
     /// What the last [`Volume::track`] has found, or else the head. After an open scan, it is not a valid state.
     pub fn tracked(&self) -> &Root {
         self.record.live.draft.as_ref().map_or(self.head(), |draft| &draft.state)

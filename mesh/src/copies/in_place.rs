@@ -1,0 +1,111 @@
+//! States *in place*: the kept roots of a [`Volume`](hedgerow_volume::volume::Volume), whose folder is the only copy of the
+//! data on this board. See `docs/design/volumes.md`.
+//!
+//! That folder is *private* while it is at [`FOLDER`], as on a standby. Otherwise it is *live*: it is the state folder of the
+//! service. Only a private folder is folded or removed.
+
+mod capture;
+mod choice;
+mod given;
+mod open;
+mod place;
+mod scrub;
+mod states;
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+use std::{fs, io};
+
+use hedgerow_replication::{CkptId, Store};
+use hedgerow_sys::beneath::Folder;
+
+pub(super) use self::choice::suits;
+pub(crate) use self::open::open_offline;
+pub(super) use self::place::Selection;
+use super::store_worker::STATES;
+
+/// The name in the folder of the store. The store skips names that begin with a dot.
+const NAME: &str = ".in-place";
+/// The index and the packs.
+pub(crate) const INDEX: &str = "index";
+pub(crate) const LIMBO: &str = "limbo";
+/// The folder of the volume, while it is private.
+pub(crate) const FOLDER: &str = "folder";
+/// A file server guards the kept states if this folder exists.
+pub(crate) const GUARD: &str = "guard";
+/// The store of manifests, once a root was kept.
+const STORE: &str = "store";
+/// This file names the live folder, relative to the folder of the service.
+pub(crate) const LIVE: &str = "live";
+/// This file names the last boot in which the head was compared with the folder. Without it, all files are read.
+const CHECKED: &str = "checked";
+
+/// What a store's thread knows about its volume.
+#[derive(Debug, Default)]
+pub(super) struct InPlace {
+    open: Option<open::Open>,
+    /// The states that were kept when the volume was closed.
+    closed_with: Vec<CkptId>,
+    /// Whether this job has looked for the folder.
+    is_attached: bool,
+    /// Whether all members can hold states in place.
+    pub(super) is_known_to_all: bool,
+    /// Whether the last capture has succeeded, so that the newest state tells the size of the data.
+    pub(super) is_measured: bool,
+    /// The name of the state folder, as a standby has learned it.
+    pub(super) state: Option<String>,
+    /// Since when captures find the service running in the live folder without a file server.
+    unguarded_since: Option<Instant>,
+}
+
+impl InPlace {
+    /// Another program may have moved or replaced the folder since the last job.
+    pub(super) fn begin_job(&mut self) {
+        self.is_attached = false;
+    }
+}
+
+/// The folder with all files of the volume. `store` is `copies/NAME.ORDINAL`.
+pub(crate) fn home(store: &Path) -> PathBuf {
+    store.join(NAME)
+}
+
+/// The folder that [`Store`] opens.
+pub(crate) fn store_root(store: &Path) -> PathBuf {
+    let hidden = home(store).join(STORE);
+    if hidden.exists() && !store.join(STATES).exists() { hidden } else { store.to_owned() }
+}
+
+/// Moves the manifests to where an older release does not look. It would take the newest of them for the newest state.
+fn hide_store(store: &Path) -> io::Result<()> {
+    let store = Folder::open(store)?;
+    let home = store.folder(NAME)?;
+    let hidden = home.make_folders(STORE, 0o700)?;
+    home.sync()?;
+    if store.has(STATES) {
+        hidden.remove_tree(STATES)?;
+        store.rename(STATES, &hidden, STATES)?;
+        hidden.sync()?;
+    }
+    store.sync()
+}
+
+/// Finishes an interrupted [`hide_store`]. If an older release has stored states meanwhile, they replace the hidden ones.
+pub(super) fn hide_store_again(store: &Path) -> io::Result<()> {
+    if !home(store).join(STORE).exists() || !store.join(STATES).exists() {
+        return Ok(());
+    }
+    // That release runs a service without the guard.
+    remove_checked(store)?;
+    match Store::open_to_read(store).is_ok_and(|it| it.states(STATES).is_empty()) {
+        true => fs::remove_dir_all(store.join(STATES)),
+        false => hide_store(store),
+    }
+}
+
+/// This works on a full disk, too.
+fn remove_checked(store: &Path) -> io::Result<()> {
+    let home = Folder::open(home(store))?;
+    home.remove_tree(CHECKED)?;
+    home.sync()
+}

@@ -1,0 +1,162 @@
+//! Moves the folder of a volume between the store and the service.
+//!
+//! Each move is one rename, and the name `folder` in the store tells on which side the folder is. A fold comes only
+//! while it is private. The state of a start stays kept, so the next start repeats one that was interrupted.
+//!
+//! [`preserve`](crate::copies::folder::preserve) decides what must be set aside before.
+
+#![warn(clippy::disallowed_methods)]
+
+mod copy;
+
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::follow::Tail;
+use hedgerow_volume::tree::Root;
+use hedgerow_volume::{Error, guard};
+
+pub(in crate::copies) use self::copy::Selection;
+use super::{FOLDER, GUARD, home};
+use crate::copies::folder::preserve::RESERVE_BYTES;
+use crate::copies::log::report_replay;
+use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space};
+
+impl StoreWorker {
+    /// Whether the state folder of this name is the folder of the volume.
+    pub(in crate::copies) fn is_live_in(&self, state: &str) -> bool {
+        self.live_state().is_some_and(|it| Path::new(&it) == Path::new(state))
+    }
+
+    /// The name of the state folder that is the folder of the volume.
+    pub(in crate::copies) fn live_state(&self) -> Option<String> {
+        self.live_name().ok()?.filter(|_| self.is_live())
+    }
+
+    /// Replaces the state folder with the folder of the volume, as the kept state `id`. The service must not run.
+    pub(in crate::copies) fn begin_from_volume(
+        &mut self,
+        (id, root): (CheckpointId, &Root),
+        state: &str,
+    ) -> Result<(), StoreWorkerError> {
+        let was_live = self.is_live_in(state);
+        self.catch_up()?;
+        self.take_folder_back()?;
+        let before = self.volume()?.head().clone();
+        if let Err(error) = self.fold_to((id, root), self.replays_log) {
+            // A start that fails replaces nothing: a later restore sets these files aside.
+            if was_live && *self.volume()?.head() == before {
+                self.volume()?.abort()?;
+                self.give_folder(state)?;
+            }
+            return Err(error);
+        }
+        self.give_folder(state)
+    }
+
+    /// Folds the private folder to a kept state. With `replays`, it also gets the received log after that state.
+    pub(in crate::copies) fn fold_to(
+        &mut self,
+        (id, root): (CheckpointId, &Root),
+        replays: bool,
+    ) -> Result<(), StoreWorkerError> {
+        if self.kept_root(id)?.is_none() {
+            return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
+        }
+        let (lock, inbox) = (self.inbox_lock.clone(), self.log_folder().inbox());
+        let _locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut target = root.clone();
+        if replays {
+            let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
+            report_replay(self, &tail.replayed());
+            target = tail.into_state(self.volume()?)?;
+        }
+        Ok(self.volume()?.fold(&target, &[])?)
+    }
+
+    fn give_folder(&mut self, state: &str) -> Result<(), StoreWorkerError> {
+        let link = self.service.join(state);
+        if Folder::open(&link).is_ok() {
+            self.discard_folder(state).map_err(failed(&link))?;
+        }
+        self.mark_live(state)?;
+        let moved = self.both_sides(state).and_then(|(home, parent, name)| {
+            guard::clear(&home.proc_path().join(GUARD))?;
+            home.rename(FOLDER, &parent, name)?;
+            parent.sync().and_then(|()| home.sync())
+        });
+        moved.map_err(failed(&link))
+    }
+
+    /// Makes the folder private. The head must be [what it holds](Self::catch_up), and the service must not run.
+    pub(in crate::copies) fn take_folder_back(&mut self) -> Result<(), StoreWorkerError> {
+        let Some(state) = self.live_state() else { return Ok(()) };
+        if !self.can_take_folder_back(&state) {
+            return self.leave_live_folder();
+        }
+        let moved = self.both_sides(&state).and_then(|(home, parent, name)| {
+            parent.rename(name, &home, FOLDER)?;
+            home.sync().and_then(|()| parent.sync())?;
+            guard::clear(&home.proc_path().join(GUARD))
+        });
+        moved.map_err(failed(&self.service.join(&state)))
+    }
+
+    /// An operator may have removed the folder, or put a link in its place.
+    pub(in crate::copies) fn can_take_folder_back(&self, state: &str) -> bool {
+        Folder::open(&self.service).and_then(|it| it.folder(state)).is_ok()
+            && self.can_be_live(state)
+    }
+
+    /// The folder above the private folder, the one above the state folder, and the name in that.
+    fn both_sides<'a>(&self, state: &'a str) -> io::Result<(Folder, Folder, &'a Path)> {
+        let state = Path::new(state);
+        let (parent, name) =
+            state.parent().zip(state.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
+        let parent = Folder::open(&self.service)?.folder(parent)?;
+        Ok((Folder::open(home(self.folder()))?, parent, Path::new(name)))
+    }
+
+    /// The service is about to run in the prepared folder `state`. Without a guard, no state may depend on that folder.
+    ///
+    /// The folder has the data, so a fault of the volume does not stop the service.
+    pub(crate) fn before_run(&mut self, state: &str, is_guarded: bool) {
+        self.receiving = None;
+        if self.is_live()
+            && !(is_guarded && self.is_live_in(state))
+            && let Err(error) = self.leave_live_folder()
+        {
+            tracing::error!(instance = %self.instance, %error, "its older states on this board may get lost");
+        }
+    }
+
+    /// Call it before files at or below `path` in the state folder are changed or moved without the file server.
+    pub(crate) fn before_change(&mut self, path: &Path) -> Result<(), StoreWorkerError> {
+        self.catch_up()?;
+        self.before_own_change(path)
+    }
+
+    /// As [`Self::before_change`], for files that no service changes. That needs no scan.
+    pub(crate) fn before_own_change(&mut self, path: &Path) -> Result<(), StoreWorkerError> {
+        if !self.is_live() {
+            return Ok(());
+        }
+        self.receiving = None;
+        let name = path.as_os_str().as_bytes();
+        let bytes = self.volume()?.bytes_to_secure(name)?;
+        // Small files need no more than the reserve of the volume itself.
+        if lacks_space(self.folder(), bytes + bytes.min(RESERVE_BYTES)) {
+            let why = format!("older states need a copy of {bytes} bytes in ./{}", path.display());
+            return Err(Error::Full(io::Error::new(io::ErrorKind::StorageFull, why)).into());
+        }
+        Ok(self.volume()?.secure(name)?)
+    }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> StoreWorkerError {
+    move |source| StoreWorkerError::Io { path: path.to_owned(), source }
+}
