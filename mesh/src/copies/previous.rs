@@ -4,17 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use hedgerow_replication::capture::CaptureError;
 use hedgerow_replication::chunk::{ChunkSink, ChunkSource};
 use hedgerow_replication::manifest::{ChunkAt, Kind};
-use hedgerow_replication::restore::{RestoreError, RestoreOptions};
+use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{CaptureOptions, ChunkId, CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::parts::{self, Part, Source};
 
 use super::capture::{page_bytes, wall_ns};
 
@@ -31,15 +33,33 @@ pub(crate) struct LocalCopy {
 struct NullSink;
 
 /// Reads a chunk from the folder if it is there, and otherwise from the second source.
-struct Layered<'a>(&'a LocalCopy, &'a dyn ChunkSource);
+struct Layered<'a>(LocalCopy, &'a mut dyn Source);
+
+/// Replaces a folder with a state, in one step. `source` gives only the chunks that the folder lacks. Blocks.
+pub(crate) fn replace(folder: &Path, source: &mut dyn Source) -> io::Result<()> {
+    let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
+    parts::restore(&mut Layered(LocalCopy::empty(folder), source), folder, options)
+}
 
 impl LocalCopy {
-    /// Reads a folder. One that is missing or cannot be read has no chunks.
-    pub(crate) fn in_folder(folder: PathBuf) -> Self {
-        match Self::capture(folder.clone()) {
-            Ok((copy, _)) => copy,
-            Err(_) => Self { folder, state: None, chunks: BTreeMap::new() },
+    fn empty(folder: &Path) -> Self {
+        Self { folder: folder.to_owned(), state: None, chunks: BTreeMap::new() }
+    }
+
+    /// What a folder has for this part. One that is missing or cannot be read has no chunks.
+    fn for_part(folder: &Path, part: &Part) -> Self {
+        if part.is_whole() {
+            return Self::capture(folder.to_owned())
+                .map_or_else(|_| Self::empty(folder), |it| it.0);
         }
+        // A list of all chunks of a large folder does not fit in memory. So only those count that have not moved.
+        let mut copy = Self { state: Some(part.manifest.clone()), ..Self::empty(folder) };
+        for (id, place) in places(&part.manifest) {
+            if !copy.chunks.contains_key(&id) && copy.read(&place).is_some() {
+                copy.chunks.insert(id, place);
+            }
+        }
+        copy
     }
 
     /// Reads a folder that no program changes, and also returns its state.
@@ -53,11 +73,7 @@ impl LocalCopy {
             full: true,
         };
         let state = hedgerow_replication::capture(&folder, &options, &mut NullSink)?.manifest;
-        let mut chunks = BTreeMap::new();
-        for (file, entry) in state.entries.iter().enumerate() {
-            let Kind::File(body) = &entry.kind else { continue };
-            chunks.extend(body.chunks(state.chunk_bytes).map(|at| (at.id, (file, at))));
-        }
+        let chunks = places(&state).collect();
         Ok((Self { folder, state: Some(state.clone()), chunks }, state))
     }
 
@@ -67,20 +83,6 @@ impl LocalCopy {
         all.map_while(|(id, _)| Some((id, self.read(self.chunks.get(&id)?)?)))
     }
 
-    pub(crate) fn has(&self, id: &ChunkId) -> bool {
-        self.chunks.contains_key(id)
-    }
-
-    /// Replaces the folder with a state, in one step. `others` gives the chunks that the folder lacks.
-    pub(crate) fn replace(
-        &self,
-        state: &SealedManifest,
-        others: &dyn ChunkSource,
-    ) -> Result<(), RestoreError> {
-        let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
-        hedgerow_replication::restore(state, &Layered(self, others), &self.folder, options)
-    }
-
     fn read(&self, (entry, at): &(usize, ChunkAt)) -> Option<Vec<u8>> {
         let state = self.state.as_ref()?;
         let path = OsStr::from_bytes(state.entries[*entry].path.as_bytes());
@@ -88,6 +90,28 @@ impl LocalCopy {
         let mut bytes = vec![0; at.len as usize];
         file.read_exact_at(&mut bytes, at.index * u64::from(state.chunk_bytes)).ok()?;
         (ChunkId::of(&bytes) == at.id).then_some(bytes)
+    }
+}
+
+/// Each chunk of a state, with the index of its file among the entries, and its position in the file.
+fn places(state: &SealedManifest) -> impl Iterator<Item = (ChunkId, (usize, ChunkAt))> {
+    let files = state.entries.iter().enumerate().filter_map(move |(file, entry)| {
+        let Kind::File(body) = &entry.kind else { return None };
+        Some(body.chunks(state.chunk_bytes).map(move |at| (at.id, (file, at))))
+    });
+    files.flatten()
+}
+
+impl Source for Layered<'_> {
+    fn next_part(&mut self) -> io::Result<Part> {
+        self.0.chunks.clear();
+        let part = self.1.next_part()?;
+        self.0 = LocalCopy::for_part(&self.0.folder, &part);
+        Ok(part)
+    }
+
+    fn announce(&mut self, chunks: &mut dyn Iterator<Item = (ChunkId, u32)>) {
+        self.1.announce(&mut chunks.filter(|(id, _)| !self.0.chunks.contains_key(id)));
     }
 }
 

@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 pub use self::restore::{InitialState, OpenPart, Restored};
 use super::{Channel, Error, Orders, Result};
 pub use crate::remote::blobs::Part;
-use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe};
+use crate::remote::pipe::{self, NO_PART, NO_STATE, Pipe, TOO_LARGE};
 pub use crate::remote::states::StateReader;
 use crate::remote::{blobs, service_task, states};
 
@@ -50,9 +50,24 @@ impl Orders {
     /// None: the instance has no state folder, or it has never run.
     ///
     /// # Errors
-    /// There is no such instance or state, no board that has it answers, or this folder has no operator's key.
+    /// There is no such instance or state, no board that has it answers, or this folder has no operator's key. Or the
+    /// state is too large for a manifest (code `too-large`).
     pub async fn read_state(&self, instance: &str, at: StateAt) -> Result<Option<StateReader>> {
         self.read_volume(instance, at, None).await
+    }
+
+    /// As [`Orders::read_state`], for a state of any size. The manifest of the reader is only that of its current part.
+    #[doc(hidden)]
+    pub async fn read_state_in_parts(
+        &self,
+        instance: &str,
+        at: StateAt,
+    ) -> Result<Option<StateReader>> {
+        self.open_state(
+            instance,
+            states::Which { state: at.id(), volume: None, in_parts: true, by_bulk: false },
+        )
+        .await
     }
 
     /// As [`Orders::read_state`]. With `volume`, the reader has only that folder.
@@ -62,6 +77,18 @@ impl Orders {
         at: StateAt,
         volume: Option<String>,
     ) -> Result<Option<StateReader>> {
+        self.open_state(
+            instance,
+            states::Which { state: at.id(), volume, in_parts: false, by_bulk: false },
+        )
+        .await
+    }
+
+    async fn open_state(
+        &self,
+        instance: &str,
+        which: states::Which,
+    ) -> Result<Option<StateReader>> {
         let Some(view) = self.instances_of(instance).await?.into_iter().next() else {
             return Err(refused("not-found", format!("there is no service `{instance}`")));
         };
@@ -70,24 +97,24 @@ impl Orders {
         }
         let (name, mut failures) = (&view.instance, Failures::default());
         let Boards { own, others } = self.boards_for(std::slice::from_ref(&view)).await?;
-        let state = if let StateAt::Named(id) = at { Some(id) } else { None };
-        let which = states::Which { state, volume };
         let mut newest = None::<StateReader>;
         for board in own.iter().chain(&others).take(BOARDS_MAX) {
             let opened = match self.task_for(board.node, name, Verb::GetState, &which).await? {
-                Ok(channel) => StateReader::open(channel, &board.name).await,
+                Ok(channel) => StateReader::open(channel, &board.name, &which).await,
                 Err(error) => Err(error),
             };
             let is_newer = |it: &StateReader| {
                 newest.as_ref().is_none_or(|old| old.manifest().ckpt < it.manifest().ckpt)
             };
             match opened {
-                Ok(opened) if state.is_some() || own.contains(board) => return Ok(opened),
+                Ok(opened) if which.state.is_some() || own.contains(board) => return Ok(opened),
                 Ok(opened) => newest = opened.filter(is_newer).or(newest),
+                // Another board could only give an older state.
+                Err(error) if error.code == TOO_LARGE => return Err(Error::Refused(error)),
                 Err(error) => failures.add(board, error),
             }
         }
-        let what = if state.is_some() { "such a state" } else { "a state" };
+        let what = if which.state.is_some() { "such a state" } else { "a state" };
         let missing = format!("no board that is up has {what} of {name}");
         newest.map(Some).ok_or_else(|| failures.or(NO_STATE, missing))
     }
@@ -184,6 +211,12 @@ impl Orders {
         }
         own.truncate(BOARDS_MAX);
         Ok(own)
+    }
+}
+
+impl StateAt {
+    fn id(self) -> Option<CheckpointId> {
+        if let Self::Named(id) = self { Some(id) } else { None }
     }
 }
 

@@ -152,6 +152,8 @@ impl<'a> Pipe<'a> {
 pub(crate) const NO_STATE: &str = "no-such-state";
 pub(crate) const NO_PART: &str = "no-such-part";
 pub(crate) const NO_VOLUME: &str = "no-such-volume";
+/// The state does not fit a manifest, and the task has not asked for parts.
+pub(crate) const TOO_LARGE: &str = "too-large";
 
 pub(crate) fn error(code: &str, why: impl ToString) -> ReplyError {
     ReplyError { code: clean(code), message: clean(&why.to_string()) }

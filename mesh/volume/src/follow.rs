@@ -19,6 +19,7 @@ use hedgerow_replication::{ChunkId, CkptId};
 
 use self::changes::Draft;
 use self::patches::{Patch, Source};
+use crate::packs::Packs;
 use crate::state::{CHUNK, Number, View, chunk_id};
 use crate::tree::{Root, Trees};
 use crate::volume::{Chunk, Reader, Slot, Volume, file};
@@ -31,6 +32,9 @@ pub struct Tail {
     draft: Draft,
     replayed: Replayed,
 }
+
+/// Reads a chunk of the base.
+type ReadBase<'a> = dyn FnMut(&Root, Slot) -> Result<Vec<u8>> + 'a;
 
 impl Tail {
     /// Reads the log in `inbox` after the state `from`, whose root is `base`. It ends at the state `until`, or at the
@@ -93,7 +97,8 @@ impl Tail {
         self.allow_appends(volume)?;
         let mut from = Slot::default();
         loop {
-            let batch = self.next_batch(volume.reader(), &mut from)?;
+            let mut reader = volume.reader();
+            let batch = self.next_batch(&mut move |base, at| reader.read(base, at), &mut from)?;
             if batch.is_empty() {
                 return self.draft.state.finish();
             }
@@ -105,6 +110,19 @@ impl Tail {
                 self.draft.state.set_chunk(slot.number, slot.index, id)?;
             }
         }
+    }
+
+    /// As [`Tail::into_state`], without a volume: the changed chunks go into `packs`.
+    pub(crate) fn into_packs(mut self, read: &mut ReadBase<'_>, packs: &mut Packs) -> Result<Root> {
+        let mut from = Slot::default();
+        while let batch @ [_, ..] = &*self.next_batch(read, &mut from)? {
+            for (slot, bytes) in batch {
+                let id = chunk_id(bytes);
+                id.iter().try_for_each(|id| packs.put(id, bytes))?;
+                self.draft.state.set_chunk(slot.number, slot.index, id)?;
+            }
+        }
+        self.draft.state.finish()
     }
 
     /// The files of the tail that may be the file `number` of `target`. The log ends in the middle of a large upload,
@@ -125,7 +143,9 @@ impl Tail {
         {
             return None;
         }
-        self.content(reader, slot, chunk.len).ok().filter(|it| ChunkId::of(it) == chunk.id)
+        self.content(&mut |base, at| reader.read(base, at), slot, chunk.len)
+            .ok()
+            .filter(|it| ChunkId::of(it) == chunk.id)
     }
 
     /// Lets long appends go straight into their files. For short ones, the commit would cost more than it saves.
@@ -146,7 +166,7 @@ impl Tail {
     /// The next changed chunks. Moves `from` behind them.
     fn next_batch(
         &mut self,
-        mut reader: Reader<'_>,
+        read: &mut ReadBase<'_>,
         from: &mut Slot,
     ) -> Result<Vec<(Slot, Vec<u8>)>> {
         let mut batch = Vec::new();
@@ -157,14 +177,14 @@ impl Tail {
                 *from = Slot::new(slot.number + 1, 0);
                 continue;
             };
-            batch.push((slot, self.content(&mut reader, slot, node.chunk_len(slot.index))?));
+            batch.push((slot, self.content(read, slot, node.chunk_len(slot.index))?));
             *from = Slot::new(slot.number, slot.index + 1);
         }
         Ok(batch)
     }
 
     /// The first `len` bytes of a chunk. The base is read only if some of its bytes are left.
-    fn content(&mut self, reader: &mut Reader<'_>, slot: Slot, len: usize) -> Result<Vec<u8>> {
+    fn content(&mut self, read: &mut ReadBase<'_>, slot: Slot, len: usize) -> Result<Vec<u8>> {
         let Draft { state, patches, segments, .. } = &mut self.draft;
         let (mut bytes, mut unpatched) = (vec![0; CHUNK as usize], vec![u8::MAX; CHUNK as usize]);
         let mut has_base = state.chunk(slot.number, slot.index)?.is_some();
@@ -180,7 +200,7 @@ impl Tail {
         }
         bytes.truncate(len);
         if has_base && unpatched[..bytes.len()].contains(&u8::MAX) {
-            let old = reader.read(&self.base, slot)?;
+            let old = read(&self.base, slot)?;
             for ((byte, old), mask) in bytes.iter_mut().zip(old).zip(unpatched) {
                 *byte |= old & mask;
             }

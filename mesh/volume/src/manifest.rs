@@ -17,12 +17,7 @@ use crate::{Error, Result};
 
 /// The state that a manifest describes. Entries keep their numbers from `previous`, so that a fold has little to do.
 pub fn import(trees: &Trees, previous: &Root, manifest: &SealedManifest) -> Result<Root> {
-    if manifest.chunk_bytes != CHUNK_BYTES {
-        return Err(Error::invalid(format!(
-            "the state has chunks of {} bytes, not {CHUNK}; restore it, and scan the folder",
-            manifest.chunk_bytes
-        )));
-    }
+    check_chunk_size(manifest)?;
     let entries = &manifest.entries;
     let mut rebuild = Rebuild::new(trees, previous)?;
     let mut numbers = kept_numbers(&mut rebuild, previous, entries)?;
@@ -47,6 +42,16 @@ pub fn import(trees: &Trees, previous: &Root, manifest: &SealedManifest) -> Resu
         }
     }
     rebuild.finish(|_| Ok(()))
+}
+
+pub(crate) fn check_chunk_size(manifest: &SealedManifest) -> Result<()> {
+    if manifest.chunk_bytes != CHUNK_BYTES {
+        return Err(Error::invalid(format!(
+            "the state has chunks of {} bytes, not {CHUNK}; restore it, and scan the folder",
+            manifest.chunk_bytes
+        )));
+    }
+    Ok(())
 }
 
 /// The old number of each entry. The best match has the same path and content. Then the content decides, then the path.
@@ -117,7 +122,7 @@ fn link_of(path: &[u8], entries: &[Entry], numbers: &[Option<Number>]) -> Option
     Some(Link::new(parts.next().map_or(Some(ROOT), |it| numbers[position(entries, it)?])?, name))
 }
 
-fn kind_of(entry: &Entry) -> Result<Kind> {
+pub(crate) fn kind_of(entry: &Entry) -> Result<Kind> {
     match &entry.kind {
         manifest::Kind::File(_) | manifest::Kind::HardLink(_) => Ok(Kind::File),
         manifest::Kind::Folder => Ok(Kind::Folder),
@@ -128,13 +133,13 @@ fn kind_of(entry: &Entry) -> Result<Kind> {
 }
 
 /// A manifest may have attributes that belong to a board. No scan would see them.
-fn copied(meta: &Meta) -> Meta {
+pub(crate) fn copied(meta: &Meta) -> Meta {
     let mut meta = meta.clone();
     meta.xattrs.retain(|xattr| is_copied_xattr(&xattr.name.0));
     meta
 }
 
-fn chunks_of(body: &FileBody) -> impl Iterator<Item = Result<(u64, ChunkId)>> {
+pub(crate) fn chunks_of(body: &FileBody) -> impl Iterator<Item = Result<(u64, ChunkId)>> {
     body.chunks(CHUNK_BYTES).map(|chunk| Ok((chunk.index, chunk.id)))
 }
 
@@ -148,70 +153,103 @@ fn fingerprint(chunks: impl Iterator<Item = Result<(u64, ChunkId)>>) -> Result<H
 }
 
 /// The entries of a state, exactly as a capture of its folder lists them. Each holds all hashes of its file, which are
-/// 2 ‰ of its size. Where that is too much, use [`paths`] and [`View::chunks`].
+/// 2 ‰ of its size. Where that is too much, use [`crate::parts`].
 pub fn entries(state: &impl View) -> impl Iterator<Item = Result<Entry>> {
-    let mut first_paths = BTreeMap::new();
-    paths(state).map(move |found| {
-        let (path, number) = found?;
-        let node = state.node(number)?.ok_or_else(|| Error::damaged("a name has no entry"))?;
-        let kind = match node.kind {
-            Kind::File => match first_path(state, number, &mut first_paths)? {
-                Some(first) if first != path => {
-                    let kind = manifest::Kind::HardLink(first);
-                    return Ok(Entry { path, meta: Meta::default(), kind });
-                }
-                _ => manifest::Kind::File(body_of(state, number, node.size)?),
-            },
-            Kind::Folder => manifest::Kind::Folder,
-            Kind::Symlink(text) => manifest::Kind::Symlink(Blob(text)),
-            Kind::Whiteout => manifest::Kind::Whiteout,
-        };
-        Ok(Entry { path, meta: state.meta(number)?, kind })
+    let mut walk = Walk::new(ROOT, b"");
+    iter::from_fn(move || walk.next_entry(state).transpose()).map(move |found| {
+        let (mut entry, number) = found?;
+        if let manifest::Kind::File(body) = &mut entry.kind {
+            *body = body_of(state.chunks(number, 0..u64::MAX), body.size)?;
+        }
+        Ok(entry)
     })
 }
 
 /// All paths of a state with their numbers, in the order of a manifest.
 pub fn paths(state: &impl View) -> impl Iterator<Item = Result<(RelPath, Number)>> {
-    // That is not the order of a walk: `a-b` lies between `a` and `a/b`. So the next name of each open folder waits here.
-    let mut waiting = BTreeMap::new();
-    let mut advance = vec![(Vec::new(), Link::new(ROOT, b""))];
-    let mut next = move || {
-        for (folder, Link { parent, name }) in advance.drain(..) {
-            if let Some((name, number)) = state.next_child(parent, &name)? {
-                waiting.insert(join(&folder, &name), (number, (folder, Link { parent, name })));
-            }
-        }
-        let Some((path, (number, place))) = waiting.pop_first() else { return Ok(None) };
-        advance.extend([place, (path.clone(), Link::new(number, b""))]);
-        Ok(Some((checked(path)?, number)))
-    };
-    iter::from_fn(move || next().transpose())
+    let mut walk = Walk::new(ROOT, b"");
+    iter::from_fn(move || walk.next_path(state).transpose())
 }
 
-/// The least path of a file with several names. The cache saves reading all names for each of them.
-fn first_path(
-    state: &impl View,
-    number: Number,
-    cache: &mut BTreeMap<Number, RelPath>,
-) -> Result<Option<RelPath>> {
-    if !cache.contains_key(&number) && count(state.links(number).take(2))? > 1 {
-        if cache.len() == FIRST_PATHS_MAX {
-            cache.clear();
-        }
-        for link in state.links(number) {
-            let path = checked(state.path_of(&link?)?)?;
-            if cache.get(&number).is_none_or(|first| path < *first) {
-                cache.insert(number, path);
-            }
-        }
+/// Lists what is below a folder, in the order of a manifest, and with paths that begin in that folder.
+#[derive(Debug)]
+pub(crate) struct Walk {
+    /// What the full paths begin with.
+    prefix: Vec<u8>,
+    /// `a-b` lies between `a` and `a/b`. So the next name of each open folder waits here, with the path of the folder.
+    waiting: BTreeMap<Vec<u8>, (Number, Vec<u8>, Link)>,
+    /// The names whose successors do not wait yet.
+    advance: Vec<(Vec<u8>, Link)>,
+    /// Saves reading all names of a file for each of them.
+    first_paths: BTreeMap<Number, RelPath>,
+}
+
+impl Walk {
+    pub(crate) fn new(folder: Number, path: &[u8]) -> Self {
+        let (prefix, advance) = (join(path, b""), vec![(Vec::new(), Link::new(folder, b""))]);
+        Self { prefix, waiting: BTreeMap::new(), advance, first_paths: BTreeMap::new() }
     }
-    Ok(cache.get(&number).cloned())
+
+    /// A file has its size, but no extents.
+    pub(crate) fn next_entry(&mut self, state: &impl View) -> Result<Option<(Entry, Number)>> {
+        let Some((path, number)) = self.next_path(state)? else { return Ok(None) };
+        let node = state.node(number)?.ok_or_else(|| Error::damaged("a name has no entry"))?;
+        let kind = match node.kind {
+            Kind::File => match self.first_path(state, number)? {
+                Some(first) if first != path => {
+                    let kind = manifest::Kind::HardLink(first);
+                    return Ok(Some((Entry { path, meta: Meta::default(), kind }, number)));
+                }
+                _ => manifest::Kind::File(FileBody { size: node.size, extents: Vec::new() }),
+            },
+            Kind::Folder => manifest::Kind::Folder,
+            Kind::Symlink(text) => manifest::Kind::Symlink(Blob(text)),
+            Kind::Whiteout => manifest::Kind::Whiteout,
+        };
+        Ok(Some((Entry { path, meta: state.meta(number)?, kind }, number)))
+    }
+
+    fn next_path(&mut self, state: &impl View) -> Result<Option<(RelPath, Number)>> {
+        for (folder, Link { parent, name }) in self.advance.drain(..) {
+            if let Some((name, number)) = state.next_child(parent, &name)? {
+                self.waiting.insert(join(&folder, &name), (number, folder, Link { parent, name }));
+            }
+        }
+        let Some((path, (number, folder, link))) = self.waiting.pop_first() else {
+            return Ok(None);
+        };
+        self.advance.extend([(folder, link), (path.clone(), Link::new(number, b""))]);
+        Ok(Some((checked(path)?, number)))
+    }
+
+    /// The least path of a file with several names.
+    fn first_path(&mut self, state: &impl View, number: Number) -> Result<Option<RelPath>> {
+        let cache = &mut self.first_paths;
+        if !cache.contains_key(&number) && count(state.links(number).take(2))? > 1 {
+            if cache.len() == FIRST_PATHS_MAX {
+                cache.clear();
+            }
+            for link in state.links(number) {
+                let full = state.path_of(&link?)?;
+                let Some(inside) = full.strip_prefix(&*self.prefix) else { continue };
+                let path = checked(inside.to_vec())?;
+                if cache.get(&number).is_none_or(|first| path < *first) {
+                    cache.insert(number, path);
+                }
+            }
+        }
+        Ok(cache.get(&number).cloned())
+    }
 }
 
-fn body_of(state: &impl View, number: Number, size: u64) -> Result<FileBody> {
+/// A file with these ascending chunks, and holes elsewhere.
+pub(crate) fn body_of(
+    chunks: impl Iterator<Item = Result<(u64, ChunkId)>>,
+    size: u64,
+) -> Result<FileBody> {
     let hole = |chunks| (chunks > 0).then_some(Extent::Hole { chunks });
     let (mut extents, mut next) = (Vec::new(), 0);
-    for chunk in state.chunks(number, 0..u64::MAX) {
+    for chunk in chunks {
         let (index, id) = chunk?;
         extents.extend(hole(index - next));
         match extents.last_mut() {

@@ -8,6 +8,7 @@
 
 mod collect;
 mod ingest;
+mod offline;
 mod read;
 mod record;
 mod rescan;
@@ -22,6 +23,7 @@ use hedgerow_replication::{ChunkId, CkptId};
 
 pub use self::collect::Space;
 pub use self::ingest::HotList;
+pub use self::offline::Offline;
 pub use self::read::Reader;
 pub(crate) use self::record::{Phase, Record};
 pub use self::rescan::Rescanned;

@@ -5,6 +5,7 @@ pub(crate) mod at;
 pub(crate) mod export;
 pub(crate) mod output;
 mod restore;
+mod stored;
 mod tail;
 
 use hedgerow::control::schema::ExtendedStatesView;

@@ -8,34 +8,21 @@ use hedgerow_replication::ChunkId;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
-use crate::copies::pinned::volume_of;
 use crate::copies::store_worker::STATES;
 use crate::copies::uploads::{self, Uploads};
-use crate::remote::pipe::{NO_STATE, NO_VOLUME, Pipe, error, failed};
+use crate::remote::pipe::{NO_STATE, Pipe, error, failed};
 use crate::remote::states::chunks::{self, Arriving, blocking, distinct, offer, pack};
-use crate::remote::states::{Head, Which, on_thread};
+use crate::remote::states::{BY_BULK, Head, Which, on_thread, source};
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let Which { state, volume } = details(task)?;
-    let Some((pinned, warning)) = pipe.keep_alive(client.pin_state(&task.service, state)).await??
+    let which: Which = details(task)?;
+    let Some((pinned, warning)) =
+        pipe.keep_alive(client.pin_state(&task.service, which.state)).await??
     else {
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
     };
-    let full = pinned.manifest.clone();
-    let manifest = match volume {
-        None => full,
-        Some(volume) => {
-            let missing = error(NO_VOLUME, format!("{} has no volume {volume}", task.service));
-            blocking(move || volume_of(&full, &volume)).await?.ok_or(missing)?
-        }
-    };
-    pipe.send_json(&Head { at: pinned.at, doubt: warning }).await?;
-    let pinned = &pinned;
-    let read = |ids: Vec<ChunkId>| async move {
-        pinned.read(move |chunks| pack(chunks, &ids)).await.map_err(failed)
-    };
-    offer(pipe, &manifest, read).await?;
+    pinned.offer(pipe, &task.service, which, warning).await?;
     Ok(0)
 }
 
@@ -46,16 +33,26 @@ pub(super) async fn find_removed(task: &ServiceTask, client: &Client, pipe: Pipe
 }
 
 pub(super) async fn upload_removed(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let (ordinal, id) = details(task)?;
+    let (ordinal, id, has_log) = details(task)?;
     let instance = Instance { service: task.service.clone(), ordinal };
-    let state = pipe.without_work_limit().keep_alive(client.upload_removed(instance, id)).await??;
+    let state = pipe
+        .without_work_limit()
+        .keep_alive(client.upload_removed(instance, id, has_log))
+        .await??;
     pipe.send_json(&state).await?;
     Ok(0)
 }
 
 pub(super) async fn put(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let state = chunks::manifest(pipe).await?;
+    let first = chunks::part(pipe).await?;
     let base = client.base_of(&task.service).await?;
+    if !first.is_whole() {
+        let id = client.receive_upload(&task.service, pipe, first, base).await?;
+        pipe.send(&[]).await?;
+        pipe.send_json(&id).await?;
+        return Ok(0);
+    }
+    let state = first.manifest;
     let (of, service, uploads) = (state.clone(), task.service.clone(), Uploads::at(&client.home));
     let begin = move || uploads.begin(&service, &of, base).map(|new| (new, distinct(&of)));
     let (upload, wanted) = pipe.keep_alive(blocking(begin)).await??.map_err(failed)?;
@@ -78,13 +75,28 @@ pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'
 }
 
 pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
-    let Which { state, .. } = details(task)?;
+    let Which { state, by_bulk, .. } = details(task)?;
     let base = client.base_of(&task.service).await?.filter(|_| state.is_none());
+    if let Some(id) = base {
+        let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
+        let opened = pipe.keep_alive(blocking(move || uploads.open_parts(&service, id))).await??;
+        if let Some(parts) = opened.map_err(failed)? {
+            pipe.send_json(&Head::default()).await?;
+            source::offer(pipe, parts, |_| ()).await?;
+            return Ok(0);
+        }
+    }
     let (service, uploads) = (task.service.clone(), Uploads::at(&client.home));
     let opened = blocking(move || base.map(|id| uploads.open(&service, id)).transpose());
     let mut opened = pipe.keep_alive(opened).await??.map_err(failed)?.flatten();
     if let (None, Some(id)) = (&opened, state.or(base)) {
         opened = pipe.keep_alive(client.open_undo_state(&task.service, id)).await??;
+        if opened.is_none()
+            && by_bulk
+            && pipe.keep_alive(client.offer_by_bulk(&task.service, id)).await??
+        {
+            return Err(error(BY_BULK, "the state is in place").into());
+        }
     }
     if opened.is_none() && state.is_some() {
         // The other board of the instance repairs its copy of this state.

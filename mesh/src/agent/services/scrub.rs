@@ -152,7 +152,7 @@ impl Client {
             if ids.is_empty() {
                 continue;
             }
-            let which = Which { state: Some(id), volume: None };
+            let which = Which { state: Some(id), ..Which::default() };
             let opened =
                 self.open_state((board, &board_name), &name, Verb::GetUpload, &which).await;
             let mut reader = match opened {

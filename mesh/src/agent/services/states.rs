@@ -17,9 +17,9 @@ use tokio::time::sleep;
 use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
 use crate::copies::pinned::PinnedState;
-use crate::copies::previous::LocalCopy;
+use crate::copies::previous;
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
-use crate::remote::states::{StateReader, Which, on_thread};
+use crate::remote::states::{StateReader, Which};
 use crate::remote::{Asker, Channel, service_task};
 use crate::runtime::Reader;
 
@@ -144,7 +144,12 @@ impl Client {
         volume: Option<&str>,
         into: PathBuf,
     ) -> Result<Option<String>> {
-        let which = Which { state: None, volume: volume.map(str::to_owned) };
+        let which = Which {
+            state: None,
+            volume: volume.map(str::to_owned),
+            in_parts: true,
+            by_bulk: false,
+        };
         let name = Name::capped(instance);
         let boards = self.query(move |_, node| {
             let row = row_of(node, &node.directory().instance_named(&name));
@@ -189,18 +194,14 @@ impl Client {
         let stream = self.open_remote(board).await.map_err(|why| error("unreachable", why))?;
         let channel = Channel::new(stream);
         channel.begin(board, Asker::Member, service_task(instance, verb, which)?).await?;
-        StateReader::open(channel, name).await
+        StateReader::open(channel, name, which).await
     }
 }
 
 async fn put_into(reader: StateReader, into: PathBuf) -> Result<Option<String>> {
-    let earlier = on_thread(move || LocalCopy::in_folder(into)).await?;
-    let state = reader.manifest().clone();
-    let wanted: Vec<_> = state.chunks().filter(|(id, _)| !earlier.has(id)).collect();
-    let put =
-        reader.feed(&wanted, |arriving| on_thread(move || earlier.replace(&state, &arriving)));
-    put.await??.map_err(failed)?;
-    Ok(reader.doubt().map(str::to_owned))
+    let doubt = reader.doubt().map(str::to_owned);
+    reader.read_parts(move |source| previous::replace(&into, source)).await?.map_err(failed)?;
+    Ok(doubt)
 }
 
 /// Whether a start after a reboot uses the state folder unchanged.

@@ -5,15 +5,17 @@
 //!   manifest ──▶
 //!                                        ◀── hashes, hashes, …     without waiting for the answers
 //!   chunks, chunks, … ──▶                    one message for each question, compressed
+//!                                        ◀── an empty message      it has all of this part
+//!   the next part ──▶
 //! ```
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use hedgerow_replication::chunk::ChunkSource;
-use hedgerow_replication::manifest::MANIFEST_BYTES_MAX;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_volume::parts::{PART_BYTES_MAX, Part};
 use tokio::sync::mpsc;
 use zstd::zstd_safe::compress_bound;
 
@@ -48,16 +50,28 @@ pub(crate) async fn offer<F: Future<Output = Result<Vec<u8>>>>(
     state: &SealedManifest,
     read: impl Fn(Vec<ChunkId>) -> F,
 ) -> Result<()> {
-    let of = state.clone();
+    offer_part(pipe, &Part::whole(state.clone()), read).await.map(drop)
+}
+
+/// As [`offer`], for one part of a state. Returns whether the other side asks for what follows.
+pub(crate) async fn offer_part<F: Future<Output = Result<Vec<u8>>>>(
+    pipe: Pipe<'_>,
+    part: &Part,
+    read: impl Fn(Vec<ChunkId>) -> F,
+) -> Result<bool> {
+    let of = part.clone();
     let prepare = move || {
-        let mut known: Vec<ChunkId> = of.chunks().map(|(id, _)| id).collect();
+        let mut known: Vec<ChunkId> = of.manifest.chunks().map(|(id, _)| id).collect();
         known.sort_unstable();
-        zstd::bulk::compress(of.bytes(), LEVEL).map(|packed| (packed, known))
+        zstd::bulk::compress(&of.encode(), LEVEL).map(|packed| (packed, known))
     };
     let (manifest, known) = pipe.keep_alive(blocking(prepare)).await??.map_err(failed)?;
     pipe.send(&manifest).await?;
     drop(manifest);
     while let Some(request) = pipe.receive(BATCH_MAX * HASH_BYTES).await? {
+        if request.is_empty() {
+            return Ok(true);
+        }
         let (hashes, []) = request.as_chunks::<HASH_BYTES>() else { return Err(garbled()) };
         let ids: Vec<ChunkId> = hashes.iter().copied().map(ChunkId).collect();
         if let Some(id) = ids.iter().find(|id| known.binary_search(id).is_err()) {
@@ -65,7 +79,7 @@ pub(crate) async fn offer<F: Future<Output = Result<Vec<u8>>>>(
         }
         pipe.send(&pipe.keep_alive(read(ids)).await??).await?;
     }
-    Ok(())
+    Ok(false)
 }
 
 /// The answer to one request. Blocks.
@@ -74,8 +88,12 @@ pub(crate) fn pack(
     ids: &[ChunkId],
 ) -> std::result::Result<Vec<u8>, StoreError> {
     let plain = ids.iter().map(|id| chunks.read_chunk(id));
-    let plain = plain.collect::<std::result::Result<Vec<_>, _>>()?.concat();
-    zstd::bulk::compress(&plain, LEVEL).map_err(|source| StoreError::Io {
+    compress(&plain.collect::<std::result::Result<Vec<_>, _>>()?)
+}
+
+/// As [`pack`], for chunks that are read already.
+pub(crate) fn compress(chunks: &[Vec<u8>]) -> std::result::Result<Vec<u8>, StoreError> {
+    zstd::bulk::compress(&chunks.concat(), LEVEL).map_err(|source| StoreError::Io {
         doing: "compress",
         path: "chunks".to_owned(),
         source,
@@ -84,12 +102,28 @@ pub(crate) fn pack(
 
 /// The manifest that the other side offers.
 pub(crate) async fn manifest(pipe: Pipe<'_>) -> Result<SealedManifest> {
-    let packed = pipe.expect(compress_bound(MANIFEST_BYTES_MAX)).await?;
+    Some(part(pipe).await?).filter(Part::is_whole).map(|it| it.manifest).ok_or_else(garbled)
+}
+
+/// The first part of the state that the other side offers.
+pub(crate) async fn part(pipe: Pipe<'_>) -> Result<Part> {
+    receive_part(pipe, None).await
+}
+
+/// Asks for the part after `previous`. All chunks that were asked for must have arrived.
+pub(crate) async fn next_part(pipe: Pipe<'_>, previous: &Part) -> Result<Part> {
+    pipe.send(&[]).await?;
+    receive_part(pipe, Some(previous)).await
+}
+
+async fn receive_part(pipe: Pipe<'_>, previous: Option<&Part>) -> Result<Part> {
+    let packed = pipe.expect(compress_bound(PART_BYTES_MAX)).await?;
     let open = move || {
-        let bytes = zstd::bulk::decompress(&packed, MANIFEST_BYTES_MAX).map_err(|_| garbled())?;
-        SealedManifest::open(bytes).map_err(failed)
+        let bytes = zstd::bulk::decompress(&packed, PART_BYTES_MAX).map_err(|_| garbled())?;
+        Part::decode(&bytes).map_err(failed)
     };
-    blocking(open).await?
+    let part = blocking(open).await??;
+    part.check_follows(previous).map(|()| part).map_err(failed)
 }
 
 /// The queue from [`fetch`] to a thread.

@@ -6,35 +6,41 @@ use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::words::plain::clean;
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_volume::parts::{Part, Source};
 use tokio::sync::oneshot;
 
 use super::super::Channel;
 use super::super::pipe::{Pipe, Result, failed};
-use super::Head;
 use super::chunks::{self, Arriving, Wanted};
+use super::source::{self, RemoteSource};
+use super::{Head, Which};
 
 /// A state that a board keeps until this is dropped.
 #[derive(Debug)]
 pub struct StateReader {
     channel: Channel,
-    manifest: SealedManifest,
+    /// The whole state, unless the task has asked for parts.
+    part: Part,
     head: Head,
     board: String,
 }
 
 impl StateReader {
     /// Reads the answer of `board` to a task that asks for a state. None: the instance has no state.
-    pub(crate) async fn open(channel: Channel, board: &str) -> Result<Option<Self>> {
+    pub(crate) async fn open(channel: Channel, board: &str, which: &Which) -> Result<Option<Self>> {
         let pipe = Pipe::of_asker(&channel);
         let Some(mut head) = pipe.expect_json::<Option<Head>>().await? else { return Ok(None) };
         head.doubt = head.doubt.as_deref().map(clean);
-        let manifest = chunks::manifest(pipe).await?;
-        Ok(Some(Self { channel, manifest, head, board: board.to_owned() }))
+        let part = match which.in_parts {
+            true => chunks::part(pipe).await?,
+            false => Part::whole(chunks::manifest(pipe).await?),
+        };
+        Ok(Some(Self { channel, part, head, board: board.to_owned() }))
     }
 
     /// Everything about the state but its content. `manifest().ckpt` is its name, and `manifest().chunks()` lists its chunks.
     pub fn manifest(&self) -> &SealedManifest {
-        &self.manifest
+        &self.part.manifest
     }
 
     /// When the state came to its board, by the clock of that board, unix seconds.
@@ -86,8 +92,43 @@ impl StateReader {
         work: impl FnOnce(&SealedManifest, &dyn ChunkSource) -> T + Send + 'static,
     ) -> std::result::Result<T, ReplyError> {
         let (wanted, state): (Vec<Wanted>, _) =
-            (self.manifest.chunks().collect(), self.manifest.clone());
+            (self.part.manifest.chunks().collect(), self.part.manifest.clone());
         self.feed(&wanted, |arriving| on_thread(move || work(&state, &arriving))).await?
+    }
+
+    /// The part that the other methods read.
+    #[doc(hidden)]
+    pub fn part(&self) -> &Part {
+        &self.part
+    }
+
+    /// Moves to the next part. Returns false after the last one.
+    #[doc(hidden)]
+    pub async fn advance(&mut self) -> std::result::Result<bool, ReplyError> {
+        if self.part.is_last {
+            return Ok(false);
+        }
+        let next = chunks::next_part(Pipe::of_asker(&self.channel), &self.part).await;
+        self.part = next.map_err(|error| self.with_context(error))?;
+        Ok(true)
+    }
+
+    /// As [`StateReader::read_all`], for all parts.
+    #[doc(hidden)]
+    pub async fn read_parts<T: Send + 'static>(
+        self,
+        work: impl FnOnce(&mut dyn Source) -> T + Send + 'static,
+    ) -> std::result::Result<T, ReplyError> {
+        self.feed_parts(|mut source| on_thread(move || work(&mut source))).await?
+    }
+
+    /// As [`StateReader::feed`], for all parts.
+    pub(crate) async fn feed_parts<F: Future>(
+        &self,
+        work: impl FnOnce(RemoteSource) -> F,
+    ) -> Result<F::Output> {
+        let fed = source::feed(Pipe::of_asker(&self.channel), self.part.clone(), work).await;
+        fed.map_err(|error| self.with_context(error))
     }
 
     /// Gets these chunks for `work`. Returns when that has ended, also after an error.
@@ -103,7 +144,7 @@ impl StateReader {
     }
 
     fn with_lengths(&self, ids: &[ChunkId]) -> Result<Vec<Wanted>> {
-        let mut all: Vec<Wanted> = self.manifest.chunks().collect();
+        let mut all: Vec<Wanted> = self.part.manifest.chunks().collect();
         all.sort_unstable();
         let find = |id: &ChunkId| match all.binary_search_by_key(id, |(id, _)| *id) {
             Ok(index) => Ok(all[index]),

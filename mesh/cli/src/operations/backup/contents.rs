@@ -3,7 +3,8 @@
 //! | item | pack set | content |
 //! |---|---|---|
 //! | `service` | `service NAME` | a [`Description`] as JSON |
-//! | `state N` | `state INSTANCE` | the manifest of instance N, with its chunks |
+//! | `state N` | `state INSTANCE` | the manifest of instance N, with its chunks; or [`IN_PARTS`] |
+//! | `state N part K` | `state INSTANCE` | a [part](hedgerow_volume::parts) of a large state, with its chunks |
 //! | `part DIGEST` | `parts` | a blob of an image, or the archive of an import |
 //! | `keys` | `keys` | the names of the key files and their bytes, as JSON |
 
@@ -11,12 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
-use hedgerow::orders::{Part, Revision};
-use hedgerow_backup::{Item, PackSet, Repository, Service};
+use hedgerow::orders::{InitialState, Part, Revision};
+use hedgerow_backup::{Item, PackSet, PackSetWriter, Repository, Service};
+use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::ChunkSource;
-use hedgerow_replication::manifest::MANIFEST_BYTES_MAX;
 use hedgerow_replication::store::StoreError;
-use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_volume::parts::{PART_BYTES_MAX, Part as StatePart, Source};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -25,6 +26,8 @@ use crate::base::exit::{Exit, Failure, Outcome};
 
 pub(super) const DESCRIPTION: &str = "service";
 pub(super) const STATE: &str = "state ";
+/// Stands for a state in parts. An older release refuses it as a manifest, but keeps and checks the items of the parts.
+const IN_PARTS: &[u8] = b"in parts";
 pub(super) const PART: &str = "part ";
 pub(super) const PARTS: &str = "parts";
 pub(super) const KEYS: &str = "keys";
@@ -68,6 +71,13 @@ pub(super) enum Distrust {
 /// The chunks of a state in a repository.
 pub(crate) struct Chunks(Mutex<PackSet>);
 
+/// A state of any size in a repository.
+pub(crate) struct SavedState {
+    first: Option<StatePart>,
+    further: std::vec::IntoIter<Item>,
+    chunks: Chunks,
+}
+
 impl Description {
     pub(crate) fn read(repository: &Repository, service: &Service) -> Outcome<Self> {
         let lacking = || unreadable(format!("the backup has no files of {}", service.name));
@@ -108,6 +118,54 @@ impl ChunkSource for Chunks {
     }
 }
 
+impl SavedState {
+    /// Reads the first part. `item` is one of the [`states`] of the service.
+    pub(crate) fn open(repository: &Repository, service: &Service, item: &Item) -> Outcome<Self> {
+        let mut packs = repository.pack_set(&item.shelf)?;
+        let items = (0..).map_while(|index| service.item(&part_name(&item.name, index)).cloned());
+        let mut further = items.collect::<Vec<_>>().into_iter();
+        let first = packs.content(further.next().as_ref().unwrap_or(item), PART_BYTES_MAX)?;
+        let first = StatePart::decode(&first).map_err(|error| unknown_format(item, &error))?;
+        Ok(Self { first: Some(first), further, chunks: Chunks(Mutex::new(packs)) })
+    }
+}
+
+impl Source for SavedState {
+    fn next_part(&mut self) -> io::Result<StatePart> {
+        if let Some(first) = self.first.take() {
+            return Ok(first);
+        }
+        let lacking =
+            || io::Error::other("the backup lacks a part of the state: choose another one");
+        let item = self.further.next().ok_or_else(lacking)?;
+        let packs = self.chunks.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        Ok(StatePart::decode(&packs.content(&item, PART_BYTES_MAX).map_err(io::Error::other)?)?)
+    }
+}
+
+impl ChunkSource for SavedState {
+    fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
+        self.chunks.read_chunk(id)
+    }
+}
+
+/// Stores a part of the state whose item has this name. Its chunks must be stored. Returns the new items.
+pub(super) fn save_part(
+    packs: &mut PackSetWriter<'_>,
+    state: &str,
+    part: &StatePart,
+) -> Result<Vec<Item>, hedgerow_backup::Error> {
+    let name = if part.is_whole() { state.to_owned() } else { part_name(state, part.index) };
+    let mut item = packs.item(&name, &part.encode())?;
+    packs.attach(&mut item, part.manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
+    let end = (part.is_last && !part.is_whole()).then(|| packs.item(state, IN_PARTS));
+    [Ok(item)].into_iter().chain(end).collect()
+}
+
+fn part_name(state: &str, index: u64) -> String {
+    format!("{state} {PART}{index}")
+}
+
 /// The states of a service, with the numbers of their instances.
 pub(crate) fn states(service: &Service) -> impl Iterator<Item = (u16, &Item)> {
     service.items.iter().filter_map(|it| Some((it.name.strip_prefix(STATE)?.parse().ok()?, it)))
@@ -119,11 +177,17 @@ pub(super) fn parts(service: &Service) -> impl Iterator<Item = (Part, &Item)> {
     service.items.iter().filter_map(move |it| Some((part(it)?, it)))
 }
 
-pub(crate) fn state(repository: &Repository, item: &Item) -> Outcome<(SealedManifest, Chunks)> {
-    let mut packs = repository.pack_set(&item.shelf)?;
-    let manifest = SealedManifest::open(packs.content(item, MANIFEST_BYTES_MAX)?);
-    let manifest = manifest.map_err(|error| unknown_format(item, &error))?;
-    Ok((manifest, Chunks(Mutex::new(packs))))
+/// One of the [`states`] of a service, for a restore.
+pub(crate) fn state(
+    repository: &Repository,
+    service: &Service,
+    (ordinal, item): (u16, &Item),
+) -> Outcome<InitialState> {
+    let (repository, service, item) = (repository.clone(), service.clone(), item.clone());
+    let open = move || {
+        SavedState::open(&repository, &service, &item).map_err(|it| io::Error::other(it.message))
+    };
+    InitialState::in_parts(ordinal, open).map_err(|it| unreadable(it.to_string()))
 }
 
 pub(super) fn json<T: DeserializeOwned>(repository: &Repository, item: &Item) -> Outcome<T> {
@@ -153,4 +217,57 @@ fn unknown_format(item: &Item, why: &dyn fmt::Display) -> Failure {
 
 fn unreadable(message: String) -> Failure {
     Failure::new(Exit::Failed, "backup-unreadable", message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use hedgerow_backup::{Backup, Keep};
+    use hedgerow_replication::vfs::MemVfs;
+    use hedgerow_replication::{CkptId, SealedManifest};
+    use hedgerow_volume::parts::{Parts, for_each};
+    use hedgerow_volume::state::{empty, random::Edits};
+    use hedgerow_volume::tree::Trees;
+
+    use super::*;
+
+    #[test]
+    fn parts_outlive_a_prune_are_stored_once_and_are_never_taken_for_a_whole_state() {
+        let (folder, mut edits) = (hedgerow_testkit::temp_dir(), Edits::new(1));
+        let repository = Repository::create(folder.path(), "a passphrase").unwrap();
+        let trees = Trees::open(Arc::new(MemVfs::new(0))).unwrap();
+        let root = edits.edit(&trees, &empty(&trees).unwrap(), 40).unwrap();
+        let [first, mut second] = [1, 2].map(|seq| {
+            let (draft, mut service) = (repository.begin().unwrap(), Service::new("db"));
+            let mut packs = draft.pack_set("state db").unwrap();
+            let mut parts =
+                Parts::new(&root, CkptId { epoch: 1, seq }, b"").unwrap().with_memory(1);
+            while let Ok((part, slots)) = parts.next_part() {
+                slots.keys().for_each(|id| packs.put_chunk(&edits.chunks[id]).unwrap());
+                service.items.extend(save_part(&mut packs, "state 0", &part).unwrap());
+            }
+            packs.finish().unwrap();
+            let mut backup = Backup::default();
+            backup.services.push(service);
+            draft.commit(&mut backup).unwrap();
+            backup
+        });
+        let service = &mut second.services[0];
+        assert_eq!(first.services[0].items[1..], service.items[1..]);
+        repository.prune(Keep::default(), &[first.id]).unwrap();
+
+        let read = |service: &Service| {
+            let (_, item) = states(service).next().unwrap();
+            let content = repository.pack_set(&item.shelf).unwrap().content(item, 100).unwrap();
+            assert!(SealedManifest::open(content).is_err());
+            for_each(&mut SavedState::open(&repository, service, item).unwrap(), |part, chunks| {
+                assert!(part.manifest.chunks().all(|(id, _)| chunks.read_chunk(&id).is_ok()));
+                Ok(())
+            })
+        };
+        read(service).unwrap();
+        service.items.remove(1);
+        read(service).unwrap_err();
+    }
 }

@@ -18,7 +18,7 @@ use hedgerow_backup::{Content, Repository, Service};
 use hedgerow_replication::restore::RestoreOptions;
 use rustix::process::geteuid;
 
-use super::contents::{self, Description, Keys};
+use super::contents::{self, Description, Keys, SavedState};
 use super::plan::Plan;
 use crate::base::exit::{Exit, Failure, Outcome};
 
@@ -96,10 +96,10 @@ fn service(repository: &Repository, service: &Service, folder: &Path) -> Outcome
         )?;
     }
     for (ordinal, item) in contents::states(service) {
-        let (manifest, chunks) = contents::state(repository, item)?;
+        let mut state = SavedState::open(repository, service, item)?;
         let options = RestoreOptions { ignore_owners: !geteuid().is_root() };
         let target = folder.join(contents::instance("state", ordinal));
-        hedgerow_replication::restore(&manifest, &chunks, &target, options)
+        hedgerow_volume::parts::restore(&mut state, &target, options)
             .map_err(|it| Failure::failed(it.to_string()))?;
     }
     Ok(())

@@ -384,7 +384,7 @@ impl Maker<'_> {
         let has_state = |it: &&InstanceView| it.ordinal == 0 || spec.later.placement.is_sharded;
         for view in views.iter().filter(has_state).filter(|_| !is_everywhere) {
             let saved = self.state(view, &mut service.doubt).await;
-            let saved = saved.map(|item| service.items.extend(item));
+            let saved = saved.map(|items| service.items.extend(items));
             record_failure(service, saved)?;
         }
         Ok(())
@@ -401,10 +401,11 @@ impl Maker<'_> {
         &mut self,
         view: &InstanceView,
         doubt: &mut Option<String>,
-    ) -> Result<Option<Item>, SaveError> {
-        let Some(mut reader) = self.orders.read_state(&view.instance, StateAt::Present).await?
+    ) -> Result<Vec<Item>, SaveError> {
+        let Some(mut reader) =
+            self.orders.read_state_in_parts(&view.instance, StateAt::Present).await?
         else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         if let Some(why) = reader.doubt() {
             let (instance, board) = (&view.instance, reader.board());
@@ -412,21 +413,40 @@ impl Maker<'_> {
         }
         let mut packs = self.draft.pack_set(&format!("{STATE}{}", view.instance))?;
         (self.progress)(Progress::Downloading(&view.instance));
-        let copied = self.copy_chunks(&mut reader, &mut packs).await.and_then(|()| {
-            let manifest = reader.manifest();
-            let mut item = packs.item(&format!("{STATE}{}", view.ordinal), manifest.bytes())?;
-            packs.attach(&mut item, manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
-            Ok(item)
-        });
-        self.finish(packs, copied).map(Some)
+        let copied =
+            self.copy_state(&format!("{STATE}{}", view.ordinal), &mut reader, &mut packs).await;
+        self.finish(packs, copied)
     }
 
+    /// Returns the items of all parts of a state, or none.
+    async fn copy_state(
+        &self,
+        name: &str,
+        reader: &mut StateReader,
+        packs: &mut PackSetWriter<'_>,
+    ) -> Result<Vec<Item>, SaveError> {
+        let (mut items, mut copied, mut later) = (Vec::new(), 0, reader.part().bytes);
+        loop {
+            let bytes = reader.manifest().chunks().map(|(_, bytes)| u64::from(bytes)).sum();
+            later = if reader.part().is_last { 0 } else { later.saturating_sub(bytes) };
+            copied = self.copy_chunks(reader, packs, copied, later).await?;
+            items.extend(contents::save_part(packs, name, reader.part())?);
+            if !reader.advance().await.map_err(orders::Error::Refused)? {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// Copies what the repository lacks of one part. For the progress, `bytes` are copied already, and further parts have
+    /// `later` bytes. Returns the new `bytes`.
     async fn copy_chunks(
         &self,
         reader: &mut StateReader,
         packs: &mut PackSetWriter<'_>,
-    ) -> Result<(), SaveError> {
-        let (mut lacking, mut of, mut seen) = (Vec::new(), 0, BTreeSet::new());
+        mut bytes: u64,
+        later: u64,
+    ) -> Result<u64, SaveError> {
+        let (mut lacking, mut of, mut seen) = (Vec::new(), bytes, BTreeSet::new());
         for (id, bytes) in reader.manifest().chunks() {
             if !packs.has_chunk(&id.0) && seen.insert(id) {
                 lacking.push(id);
@@ -434,7 +454,7 @@ impl Maker<'_> {
             }
         }
         drop(seen);
-        let (mut bytes, mut failure, progress) = (0, None, self.progress);
+        let (of, mut failure, progress) = (of.saturating_add(later), None, self.progress);
         let read = reader.read_chunks(&lacking, |_, chunk| {
             bytes += chunk.len() as u64;
             progress(Progress::Bytes { bytes, of });
@@ -442,7 +462,7 @@ impl Maker<'_> {
         });
         let read = read.await;
         failure.map_or(Ok(()), Err)?;
-        read.map_err(|error| orders::Error::Refused(error).into())
+        read.map(|()| bytes).map_err(|error| orders::Error::Refused(error).into())
     }
 
     /// Finishes the packs even if the board has failed, so that the next backup can reuse the received data.

@@ -5,113 +5,191 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read, Write};
+use std::ops::Range;
 
 use hedgerow_replication::chunk::ChunkSource;
-use hedgerow_replication::manifest::{Entry, FileBody, Kind, Meta, SealedManifest};
+use hedgerow_replication::manifest::{Entry, FileBody, Kind, Meta};
+use hedgerow_replication::path::RelPath;
+use hedgerow_volume::parts::{Part, Piece, Source, for_each};
 use tar::{Builder, EntryType, Header};
 
 /// A file with fewer bytes of holes is written with its zeros, so that programs without support for sparse files can
 /// unpack it.
 const HOLES_MIN: u64 = 1 << 20;
-/// Zeros that are written at once.
-const ZEROS: usize = 16 << 10;
 /// The size of a block of an archive.
 const BLOCK: usize = 512;
 
 /// The PAX extension headers of an entry.
 type Extensions = Vec<(String, Vec<u8>)>;
 
+/// An archive between two parts of its state.
+struct Archive<W: Write> {
+    tar: Builder<W>,
+    /// The ranges of the current file that its header has promised, and that are not written yet.
+    runs: VecDeque<Range<u64>>,
+    /// The zeros that fill the last block of that file.
+    padding: u64,
+    /// No later part may use one of them as a folder: `tar` could write through it.
+    symlinks: BTreeSet<RelPath>,
+}
+
 /// Writes all files of a state. The names are relative to its folder.
 ///
 /// # Errors
 /// A part of the state cannot be read, or the archive cannot be written.
-pub(super) fn write(
-    state: &SealedManifest,
-    chunks: &dyn ChunkSource,
-    to: impl Write,
-) -> io::Result<()> {
-    let mut archive = Builder::new(to);
-    let root = header(EntryType::Directory, &state.root);
-    put(&mut archive, root, b"./", extensions(&state.root), io::empty())?;
-    for Entry { path, meta, kind } in &state.entries {
-        let (name, mut pax) = (path.as_bytes(), extensions(meta));
+pub(super) fn write(state: &mut dyn Source, to: impl Write) -> io::Result<()> {
+    let (tar, symlinks) = (Builder::new(to), BTreeSet::new());
+    let mut archive = Archive { tar, runs: VecDeque::new(), padding: 0, symlinks };
+    if let Err(error) = for_each(state, |part, chunks| archive.add(part, chunks)) {
+        if archive.runs.is_empty() {
+            // Between two entries, the reader of a pipe would take the archive as complete. This is an invalid header.
+            let _ = archive.tar.get_mut().write_all(&[b'!'; BLOCK]);
+        }
+        return Err(error);
+    }
+    archive.tar.into_inner()?.flush()
+}
+
+impl<W: Write> Archive<W> {
+    fn add(&mut self, part: &Part, chunks: &dyn ChunkSource) -> io::Result<()> {
+        let state = &part.manifest;
+        if part.index == 0 {
+            let root = header(EntryType::Directory, &state.root);
+            put(&mut self.tar, root, b"./", extensions(&state.root), io::empty())?;
+        }
+        if part.repeated().iter().any(|it| self.symlinks.contains(&it.path)) {
+            return Err(inconsistent());
+        }
+        let offset = |index: u64| index * u64::from(state.chunk_bytes);
+        for Piece { entry, begins, ends, .. } in part.pieces() {
+            let Kind::File(body) = &entry.kind else {
+                self.put_other(part, entry)?;
+                continue;
+            };
+            if begins {
+                let runs = if ends { runs(body, state.chunk_bytes) } else { part.runs.clone() };
+                let byte = |index| offset(index).min(body.size);
+                self.runs = runs.iter().map(|run| byte(run.start)..byte(run.end)).collect();
+                self.begin_file(entry, body.size)?;
+            }
+            for chunk in body.chunks(state.chunk_bytes) {
+                let bytes = chunks.read_chunk(&chunk.id).map_err(io::Error::other)?;
+                self.put_data(offset(chunk.index), &bytes)?;
+            }
+            if ends {
+                self.fill_until(body.size)?;
+                zeros(self.tar.get_mut(), self.padding)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes an entry that is not a plain file.
+    fn put_other(&mut self, part: &Part, Entry { path, meta, kind }: &Entry) -> io::Result<()> {
+        let (archive, name, mut pax) = (&mut self.tar, path.as_bytes(), extensions(meta));
         match kind {
-            Kind::File(body) => file(&mut archive, (name, meta), body, state.chunk_bytes, chunks)?,
             Kind::Folder => {
                 let name = [name, b"/"].concat();
-                put(&mut archive, header(EntryType::Directory, meta), &name, pax, io::empty())?;
+                put(archive, header(EntryType::Directory, meta), &name, pax, io::empty())
             }
             Kind::Symlink(text) => {
+                self.symlinks.insert(path.clone());
                 let mut header = header(EntryType::Symlink, meta);
                 link(&mut header, &mut pax, &text.0);
-                put(&mut archive, header, name, pax, io::empty())?;
+                put(archive, header, name, pax, io::empty())
             }
             Kind::HardLink(target) => {
                 // A hard link has no metadata of its own. That of its target counts.
-                let target_meta = state.entry(target).map_or(meta, |entry| &entry.meta);
+                let target_meta = part.manifest.entry(target).map_or(meta, |entry| &entry.meta);
                 let (mut header, mut pax) = (header(EntryType::Link, target_meta), Vec::new());
                 link(&mut header, &mut pax, target.as_bytes());
-                put(&mut archive, header, name, pax, io::empty())?;
+                put(archive, header, name, pax, io::empty())
             }
             Kind::Whiteout => {
                 let mut header = header(EntryType::Char, meta);
                 header.set_device_major(0)?;
                 header.set_device_minor(0)?;
-                put(&mut archive, header, name, pax, io::empty())?;
+                put(archive, header, name, pax, io::empty())
             }
-            _ => {
-                let what =
-                    format!("{path} is of a kind that this program does not know: update it");
-                return Err(io::Error::other(what));
-            }
+            _ => Err(io::Error::other(format!(
+                "{path} is of a kind that this program does not know: update it"
+            ))),
         }
     }
-    archive.into_inner()?.flush()
-}
 
-fn file(
-    archive: &mut Builder<impl Write>,
-    (name, meta): (&[u8], &Meta),
-    body: &FileBody,
-    chunk_bytes: u32,
-    chunks: &dyn ChunkSource,
-) -> io::Result<()> {
-    let (mut header, mut pax) = (header(EntryType::Regular, meta), extensions(meta));
-    let runs = runs(body, chunk_bytes);
-    let data: u64 = runs.iter().map(|(_, length)| length).sum();
-    if body.size - data < HOLES_MIN {
-        header.set_size(body.size);
-        let content = Content::new(body, chunk_bytes, chunks, true);
-        return put(archive, header, name, pax, content);
+    /// Writes all that precedes the data of a file with `self.runs`.
+    fn begin_file(&mut self, Entry { path, meta, .. }: &Entry, size: u64) -> io::Result<()> {
+        let (mut header, mut pax) = (header(EntryType::Regular, meta), extensions(meta));
+        let mut data: u64 = self.runs.iter().map(|run| run.end - run.start).sum();
+        let mut list = Vec::new();
+        if size - data < HOLES_MIN {
+            self.runs.clear();
+            self.runs.push_back(0..size);
+            data = size;
+        } else {
+            // GNU tar's format 1.0 for sparse files: a list of the runs precedes the data.
+            if self.runs.back().is_none_or(|run| run.end < size) {
+                self.runs.push_back(size..size);
+            }
+            writeln!(list, "{}", self.runs.len())?;
+            for run in &self.runs {
+                writeln!(list, "{}\n{}", run.start, run.end - run.start)?;
+            }
+            list.resize(list.len().next_multiple_of(BLOCK), 0);
+            let key = |key: &str| format!("GNU.sparse.{key}");
+            pax.push((key("major"), b"1".to_vec()));
+            pax.push((key("minor"), b"0".to_vec()));
+            pax.push((key("name"), path.as_bytes().to_vec()));
+            pax.push((key("realsize"), size.to_string().into_bytes()));
+        }
+        header.set_size(list.len() as u64 + data);
+        self.padding = data.next_multiple_of(BLOCK as u64) - data;
+        put(&mut self.tar, header, path.as_bytes(), pax, &list[..])
     }
-    // GNU tar's format 1.0 for sparse files: a list of the runs precedes the data.
-    let end = Some((body.size, 0)).filter(|_| runs.last().is_none_or(|(at, l)| at + l < body.size));
-    let runs: Vec<(u64, u64)> = runs.into_iter().chain(end).collect();
-    let listed = runs.iter().map(|(at, length)| format!("{at}\n{length}\n"));
-    let mut list = format!("{}\n{}", runs.len(), listed.collect::<String>()).into_bytes();
-    list.resize(list.len().next_multiple_of(BLOCK), 0);
-    header.set_size(list.len() as u64 + data);
-    let key = |key: &str| format!("GNU.sparse.{key}");
-    pax.push((key("major"), b"1".to_vec()));
-    pax.push((key("minor"), b"0".to_vec()));
-    pax.push((key("name"), name.to_vec()));
-    pax.push((key("realsize"), body.size.to_string().into_bytes()));
-    let content = list.chain(Content::new(body, chunk_bytes, chunks, false));
-    put(archive, header, name, pax, content)
+
+    fn put_data(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.fill_until(offset)?;
+        let end = offset + bytes.len() as u64;
+        let run = self.runs.front_mut().filter(|run| run.start == offset && end <= run.end);
+        run.ok_or_else(inconsistent)?.start = end;
+        self.tar.get_mut().write_all(bytes)
+    }
+
+    /// Writes zeros for what remains of the runs before this offset.
+    fn fill_until(&mut self, offset: u64) -> io::Result<()> {
+        while let Some(run) = self.runs.front_mut().filter(|run| run.start <= offset) {
+            zeros(self.tar.get_mut(), run.end.min(offset) - run.start)?;
+            if offset < run.end {
+                run.start = offset;
+                break;
+            }
+            self.runs.pop_front();
+        }
+        Ok(())
+    }
 }
 
-/// Offset and length of each part of a file that is not a hole.
-fn runs(body: &FileBody, chunk_bytes: u32) -> Vec<(u64, u64)> {
-    let mut runs: Vec<(u64, u64)> = Vec::new();
+/// The ranges of chunks that are not holes.
+fn runs(body: &FileBody, chunk_bytes: u32) -> Vec<Range<u64>> {
+    let mut runs: Vec<Range<u64>> = Vec::new();
     for chunk in body.chunks(chunk_bytes) {
-        let (at, length) = (chunk.index * u64::from(chunk_bytes), u64::from(chunk.len));
         match runs.last_mut() {
-            Some((begin, so_far)) if *begin + *so_far == at => *so_far += length,
-            _ => runs.push((at, length)),
+            Some(run) if run.end == chunk.index => run.end += 1,
+            _ => runs.push(chunk.index..chunk.index + 1),
         }
     }
     runs
+}
+
+fn zeros(to: &mut impl Write, count: u64) -> io::Result<()> {
+    let mut lengths = (0..count).step_by(BLOCK).map(|at| (count - at).min(BLOCK as u64) as usize);
+    lengths.try_for_each(|length| to.write_all(&[0; BLOCK][..length]))
+}
+
+fn inconsistent() -> io::Error {
+    io::Error::other("the parts of the state contradict each other: export it from another board")
 }
 
 fn header(kind: EntryType, meta: &Meta) -> Header {
@@ -164,58 +242,4 @@ fn copy_truncated(field: &mut [u8], bytes: &[u8]) -> bool {
     let length = bytes.len().min(field.len());
     field[..length].copy_from_slice(&bytes[..length]);
     length == bytes.len()
-}
-
-/// The bytes of a file, with or without the zeros of its holes.
-struct Content<'a> {
-    chunks: &'a dyn ChunkSource,
-    /// The pieces that are not read yet.
-    pieces: Box<dyn Iterator<Item = Piece> + 'a>,
-    piece: Vec<u8>,
-    taken: usize,
-}
-
-enum Piece {
-    Zeros(usize),
-    Chunk(hedgerow_replication::ChunkId),
-}
-
-impl<'a> Content<'a> {
-    fn new(
-        body: &'a FileBody,
-        chunk_bytes: u32,
-        chunks: &'a dyn ChunkSource,
-        with_holes: bool,
-    ) -> Self {
-        let mut end = 0;
-        let ends = body.chunks(chunk_bytes).map(move |chunk| {
-            let begin = chunk.index * u64::from(chunk_bytes);
-            (begin, Some(chunk.id), begin + u64::from(chunk.len))
-        });
-        let pieces = ends.chain([(body.size, None, body.size)]).flat_map(move |(at, id, next)| {
-            let hole = if with_holes { at - end } else { 0 };
-            end = next;
-            let whole = (0..hole / ZEROS as u64).map(|_| ZEROS);
-            let rest = Some((hole % ZEROS as u64) as usize).filter(|rest| *rest > 0);
-            whole.chain(rest).map(Piece::Zeros).chain(id.map(Piece::Chunk))
-        });
-        Self { chunks, pieces: Box::new(pieces), piece: Vec::new(), taken: 0 }
-    }
-}
-
-impl Read for Content<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.piece.len() {
-            self.taken = 0;
-            self.piece = match self.pieces.next() {
-                None => return Ok(0),
-                Some(Piece::Zeros(count)) => vec![0; count],
-                Some(Piece::Chunk(id)) => self.chunks.read_chunk(&id).map_err(io::Error::other)?,
-            };
-        }
-        let length = into.len().min(self.piece.len() - self.taken);
-        into[..length].copy_from_slice(&self.piece[self.taken..self.taken + length]);
-        self.taken += length;
-        Ok(length)
-    }
 }

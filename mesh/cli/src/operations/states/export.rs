@@ -5,24 +5,21 @@
 
 #![warn(clippy::disallowed_methods)]
 
-use std::io;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use hedgerow::control::schema::{BoardRole, Status};
 use hedgerow::net::Home;
 use hedgerow::orders::{Error, StateAt, StateReader};
 use hedgerow_core::interface::io::StateView;
-use hedgerow_replication::store::StoreError;
-use hedgerow_replication::{CkptId, Store};
+use hedgerow_replication::CkptId;
 
 use super::ask;
 use super::at::At;
 use super::output::write;
 use super::restore::{choose as choose_anywhere, id_of, no_state_old_enough};
-use super::tail::WithTail;
+use super::stored::Stored;
 use crate::base::context::Context;
-use crate::base::exit::{self, Exit, Failure, Outcome};
+use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 
 /// The state in an archive.
@@ -49,8 +46,7 @@ pub(crate) async fn export(
                 reader.doubt().map(|why| format!("it comes from {}, and {why}", reader.board()));
             let (state, at, to) = (reader.manifest().ckpt, reader.at(), file.to_owned());
             let home = context.home.clone();
-            let written =
-                reader.read_all(move |state, chunks| write(state, chunks, &to, &home)).await;
+            let written = reader.read_parts(move |state| write(state, &to, &home)).await;
             written.map_err(Error::Refused)??;
             return Ok(Archived { state, at, is_incomplete: doubt.is_some(), doubt });
         }
@@ -82,7 +78,7 @@ async fn from_mesh(
             )?)
         }
     };
-    let reader = match context.orders().read_state(&name.to_string(), at).await {
+    let reader = match context.orders().read_state_in_parts(&name.to_string(), at).await {
         Err(error) if matches!(error.code(), "no-such-state" | "not-found") => {
             return Err(Failure::new(Exit::NotFound, error.code().to_owned(), error.to_string()));
         }
@@ -107,25 +103,17 @@ async fn from_store(
     wanted: Option<At>,
     file: &Path,
 ) -> Outcome<Archived> {
-    let store_dir = Home::at(&context.home).store_of(&name.to_string());
-    let store = match Store::open_to_read(&store_dir) {
-        Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            return Err(elsewhere(context, name, wanted).await);
-        }
-        Err(StoreError::Io { source, .. }) => return Err(exit::fault("read", &store_dir, &source)),
-        opened => opened.map_err(|error| unreadable(&error))?,
-    };
-    let Some(instance) = store.instances().next().map(str::to_owned) else {
+    let (home, mut log) = (Home::at(&context.home), None);
+    let Some(stored) = Stored::open(&home, &name.to_string())? else {
         return Err(elsewhere(context, name, wanted).await);
     };
-    let Some((ckpt, at)) = choose(&store, &instance, wanted) else {
+    let Some((ckpt, at)) = choose(&stored, wanted) else {
         return Err(elsewhere(context, name, wanted).await);
     };
-    let state = store.manifest(&instance, ckpt).map_err(|error| unreadable(&error))?;
     let mut archived = Archived { state: ckpt, at, doubt: None, is_incomplete: false };
     if wanted.is_none() {
         check_newest(context, name).await?;
-        let (home, name) = (Home::at(&context.home), name.to_string());
+        let name = name.to_string();
         let doubt = match home.writes_log(&name) {
             true => {
                 "this board was the active one, and does not sync its own write log. After a crash, export on the \
@@ -134,20 +122,13 @@ async fn from_store(
             false => "only the store of this board could be read",
         };
         archived.doubt = Some(doubt.to_owned());
-        let log = home.write_log_behind(&name, ckpt);
-        match log.map(|log| WithTail::of(&state, &store.chunks(&instance), &log)) {
-            Some(Ok(newer)) => {
-                return write(&newer.state, &newer.chunks(), file, &context.home)
-                    .map(|()| archived);
-            }
-            Some(Err(error)) => {
-                archived.doubt = Some(format!("its write log cannot be applied: {error}"));
-                archived.is_incomplete = true;
-            }
-            None => {}
-        }
+        log = home.write_log_behind(&name, ckpt);
     }
-    write(&state, &store.chunks(&instance), file, &context.home).map(|()| archived)
+    if let Some(error) = stored.read(ckpt, log.as_deref(), |it| write(it, file, &context.home))? {
+        archived.doubt = Some(format!("its write log cannot be applied: {error}"));
+        archived.is_incomplete = true;
+    }
+    Ok(archived)
 }
 
 /// Refuses on a board that is neither active nor standby, because its newest state is outdated. This check needs the
@@ -175,15 +156,8 @@ async fn check_newest(context: &Context, name: &ShortName) -> Outcome {
 }
 
 /// The wanted state among the complete ones, and when this board stored it.
-fn choose(store: &Store, instance: &str, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
-    let states = store.states(instance).into_iter().map(|state| {
-        let arrived = store.arrived(instance, state.ckpt)?.duration_since(UNIX_EPOCH).ok();
-        Some((
-            state.ckpt,
-            arrived.map(|since| since.as_secs() + u64::from(since.subsec_nanos() > 0)),
-        ))
-    });
-    let states = states.flatten();
+fn choose(stored: &Stored, wanted: Option<At>) -> Option<(CkptId, Option<u64>)> {
+    let states = stored.states().into_iter();
     match wanted {
         // The numbers of epoch 0 are hashes, so only the time orders those states.
         None => states.max_by_key(|(id, at)| (id.epoch, at.filter(|_| id.epoch == 0))),
@@ -228,8 +202,4 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
         (Err(error), _) => message = error.message,
     }
     Failure::new(Exit::NotFound, "no-such-state", message)
-}
-
-fn unreadable(error: &StoreError) -> Failure {
-    Failure::new(Exit::Folder, "unreadable", format!("the state cannot be read: {error}"))
 }

@@ -8,25 +8,19 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
-use hedgerow_replication::SealedManifest;
-use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::parts::Source;
 use rustix::fs::{Mode, OFlags};
 
 use super::archive;
 use crate::base::exit::{self, Failure, Outcome};
 
 /// Writes the archive of a state, and syncs it. `home` is the data folder.
-pub(crate) fn write(
-    state: &SealedManifest,
-    chunks: &dyn ChunkSource,
-    path: &Path,
-    home: &Path,
-) -> Outcome {
+pub(crate) fn write(state: &mut dyn Source, path: &Path, home: &Path) -> Outcome {
     let written = open_in_place(path, home).and_then(|found| match found {
-        Some(file) => archive::write(state, chunks, BufWriter::new(&file))
+        Some(file) => archive::write(state, BufWriter::new(&file))
             .and_then(|()| if_supported(file.sync_all())),
-        None => into_file(path, |out| archive::write(state, chunks, out)),
+        None => into_file(path, |out| archive::write(state, out)),
     });
     written.map_err(|error| match (is_stdout(path), error.kind()) {
         (true, io::ErrorKind::BrokenPipe) => Failure::reader_gone(),

@@ -1,11 +1,12 @@
 //! Applies the write log to a stored state in a scratch folder, so that an archive has the newest writes.
 
-use std::env;
 use std::error::Error;
+use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::{env, io};
 
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::log::replay;
@@ -27,13 +28,13 @@ pub(super) struct WithTail {
 }
 
 impl WithTail {
-    /// Needs space for the state twice in `TMPDIR` or `/var/tmp`. The data folder may be read-only, and `/tmp` may be memory.
+    /// Needs space for the state twice in the [`scratch`] folder.
     pub(super) fn of(
         state: &SealedManifest,
         chunks: &dyn ChunkSource,
         log: &Path,
     ) -> Result<Self, Box<dyn Error>> {
-        let (user, tmp_dir) = (geteuid(), env::var_os("TMPDIR").unwrap_or("/var/tmp".into()));
+        let (user, tmp_dir) = (geteuid(), tmp_dir());
         if !user.is_root() && state.entries.iter().any(|it| is_foreign(it, user.as_raw())) {
             return Err("only root can keep the owners of its files".into());
         }
@@ -43,9 +44,7 @@ impl WithTail {
             let (mib, tmp_dir) = (needed >> 20, tmp_dir.display());
             return Err(format!("{tmp_dir} lacks {mib} MiB: let TMPDIR name a larger disk").into());
         }
-        let private = Permissions::from_mode(0o700);
-        let scratch =
-            Builder::new().prefix("hedgerow-").permissions(private).tempdir_in(tmp_dir)?;
+        let scratch = scratch()?;
         let [folder, packs] = ["folder", "packs"].map(|name| scratch.path().join(name));
         let options = RestoreOptions { ignore_owners: !user.is_root() };
         restore(state, chunks, &folder, options)?;
@@ -63,6 +62,19 @@ impl WithTail {
     pub(super) fn chunks(&self) -> impl ChunkSource {
         self.store.chunks(INSTANCE)
     }
+}
+
+/// A new folder that only this user can read.
+pub(super) fn scratch() -> io::Result<TempDir> {
+    Builder::new()
+        .prefix("hedgerow-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(tmp_dir())
+}
+
+/// The data folder may be read-only, and `/tmp` may be memory.
+fn tmp_dir() -> OsString {
+    env::var_os("TMPDIR").unwrap_or("/var/tmp".into())
 }
 
 /// Whether another user owns the entry. A hard link has no owner of its own.

@@ -2,10 +2,17 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hedgerow_replication::chunk::MemChunks;
-use hedgerow_replication::{CaptureOptions, CkptId, Layer, capture};
+use hedgerow_replication::vfs::MemVfs;
+use hedgerow_replication::{CaptureOptions, CkptId, Layer, SealedManifest, capture};
+use hedgerow_volume::manifest::import;
+use hedgerow_volume::parts::{Kept, Parts, Whole};
+use hedgerow_volume::state::{View as _, empty};
+use hedgerow_volume::tree::Trees;
+use hedgerow_volume::volume::Slot;
 
 use super::*;
 
@@ -64,7 +71,7 @@ fn gnu_tar_unpacks_exactly_the_state() {
     let mut chunks = MemChunks::default();
     let state = captured(&from, &mut chunks);
     let archive = home.join("state.tar");
-    write(&state, &chunks, File::create(&archive).unwrap()).unwrap();
+    write(&mut Whole::new(&state, &chunks), File::create(&archive).unwrap()).unwrap();
     assert!(archive.metadata().unwrap().len() < 1 << 20, "large holes stay holes");
     let mut tar = Command::new("tar");
     tar.args(["--xattrs", "--xattrs-include=*", "-xpf"]).arg(&archive).arg("-C").arg(&to);
@@ -73,4 +80,14 @@ fn gnu_tar_unpacks_exactly_the_state() {
     // Two states are equal if their entries are: content, names, links, owners, modes, times and attributes.
     assert_eq!(captured(&to, &mut chunks).entries, state.entries);
     assert_eq!(captured(&to, &mut chunks).hash(), state.hash());
+
+    let trees = Trees::open(Arc::new(MemVfs::new(0))).unwrap();
+    let root = import(&trees, &empty(&trees).unwrap(), &state).unwrap();
+    let read =
+        |at: Slot| Ok(chunks.read_chunk(&root.chunk(at.number, at.index)?.unwrap()).unwrap());
+    for memory in [1, 1000] {
+        let (parts, mut bytes) = (Parts::new(&root, state.ckpt, b"").unwrap(), Vec::new());
+        write(&mut Kept::new(parts.with_memory(memory), read), &mut bytes).unwrap();
+        assert!(bytes == fs::read(&archive).unwrap(), "parts give the same archive");
+    }
 }
