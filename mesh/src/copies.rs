@@ -19,6 +19,7 @@ mod clone;
 pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;
+pub(crate) mod in_place;
 pub(crate) mod last_images;
 pub(crate) mod limit;
 pub(crate) mod log;
@@ -29,6 +30,7 @@ pub(crate) mod removed;
 pub(crate) mod scrub;
 pub(crate) mod snapshots;
 pub(crate) mod space;
+pub(crate) mod state;
 pub(crate) mod store_worker;
 pub(crate) mod trial;
 pub(crate) mod undo;
@@ -50,9 +52,10 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
-use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX};
+use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX, Transferred};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::members::Members;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::swarm::{BulkStream, Swarm};
 use tokio::sync::mpsc;
@@ -71,6 +74,8 @@ use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers};
 const ENDED_AFTER: Duration = Duration::from_secs(10);
 /// Results that wait for the driver.
 const INPUTS_MAX: usize = 256;
+/// The first wire version whose boards can hold states in place.
+pub(crate) const WIRE_IN_PLACE: u16 = 5;
 
 /// The driver's handle.
 #[derive(Debug)]
@@ -120,10 +125,13 @@ impl Copies {
         folder: PathBuf,
         last: bool,
         freezer: impl Freezer + Send + 'static,
+        members: &Members,
     ) -> Result<(), CaptureFailure> {
         let (inputs, of) = (self.inputs.clone(), instance.clone());
         let too_early = self.too_early.clone();
+        let is_known_to_all = members.below(WIRE_IN_PLACE).next().is_none();
         let job = move |worker: &mut StoreWorker| {
+            worker.in_place.is_known_to_all = is_known_to_all;
             // The node waits for a result, also after a panic. The store's thread survives the panic.
             let captured =
                 AssertUnwindSafe(|| capture_as(worker, &folder, (id, skip_if), last, &freezer));
@@ -288,6 +296,25 @@ impl Copies {
         if let Some(older) = self.fetching.insert(instance, task) {
             older.abort();
         }
+    }
+
+    /// These boards may fetch a state with a given id, until the next offer for this instance.
+    pub(crate) fn offer_given(&self, instance: Instance, id: CheckpointId, to: Vec<NodeId>) {
+        self.server.offer(instance, id, to);
+    }
+
+    /// Fetches a state that `from` has [offered](Self::offer_given). The node does not learn of it, so pin it first.
+    pub(crate) fn fetch_given(
+        &self,
+        swarm: Swarm,
+        instance: Instance,
+        id: CheckpointId,
+        from: NodeId,
+    ) -> impl Future<Output = Result<Transferred, String>> + use<> {
+        let fetcher = self.fetcher.clone();
+        Box::pin(async move {
+            fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|it| it.why())
+        })
     }
 
     /// Removes the mirrors of the instances that `is_needed` does not name.

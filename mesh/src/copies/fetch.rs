@@ -327,7 +327,10 @@ async fn store_state(
 fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchError> {
     worker.without_ancestor = false;
     let state = worker.state(id)?;
-    worker.check_for_loss(id, state.size()?);
+    // An undo state says nothing about the present data.
+    if !id.is_given() || worker.kept_root(id)?.is_none() {
+        worker.check_for_loss(id, state.size()?);
+    }
     // The files of the new state may need more space than those of the last one.
     worker.check_free_space();
     Ok(state.bytes())

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
 use super::folder::EpochMarker;
+use super::in_place::{store_root, suits};
 use super::last_images::{self, Digests};
 use super::log::LogFolder;
 use super::previous::LocalCopy;
@@ -106,11 +107,12 @@ pub(crate) fn list(home: &Path, service: &Name) -> Vec<Removed> {
 }
 
 /// Copies the entry `id` into an upload for its instance, and returns the name of that state. `in_use` is as for
-/// [`Uploads::begin`]. Blocks.
+/// [`Uploads::begin`]. `has_log`: the new service has the write log, so its data can be in place. Blocks.
 pub(crate) fn upload(
     home: &Path,
     (instance, id): (&Instance, &str),
     in_use: Option<CheckpointId>,
+    has_log: bool,
 ) -> io::Result<CheckpointId> {
     let instance = instance.to_string();
     let is_wanted =
@@ -130,6 +132,14 @@ pub(crate) fn upload(
         return upload_packed(home, &entry, in_use);
     }
     let reading = Meter::start(&service, Phase::Read);
+    if has_log && suits(&folder, home, 3) {
+        let linked = Uploads::at(home).link(&instance, (&folder, entry.bytes()), in_use);
+        let failed =
+            |why| io::Error::other(format!("{why}. The data stays in {}", entry.path().display()));
+        if let Some(id) = linked.map_err(failed)? {
+            return Ok(id);
+        }
+    }
     let (files, state) = LocalCopy::capture(folder.proc_path()).map_err(io::Error::other)?;
     let state = with_upload_id(&state).map_err(io::Error::other)?;
     drop(reading);
@@ -173,7 +183,11 @@ fn open_packed(entry: &Entry) -> io::Result<Opened> {
     if log.iter().any(|(base, _)| *base >= id) {
         return Err(io::Error::other("its write log is not applied"));
     }
-    let store = Store::open_to_read(&folder).map_err(io::Error::other)?;
+    let root = store_root(&folder);
+    let store = Store::open_to_read(&root).map_err(io::Error::other)?;
+    if root != folder && store.states(STATES).iter().all(|it| it.ckpt != id) {
+        return Err(io::Error::other("it could not be set aside as files"));
+    }
     Ok(Opened { manifest: store.manifest(STATES, id).map_err(io::Error::other)?, store })
 }
 

@@ -20,6 +20,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{COPIES_MAX, Input};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::BulkStream;
 use hedgerow_replication::delta::{DeltaError, Index};
@@ -101,6 +102,8 @@ pub(super) struct Server {
     store_workers: StoreWorkers,
     /// The boards that may fetch each instance.
     served: Mutex<BTreeMap<Instance, List<NodeId, COPIES_MAX>>>,
+    /// For each instance, one state with a given id, and the boards that may fetch it in any case.
+    offered: Mutex<BTreeMap<Instance, (CheckpointId, Vec<NodeId>)>>,
     /// The last transfer of each instance to each of those boards.
     transfers: Mutex<BTreeMap<(Instance, NodeId), Transfer>>,
     slots: Semaphore,
@@ -121,6 +124,7 @@ impl Server {
         Self {
             store_workers,
             served: Mutex::default(),
+            offered: Mutex::default(),
             transfers: Mutex::default(),
             slots,
             inputs,
@@ -163,9 +167,15 @@ impl Server {
         self.transfers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn may_fetch(&self, instance: &Instance, peer: &NodeId) -> bool {
+    pub(super) fn offer(&self, instance: Instance, id: CheckpointId, to: Vec<NodeId>) {
+        self.offered.lock().unwrap_or_else(PoisonError::into_inner).insert(instance, (id, to));
+    }
+
+    fn may_fetch(&self, Want { instance, id, .. }: &Want, peer: &NodeId) -> bool {
+        let offered = self.offered.lock().unwrap_or_else(PoisonError::into_inner);
         let served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
         served.get(instance).is_some_and(|to| to.contains(peer))
+            || offered.get(instance).is_some_and(|(state, to)| state == id && to.contains(peer))
     }
 
     /// Answers one request after another until the peer closes the stream.
@@ -226,7 +236,7 @@ impl Server {
         if want.version < VERSION_OF_SEGMENTS {
             return Err(Refusal::Version);
         }
-        if !self.may_fetch(&want.instance, &peer) {
+        if !self.may_fetch(want, &peer) {
             return Err(Refusal::NotAllowed);
         }
         let _slot = self.slots.acquire().await?;

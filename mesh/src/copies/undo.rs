@@ -2,6 +2,7 @@
 //!
 //! Every update ends in a start with another specification, whichever command has ordered it. So [`begin`] is the only
 //! place that makes such an *undo state*. The state is in the store of its instance, and shares its chunks with the others.
+//! For data [in place](super::in_place), it is one more kept root, and nothing is copied.
 //!
 //! The node does not know an undo state. Its id is that of an [upload](super::uploads): no takeover chooses it, and an
 //! order can name it on any board.
@@ -20,16 +21,18 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::SealedManifest;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_volume::state::{Kind, ROOT, View as _};
 
 pub(crate) use self::catalog::{Catalog, UNDO_STATES_MAX, UndoState, open};
+use super::WIRE_IN_PLACE;
 use super::aside::walk;
 use super::capture::{CaptureFailure, capture_at_rest};
 use super::folder::{self, Begun, EpochMarker, FolderError};
-use super::store_worker::{STATES, StoreWorker, ckpt, lacks_space, to_checkpoint_id};
-use super::uploads::with_upload_id;
+use super::state::State;
+use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
+use super::uploads::{random_id, with_upload_id};
 use crate::board::revisions::RevisionStore;
 
 /// The setting `keep_states.update_days` in a specification: a `u16`, little endian.
@@ -39,6 +42,8 @@ pub(crate) const DAYS_DEFAULT: u16 = 7;
 pub(crate) const DAY_S: u64 = 24 * 3600;
 /// An undo state leaves at least this much of the disk to the new version, bytes.
 const RESERVE_BYTES: u64 = 16 << 20;
+/// Another board copies an undo state only if it has the space this many times: the present data comes first.
+pub(crate) const SPACE_FACTOR: u64 = 2;
 
 /// The version that is about to start.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +57,10 @@ pub(crate) struct NextVersion {
     pub(super) continues: bool,
     /// Whether the version is a part of the host program. Then no older version could run in its place.
     pub(super) is_hosted: bool,
+    /// Whether it has the write log. Only then can a file server guard an undo state in place.
+    pub(super) has_log: bool,
+    /// Whether all members can hold states in place.
+    pub(super) allows_in_place: bool,
 }
 
 /// Why a new version may not start. The advice comes first, because a long text is cut off.
@@ -69,6 +78,8 @@ impl NextVersion {
             stored: node.trial_base(instance),
             continues: row.is_some_and(|row| row.previous != Epoch::default()),
             is_hosted: spec.is_hosted(),
+            has_log: spec.later.log.is_some(),
+            allows_in_place: node.members().below(WIRE_IN_PLACE).next().is_none(),
         }
     }
 
@@ -116,7 +127,8 @@ pub(crate) fn begin(
             old = None;
             // The folder may be set aside already.
             if folder::is_empty_in_use(service, &mark).is_ok_and(|is_empty| !is_empty) {
-                keep(worker, writer, None).unwrap_or_else(|why| record_fault(worker, &why));
+                keep(worker, writer, NextVersion { stored: None, ..next })
+                    .unwrap_or_else(|why| record_fault(worker, &why));
                 // The start may fail, and is then tried again.
                 worker.record_writer(None);
             }
@@ -130,7 +142,7 @@ pub(crate) fn begin(
         *under == epoch || next.continues && matches!(begin, Begin::From(id) if id.epoch == *under)
     };
     if let Some(writer) = old.filter(has_written)
-        && let Err(why) = keep(worker, writer, next.stored)
+        && let Err(why) = keep(worker, writer, next)
     {
         // A takeover has another epoch, and must bring the service back in any case.
         if writer.1 == epoch && next.needs_undo_state(worker) {
@@ -159,21 +171,15 @@ pub(crate) fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)
 fn keep(
     worker: &mut StoreWorker,
     writer: (Digest16, Epoch),
-    stored: Option<CheckpointId>,
+    next: NextVersion,
 ) -> Result<(), CaptureFailure> {
     // A state that cannot be listed would only take space.
     worker.repaired_catalog()?;
     let ((version, epoch), instance) = (writer, worker.instance.clone());
     let revision = revisions(worker).and_then(|it| it.number_of(&instance.service, version));
-    let kept = store(worker, stored).map(|state| UndoState {
-        id: to_checkpoint_id(state.ckpt),
-        version,
-        revision,
-        epoch,
-        at: unix_now(),
-        age_s: 0,
-        is_empty: state.files().next().is_none(),
-    })?;
+    let state = store(worker, next)?;
+    let (id, is_empty) = (state.id(), !has_file(&state)?);
+    let kept = UndoState { id, version, revision, epoch, at: unix_now(), age_s: 0, is_empty };
     Ok(worker.change_catalog(|catalog| {
         catalog.fault = None;
         catalog.add(kept);
@@ -187,21 +193,46 @@ fn record_fault(worker: &mut StoreWorker, error: &CaptureFailure) {
     let _ = worker.change_catalog(|catalog| catalog.fault = Some(error.to_string()));
 }
 
-fn store(
-    worker: &mut StoreWorker,
-    stored: Option<CheckpointId>,
-) -> Result<SealedManifest, CaptureFailure> {
-    let store = worker.store()?;
-    if let Some(state) = stored.and_then(|id| store.manifest(STATES, ckpt(id)).ok()) {
-        let state = with_upload_id(&state)?;
-        let _durable = store.begin(STATES)?.commit(&state)?;
-        return Ok(state);
+fn has_file(state: &State) -> Result<bool, StoreWorkerError> {
+    let (root, mut last) = match state {
+        State::Listed(manifest) => return Ok(manifest.files().next().is_some()),
+        State::InPlace { root, .. } => (root, ROOT),
+    };
+    while let Some((number, node)) = root.next_node(last + 1)? {
+        if node.kind == Kind::File {
+            return Ok(true);
+        }
+        last = number;
+    }
+    Ok(false)
+}
+
+fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFailure> {
+    let id = random_id();
+    match next.stored.and_then(|id| worker.state(id).ok()) {
+        Some(State::Listed(state)) => {
+            let state = with_upload_id(&state)?;
+            let _durable = worker.store()?.begin(STATES)?.commit(&state)?;
+            return Ok(State::Listed(state));
+        }
+        Some(State::InPlace { root, .. }) if next.has_log => {
+            worker.volume()?.keep_as(ckpt(id), &root).map_err(StoreWorkerError::from)?;
+            return Ok(State::InPlace { id, root });
+        }
+        _ => {}
+    }
+    if next.has_log
+        && let Some(mark) = EpochMarker::read(&worker.service)?
+        && worker.choose_for_update(&mark.state, next.allows_in_place)?
+    {
+        worker.keep_at_rest(id)?;
+        return Ok(worker.state(id)?);
     }
     let root = folder_that_fits(worker)?.ok_or_else(|| FolderError::Io {
         path: worker.folder().to_owned(),
         source: ErrorKind::StorageFull.into(),
     })?;
-    capture_at_rest(worker, &root, with_upload_id)
+    capture_at_rest(worker, &root, with_upload_id).map(State::Listed)
 }
 
 fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {

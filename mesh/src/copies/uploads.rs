@@ -2,7 +2,9 @@
 //!
 //! An upload is a store of its own with one state, in the folder `INSTANCE~NUMBER`. The node does not know the upload.
 //! Its id comes from [`CheckpointId::given`], with a number from the hash of its manifest. So the id in a placement
-//! table row identifies the content.
+//! table row identifies the content. A large upload is a [volume](in_place) instead.
+
+pub(crate) mod in_place;
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -22,7 +24,6 @@ use hedgerow_sys::files::sync_folder;
 use rustix::fs::statvfs;
 
 use super::aside::walk;
-use super::pinned::Pin;
 use super::progress::Phase;
 use super::space::Space;
 use super::store_worker::{
@@ -55,6 +56,8 @@ pub(crate) enum UploadError {
     Store(#[from] StoreError),
     #[error(transparent)]
     StoreWorker(#[from] StoreWorkerError),
+    #[error(transparent)]
+    Volume(#[from] hedgerow_volume::Error),
 }
 
 /// The uploads of one board. All methods block.
@@ -93,9 +96,17 @@ pub(crate) fn with_upload_id(state: &SealedManifest) -> Result<SealedManifest, M
 fn name_of(state: &Manifest) -> Result<CkptId, ManifestError> {
     let mut nameless = state.clone();
     nameless.ckpt = CkptId::default();
-    let hash = nameless.seal()?.hash().0;
+    Ok(ckpt(id_of(nameless.seal()?.hash().0)))
+}
+
+/// A new id that says nothing about the content.
+pub(super) fn random_id() -> CheckpointId {
+    id_of(*hedgerow_sys::random_seed())
+}
+
+fn id_of(hash: [u8; 32]) -> CheckpointId {
     let number = u64::from_le_bytes(std::array::from_fn(|index| hash[index]));
-    Ok(ckpt(CheckpointId::given((number >> 1).max(1))))
+    CheckpointId::given((number >> 1).max(1))
 }
 
 /// Checks that the id matches the content (rule `given-state-or-no-start`).
@@ -119,6 +130,16 @@ impl Uploads {
     ) -> Result<NewUpload, UploadError> {
         let id = to_checkpoint_id(state.ckpt);
         check_name(state, id)?;
+        let new = self.make(instance, id, in_use)?;
+        require_space(&self.0, self.space_needed(instance, state)).map(|()| new)
+    }
+
+    fn make(
+        &self,
+        instance: &str,
+        id: CheckpointId,
+        in_use: Option<CheckpointId>,
+    ) -> Result<NewUpload, UploadError> {
         let earlier = self.list().into_iter().filter(|it| it.instance == instance);
         earlier.filter(|it| Some(it.id) != in_use).for_each(|it| self.remove(&it));
         let path = self.path(instance, id);
@@ -126,7 +147,7 @@ impl Uploads {
         let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));
         let new = NewUpload(Some(path.clone()));
         made.map_err(|source| UploadError::Io { path, source })?;
-        require_space(&self.0, self.space_needed(instance, state)).map(|()| new)
+        Ok(new)
     }
 
     /// The uploads of the other shards of the service still need space for their second copies.
@@ -137,13 +158,13 @@ impl Uploads {
     /// Frees the space for the files of a state that is in the store of its instance. Otherwise the upload stays until the
     /// service runs, so that another board can still get it.
     pub(crate) fn remove_if_space_is_low(&self, instance: &str, id: CheckpointId) {
-        let Ok(Some(files)) =
-            self.open(instance, id).map(|it| it.map(|it| Space::of(&it.manifest)))
-        else {
-            return;
+        let bytes = match self.open(instance, id) {
+            Ok(Some(opened)) => Space::of(&opened.manifest).bytes,
+            _ if self.is_in_place(instance, id) => 0,
+            _ => return,
         };
         let others = self.bytes_of_service(instance) * SPACE_PERCENT / 100;
-        if lacks_space(&self.0, files.bytes + others + RESERVE_BYTES) {
+        if lacks_space(&self.0, bytes + others + RESERVE_BYTES) {
             drop(NewUpload(Some(self.path(instance, id))));
         }
     }
@@ -158,14 +179,14 @@ impl Uploads {
         own.map(|it| walk::bytes(&all, Path::new(&folder_name(&it.instance, it.id)))).sum()
     }
 
-    /// None: there is no such upload.
+    /// None: there is no such upload with a manifest.
     pub(crate) fn open(
         &self,
         instance: &str,
         id: CheckpointId,
     ) -> Result<Option<Opened>, UploadError> {
         let path = self.path(instance, id);
-        if !path.exists() {
+        if !path.exists() || self.is_in_place(instance, id) {
             return Ok(None);
         }
         let store = Store::open_to_read(&path)?;
@@ -211,7 +232,11 @@ impl NewUpload {
 
 impl Drop for NewUpload {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.0.as_ref().map(fs::remove_dir_all)
+        let remove = |path: &PathBuf| {
+            Folder::open(path.parent().unwrap_or(path))?
+                .remove_tree(path.file_name().ok_or(io::ErrorKind::InvalidInput)?)
+        };
+        if let Some(Err(error)) = self.0.as_ref().map(remove)
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%error, "an upload cannot be removed");
@@ -232,15 +257,14 @@ impl StoreWorker {
         Ok(chunks)
     }
 
-    /// Stores an uploaded state. The pin must be held until the node knows the state.
+    /// Stores an uploaded state. It must stay pinned until the node knows it.
     pub(crate) fn store_upload(
         &mut self,
         state: &SealedManifest,
         chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
-    ) -> Result<Pin, UploadError> {
+    ) -> Result<(), UploadError> {
         let _meter = self.meter(Phase::Store);
-        put(self.store()?, state, chunks)?;
-        Ok(self.pins.add(to_checkpoint_id(state.ckpt)))
+        Ok(put(self.store()?, state, chunks)?)
     }
 }
 
@@ -248,7 +272,7 @@ fn folder_name(instance: &str, id: CheckpointId) -> String {
     format!("{instance}~{}", id.seq)
 }
 
-fn require_space(folder: &Path, bytes: u64) -> Result<(), UploadError> {
+pub(super) fn require_space(folder: &Path, bytes: u64) -> Result<(), UploadError> {
     let free = statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail * disk.f_frsize);
     let (needed_mb, free_mb) = (bytes.div_ceil(1_000_000), free / 1_000_000);
     (free >= bytes).then_some(()).ok_or(UploadError::NoSpace { needed_mb, free_mb })

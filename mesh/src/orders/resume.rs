@@ -129,7 +129,7 @@ impl Orders {
         for (ordinal, (board, data)) in &chosen.0 {
             let (instance, name) = (instance(spec, *ordinal), &board.name);
             let step = self.step(Progress::Began(&format!("{name} reads the data of {instance}")));
-            let which = (*ordinal, data.id.clone());
+            let which = (*ordinal, data.id.clone(), spec.later.log.is_some());
             let upload = self.call(board.node, spec, Verb::UploadRemoved, which);
             let state = self.showing_progress(board.node, &instance, upload).await.map_err(|why| {
                 Error::Failed(format!("{name} cannot prepare the data of {instance}, so nothing was changed: {why}"))

@@ -41,10 +41,11 @@ impl Client {
         &self,
         instance: Instance,
         id: String,
+        has_log: bool,
     ) -> Result<CheckpointId> {
         let in_use = self.base_of(&Name::capped(&instance.to_string())).await?;
         let (home, folder) = (self.home.clone(), self.service_folder(&instance.to_string()));
-        let upload = on_thread(move || removed::upload(&home, (&instance, &id), in_use));
+        let upload = on_thread(move || removed::upload(&home, (&instance, &id), in_use, has_log));
         unless_stalled(&folder, upload).await??.map_err(failed)
     }
 

@@ -19,7 +19,7 @@ use crate::agent::Client;
 use crate::board::home::Home;
 use crate::board::revisions::{Head, RevisionStore};
 use crate::copies::progress::{Meter, Phase, unless_stalled};
-use crate::copies::store_worker::STATES;
+use crate::copies::store_worker::{Queue, STATES};
 use crate::copies::undo::tasks::{Advice, LIST_TIMEOUT, Listing, Question};
 use crate::copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
 use crate::copies::uploads::Opened;
@@ -60,7 +60,7 @@ impl Client {
         .await
     }
 
-    /// Opens an undo state of this board. None: there is no such state.
+    /// Opens an undo state of this board. None: there is no such state, or it is in place.
     pub(in crate::agent) async fn open_undo_state(
         &self,
         name: &Name,
@@ -77,24 +77,23 @@ impl Client {
         id: CheckpointId,
     ) -> Result<()> {
         let opened = self.open_undo_state(name, id).await?;
-        let Opened { store, manifest } =
-            opened.ok_or_else(|| error(NO_STATE, "the state is gone"))?;
-        let folder = self.service_folder(name);
+        let gone = || error(NO_STATE, "the state is gone");
+        let queue = self.store_queue(name).await?.ok_or_else(gone)?;
+        let (folder, of) = (self.service_folder(name), queue.clone());
         let read = on_thread(move || {
+            let Some(Opened { store, manifest }) = opened else { return of.read_root(id) };
             let _meter = Meter::start(&folder, Phase::Read);
             let chunks = store.chunks(STATES);
-            distinct(&manifest).iter().try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))
+            distinct(&manifest).iter().try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))?;
+            Ok(true)
         });
-        let Err(damage) = unless_stalled(&self.service_folder(name), read).await?? else {
-            return Ok(());
-        };
-        let name = name.clone();
-        let discard = self.query(move |services, node| {
-            let queue = services.copies.store(&node.directory().instance_named(&name))?;
-            Some(queue.put(move |worker| drop(worker.discard_damaged(id))))
-        });
-        discard.await.map_err(failed)?;
-        Err(failed(damage))
+        match unless_stalled(&self.service_folder(name), read).await?? {
+            Ok(is_here) => is_here.then_some(()).ok_or_else(gone),
+            Err(damage) => {
+                queue.put(move |worker| drop(worker.discard_damaged(id)));
+                Err(failed(damage))
+            }
+        }
     }
 
     /// Asks a board about an instance, as a member. None: it does not answer.
@@ -113,7 +112,16 @@ impl Client {
         timeout(LIST_TIMEOUT, ask).await.ok()?
     }
 
-    async fn store_folder(&self, name: &Name) -> Result<PathBuf> {
+    pub(super) async fn store_queue(&self, name: &Name) -> Result<Option<Queue>> {
+        let name = name.clone();
+        self.query(move |services, node| {
+            services.copies.store(&node.directory().instance_named(&name))
+        })
+        .await
+        .map_err(failed)
+    }
+
+    pub(super) async fn store_folder(&self, name: &Name) -> Result<PathBuf> {
         let name = name.clone();
         let instance = self.query(move |_, node| node.directory().instance_named(&name));
         Ok(Home::at(&self.home).store(&instance.await.map_err(failed)?))

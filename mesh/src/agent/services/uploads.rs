@@ -6,12 +6,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Input, ReplyError, Transferred};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_volume::parts::Part;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
@@ -20,12 +22,13 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::board::home::SERVICES;
 use crate::copies::pinned::Pin;
-use crate::copies::progress::{self, Report};
+use crate::copies::progress::{self, Meter, Phase, Report};
 use crate::copies::store_worker::Queue;
+use crate::copies::uploads::in_place::is_salted;
 use crate::copies::uploads::{Upload, Uploads, check_name};
-use crate::remote::pipe::{NO_STATE, failed};
+use crate::remote::pipe::{NO_STATE, Pipe, failed};
 use crate::remote::states::chunks::distinct;
-use crate::remote::states::{StateReader, Which, on_thread};
+use crate::remote::states::{BY_BULK, StateReader, Which, on_thread, source};
 
 /// The time until the boards are asked again. It doubles after each round: at first, they may not know the placement
 /// table row yet.
@@ -80,6 +83,73 @@ impl Client {
         Report { work, fault: self.services.waiting.of(instance) }
     }
 
+    /// Makes an upload of the state that begins with the part `first`, and returns its id.
+    pub(in crate::agent) async fn receive_upload(
+        &self,
+        name: &Name,
+        pipe: Pipe<'_>,
+        first: Part,
+        in_use: Option<CheckpointId>,
+    ) -> Result<CheckpointId, ReplyError> {
+        let (store, service) = (self.store_folder(name).await?, self.service_folder(name));
+        let (uploads, name, metered) = (Uploads::at(&self.home), name.to_string(), service.clone());
+        let stored = source::feed(pipe, first, |mut source| {
+            on_thread(move || {
+                let _meter = Meter::start(&metered, Phase::Store);
+                uploads.receive((&name, &store), &mut source, in_use)
+            })
+        });
+        pipe.without_work_limit()
+            .keep_alive(progress::unless_stalled(&service, Box::pin(stored)))
+            .await????
+            .map_err(failed)
+    }
+
+    /// Lets the boards of an instance fetch a given state. False: it is not in place here.
+    pub(in crate::agent) async fn offer_by_bulk(
+        &self,
+        name: &Name,
+        id: CheckpointId,
+    ) -> Result<bool, ReplyError> {
+        let Some(queue) = self.store_queue(name).await?.filter(|_| id.is_given()) else {
+            return Ok(false);
+        };
+        if queue
+            .run(move |worker| worker.kept_root(id))
+            .await
+            .map_err(failed)?
+            .map_err(failed)?
+            .is_none()
+        {
+            return Ok(false);
+        }
+        let name = name.clone();
+        let offered = self.query(move |services, node| {
+            let instance = node.directory().instance_named(&name);
+            services.copies.offer_given(instance.clone(), id, boards_of(node, &instance));
+        });
+        offered.await.map(|()| true).map_err(failed)
+    }
+
+    /// The id of such a state proves nothing about its content. So it comes only from a board of the instance.
+    pub(super) async fn fetch_by_bulk(
+        &self,
+        instance: &Instance,
+        id: CheckpointId,
+        from: NodeId,
+    ) -> Result<Transferred, ReplyError> {
+        let (swarm, instance) = (self.tunnels.swarm(), instance.clone());
+        let fetch = self.query(move |services, node| {
+            boards_of(node, &instance)
+                .contains(&from)
+                .then(|| services.copies.fetch_given(swarm, instance, id, from))
+        });
+        let other = || {
+            failed("it has the state, but is neither the active nor the standby. Restore it again")
+        };
+        fetch.await.map_err(failed)?.ok_or_else(other)?.await.map_err(failed)
+    }
+
     pub(super) fn service_folder(&self, instance: &str) -> PathBuf {
         self.home.join(SERVICES).join(instance)
     }
@@ -97,6 +167,14 @@ impl Waiting {
             None => all.remove(&instance.to_string()),
         };
     }
+}
+
+fn boards_of(node: &Node, instance: &Instance) -> Vec<NodeId> {
+    row_of(node, instance)
+        .into_iter()
+        .flat_map(|row| [Some(row.active), row.standby])
+        .flatten()
+        .collect()
 }
 
 /// Retries as long as the node waits for the state.
@@ -143,16 +221,26 @@ async fn fetch(
         (boards, services.copies.store_for(&of), services.copies.inputs())
     });
     let (boards, queue, inputs) = found.await.map_err(failed)?;
-    let (queue, name, which) = (queue.map_err(failed)?, instance.to_string(), Which::default());
+    let (queue, name) = (queue.map_err(failed)?, instance.to_string());
+    let (uploads, of) = (Uploads::at(&client.home), name.clone());
+    let here = queue.run(move |worker| {
+        uploads.movable(&of, id).map_or(Ok(false), |it| worker.take_upload(&it))?;
+        worker.pin_root(id)
+    });
+    let (pin, is_here) = here.await.map_err(failed)?.map_err(failed)?;
+    let which = Which { in_parts: true, by_bulk: true, ..Which::default() };
     let mut failure = failed("no board that is up has it. Start that board, or restore it again");
     for (from, board) in boards {
-        let result = match client.open_state((from, &board), &name, Verb::GetUpload, &which).await {
+        let offer = client.open_state((from, &board), &name, Verb::GetUpload, &which);
+        let result = match if is_here { Ok(None) } else { offer.await } {
+            _ if is_here => Ok(Transferred::default()),
             Ok(Some(reader)) => download(&queue, &reader, id).await,
+            Err(error) if error.code == BY_BULK => client.fetch_by_bulk(instance, id, from).await,
             Err(error) if error.code != NO_STATE && error.code != "refused" => Err(error),
             Ok(None) | Err(_) => continue,
         };
         match result {
-            Ok((pin, cost)) => {
+            Ok(cost) => {
                 let (uploads, name) = (Uploads::at(&client.home), name.clone());
                 on_thread(move || uploads.remove_if_space_is_low(&name, id)).await?;
                 let instance = instance.clone();
@@ -165,12 +253,20 @@ async fn fetch(
     Err(failure)
 }
 
-/// Brings a state with a given id into a store. Only the chunks that the store lacks travel.
+/// Brings a state with a given id into a store. Only the chunks that the store lacks travel. Pin the state first.
 pub(super) async fn download(
     queue: &Queue,
     reader: &StateReader,
     id: CheckpointId,
-) -> Result<(Pin, Transferred), ReplyError> {
+) -> Result<Transferred, ReplyError> {
+    if is_salted(reader.part()) {
+        let stored = reader.feed_parts(|mut source| {
+            queue.run(move |worker| worker.receive_upload(id, &mut source))
+        });
+        stored.await?.map_err(failed)?.map_err(failed)?;
+        let state_bytes = reader.part().bytes;
+        return Ok(Transferred { wire_bytes: state_bytes, state_bytes, full: true });
+    }
     let state = reader.manifest().clone();
     let of = state.clone();
     let lacking =
@@ -181,8 +277,8 @@ pub(super) async fn download(
     let stored = reader.feed(&wanted, |arriving| {
         queue.run(move |worker| worker.store_upload(&state, std::iter::from_fn(|| arriving.next())))
     });
-    let pin = stored.await?.map_err(failed)?.map_err(failed)?;
-    Ok((pin, Transferred { wire_bytes, state_bytes, full: true }))
+    stored.await?.map_err(failed)?.map_err(failed)?;
+    Ok(Transferred { wire_bytes, state_bytes, full: true })
 }
 
 /// Removes the uploads from which a service has started, and the old uploads for which no service waits.

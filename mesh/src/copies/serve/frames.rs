@@ -78,7 +78,7 @@ impl Sending<'_> {
         }
         while !encoder.is_done() {
             let (compression, feed) = (self.server.compression.clone(), self.feed());
-            let next = match self.server.may_fetch(&self.want.instance, &self.peer) {
+            let next = match self.server.may_fetch(self.want, &self.peer) {
                 true => {
                     let source = source.clone();
                     self.pack(move |worker| {

@@ -119,7 +119,7 @@ impl Sending<'_> {
                     asked.try_send(pull).map_err(|_| garbled("too many requests at a time"))?;
                 }
                 Some(Request::Working { advances, progress }) => {
-                    if !self.server.may_fetch(&self.want.instance, &self.peer) {
+                    if !self.server.may_fetch(self.want, &self.peer) {
                         return Err(std::io::Error::other(Refusal::NotAllowed).into());
                     }
                     is_stalled = !advances;
@@ -163,7 +163,7 @@ impl Sending<'_> {
         + Send
         + 'static,
     ) -> Result<(T, Vec<u8>), Refusal> {
-        if !self.server.may_fetch(&self.want.instance, &self.peer) {
+        if !self.server.may_fetch(self.want, &self.peer) {
             return Err(Refusal::NotAllowed);
         }
         let (id, compression, feed) = (self.want.id, self.server.compression.clone(), self.feed());

@@ -83,7 +83,7 @@ impl Sending<'_> {
                 paced(outgoing, &pace, &credit, first).await?;
             }
             for index in indices {
-                if !self.server.may_fetch(&self.want.instance, &self.peer) {
+                if !self.server.may_fetch(self.want, &self.peer) {
                     return Err(io::Error::other(Refusal::NotAllowed).into());
                 }
                 let segment = packed.segment(*index).await?;

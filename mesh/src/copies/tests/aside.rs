@@ -70,7 +70,7 @@ async fn a_state_that_could_not_be_unpacked_is_resumed_from_its_store() {
     removed(&queue).await;
     let found = list(&home.0, &shop().service).pop().unwrap();
     assert_eq!((found.origin.epoch, found.origin.copy), (3, Some(1)));
-    let resume = || upload(&home.0, (&shop(), &found.id), None);
+    let resume = || upload(&home.0, (&shop(), &found.id), None, false);
     assert!(resume().unwrap_err().to_string().contains("write log is not applied"));
 
     let entry = entries(&home.0).into_iter().find(|it| it.id == found.id).unwrap();

@@ -9,13 +9,15 @@ use super::*;
 
 const CATALOG_FILES: [&str; 2] = ["undo-states", "undo-states-spare"];
 
-fn version(number: u8) -> NextVersion {
+pub(super) fn version(number: u8) -> NextVersion {
     NextVersion {
         digest: Digest16([number; 16]),
         days: 7,
         stored: None,
         continues: true,
         is_hosted: false,
+        has_log: true,
+        allows_in_place: false,
     }
 }
 

@@ -16,9 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::DAY_S;
 use crate::board::revisions::REVISIONS_MAX;
-use crate::copies::store_worker::{
-    STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full, to_checkpoint_id,
-};
+use crate::copies::in_place::store_root;
+use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full};
 use crate::copies::uploads::Opened;
 
 /// The most undo states of one instance. An older one would have no revision to run with.
@@ -119,12 +118,16 @@ impl Catalog {
 }
 
 /// Opens an undo state without the store's thread, which may be waiting for these very chunks. None: the store in this
-/// folder has no such undo state. Blocks.
+/// folder has no such undo state, or has it in place. Blocks.
 pub(crate) fn open(store: &Path, id: CheckpointId) -> Result<Option<Opened>, StoreError> {
     if Catalog::read(store).find(id).is_none() {
         return Ok(None);
     }
-    let store = Store::open_to_read(store)?;
+    let root = store_root(store);
+    let (has_roots, store) = (root != store, Store::open_to_read(&root)?);
+    if has_roots && store.states(STATES).iter().all(|it| it.ckpt != ckpt(id)) {
+        return Ok(None);
+    }
     Ok(Some(Opened { manifest: store.manifest(STATES, ckpt(id))?, store }))
 }
 
@@ -138,8 +141,7 @@ impl StoreWorker {
         if let Ok(catalog) = Catalog::try_read(self.folder()) {
             return Ok(catalog.states.iter().map(|it| it.id).collect());
         }
-        let all = self.store()?.states(STATES).into_iter().map(|it| to_checkpoint_id(it.ckpt));
-        Ok(all.filter(|id| id.is_given()).collect())
+        Ok(self.all_states()?.into_iter().filter(|id| id.is_given()).collect())
     }
 
     /// True also if the catalog cannot be read.
@@ -252,12 +254,15 @@ impl StoreWorker {
         let mut kept = Vec::new();
         for mut state in all.into_iter().rev() {
             state.age_s = state.age_s.saturating_add(elapsed_s);
-            if self.store()?.durable(STATES, ckpt(state.id)).is_none() {
+            let is_in_place = self.kept_root(state.id)?.is_some();
+            if !is_in_place && self.store()?.durable(STATES, ckpt(state.id)).is_none() {
                 continue;
             }
             let is_read = self.pins.states().any(|id| id == state.id);
             if is_read || kept.len() < most && !state.has_expired(days) {
                 kept.insert(0, state);
+            } else if Some(state.id) != base && is_in_place {
+                self.volume()?.drop_states(&[ckpt(state.id)])?;
             } else if Some(state.id) != base {
                 self.store()?.discard(STATES, ckpt(state.id))?;
             }

@@ -15,11 +15,12 @@ use hedgerow_replication::manifest::MANIFEST_BYTES_MAX;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::state::{CHUNK, View as _};
 
 use super::{NextVersion, NotUndoable, RESERVE_BYTES, state_folder};
 use crate::copies::aside::walk;
 use crate::copies::capture::{page_bytes, wall_ns};
-use crate::copies::folder::EpochMarker;
+use crate::copies::folder::{EpochMarker, links};
 use crate::copies::snapshots::is_own_link;
 use crate::copies::space::Disk;
 use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacks_space};
@@ -28,6 +29,10 @@ use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacks_space};
 const CONTENT_PER_MANIFEST_BYTE: u64 = 512;
 /// About what a small file takes in a manifest, without its path.
 const ENTRY_BYTES: u64 = 70;
+/// A state in place needs space only for what the new version overwrites or removes. A full disk loses the state, so
+/// the size of the data divided by this number must be free, up to the limit.
+const DATA_PER_FREE_BYTE: u64 = 10;
+const CHANGED_BYTES_MAX: u64 = 1 << 30;
 
 /// An update that no row of the placement table names yet.
 pub(crate) struct PlannedUpdate {
@@ -55,16 +60,48 @@ struct Saved {
     store: PathBuf,
     /// Whether a failed trial would unpack the state beside its own files, which may have to be set aside.
     is_unpacked: bool,
+    /// The size of the data, if it is kept in place.
+    in_place_bytes: Option<u64>,
 }
 
 impl Saved {
-    fn of(worker: &StoreWorker, next: NextVersion, is_tried: bool) -> Option<Self> {
+    fn of(worker: &mut StoreWorker, next: NextVersion, is_tried: bool) -> Option<Self> {
         let mark = EpochMarker::read(&worker.service).ok()??;
         // A snapshot shares its blocks with the folder.
         let is_unpacked = is_tried && !is_own_link(&worker.service.join(&mark.state));
         let (root, store) = (state_folder(worker).ok()?, worker.folder().to_owned());
-        (is_unpacked || next.needs_undo_state(worker)).then_some(Self { root, store, is_unpacked })
+        if !is_unpacked && !next.needs_undo_state(worker) {
+            return None;
+        }
+        let in_place_bytes = prepare_in_place(worker, (&mark.state, &root), next, is_tried);
+        Some(Self { root, store, is_unpacked, in_place_bytes })
     }
+}
+
+/// The size of the data, if it will be kept in place. Its files are read now, so that the service is down only briefly.
+fn prepare_in_place(
+    worker: &mut StoreWorker,
+    (state, root): (&str, &Path),
+    next: NextVersion,
+    is_tried: bool,
+) -> Option<u64> {
+    if !next.has_log {
+        return None;
+    }
+    if !worker.is_live() && links::may_run(&worker.service) && !links::is_served(&worker.service) {
+        // The volume gets the folder at the next start. The capture before a trial comes earlier.
+        let suits = !is_tried && next.allows_in_place && worker.suits_at_rest(state);
+        return suits.then(|| Size::of(root).bytes);
+    }
+    if !worker.choose_for_update(state, next.allows_in_place).ok()? {
+        return None;
+    }
+    if let Err(error) = worker.catch_up() {
+        tracing::debug!(instance = %worker.instance, %error, "its files are read when it has stopped");
+        return Some(Size::of(root).bytes);
+    }
+    let all = worker.volume().ok()?.head().totals().ok()?;
+    Some(all.bytes.min(all.chunks * CHUNK))
 }
 
 impl PlannedUpdate {
@@ -88,24 +125,33 @@ impl PlannedUpdate {
     }
 }
 
-/// Checks the stores of [`PlannedUpdate::instances`], which share one disk. Blocks, but not the thread of a store.
+/// Checks the stores of [`PlannedUpdate::instances`], which share one disk. Blocks.
 pub(crate) fn check(stores: &[(Queue, bool)], next: NextVersion) -> Result<(), Refusal> {
-    let (mut all, mut disk, mut tried) = (Vec::new(), None, None);
+    let (mut all, mut disk, mut tried, mut changed_bytes) = (Vec::new(), None, None, 0);
     for (queue, is_tried) in stores {
         let is_tried = *is_tried;
         let Ok(Some(it)) = queue.wait(move |worker| Saved::of(worker, next, is_tried)) else {
             continue;
         };
         if it.is_unpacked {
-            tried = Some(it.root.clone());
+            tried = Some((it.root.clone(), it.in_place_bytes.is_some()));
         }
-        all.push((queue, it.root));
+        match it.in_place_bytes {
+            Some(bytes) => changed_bytes += (bytes / DATA_PER_FREE_BYTE).min(CHANGED_BYTES_MAX),
+            None => all.push((queue, it.root)),
+        }
         disk = Some(it.store);
     }
     let Some(disk) = disk else { return Ok(()) };
     let fits = |on: &Path, bytes: u64| !lacks_space(on, bytes.saturating_add(RESERVE_BYTES));
-    let check = |beside| check_folders(&all, beside, |bytes| fits(&disk, bytes));
-    let Some(root) = tried else { return check(0).map_err(|why| Refusal::Undo(NotUndoable(why))) };
+    let check =
+        |beside: u64| check_folders(&all, beside + changed_bytes, |bytes| fits(&disk, bytes));
+    let Some((root, is_in_place)) = tried else {
+        return check(0).map_err(|why| Refusal::Undo(NotUndoable(why)));
+    };
+    if is_in_place {
+        return check(0).map_err(Refusal::Trial);
+    }
     let (unpacked, device) = (Size::of(&root).bytes, |of: &Path| Disk::of(of).map(|it| it.device));
     let checked = match device(&root) == device(&disk) {
         true => check(unpacked),

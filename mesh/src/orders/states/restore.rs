@@ -20,6 +20,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::{WIRE_PLACES, WIRE_REPLACES};
 use hedgerow_replication::SealedManifest;
 use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_volume::parts;
 
 use super::super::follow::Goal;
 use super::super::{Error, Orders, Progress, Result, Revision, Run, Source, Started};
@@ -32,6 +33,8 @@ const TRIES_MAX: usize = 3;
 /// Opens the bytes of a blob. It is called on a thread that may block, and perhaps once for each of several boards.
 pub type OpenPart = Arc<dyn Fn(&Part) -> io::Result<Box<dyn Read + Send>> + Send + Sync>;
 
+type OpenState = Arc<dyn Fn() -> io::Result<Box<dyn parts::Source + Send>> + Send + Sync>;
+
 /// The initial state of one instance, which the caller uploads to the mesh.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -42,6 +45,8 @@ pub struct InitialState {
     pub manifest: SealedManifest,
     /// Their content. It is read on a thread that may block.
     pub chunks: Arc<dyn ChunkSource + Send + Sync>,
+    /// If `manifest` is only a first part: the bytes of the whole state, and what reads it.
+    pub(super) parts: Option<(u64, OpenState)>,
 }
 
 /// What a service gets back beside its order. Make it with `Restored::default()`.
@@ -62,7 +67,20 @@ impl InitialState {
         manifest: SealedManifest,
         chunks: Arc<dyn ChunkSource + Send + Sync>,
     ) -> Self {
-        Self { ordinal, manifest, chunks }
+        Self { ordinal, manifest, chunks, parts: None }
+    }
+
+    /// A state of any size. `open` is called once for each attempt. Blocks.
+    #[doc(hidden)]
+    pub fn in_parts<S: parts::Source + Send + Sync + 'static>(
+        ordinal: u16,
+        open: impl Fn() -> io::Result<S> + Send + Sync + 'static,
+    ) -> io::Result<Self> {
+        let mut source = open()?;
+        let first = source.next_part()?;
+        let open: OpenState = Arc::new(move || Ok(Box::new(open()?)));
+        let parts = (!first.is_whole()).then_some((first.bytes, open));
+        Ok(Self { ordinal, manifest: first.manifest, chunks: Arc::new(source), parts })
     }
 }
 
@@ -95,8 +113,8 @@ impl Orders {
             let (ordinal, origin) = (state.ordinal, Origin::Caller(state));
             let instance = Instance { service: name.clone(), ordinal }.to_string();
             let current = before.iter().find(|it| it.ordinal == ordinal);
-            states.push((ordinal, self.put_state(&instance, origin, current).await?));
             restored_bytes += origin.bytes();
+            states.push((ordinal, self.put_state(&instance, origin, current).await?));
         }
         if let Some(board) = former_board {
             self.report(Progress::Warning(&format!(
@@ -129,11 +147,11 @@ impl Orders {
             is_stopped(&view) && self.instances_of_service(view.service()).await?.len() == 1;
         let mut orders = self.clone();
         if !is_on_active || needs_run && !at.is_given() {
-            let reader = self.read_state(&view.instance, StateAt::Named(at)).await?;
-            let reader =
+            let reader = self.read_state_in_parts(&view.instance, StateAt::Named(at)).await?;
+            let mut reader =
                 reader.ok_or_else(|| refused(NO_STATE, format!("{instance} has no state")))?;
-            orders.restored_bytes = Origin::Board(&reader).bytes();
-            at = self.put_state(&view.instance, Origin::Board(&reader), Some(&view)).await?;
+            orders.restored_bytes = Origin::Board(&mut reader).bytes();
+            at = self.put_state(&view.instance, Origin::Board(&mut reader), Some(&view)).await?;
         }
         if needs_run {
             let run = Run::of_revision(

@@ -9,40 +9,65 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_volume::parts;
 
 use super::super::{Channel, Error, Orders, Progress, Result};
-use super::{Boards, Failures, InitialState, OpenPart, Part, StateReader, is_active_of, of_board};
+use super::{
+    Boards, Failures, InitialState, OpenPart, Part, StateReader, is_active_of, of_board, refused,
+};
+use crate::copies::WIRE_IN_PLACE;
 use crate::copies::store_worker::to_checkpoint_id;
 use crate::copies::uploads::with_upload_id;
 use crate::remote::blobs;
 use crate::remote::pipe::{self, Pipe, failed};
-use crate::remote::states::chunks::{Wanted, blocking, offer, pack};
+use crate::remote::states::chunks::{Wanted, blocking, distinct, offer_part, pack};
+use crate::remote::states::source::{self, UNREADABLE};
 
 /// The boards that are tried for one upload.
 const TRIES_MAX: usize = 3;
-/// The code of an error of the source, which no other board would fix.
-const UNREADABLE: &str = "unreadable";
 
 /// Where the state of an upload comes from.
-#[derive(Clone, Copy)]
 pub(super) enum Origin<'a> {
     Caller(&'a InitialState),
-    Board(&'a StateReader),
+    Board(&'a mut StateReader),
 }
 
-impl<'a> Origin<'a> {
-    fn manifest(self) -> &'a SealedManifest {
+impl Origin<'_> {
+    /// None: the state has several parts.
+    fn manifest(&self) -> Option<&SealedManifest> {
         match self {
-            Self::Caller(state) => &state.manifest,
-            Self::Board(reader) => reader.manifest(),
+            Self::Caller(state) => state.parts.is_none().then_some(&state.manifest),
+            Self::Board(reader) => reader.part().is_whole().then(|| reader.manifest()),
         }
     }
 
-    pub(super) fn bytes(self) -> u64 {
-        self.manifest().chunks().map(|(_, bytes)| u64::from(bytes)).sum()
+    /// Call it before the upload.
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Caller(InitialState { parts: Some((bytes, _)), .. }) => *bytes,
+            Self::Caller(state) => state.manifest.chunks().map(|(_, bytes)| u64::from(bytes)).sum(),
+            Self::Board(reader) => reader.part().bytes,
+        }
     }
 
-    async fn packed(self, wanted: Vec<Wanted>) -> pipe::Result<Vec<u8>> {
+    /// As [`offer_part`]. `on_read` gets the bytes of each request.
+    async fn offer(
+        &self,
+        pipe: Pipe<'_>,
+        part: &parts::Part,
+        on_read: impl Fn(u64),
+    ) -> pipe::Result<bool> {
+        let lengths: BTreeMap<ChunkId, u32> = part.manifest.chunks().collect();
+        let read = |ids: Vec<ChunkId>| {
+            let wanted: Vec<Wanted> =
+                ids.iter().filter_map(|id| Some((*id, *lengths.get(id)?))).collect();
+            on_read(wanted.iter().map(|(_, bytes)| u64::from(*bytes)).sum());
+            self.packed(wanted)
+        };
+        offer_part(pipe, part, read).await
+    }
+
+    async fn packed(&self, wanted: Vec<Wanted>) -> pipe::Result<Vec<u8>> {
         let ids: Vec<ChunkId> = wanted.iter().map(|(id, _)| *id).collect();
         let packed = match self {
             Self::Caller(state) => {
@@ -62,22 +87,31 @@ impl Orders {
     pub(super) async fn put_state(
         &self,
         instance: &str,
-        origin: Origin<'_>,
+        mut origin: Origin<'_>,
         current: Option<&InstanceView>,
     ) -> Result<CheckpointId> {
         let _step = self.step(Progress::Downloading(instance));
-        let manifest =
-            with_upload_id(origin.manifest()).map_err(|it| Error::Failed(it.to_string()))?;
+        let manifest = origin
+            .manifest()
+            .map(with_upload_id)
+            .transpose()
+            .map_err(|it| Error::Failed(it.to_string()))?;
+        if manifest.is_none() && self.board.status().await?.wire < WIRE_IN_PLACE {
+            let message = format!(
+                "update all boards first: older ones cannot take this much data for {instance}"
+            );
+            return Err(refused("update-first", message));
+        }
         let mut boards = self.boards_for(&[]).await?.others;
         boards.retain(|board| current.is_none_or(|it| is_active_of(it, board)));
         let mut failures = Failures::default();
         for board in boards.iter().take(TRIES_MAX) {
             let sent = match self.task_for(board.node, instance, Verb::PutState, &()).await? {
-                Ok(channel) => self.send_state(&channel, &manifest, origin).await,
+                Ok(channel) => self.send_state(&channel, manifest.as_ref(), &mut origin).await,
                 Err(error) => Err(error),
             };
             match sent {
-                Ok(()) => return Ok(to_checkpoint_id(manifest.ckpt)),
+                Ok(id) => return Ok(id),
                 Err(error) if error.code == UNREADABLE => return Err(Error::Refused(error)),
                 Err(error) => failures.add(board, error),
             }
@@ -85,22 +119,40 @@ impl Orders {
         Err(failures.or("unreachable", format!("the board of {instance} is down")))
     }
 
+    /// Returns the name of the state. Without a `manifest`, the board chooses it.
     async fn send_state(
         &self,
         channel: &Channel,
-        manifest: &SealedManifest,
-        origin: Origin<'_>,
-    ) -> pipe::Result<()> {
-        let lengths: BTreeMap<ChunkId, u32> = manifest.chunks().collect();
-        let (of, sent) = (lengths.values().copied().map(u64::from).sum(), AtomicU64::new(0));
-        let read = |ids: Vec<ChunkId>| {
-            let wanted: Vec<Wanted> =
-                ids.iter().filter_map(|id| Some((*id, *lengths.get(id)?))).collect();
-            let more = wanted.iter().map(|(_, bytes)| u64::from(*bytes)).sum();
-            self.report(Progress::Bytes { bytes: sent.fetch_add(more, Ordering::Relaxed), of });
-            origin.packed(wanted)
+        manifest: Option<&SealedManifest>,
+        origin: &mut Origin<'_>,
+    ) -> pipe::Result<CheckpointId> {
+        let of = manifest.map_or(origin.bytes(), |it| {
+            distinct(it).iter().map(|(_, bytes)| u64::from(*bytes)).sum()
+        });
+        let (pipe, sent) = (Pipe::of_asker(channel), AtomicU64::new(0));
+        let on_read = |more| {
+            self.report(Progress::Bytes { bytes: sent.fetch_add(more, Ordering::Relaxed), of })
         };
-        offer(Pipe::of_asker(channel), manifest, read).await
+        if let Some(manifest) = manifest {
+            origin.offer(pipe, &parts::Part::whole(manifest.clone()), on_read).await?;
+            return Ok(to_checkpoint_id(manifest.ckpt));
+        }
+        let pipe = pipe.without_work_limit();
+        if let Origin::Caller(InitialState { parts: Some((_, open)), .. }) = origin {
+            let open = open.clone();
+            let parts =
+                blocking(move || open()).await?.map_err(|why| pipe::error(UNREADABLE, why))?;
+            source::offer(pipe, parts, on_read).await?;
+        } else if let Origin::Board(reader) = origin {
+            loop {
+                let part = reader.part().clone();
+                let wants_more = Origin::Board(reader).offer(pipe, &part, on_read).await?;
+                if !wants_more || !reader.advance().await? {
+                    break;
+                }
+            }
+        }
+        pipe.expect_json().await
     }
 
     /// Uploads blobs to the board behind the API. An archive goes to the board that the order names for it, if that is up.

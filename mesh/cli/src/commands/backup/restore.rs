@@ -161,7 +161,7 @@ async fn into_mesh(
     let mut ordered = Vec::new();
     for chosen in plan.services {
         for (_, item) in contents::states(&chosen.copy) {
-            contents::state(repository, item)?;
+            contents::SavedState::open(repository, &chosen.copy, item)?;
         }
         let Description { present, others, .. } = Description::read(repository, &chosen.copy)?;
         ordered.push((others.first().unwrap_or(&present).at, chosen));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use hedgerow::orders::{Error, InitialState, OpenPart, Orders, Part, Restored};
+use hedgerow::orders::{Error, OpenPart, Orders, Part, Restored};
 use hedgerow_backup::{Content, Repository};
 use hedgerow_core::trust::record::Name;
 
@@ -74,8 +74,7 @@ pub(crate) async fn service(
         Description::read(repository, &chosen.copy)?.apply_revocations(revocations);
     let mut restored = Restored::default();
     for (ordinal, item) in contents::states(&chosen.copy) {
-        let (manifest, chunks) = contents::state(repository, item)?;
-        restored.states.push(InitialState::new(ordinal, manifest, Arc::new(chunks)));
+        restored.states.push(contents::state(repository, &chosen.copy, (ordinal, item))?);
     }
     restored.parts = parts(repository, chosen);
     let mut revision = present.clone();

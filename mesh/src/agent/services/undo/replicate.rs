@@ -18,10 +18,10 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
 use crate::copies::undo::tasks::Question;
-use crate::copies::undo::{UndoState, adopt, days_of};
+use crate::copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use crate::remote::pipe::failed;
-use crate::remote::states::Which;
 use crate::remote::states::chunks::distinct;
+use crate::remote::states::{BY_BULK, StateReader, Which};
 
 /// The least time between two looks at the placement table.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -29,8 +29,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The ages are written to the disk, and the boards compare their lists, at this interval.
 const AGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// A copy is made only if the disk has space for it this many times: the present data comes first.
-const SPACE_FACTOR: u64 = 2;
 
 /// What the node knows about an instance with a state. Any change may mean a new undo state.
 #[derive(Clone, PartialEq, Eq)]
@@ -144,7 +142,7 @@ impl Client {
         for state in listing.ok_or_else(|| failed("no answer"))?.states.into_iter().rev() {
             if own.wants(&state, days) {
                 result = result
-                    .and(self.copy_undo_state(&queue, (board, &board_name), &name, state).await);
+                    .and(self.copy_undo_state(&queue, (board, &board_name), instance, state).await);
             }
         }
         result
@@ -154,12 +152,33 @@ impl Client {
         &self,
         queue: &Queue,
         from: (NodeId, &str),
-        instance: &str,
+        instance: &Instance,
         state: UndoState,
     ) -> Result<()> {
-        let which = Which { state: Some(state.id), ..Which::default() };
-        let reader = self.open_state(from, instance, Verb::GetUpload, &which).await?;
-        let reader = reader.ok_or_else(|| failed("the state is gone"))?;
+        let id = state.id;
+        let (_pin, is_here) =
+            queue.run(move |worker| worker.pin_root(id)).await.map_err(failed)?.map_err(failed)?;
+        if !is_here {
+            let which = Which { state: Some(id), by_bulk: true, ..Which::default() };
+            match self.open_state(from, &instance.to_string(), Verb::GetUpload, &which).await {
+                Ok(Some(reader)) => self.copy_manifest(queue, &reader, id).await?,
+                Ok(None) => return Err(failed("the state is gone")),
+                Err(error) if error.code == BY_BULK => {
+                    self.fetch_by_bulk(instance, id, from.0).await.map(drop)?
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let listed = queue.run(move |worker| worker.change_catalog(|it| it.add(state)));
+        listed.await.map_err(failed)?.map_err(failed)
+    }
+
+    async fn copy_manifest(
+        &self,
+        queue: &Queue,
+        reader: &StateReader,
+        id: CheckpointId,
+    ) -> Result<()> {
         let (manifest, home) = (reader.manifest().clone(), self.home.clone());
         let fits = queue.run(move |worker| {
             worker.lacking(distinct(&manifest)).is_ok_and(|chunks| {
@@ -170,8 +189,6 @@ impl Client {
         if !fits.await.map_err(failed)? {
             return Err(failed("the disk has no space for the state"));
         }
-        let (_pin, _) = download(queue, &reader, state.id).await?;
-        let listed = queue.run(move |worker| worker.change_catalog(|it| it.add(state)));
-        listed.await.map_err(failed)?.map_err(failed)
+        download(queue, reader, id).await.map(drop)
     }
 }

@@ -75,7 +75,14 @@ impl Session {
         demand: Demand,
     ) -> Result<bool, FetchError> {
         let (stored, inbox) = (worker.stored_states()?, worker.log_folder().inbox());
-        let folds = worker.prepare_to_receive(self.id, &target)?;
+        let is_beside = worker.keeps_beside(self.id)?;
+        if is_beside && let Some(bytes) = worker.lacks_space_beside(&target, demand.chunks)? {
+            return Err(FetchError::DoesNotFit(format!(
+                "{} MB, and fewer",
+                bytes.div_ceil(1_000_000)
+            )));
+        }
+        let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
         self.target = target;
         self.check_volume(worker)?;
         let (is_live, volume) = (worker.is_live(), worker.volume()?);

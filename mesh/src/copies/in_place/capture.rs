@@ -1,0 +1,202 @@
+//! Brings the head of the volume up to the live folder. A capture then keeps the head, and copies no file.
+//!
+//! The label of the head is its position in the write log, so a restart of the agent costs no scan.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::io::Capture;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_files::wire::Control;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{Position, Touched};
+use hedgerow_volume::Error;
+use hedgerow_volume::scan::Scan;
+use hedgerow_volume::tree::Root;
+use hedgerow_volume::volume::{HotList, Volume};
+
+use super::open::Doubt;
+use super::{GUARD, home};
+use crate::copies::capture::logged::{self, Scans};
+use crate::copies::capture::{CaptureFailure, FreezeError, Freezer};
+use crate::copies::state::State;
+use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt};
+
+/// The scans up to one commit.
+struct Tracker {
+    guard: PathBuf,
+    /// What the next scan reads whatever the times say. None: everything.
+    doubted: Option<HotList>,
+}
+
+impl StoreWorker {
+    /// As [`capture_as`](crate::copies::capture::capture_as), for a live volume. Without a `server`, the service does not
+    /// run. With a `freezer`, this is its last capture.
+    pub(in crate::copies) fn capture_in_place(
+        &mut self,
+        server: Option<Control>,
+        (id, skip_if): (CheckpointId, Option<CheckpointId>),
+        freezer: Option<&dyn Freezer>,
+    ) -> Result<Capture, CaptureFailure> {
+        let began = Instant::now();
+        self.before_keep()?;
+        let known = match skip_if {
+            Some(id) => self.kept_root(id)?.map(|root| State::InPlace { id, root }),
+            None => None,
+        };
+        let unchanged = |it: State| Capture { bytes: it.bytes(), stood_ms: 0, unchanged: true };
+        let paused_for = if let Some(server) = server {
+            let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
+            let is_current = |it: &State| end == Some(Position::of(ckpt(it.id())));
+            if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it)) {
+                return Ok(unchanged(known));
+            }
+            self.follow_log(server, end, Some(ckpt(id)), freezer)?
+        } else {
+            let root = self.track_at_rest()?;
+            let known = known.filter(|it| it.hash().0 == root.hash());
+            self.settle(None, known.is_none().then_some(ckpt(id)))?;
+            if let Some(known) = known {
+                return Ok(unchanged(known));
+            }
+            Duration::ZERO
+        };
+        let state = self.state(id)?;
+        logged::finish(self, &state, began, paused_for)
+    }
+
+    /// Keeps the live folder of a service that does not run. The node gets no such state.
+    pub(in crate::copies) fn keep_at_rest(
+        &mut self,
+        id: CheckpointId,
+    ) -> Result<(), CaptureFailure> {
+        self.before_keep()?;
+        let kept = self.track_at_rest().and_then(|_| Ok(self.settle(None, Some(ckpt(id)))?));
+        kept.map_err(|failure| self.on_capture_failure(failure))
+    }
+
+    /// Whether the state folder `state` is the folder of the volume.
+    pub(super) fn is_live_at(&mut self, state: &str) -> Result<bool, StoreWorkerError> {
+        let is_marked = self.is_live_in(state);
+        // A volume whose index turns out to be damaged becomes private.
+        Ok(is_marked && !self.lacks_folder()? && self.is_live())
+    }
+
+    /// Makes the head what the live folder holds, if the volume is live. If that folder is missing, the volume becomes
+    /// private.
+    pub(crate) fn catch_up(&mut self) -> Result<(), StoreWorkerError> {
+        let is_missing = self.is_live() && self.lacks_folder()?;
+        if !self.is_live() {
+            return Ok(());
+        }
+        let scanned = match self.log_folder().control().map_err(Error::from)? {
+            Some(server) if !is_missing => {
+                let end = server.flush().map_err(Error::from)?.end;
+                self.follow_log(server, end, None, None).map(drop)
+            }
+            _ => {
+                self.tracker()?.track(self.volume()?, None, true)?;
+                Ok(self.settle(None, None)?)
+            }
+        };
+        match scanned {
+            Ok(()) if is_missing => self.replace_live_folder(),
+            Ok(()) => Ok(()),
+            Err(CaptureFailure::StoreWorker(error)) => Err(error),
+            Err(other) => Err(Error::Io(io::Error::other(other.to_string())).into()),
+        }
+    }
+
+    /// Scans while the service runs. Returns how long its changes were held back.
+    fn follow_log(
+        &mut self,
+        server: Control,
+        end: Option<Position>,
+        keep: Option<CkptId>,
+        freezer: Option<&dyn Freezer>,
+    ) -> Result<Duration, CaptureFailure> {
+        self.attach(Some(server.backing().map_err(CaptureFailure::FileServer)?))?;
+        let (mut tracker, log) = (self.tracker()?, self.log_folder());
+        let is_sure = self.doubt()? == Doubt::Nothing;
+        let volume = self.volume()?;
+        let mut scanned =
+            serde_json::from_slice::<Position>(volume.label()).ok().filter(|_| is_sure);
+        let mut read = |touched: Option<&Touched>, is_held| {
+            tracker.track(volume, touched, is_held).map_err(CaptureFailure::from)
+        };
+        let cut =
+            Scans { server, log, scanned: &mut scanned, read: &mut read }.run(keep, end, freezer);
+        let stored = cut.store(|| Ok(self.settle(scanned, keep)?));
+        if matches!(stored, Err(CaptureFailure::FileServer(_))) {
+            // The hold may have ended during the last scan. This forgets what that scan has seen.
+            self.close_volume();
+        }
+        Ok(stored?.1)
+    }
+
+    fn track_at_rest(&mut self) -> Result<Root, CaptureFailure> {
+        self.tracker()?.track(self.volume()?, None, true)?;
+        if self.log_folder().control().map_err(CaptureFailure::FileServer)?.is_some() {
+            self.close_volume();
+            return Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted));
+        }
+        Ok(self.volume()?.tracked().clone())
+    }
+
+    fn tracker(&mut self) -> Result<Tracker, StoreWorkerError> {
+        let guard = home(self.folder()).join(GUARD);
+        let doubted = match self.doubt()? {
+            Doubt::Nothing => Some(Vec::new()),
+            Doubt::Hot => self.volume()?.hot_list(&guard)?,
+            Doubt::Everything => None,
+        };
+        Ok(Tracker { guard, doubted })
+    }
+
+    /// Commits the last scan, which has seen the log up to `end`.
+    fn settle(
+        &mut self,
+        end: Option<Position>,
+        keep: Option<CkptId>,
+    ) -> Result<(), StoreWorkerError> {
+        // The name of a scratch segment may be used again.
+        let label =
+            end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
+        let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
+        self.report_dropped(lost);
+        self.end_doubt()
+    }
+
+    /// Words a failure of the volume as the node knows it, and replaces a damaged index for the next capture.
+    pub(in crate::copies) fn on_capture_failure(
+        &mut self,
+        failure: CaptureFailure,
+    ) -> CaptureFailure {
+        let CaptureFailure::StoreWorker(StoreWorkerError::Volume(error)) = failure else {
+            return failure;
+        };
+        match error {
+            Error::Invalid(why) => CaptureFailure::BeyondLimit(why),
+            Error::Full(_) => CaptureFailure::DiskFull,
+            Error::Damaged(_) => self.check_index().err().unwrap_or_else(|| error.into()).into(),
+            _ => StoreWorkerError::Volume(error).into(),
+        }
+    }
+}
+
+impl Tracker {
+    fn track(
+        &mut self,
+        volume: &mut Volume,
+        touched: Option<&Touched>,
+        is_held: bool,
+    ) -> Result<(), StoreWorkerError> {
+        let doubted = self.doubted.replace(Vec::new());
+        let mut scan = Scan::default();
+        (scan.touched, scan.is_open) = (touched, !is_held);
+        (scan.hot, scan.full) = (doubted.as_deref().unwrap_or_default(), doubted.is_none());
+        volume.track(&scan, Some(&self.guard))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Undo states and uploads in place. A file that keeps its inode was not copied.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_replication::CkptId;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::parts::{Kept, Parts};
+
+use super::bulk::{TCP, fetch, pair};
+use super::undo::version;
+use super::*;
+use crate::copies::undo::{self, DAY_S, preflight};
+use crate::copies::uploads::{UploadError, Uploads};
+use crate::remote::Channel;
+use crate::remote::pipe::Pipe;
+use crate::remote::states::{chunks, on_thread, source};
+
+const PHOTO_BYTES: usize = 2 << 20;
+
+/// Starts a version, and returns the file `orders` that it finds. It then writes `text`, as if under the guard.
+async fn run(queue: &Queue, number: u8, (epoch, how): (u64, Begin), text: &'static str) -> String {
+    on(queue, move |worker| {
+        let (service, file) = (worker.service.clone(), worker.service.join("state/orders"));
+        fs::create_dir_all(&service).unwrap();
+        undo::begin(worker, (&service, "state"), (Epoch(epoch), how), version(number)).unwrap();
+        let found = fs::read_to_string(&file).unwrap_or_default();
+        worker.before_change(Path::new("orders")).unwrap();
+        fs::write(file, text).unwrap();
+        found
+    })
+    .await
+}
+
+/// Updates data in place from `old` to `new`. Returns the undo state.
+async fn update(home: &Home, queue: &Queue) -> CheckpointId {
+    run(queue, 1, (1, FRESH), "old").await;
+    for name in ["photo", "same photo"] {
+        fs::write(home.state().join(name), random_bytes(7, PHOTO_BYTES)).unwrap();
+    }
+    on(queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    let all = [(queue.clone(), true)];
+    on_thread(move || preflight::check(&all, version(2))).await.unwrap().unwrap();
+    run(queue, 2, (1, RESUME), "new").await;
+    on(queue, |worker| worker.catalog().states[0].id).await
+}
+
+async fn is_whole(queue: &Queue, id: CheckpointId) -> bool {
+    let queue = queue.clone();
+    on_thread(move || queue.read_root(id)).await.unwrap().unwrap()
+}
+
+fn inode(folder: &Path) -> u64 {
+    fs::metadata(folder.join("photo")).unwrap().ino()
+}
+
+#[tokio::test]
+async fn an_update_is_undone_and_redone_without_a_copy() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    let (old, photo) = (update(&home, &queue).await, inode(&home.state()));
+    for seq in 1..4 {
+        captured(&queue, &home.service(), id(1, seq)).await.unwrap();
+    }
+    on(&queue, |worker| worker.keep(&[id(1, 3)]).unwrap()).await;
+    assert_eq!(stored_states(&queue).await, [id(1, 2), id(1, 3)]);
+    assert_eq!(run(&queue, 1, (2, Begin::From(old)), "again").await, "old");
+    assert_eq!(set_aside(&home, "replaced"), ["new"]);
+    let new = on(&queue, |worker| worker.catalog().states[1].id).await;
+    assert_eq!(run(&queue, 2, (3, Begin::From(new)), "last").await, "new");
+    let space = on(&queue, |worker| worker.volume().unwrap().space().unwrap()).await;
+    assert!(inode(&home.state()) == photo && space.pack_bytes < 100_000, "{space:?}");
+    for (days, is_kept) in [(6, true), (1, false)] {
+        on(&queue, move |worker| worker.expire_undo_states(days * DAY_S, 7, None).unwrap()).await;
+        assert_eq!(is_whole(&queue, old).await, is_kept);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_other_board_gets_only_the_difference_and_keeps_its_folder() {
+    let (mut a, mut b) = pair(TCP).await;
+    let old = update(&a.home, &a.queue).await;
+    captured(&a.queue, &a.home.service(), id(1, 2)).await.unwrap();
+    fetch(&mut a, &mut b, 2).await.0.unwrap();
+    a.copies.serve(shop(), List::new());
+    let copy = || b.copies.fetch_given(b.swarm.clone(), shop(), old, a.id);
+    assert!(copy().await.unwrap_err().contains("refused"));
+    a.copies.offer_given(shop(), old, vec![b.id]);
+    assert!(copy().await.unwrap().wire_bytes < 2000 && is_whole(&b.queue, old).await);
+    assert_eq!(fs::read(b.home.0.join("copies/shop.0/.in-place/folder/orders")).unwrap(), b"new");
+}
+
+#[tokio::test]
+async fn an_upload_in_parts_replaces_live_data_or_becomes_the_first_volume() {
+    let (first, second) = (Home::new(), Home::new());
+    let ((_a, queue), (_b, other)) = (stores(&first), stores(&second));
+    let old = update(&first, &queue).await;
+    let root = on(&queue, move |worker| worker.kept_root(old).unwrap().unwrap()).await;
+    let (parts, of) =
+        (Parts::new(&root, CkptId::default(), b"").unwrap().with_memory(5000), queue.clone());
+    let parts = Kept::new(parts, move |slot| {
+        let root = root.clone();
+        Ok(of.wait(move |worker| worker.read_slots(&root, &[slot])).unwrap().unwrap().concat())
+    });
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (near, far) = (Channel::new(near), Channel::new(far));
+    let receive = async {
+        let (pipe, home) = (Pipe::of_target(&far), second.0.clone());
+        let stored = source::feed(pipe, chunks::part(pipe).await.unwrap(), |mut it| {
+            on_thread(move || Uploads::at(&home).receive(("shop", &home), &mut it, None))
+        });
+        let id = stored.await.unwrap().unwrap().unwrap();
+        pipe.send(&[]).await.map(|()| id)
+    };
+    let offer = source::offer(Pipe::of_asker(&near), Box::new(parts), |_| ());
+    let ((), given) = tokio::try_join!(offer, receive).unwrap();
+
+    let mut parts = Uploads::at(&second.0).open_parts("shop", given).unwrap().unwrap();
+    on(&queue, move |worker| worker.receive_upload(given, &mut *parts).unwrap()).await;
+    assert_eq!(run(&queue, 2, (2, Begin::From(given)), "on").await, "old");
+
+    let upload = Uploads::at(&second.0).movable("shop", given).unwrap();
+    let photo = inode(&upload.join(".in-place/folder"));
+    assert!(on(&other, move |worker| worker.take_upload(&upload).unwrap()).await);
+    assert_eq!(run(&other, 1, (1, Begin::From(given)), "on").await, "old");
+    assert!(inode(&second.state()) == photo && is_whole(&other, given).await);
+}
+
+#[tokio::test]
+async fn a_resumed_service_gets_a_copy_that_fits_its_name() {
+    let (home, aside) = (Home::new(), Home::new());
+    let ((_stores, queue), uploads) = (stores(&home), Uploads::at(&home.0));
+    fs::write(aside.0.join("orders"), "old").unwrap();
+    let link = |bytes| uploads.link("shop", (&Folder::open(&aside.0).unwrap(), bytes), None);
+    assert!(matches!(link(1 << 60), Err(UploadError::NoSpace { .. })) && uploads.list().is_empty());
+    let (earlier, given) = (link(3).unwrap().unwrap(), link(3).unwrap().unwrap());
+    assert!(uploads.movable("shop", given).is_none());
+    for (id, fits) in [(earlier, false), (given, true)] {
+        let mut parts = uploads.open_parts("shop", given).unwrap().unwrap();
+        let received = on(&queue, move |worker| worker.receive_upload(id, &mut *parts)).await;
+        assert_eq!(received.is_ok(), fits, "{received:?}");
+    }
+    assert_eq!(run(&queue, 1, (1, Begin::From(given)), "new").await, "old");
+    uploads.remove(&uploads.list()[0]);
+    assert_eq!(fs::read(aside.0.join("orders")).unwrap(), b"old");
+}
