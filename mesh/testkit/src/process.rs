@@ -57,12 +57,13 @@ impl Drop for Running {
     }
 }
 
-/// A command that inherits no Hedgerow settings from the environment of the test.
+/// A command that inherits no Hedgerow settings from the environment of the test. `HEDGEROW_IN_PLACE` stays, so that
+/// all tests can run with either kind of state.
 pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.env_remove("COLUMNS");
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HEDGEROW_") {
+        if name.to_string_lossy().starts_with("HEDGEROW_") && name != "HEDGEROW_IN_PLACE" {
             command.env_remove(name);
         }
     }
