@@ -68,6 +68,8 @@ pub(crate) use self::containers::firewall;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::images::Images;
 use self::drills::Drills;
+#[cfg(test)]
+pub(crate) use self::drills::Origin as DrillOrigin;
 use self::error::StartError;
 use self::everywhere::Everywhere;
 use self::hosts::Hosts;
@@ -332,7 +334,12 @@ impl Workloads {
         if drills.take_needs_verification(&instance)
             && let Some(store) = self.store_workers.known(&instance)
         {
-            store.put(|worker| worker.check_newest());
+            store.put(|worker| {
+                // Reading a whole state in place would hold up receipts. Its drill hands damage over to a scrub.
+                if !matches!(worker.pin_newest_root(), Ok(Some(_))) {
+                    worker.check_newest();
+                }
+            });
         }
         let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
         let updated = update.iter().flat_map(|it| &it.instances);
@@ -370,7 +377,7 @@ impl Workloads {
             if let (Ok(()), Ok((_, job)), None) = (&result, &job, &update)
                 && !standbys.is_stopped(&instance)
             {
-                drills.on_standby_check(job, order);
+                drills.on_standby_check(job, order, store);
             }
             workers.report(&instance, Report::Checked { order, result });
         });

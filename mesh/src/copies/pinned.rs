@@ -119,7 +119,7 @@ impl PinnedState {
             return self.read(move |worker| Ok(pack(&worker.store()?.chunks(STATES), &ids)?)).await;
         };
         let slots: Vec<_> = ids.iter().filter_map(|id| slots.get(id).copied()).collect();
-        self.read(move |worker| Ok(compress(&worker.read_slots(&root, &slots)?)?)).await
+        self.read(move |worker| Ok(compress(&worker.read_to_send(&root, &slots)?)?)).await
     }
 
     /// Reads, as one job of the store.

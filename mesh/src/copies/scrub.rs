@@ -9,9 +9,10 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::store::{Slice, SliceStart};
 use hedgerow_replication::{ChunkId, Store};
 use hedgerow_sys::files::write_durably;
-use hedgerow_volume::volume::Slot;
+use hedgerow_volume::volume::{Chunk, ScrubCursor, Slot};
 use serde::{Deserialize, Serialize};
 
+use super::in_place::store_root;
 use super::store_worker::{
     STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
 };
@@ -19,7 +20,7 @@ use super::store_worker::{
 /// The name of the [`Note`] in the folder of the store.
 const NOTE: &str = ".scrub";
 /// What one job reads. An SD card needs about 50 ms for it.
-const SLICE_BYTES: u64 = 1 << 20;
+pub(super) const SLICE_BYTES: u64 = 1 << 20;
 /// The time between two passes.
 const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
@@ -55,10 +56,18 @@ pub(crate) enum Message {
     Done(Scrubbed),
 }
 
+/// The details of a `GetUpload` that asks for chunks of states in place: file number, index and hash. The answer is one
+/// message for each. It is empty if the board has no intact copy.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WantedChunks {
+    pub(crate) chunks: Vec<(u64, u64, [u8; 32])>,
+}
+
 /// Where the next job reads.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) enum Position {
     States(SliceStart),
+    Volume(ScrubCursor),
     Mirror(Slot),
 }
 
@@ -67,6 +76,10 @@ pub(crate) enum Position {
 pub(crate) struct Step {
     pub(crate) found: Scrubbed,
     pub(crate) left_bytes: u64,
+    /// The size of the data in place.
+    pub(crate) volume_bytes: u64,
+    /// Damage for [`StoreWorker::repair_chunks`].
+    pub(crate) chunks: Vec<Chunk>,
     /// Damage for [`StoreWorker::repair_slice`].
     pub(crate) damage: Option<Slice>,
     /// None: the pass is complete.
@@ -80,7 +93,11 @@ pub(crate) struct Note {
     /// When the last pass ended, unix seconds.
     ended_at: Option<u64>,
     /// Where the pass in the background continues after a restart.
-    pub(crate) resume: Option<SliceStart>,
+    resume: Option<SliceStart>,
+    /// The same in the head of the volume, as file number and index. It goes before `resume`.
+    resume_head: Option<(u64, u64)>,
+    /// A chunk of the head whose repair must not wait for a pass.
+    suspect: Option<(u64, u64)>,
     /// The damage since the last pass that found none.
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
@@ -115,7 +132,38 @@ impl Note {
     pub(crate) fn end_pass(&mut self, now: u64) {
         let found = if self.is_recent { self.found } else { Scrubbed::default() };
         let unrepaired = std::mem::take(&mut self.unrepaired);
-        *self = Self { ended_at: Some(now), found, unrepaired, ..Self::default() };
+        *self = Self {
+            ended_at: Some(now),
+            found,
+            unrepaired,
+            suspect: self.suspect,
+            ..Self::default()
+        };
+    }
+
+    /// Where the pass in the background continues.
+    pub(crate) fn position(&self) -> Position {
+        self.resume_head.map_or(Position::States(self.resume.unwrap_or_default()), in_head)
+    }
+
+    /// The short parts of a pass are repeated after a restart.
+    pub(crate) fn set_position(&mut self, at: &Position) {
+        match at {
+            Position::States(at) => (self.resume, self.resume_head) = (Some(*at), None),
+            Position::Volume(ScrubCursor::Head(at)) => {
+                self.resume_head = Some((at.number, at.index))
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn suspect(&self) -> Option<Position> {
+        self.suspect.map(in_head)
+    }
+
+    /// There may be more damage, so a whole pass becomes due.
+    pub(crate) fn clear_suspect(&mut self) {
+        (self.suspect, self.ended_at) = (None, None);
     }
 
     /// Removes the chunks that are still damaged from a store that was just opened. It would list lost states again.
@@ -148,10 +196,10 @@ impl StoreWorker {
             Position::States(from) => {
                 let slice = self.store()?.check_slice(STATES, from, SLICE_BYTES)?;
                 (step.found.stored_bytes, step.left_bytes) = (slice.read_bytes, slice.left_bytes);
-                step.next =
-                    Some(slice.next.map_or(Position::Mirror(Slot::default()), Position::States));
+                step.next = Some(slice.next.map_or(in_head((0, 0)), Position::States));
                 step.damage = (damaged_pieces(&slice) > 0).then_some(slice);
             }
+            Position::Volume(from) => return self.scrub_volume(&from),
             Position::Mirror(from) => match self.scrub_mirror(from, SLICE_BYTES) {
                 Some(slice) => {
                     step.found.mirror_bytes = slice.read_bytes;
@@ -159,7 +207,9 @@ impl StoreWorker {
                     step.next = slice.next.map(Position::Mirror);
                     self.record_damage(step.found, &[]);
                 }
-                None => (step.found.mirror_skipped, step.next) = (true, Some(at)),
+                None => {
+                    (step.found.mirror_skipped, step.next) = (true, Some(Position::Mirror(from)))
+                }
             },
         }
         Ok(step)
@@ -222,7 +272,7 @@ impl StoreWorker {
 
     /// Changes the note. A store that never had a state gets none, so that its folder can be removed.
     pub(crate) fn change_scrub_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
-        if !self.folder().join(STATES).exists() {
+        if !store_root(self.folder()).join(STATES).exists() && !self.has_volume() {
             return Ok(());
         }
         let (mut note, path) = (Note::read(self.folder()), self.folder().join(NOTE));
@@ -231,7 +281,17 @@ impl StoreWorker {
         write_durably(&path, &json).map_err(|source| StoreWorkerError::Io { path, source })
     }
 
-    fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
+    /// Asks for an early scrub from this chunk of the volume on.
+    pub(crate) fn suspect(&self, slot: Slot) {
+        if Note::read(self.folder()).suspect.is_none()
+            && let Err(error) =
+                self.change_scrub_note(|it| it.suspect = Some((slot.number, slot.index)))
+        {
+            tracing::error!(instance = %self.instance, %error, "damage waits for the next scrub");
+        }
+    }
+
+    pub(super) fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
         let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
         tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
         let noted = self.change_scrub_note(|note| {
@@ -244,6 +304,10 @@ impl StoreWorker {
             tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
         }
     }
+}
+
+fn in_head((number, index): (u64, u64)) -> Position {
+    Position::Volume(ScrubCursor::Head(Slot::new(number, index)))
 }
 
 fn damaged_pieces(slice: &Slice) -> u64 {

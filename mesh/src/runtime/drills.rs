@@ -1,6 +1,7 @@
 //! Decides when a standby runs a [drill](hedgerow_core::service::drill). A board runs one at a time, and ends it when a
 //! real service starts.
 
+mod in_place;
 mod run;
 mod sandbox;
 
@@ -18,10 +19,13 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
 
+#[cfg(test)]
+pub(crate) use self::in_place::Origin;
 use self::run::{DrillError, Outcome};
 use super::backend::{Backends, Job};
 use super::workers::{Workers, locked};
 use crate::board::health::probe;
+use crate::copies::store_worker::Queue;
 
 /// The folder of the drills' shims, among the folders of the other shims.
 const SHIMS: &str = "drill";
@@ -75,7 +79,12 @@ impl Drills {
 
     /// Called when this board is the standby of a service and could start it. Reports the last drill, and begins the
     /// next one if it is due.
-    pub(super) fn on_standby_check(self: &Arc<Self>, job: &Job, order: SpecHash) {
+    pub(super) fn on_standby_check(
+        self: &Arc<Self>,
+        job: &Job,
+        order: SpecHash,
+        store: Option<Queue>,
+    ) {
         let Some(every) = job.spec.drill_every() else { return };
         let (Schedule { all, thread, is_sick }, now) =
             (&mut *locked(&self.schedule), Instant::now());
@@ -101,7 +110,7 @@ impl Drills {
         {
             self.cancelled.store(false, Ordering::Release);
             let (this, job) = (self.clone(), job.clone());
-            *thread = spawn(move || this.run_drill(&job, order, every));
+            *thread = spawn(move || this.run_drill(&job, order, every, store));
         }
     }
 
@@ -127,9 +136,9 @@ impl Drills {
         self.cancelled.store(true, Ordering::Release);
     }
 
-    fn run_drill(&self, job: &Job, order: SpecHash, every: Duration) {
+    fn run_drill(&self, job: &Job, order: SpecHash, every: Duration, store: Option<Queue>) {
         let (began, instance) = (Instant::now(), &job.instance);
-        let outcome = run::drill(&self.home, self.backends.clone(), job, &self.cancelled);
+        let outcome = run::drill(&self.home, self.backends.clone(), job, store, &self.cancelled);
         // The disk may have failed since the last check.
         let outcome = outcome.map_err(|why| why.unless_disk_fails(probe(&self.home)));
         let lacked_network = matches!(outcome, Err(DrillError::NoNetwork(_)));

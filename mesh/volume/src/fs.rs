@@ -71,6 +71,8 @@ pub trait File: Send {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     /// The first byte from `offset` on that may not be in a hole.
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>>;
+    /// Removes a range from the page cache, so that the next read shows what the disk has.
+    fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes all of `bytes`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Cuts the file, or extends it by a hole.

@@ -45,6 +45,12 @@ impl Packs {
         self.sizes.values().sum()
     }
 
+    /// Removes the packs, and the index beside them, from the page cache.
+    pub(crate) fn evict_folder(&self) {
+        let files = self.vfs.list("").unwrap_or_default();
+        files.iter().filter_map(|it| self.vfs.open(&it.name).ok()).for_each(|it| it.evict());
+    }
+
     /// A damaged chunk counts as missing, so the next `put` replaces it.
     pub(crate) fn get(&self, id: &ChunkId) -> Result<Option<Vec<u8>>> {
         let Some(place) = self.places.get(&id.0)? else { return Ok(None) };

@@ -13,6 +13,7 @@ mod read;
 mod record;
 mod rescan;
 mod reserve;
+mod scrub;
 mod secure;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ pub use self::read::Reader;
 pub(crate) use self::record::{Phase, Record};
 pub use self::rescan::Rescanned;
 use self::reserve::Reserve;
+pub use self::scrub::{CheckedSlice, ScrubCursor, Verdict};
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};
 use crate::packs::Packs;

@@ -84,7 +84,9 @@ fn to_text(report: &Report) -> String {
         };
         lines.push(text::wrap(&format!("{instance} on {board}: {what}."), 2));
     }
-    lines.push("Not checked: the live files on the active, and the write log.".to_owned());
+    lines.push(
+        "Not checked: the write log, and live files that have a separate stored copy.".to_owned(),
+    );
     lines.join("\n")
 }
 

@@ -75,6 +75,10 @@ pub(super) async fn check_undo(task: &ServiceTask, client: &Client, pipe: Pipe<'
 }
 
 pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
+    if let Ok(wanted) = details(task) {
+        client.send_chunks(&task.service, wanted, pipe).await?;
+        return Ok(0);
+    }
     let Which { state, by_bulk, .. } = details(task)?;
     let base = client.base_of(&task.service).await?.filter(|_| state.is_none());
     if let Some(id) = base {

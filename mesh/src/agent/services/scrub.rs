@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
 use hedgerow_core::trust::record::Name;
@@ -9,19 +10,25 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::SliceStart;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_volume::volume::{Chunk, Slot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::board::home::Home;
-use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step};
+use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks};
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
-use crate::remote::pipe::{NO_STATE, Pipe, Result, failed};
+use crate::remote::pipe::{NO_STATE, Pipe, Result, failed, garbled};
 use crate::remote::states::Which;
 use crate::remote::states::chunks::Batch;
+use crate::remote::{Asker, Channel, service_task};
 
 /// The time between two looks for a pass that is due, and before the first one.
 const POLL_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// The time between two looks for damage that a reader has found.
+const SUSPECT_INTERVAL: Duration = Duration::from_secs(30);
+/// So many chunks fit into the details of one task.
+const WANTED_MAX: usize = 32;
 /// The least pause between two slices in the background.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The pause is this many times as long as the slice took, so that a busy disk is left alone.
@@ -31,24 +38,32 @@ const SAVE_SLICES: u64 = 256;
 /// How many pauses in a row a pass waits for a mirror that is being written.
 const WAITS_MAX: u32 = 120;
 
+/// The other board of an instance.
+enum Peer {
+    Up(NodeId, String),
+    Down,
+    None,
+}
+
 /// One scrub of the copies of an instance on this board.
 struct Pass {
     instance: Instance,
     at: Option<Position>,
     found: Scrubbed,
     left_bytes: u64,
+    volume_bytes: u64,
     waits: u32,
 }
 
 impl Pass {
-    fn new(instance: Instance, from: SliceStart) -> Self {
-        let at = Some(Position::States(from));
-        Self { instance, at, found: Scrubbed::default(), left_bytes: 0, waits: 0 }
+    fn new(instance: Instance, from: Position) -> Self {
+        let at = Some(from);
+        Self { instance, at, found: Scrubbed::default(), left_bytes: 0, volume_bytes: 0, waits: 0 }
     }
 
     /// Verifies and repairs one slice. False: the pass has ended.
     async fn advance(&mut self, client: &Client) -> Result<bool> {
-        let Some(at) = self.at.filter(|_| self.waits < WAITS_MAX) else {
+        let Some(at) = self.at.clone().filter(|_| self.waits < WAITS_MAX) else {
             let end = |it: &mut StoreWorker| it.change_scrub_note(|note| note.end_pass(unix_now()));
             return client.scrub_job(&self.instance, end).await.map(|()| false);
         };
@@ -56,6 +71,7 @@ impl Pass {
         let step = tokio::spawn(client.clone().scrub_step(self.instance.clone(), at));
         let step = step.await.map_err(failed)??;
         self.found.include(step.found);
+        self.volume_bytes = step.volume_bytes;
         (self.at, self.left_bytes) = (step.next, step.left_bytes);
         self.waits = if step.found.mirror_skipped { self.waits + 1 } else { 0 };
         if self.waits > 0 {
@@ -68,28 +84,62 @@ impl Pass {
 impl Client {
     /// Runs until the node stops.
     pub(super) async fn scrub_monthly(self) {
-        while self.runs_after(POLL_INTERVAL).await {
-            let stored = self.query(|services, node| {
-                let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
-                let all = rows.filter(|row| !row.removing).map(Row::instance);
-                all.filter(|it| services.copies.store(it).is_some()).collect::<Vec<_>>()
-            });
-            for instance in stored.await.unwrap_or_default() {
-                if let Err(error) = self.scrub_if_due(&instance).await {
-                    tracing::warn!(%instance, error.message, "its scrub continues later");
+        let passes = async {
+            while self.runs_after(POLL_INTERVAL).await {
+                for instance in self.scrubbed_instances().await {
+                    if let Err(error) = self.scrub_if_due(&instance).await {
+                        tracing::warn!(%instance, error.message, "its scrub continues later");
+                    }
                 }
             }
+        };
+        let suspects = async {
+            while self.runs_after(SUSPECT_INTERVAL).await {
+                for instance in self.scrubbed_instances().await {
+                    if let Err(error) = self.scrub_suspect(&instance).await {
+                        tracing::warn!(%instance, error.message, "damage waits for the next scrub");
+                    }
+                }
+            }
+        };
+        tokio::join!(passes, suspects);
+    }
+
+    async fn scrubbed_instances(&self) -> Vec<Instance> {
+        let stored = self.query(|services, node| {
+            let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+            let all = rows.filter(|row| !row.removing).map(Row::instance);
+            all.filter(|it| services.copies.store(it).is_some()).collect::<Vec<_>>()
+        });
+        stored.await.unwrap_or_default()
+    }
+
+    /// Repairs the slice in which a reader has found damage.
+    async fn scrub_suspect(&self, instance: &Instance) -> Result<()> {
+        let store = Home::at(&self.home).store(instance);
+        let Some(at) = self.read_disk(move |_| Note::read(&store).suspect()).await.flatten() else {
+            return Ok(());
+        };
+        if matches!(self.scrub_peer(instance).await?, Peer::Down) {
+            return Ok(());
         }
+        self.scrub_job(instance, |worker| worker.change_scrub_note(Note::clear_suspect)).await?;
+        self.clone().scrub_step(instance.clone(), at).await.map(drop)
     }
 
     /// Makes a whole pass without pauses, and sends [`Message`]s.
     pub(in crate::agent) async fn scrub_now(&self, name: &Name, pipe: Pipe<'_>) -> Result<()> {
         let name = name.clone();
         let instance = self.query(move |_, node| node.directory().instance_named(&name));
-        let mut pass = Pass::new(instance.await.map_err(failed)?, SliceStart::default());
+        let mut pass =
+            Pass::new(instance.await.map_err(failed)?, Position::States(SliceStart::default()));
         while pipe.keep_alive(pass.advance(self)).await?? {
             let bytes = pass.found.stored_bytes + pass.found.mirror_bytes;
-            pipe.send_json(&Message::Progress { bytes, of: bytes + pass.left_bytes }).await?;
+            pipe.send_json(&Message::Progress {
+                bytes,
+                of: pass.volume_bytes.max(bytes + pass.left_bytes),
+            })
+            .await?;
         }
         pipe.send_json(&Message::Done(pass.found)).await
     }
@@ -98,11 +148,11 @@ impl Client {
         let store = Home::at(&self.home).store(instance);
         let note = self.read_disk(move |_| Note::read(&store)).await;
         let Some(note) = note.filter(|it| it.is_due(unix_now())) else { return Ok(()) };
-        let mut pass = Pass::new(instance.clone(), note.resume.unwrap_or_default());
+        let mut pass = Pass::new(instance.clone(), note.position());
         let mut unsaved = SAVE_SLICES;
         while self.query(|_, node| node.members().is_sick(&node.id())).await.is_ok_and(|it| !it) {
-            if let (SAVE_SLICES.., Some(Position::States(at))) = (unsaved, pass.at) {
-                let save = move |note: &mut Note| note.resume = Some(at);
+            if let (SAVE_SLICES.., Some(at)) = (unsaved, pass.at.clone()) {
+                let save = move |note: &mut Note| note.set_position(&at);
                 self.scrub_job(instance, move |worker| worker.change_scrub_note(save)).await?;
                 unsaved = 0;
             }
@@ -127,7 +177,79 @@ impl Client {
             let repair = move |worker: &mut StoreWorker| worker.repair_slice(&slice, &copies);
             step.found.include(self.scrub_job(&instance, repair).await?);
         }
+        if !step.chunks.is_empty() {
+            let (chunks, mut copies) = (std::mem::take(&mut step.chunks), Batch::new());
+            let is_final = self.fetch_slots(&instance, &chunks, &mut copies).await.inspect_err(|error| {
+                tracing::warn!(%instance, error.message, "the other board cannot replace damaged chunks");
+            });
+            let repair =
+                move |it: &mut StoreWorker| it.repair_chunks(&chunks, &copies, is_final.is_ok());
+            step.found.include(self.scrub_job(&instance, repair).await?);
+        }
         Ok(step)
+    }
+
+    /// As [`Self::fetch_chunks`], for states in place. After a success, no other board has the missing ones.
+    async fn fetch_slots(
+        &self,
+        instance: &Instance,
+        wanted: &[Chunk],
+        copies: &mut Batch,
+    ) -> Result<()> {
+        let board = match self.scrub_peer(instance).await? {
+            Peer::Up(board, _) => board,
+            Peer::Down => return Err(failed("it is not up")),
+            Peer::None => return Ok(()),
+        };
+        for batch in wanted.chunks(WANTED_MAX) {
+            let chunks = batch.iter().map(|it| (it.slot.number, it.slot.index, it.id.0)).collect();
+            let task =
+                service_task(&instance.to_string(), Verb::GetUpload, &WantedChunks { chunks })?;
+            let channel = Channel::new(self.open_remote(board).await.map_err(failed)?);
+            channel.begin(board, Asker::Member, task).await?;
+            for chunk in batch {
+                match Pipe::of_asker(&channel).expect(chunk.len).await? {
+                    bytes if bytes.is_empty() => {}
+                    bytes if ChunkId::of(&bytes) == chunk.id => copies.push((chunk.id, bytes)),
+                    _ => return Err(garbled()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers [`Self::fetch_slots`].
+    pub(in crate::agent) async fn send_chunks(
+        &self,
+        name: &Name,
+        wanted: WantedChunks,
+        pipe: Pipe<'_>,
+    ) -> Result<()> {
+        let name = name.clone();
+        let instance = self.query(move |_, node| node.directory().instance_named(&name));
+        let instance = instance.await.map_err(failed)?;
+        for (number, index, id) in wanted.chunks {
+            let find =
+                move |it: &mut StoreWorker| it.find_chunk(Slot::new(number, index), ChunkId(id));
+            let found = pipe.keep_alive(self.scrub_job(&instance, find)).await??;
+            pipe.send(&found.unwrap_or_default()).await?;
+        }
+        Ok(())
+    }
+
+    async fn scrub_peer(&self, instance: &Instance) -> Result<Peer> {
+        let of = instance.clone();
+        let peer = self.query(move |_, node| {
+            let Some(row) = row_of(node, &of) else { return Peer::Down };
+            let peer =
+                if row.active == node.id() { row.standby.or(row.fill) } else { Some(row.active) };
+            match with_names(node, peer.into_iter()).pop() {
+                Some((board, name)) => Peer::Up(board, name),
+                None if peer.is_none() => Peer::None,
+                None => Peer::Down,
+            }
+        });
+        peer.await.map_err(failed)
     }
 
     /// Adds to `copies` those of the `wanted` chunks that the other board has in a common state.
@@ -137,13 +259,8 @@ impl Client {
         wanted: &[ChunkId],
         copies: &mut Batch,
     ) -> Result<()> {
-        let (of, name) = (instance.clone(), instance.to_string());
-        let peer = self.query(move |_, node| {
-            let row = row_of(node, &of)?;
-            let peer = if row.active == node.id() { row.standby } else { Some(row.active) };
-            with_names(node, peer.into_iter()).pop()
-        });
-        let Some((board, board_name)) = peer.await.map_err(failed)? else { return Ok(()) };
+        let Peer::Up(board, board_name) = self.scrub_peer(instance).await? else { return Ok(()) };
+        let name = instance.to_string();
         let mut states = self.scrub_job(instance, |worker| Ok(worker.scrubbed_states())).await?;
         let mut missing = wanted.to_vec();
         while let Some(id) = states.pop().filter(|_| !missing.is_empty()) {

@@ -3,6 +3,7 @@
 //! The label of the head is its position in the write log, so a restart of the agent costs no scan.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, Touched};
 use hedgerow_volume::Error;
 use hedgerow_volume::scan::Scan;
+use hedgerow_volume::state::Number;
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{HotList, Volume};
 
@@ -22,6 +24,10 @@ use crate::copies::capture::logged::{self, Scans};
 use crate::copies::capture::{CaptureFailure, FreezeError, Freezer};
 use crate::copies::state::State;
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt};
+
+/// Runs after the last scan, when the tracked state is what the folder holds. The flag says that a file server holds
+/// changes back; otherwise none runs.
+type OnExact<'a> = &'a mut dyn FnMut(&mut Volume, bool);
 
 /// The scans up to one commit.
 struct Tracker {
@@ -52,7 +58,7 @@ impl StoreWorker {
             if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it)) {
                 return Ok(unchanged(known));
             }
-            self.follow_log(server, end, Some(ckpt(id)), freezer)?
+            self.follow_log(server, end, Some(ckpt(id)), freezer, (&[], &mut |_, _| {}))?
         } else {
             let root = self.track_at_rest()?;
             let known = known.filter(|it| it.hash().0 == root.hash());
@@ -86,6 +92,15 @@ impl StoreWorker {
     /// Makes the head what the live folder holds, if the volume is live. If that folder is missing, the volume becomes
     /// private.
     pub(crate) fn catch_up(&mut self) -> Result<(), StoreWorkerError> {
+        self.catch_up_with(&[], &mut |_, _| {})
+    }
+
+    /// As [`Self::catch_up`]. It reads the `doubted` ranges in any case.
+    pub(super) fn catch_up_with(
+        &mut self,
+        doubted: &[(Number, Range<u64>)],
+        on_exact: OnExact<'_>,
+    ) -> Result<(), StoreWorkerError> {
         let is_missing = self.is_live() && self.lacks_folder()?;
         if !self.is_live() {
             return Ok(());
@@ -93,10 +108,11 @@ impl StoreWorker {
         let scanned = match self.log_folder().control().map_err(Error::from)? {
             Some(server) if !is_missing => {
                 let end = server.flush().map_err(Error::from)?.end;
-                self.follow_log(server, end, None, None).map(drop)
+                self.follow_log(server, end, None, None, (doubted, on_exact)).map(drop)
             }
             _ => {
-                self.tracker()?.track(self.volume()?, None, true)?;
+                self.tracker(doubted)?.track(self.volume()?, None, true)?;
+                on_exact(self.volume()?, false);
                 Ok(self.settle(None, None)?)
             }
         };
@@ -115,15 +131,20 @@ impl StoreWorker {
         end: Option<Position>,
         keep: Option<CkptId>,
         freezer: Option<&dyn Freezer>,
+        (doubted, on_exact): (&[(Number, Range<u64>)], OnExact<'_>),
     ) -> Result<Duration, CaptureFailure> {
         self.attach(Some(server.backing().map_err(CaptureFailure::FileServer)?))?;
-        let (mut tracker, log) = (self.tracker()?, self.log_folder());
+        let (mut tracker, log) = (self.tracker(doubted)?, self.log_folder());
         let is_sure = self.doubt()? == Doubt::Nothing;
         let volume = self.volume()?;
         let mut scanned =
             serde_json::from_slice::<Position>(volume.label()).ok().filter(|_| is_sure);
         let mut read = |touched: Option<&Touched>, is_held| {
-            tracker.track(volume, touched, is_held).map_err(CaptureFailure::from)
+            tracker.track(volume, touched, is_held)?;
+            if is_held {
+                on_exact(volume, true);
+            }
+            Ok::<_, CaptureFailure>(())
         };
         let cut =
             Scans { server, log, scanned: &mut scanned, read: &mut read }.run(keep, end, freezer);
@@ -136,7 +157,7 @@ impl StoreWorker {
     }
 
     fn track_at_rest(&mut self) -> Result<Root, CaptureFailure> {
-        self.tracker()?.track(self.volume()?, None, true)?;
+        self.tracker(&[])?.track(self.volume()?, None, true)?;
         if self.log_folder().control().map_err(CaptureFailure::FileServer)?.is_some() {
             self.close_volume();
             return Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted));
@@ -144,14 +165,14 @@ impl StoreWorker {
         Ok(self.volume()?.tracked().clone())
     }
 
-    fn tracker(&mut self) -> Result<Tracker, StoreWorkerError> {
+    fn tracker(&mut self, also: &[(Number, Range<u64>)]) -> Result<Tracker, StoreWorkerError> {
         let guard = home(self.folder()).join(GUARD);
         let doubted = match self.doubt()? {
             Doubt::Nothing => Some(Vec::new()),
             Doubt::Hot => self.volume()?.hot_list(&guard)?,
             Doubt::Everything => None,
         };
-        Ok(Tracker { guard, doubted })
+        Ok(Tracker { guard, doubted: doubted.map(|it| [&it[..], also].concat()) })
     }
 
     /// Commits the last scan, which has seen the log up to `end`.

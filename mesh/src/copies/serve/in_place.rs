@@ -147,7 +147,7 @@ impl Sending<'_> {
                 }
                 Pull::Chunks(slots) => {
                     let slots: Vec<_> = slots.iter().map(|it| Slot::new(it.0, it.1)).collect();
-                    worker.read_slots(root, &slots)?
+                    worker.read_to_send(root, &slots)?
                 }
             };
             Ok(((), items))

@@ -1,10 +1,18 @@
-//! Damage that a scrub cannot repair.
+//! What scrubs and drills do with damage.
+
+use std::sync::atomic::AtomicBool;
 
 use hedgerow_core::service::spec::Engine;
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::log::{Change, Writer};
 use hedgerow_replication::store::SliceStart;
+use hedgerow_volume::state::{Editor, View as _};
+use hedgerow_volume::volume::{ScrubCursor, Slot};
 
 use super::*;
-use crate::copies::scrub::Position;
+use crate::copies::scrub::{Note, Position, Step};
+use crate::copies::store_worker::ckpt;
+use crate::runtime::DrillOrigin;
 
 #[tokio::test]
 async fn a_lost_state_stays_lost_after_a_restart() {
@@ -31,4 +39,123 @@ async fn a_lost_state_stays_lost_after_a_restart() {
     drop((workers, queue));
     let (_workers, queue) = stores(&home);
     assert!(stored_states(&queue).await.is_empty());
+}
+
+const STORE: &str = "copies/shop.0";
+
+/// A board with the state 1.1 in place, and the path of its only file.
+async fn with_volume(home: &Home, is_live: bool) -> (StoreWorkers, Queue, PathBuf) {
+    let (all, queue) = stores(home);
+    begin(&queue, &home.service(), 1, FRESH).await;
+    fs::write(home.state().join("orders"), "one").unwrap();
+    on(&queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    captured(&queue, &home.service(), id(1, 1)).await.unwrap();
+    if is_live {
+        return (all, queue, home.state().join("orders"));
+    }
+    on(&queue, |worker| worker.take_folder_back().unwrap()).await;
+    (all, queue, home.0.join(STORE).join(".in-place/folder/orders"))
+}
+
+fn first_slice(worker: &mut StoreWorker) -> Step {
+    worker.scrub_slice(Position::Volume(ScrubCursor::Head(Slot::default()))).unwrap()
+}
+
+#[tokio::test]
+async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
+    let homes = [Home::new(), Home::new()];
+    let (_all, active, _) = with_volume(&homes[0], true).await;
+    let (_all, standby, file) = with_volume(&homes[1], false).await;
+    for has_copy in [true, false] {
+        fs::write(&file, "rot").unwrap();
+        let chunk = on(&standby, first_slice).await.chunks[0];
+        let wanted = if has_copy { chunk.id } else { ChunkId::of(b"other") };
+        let copy = on(&active, move |it| it.find_chunk(chunk.slot, wanted).unwrap()).await;
+        let copies = Vec::from_iter(copy.map(|it| (wanted, it)));
+        let found =
+            on(&standby, move |it| it.repair_chunks(&[chunk], &copies, true).unwrap()).await;
+        assert_eq!(
+            [found.damaged, found.repaired, found.lost_states],
+            [1, u64::from(has_copy), u64::from(!has_copy)]
+        );
+        assert_eq!(fs::read(&file).unwrap() == b"one", has_copy);
+        assert_eq!(on(&standby, |it| it.has_lost_newest(Epoch(1))).await, !has_copy);
+        assert!(Note::read(&homes[1].0.join(STORE)).warning("", "").is_some());
+    }
+}
+
+#[tokio::test]
+async fn a_newer_write_in_a_live_folder_is_no_damage() {
+    let home = Home::new();
+    let (_all, queue, file) = with_volume(&home, true).await;
+    on(&queue, |worker| worker.before_change(Path::new("")).unwrap()).await;
+    fs::write(&file, "two").unwrap();
+    let step = on(&queue, first_slice).await;
+    assert!(step.found.damaged == 0 && step.chunks.is_empty());
+    assert_eq!(fs::read(&file).unwrap(), b"two");
+}
+
+#[tokio::test]
+async fn a_drill_gets_the_tail_and_hands_damage_over_to_a_scrub() {
+    let home = Home::new();
+    let (_all, queue, file) = with_volume(&home, false).await;
+    let mut log = Writer::new(&on(&queue, |it| it.log_folder().inbox()).await).unwrap();
+    let drill = async |name: &str, is_cancelled| {
+        let (queue, store, service, scratch) =
+            (queue.clone(), home.0.join(STORE), home.service(), home.0.join(name));
+        let copy = move || {
+            fs::create_dir(&scratch).unwrap();
+            let cancelled = &AtomicBool::new(is_cancelled);
+            let origin = DrillOrigin { queue, store: &store, service: &service, cancelled };
+            match origin.copy_newest(&scratch, &scratch.join("to")) {
+                Ok(_) => fs::read_to_string(scratch.join("to/orders")).unwrap(),
+                Err(error) => error.to_string(),
+            }
+        };
+        tokio::task::spawn_blocking(copy).await.unwrap()
+    };
+    assert_eq!(drill("a", true).await, "it was cancelled");
+    fs::write(&file, "rot").unwrap();
+    assert_eq!(drill("b", false).await, "./orders is damaged: check the disk");
+    let at = Note::read(&home.0.join(STORE)).suspect().unwrap();
+    assert_eq!(on(&queue, |it| it.scrub_slice(at).unwrap()).await.chunks.len(), 1);
+    fs::write(&file, "one").unwrap();
+    log.cut(ckpt(id(1, 1)));
+    log.append(&Change::Write { path: b"orders", inode: 0, offset: 3, bytes: b"!", mtime_ns: 0 });
+    log.flush();
+    assert_eq!(drill("c", false).await, "one!");
+    assert_eq!(fs::read(&file).unwrap(), b"one");
+}
+
+/// Makes the private folder live as the state 1.2. The fold records the times of the file, so no scan sees its damage.
+fn start_with_hidden_damage(worker: &mut StoreWorker) {
+    let volume = worker.volume().unwrap();
+    let mut next = Editor::new(volume.trees(), volume.head()).unwrap();
+    let number = next.resolve(b"orders").unwrap().unwrap();
+    let mut meta = next.meta(number).unwrap();
+    meta.mtime_ns = 0;
+    next.set_meta(number, &meta).unwrap();
+    let root = next.finish().unwrap();
+    volume.fold_and_keep(&root, ckpt(id(1, 2))).unwrap();
+    worker.begin_from_volume((id(1, 2), &root), "state").unwrap();
+    assert!(!worker.read_to_send(&root, &[Slot::new(number, 0)]).unwrap_err().is_loss());
+}
+
+#[tokio::test]
+async fn damage_in_a_live_file_enters_no_state_while_another_board_may_repair_it() {
+    for has_copy in [true, false] {
+        let home = Home::new();
+        let (_all, queue, file) = with_volume(&home, false).await;
+        fs::write(file, "rot").unwrap();
+        on(&queue, start_with_hidden_damage).await;
+        let at = Note::read(&home.0.join(STORE)).suspect().unwrap();
+        let chunk = on(&queue, |it| it.scrub_slice(at).unwrap()).await.chunks[0];
+        let found = on(&queue, move |it| it.repair_chunks(&[chunk], &[], false).unwrap()).await;
+        assert_eq!([found.damaged, found.repaired, found.lost_states], [1, 0, 0]);
+        captured(&queue, &home.service(), id(1, 3)).await.unwrap();
+        let copies = Vec::from_iter(has_copy.then(|| (chunk.id, b"one".to_vec())));
+        let found = on(&queue, move |it| it.repair_chunks(&[chunk], &copies, true).unwrap()).await;
+        assert_eq!([found.repaired, found.lost_states], if has_copy { [1, 0] } else { [0, 3] });
+        assert_eq!(fs::read(home.state().join("orders")).unwrap() == b"one", has_copy);
+    }
 }

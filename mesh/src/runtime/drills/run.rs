@@ -24,6 +24,7 @@ use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
+use crate::copies::store_worker::Queue;
 use crate::runtime::backend::{Backend, Backends, Job, Run, observe};
 use crate::runtime::error::StartError;
 
@@ -98,9 +99,12 @@ pub(super) fn drill(
     home: &Path,
     mut backends: Backends,
     job: &Job,
+    store: Option<Queue>,
     cancelled: &AtomicBool,
 ) -> Result<Outcome, DrillError> {
-    let Some(_sandbox) = Sandbox::enter(home, job).map_err(DrillError::Sandbox)? else {
+    let Some(_sandbox) =
+        Sandbox::enter(home, job, store, cancelled).map_err(DrillError::Sandbox)?
+    else {
         return Ok(Outcome::NoCopy);
     };
     if cancelled.load(Ordering::Acquire) {

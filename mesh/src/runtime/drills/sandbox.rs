@@ -5,6 +5,7 @@
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 
 use hedgerow_replication::Store;
 use hedgerow_replication::log::replay;
@@ -16,15 +17,17 @@ use rustix::fs::{XattrFlags, fsetxattr, fstatvfs};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::UnshareFlags;
 
+use super::in_place::Origin;
 use crate::board::home::{Home, RUN};
+use crate::copies::in_place::store_root;
 use crate::copies::log::LogFolder;
-use crate::copies::store_worker::STATES;
+use crate::copies::store_worker::{Queue, STATES};
 use crate::runtime::backend::Job;
 use crate::runtime::ownership;
 
 const SCRATCH: &str = "drill-state";
 /// A drill leaves this much free space on the disk for the real copies, bytes.
-const RESERVE_BYTES: u64 = 256 << 20;
+pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Everything that the service has written is removed when this is dropped.
 pub(super) struct Sandbox(PathBuf);
@@ -33,7 +36,12 @@ impl Sandbox {
     /// Moves this thread permanently into a sandbox with the newest copy of the service. None: there is no copy yet.
     ///
     /// An error that begins with "a drill needs" does not count against the copy, see `Drill::has_failed`.
-    pub(super) fn enter(home: &Path, job: &Job) -> Result<Option<Self>, Box<dyn Error>> {
+    pub(super) fn enter(
+        home: &Path,
+        job: &Job,
+        queue: Option<Queue>,
+        cancelled: &AtomicBool,
+    ) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
         mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
@@ -44,7 +52,11 @@ impl Sandbox {
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
             let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
-            if !copy_newest(&store, &top.make_folders(&**state, 0o755)?, &upper.join(&**state))? {
+            let (folder, to) = (top.make_folders(&**state, 0o755)?, upper.join(&**state));
+            let origin =
+                queue.map(|queue| Origin { queue, store: &store, service: &job.folder, cancelled });
+            let is_in_place = origin.map_or(Ok(false), |it| it.copy_newest(&sandbox.0, &to))?;
+            if !is_in_place && !copy_newest(&store, &folder, &to)? {
                 return Ok(None);
             }
             // The service may have run on this board. The files of that run must not show through.
@@ -79,21 +91,28 @@ pub(super) fn remove(scratch: &Path) {
     }
 }
 
+pub(super) fn check_space(folder: &Folder, needed: u64) -> Result<(), Box<dyn Error>> {
+    let disk = fstatvfs(folder)?;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+        return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
+    }
+    Ok(())
+}
+
 /// Writes the newest state of a store and the log after it to a folder, and checks each chunk. The store and the log grow
 /// meanwhile.
 fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn Error>> {
     if Folder::open(store).is_err() {
         return Ok(false);
     }
-    let (inbox, store) = (LogFolder::in_store(store).inbox(), Store::open_to_read(store)?);
+    let (inbox, store) =
+        (LogFolder::in_store(store).inbox(), Store::open_to_read(&store_root(store))?);
     let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
     let state = store.manifest(STATES, newest.ckpt)?;
-    let (disk, bytes) = (fstatvfs(folder)?, state.files().map(|(_, body)| body.size));
+    let bytes = state.files().map(|(_, body)| body.size);
     // A takeover during the drill needs space for the state, too.
     let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
-        return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
-    }
+    check_space(folder, needed)?;
     restore(&state, &store.chunks(STATES), to, RestoreOptions::default())?;
     replay(&inbox, newest.ckpt, to, RestoreOptions::default())?;
     Ok(true)

@@ -349,6 +349,16 @@ impl File for OsFile {
         }
     }
 
+    fn evict(&self, offset: u64, len: u64) {
+        // This is only advice: a file system in memory has nothing to evict.
+        let _ = rustix::fs::fadvise(
+            &self.file,
+            offset,
+            len.try_into().ok(),
+            rustix::fs::Advice::DontNeed,
+        );
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.to_change().write_all_at(bytes, offset)
     }

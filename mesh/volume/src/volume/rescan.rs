@@ -33,7 +33,7 @@ pub struct Rescanned {
 #[derive(Clone, Default)]
 pub(super) struct Draft {
     pub(super) state: Root,
-    inodes: Root,
+    pub(super) inodes: Root,
     is_open: bool,
     /// The folder of the guard, with the generation and offset of its end.
     guard: Option<(PathBuf, (u64, u64))>,
@@ -252,7 +252,10 @@ impl Volume {
         Ok(lost)
     }
 
-    fn kept_with(&self, has: impl Fn(&Root) -> Result<bool>) -> Result<BTreeSet<CkptId>> {
+    pub(super) fn kept_with(
+        &self,
+        has: impl Fn(&Root) -> Result<bool>,
+    ) -> Result<BTreeSet<CkptId>> {
         let ids = self.kept().iter().map(|(id, state)| Ok(has(state)?.then_some(*id)));
         ids.filter_map(Result::transpose).collect()
     }

@@ -116,9 +116,9 @@ impl Volume {
         self.commit(record)
     }
 
-    fn is_kept(&self, chunk: &Chunk) -> Result<bool> {
+    pub(super) fn is_kept(&self, chunk: &Chunk) -> Result<bool> {
         for state in self.kept().values().rev() {
-            if state.chunk(chunk.slot.number, chunk.slot.index)? == Some(chunk.id) {
+            if chunk.is_in(state)? {
                 return Ok(true);
             }
         }

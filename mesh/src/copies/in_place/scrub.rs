@@ -1,0 +1,251 @@
+//! The jobs of a [scrub](crate::copies::scrub) for states in place, and the reads that hand damage over to it.
+//!
+//! A scan takes damaged bytes in a live folder for a change, and the next state then replaces the intact bytes on the
+//! standby. So such a chunk keeps its hash in the head until it is known that no other board has it.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use hedgerow_replication::chunk::ChunkSource as _;
+use hedgerow_replication::{ChunkId, CkptId};
+use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::Error;
+use hedgerow_volume::scan::Scan;
+use hedgerow_volume::state::{CHUNK, View as _};
+use hedgerow_volume::tree::Root;
+use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Volume};
+use rustix::fs::{Advice, fadvise};
+
+use crate::copies::pinned::Pin;
+use crate::copies::scrub::{Position, SLICE_BYTES, Scrubbed, Step};
+use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
+
+type Result<T> = std::result::Result<T, StoreWorkerError>;
+type Copies = [(ChunkId, Vec<u8>)];
+
+/// No repair is written later than this after its catch-up began. A file server ends a hold after ten minutes.
+const HOLD_TRUSTED: Duration = Duration::from_secs(300);
+
+impl StoreWorker {
+    /// Verifies one slice, and repairs what needs no other board.
+    pub(in crate::copies) fn scrub_volume(&mut self, from: &ScrubCursor) -> Result<Step> {
+        let mut step = Step { next: Some(Position::Mirror(Slot::default())), ..Step::default() };
+        let kept = self.kept_ids()?.len() as u64;
+        if kept == 0 {
+            return Ok(step);
+        }
+        match self.volume()?.check_slice(from, SLICE_BYTES) {
+            Ok(slice) => {
+                step.volume_bytes = self.volume()?.head().totals()?.bytes;
+                (step.found, step.chunks) = self.try_repairs(&slice.suspects, &[])?;
+                step.found.stored_bytes = slice.read_bytes;
+                step.next = slice.next.map(Position::Volume).or(step.next);
+            }
+            Err(error) => {
+                self.check_index()?;
+                if !self.kept_ids()?.is_empty() {
+                    return Err(error.into());
+                }
+                (step.found.damaged, step.found.lost_states) = (1, kept);
+            }
+        }
+        self.record_damage(step.found, &[]);
+        Ok(step)
+    }
+
+    /// Stores the `copies` of damaged chunks. `is_final`: no other board has further copies.
+    pub(crate) fn repair_chunks(
+        &mut self,
+        chunks: &[Chunk],
+        copies: &Copies,
+        is_final: bool,
+    ) -> Result<Scrubbed> {
+        let before = self.kept_ids()?;
+        if before.is_empty() {
+            return Ok(Scrubbed::default());
+        }
+        let mut found = Scrubbed { damaged: chunks.len() as u64, ..Scrubbed::default() };
+        let handled = self.try_repairs(chunks, copies).and_then(|(_, left)| {
+            found.repaired = found.damaged - left.len() as u64;
+            self.give_up(&left, |chunk| is_final && copy_of(chunk, copies).is_none())
+        });
+        found.lost_states =
+            self.kept_ids().map_or(0, |left| before.len().saturating_sub(left.len())) as u64;
+        self.record_damage(found, &[]);
+        handled.map(|()| found)
+    }
+
+    /// Returns what was repaired, and the chunks that stay damaged.
+    fn try_repairs(&mut self, chunks: &[Chunk], copies: &Copies) -> Result<(Scrubbed, Vec<Chunk>)> {
+        let (mut found, mut left, mut edited) = (Scrubbed::default(), Vec::new(), Vec::new());
+        if chunks.is_empty() {
+            return Ok((found, left));
+        }
+        for (chunk, in_file) in chunks.iter().zip(self.repair_files(chunks, copies)?) {
+            let packed = self.volume()?.repair_packed(chunk, copy_of(chunk, copies));
+            match in_file.max(or_damaged(packed)) {
+                Verdict::Intact => {}
+                Verdict::Edited => edited.push(*chunk),
+                Verdict::Repaired => {
+                    (found.damaged, found.repaired) = (found.damaged + 1, found.repaired + 1);
+                    self.log_damage(chunk, "a damaged chunk is repaired");
+                    self.evict_from_mount(chunk);
+                }
+                _ => left.push(*chunk),
+            }
+        }
+        if found.repaired > 0 {
+            self.volume()?.save()?;
+        }
+        self.read_again(&edited)?;
+        Ok((found, left))
+    }
+
+    fn repair_files(&mut self, chunks: &[Chunk], copies: &Copies) -> Result<Vec<Verdict>> {
+        let repair = |volume: &mut Volume, is_still: Option<&dyn Fn() -> bool>| -> Vec<_> {
+            let each = |it| or_damaged(volume.repair_file(it, copy_of(it, copies), is_still));
+            chunks.iter().map(each).collect()
+        };
+        if !self.is_live() {
+            return Ok(repair(self.volume()?, None));
+        }
+        let (began, log, mut verdicts) = (Instant::now(), self.log_folder(), Vec::new());
+        let is_unguarded = self.in_place.unguarded_since.is_some();
+        self.catch_up_with(&[], &mut |volume, has_server| {
+            let is_still = || match has_server {
+                true => began.elapsed() < HOLD_TRUSTED,
+                // A file server starts before its service.
+                false => !is_unguarded && matches!(log.control(), Ok(None)),
+            };
+            verdicts = repair(volume, Some(&is_still));
+        })?;
+        Ok(verdicts)
+    }
+
+    /// Drops the states that need these chunks (rule `rot-is-told`). A chunk of a live file waits, unless it `is_gone`.
+    fn give_up(&mut self, chunks: &[Chunk], is_gone: impl Fn(&Chunk) -> bool) -> Result<()> {
+        let mut in_folder = Vec::new();
+        for chunk in chunks {
+            let in_head = chunk.is_in(self.volume()?.head())?;
+            if in_head && self.is_live() && !is_gone(chunk) {
+                self.log_damage(chunk, "a damaged chunk waits for its repair from the other board");
+                self.suspect(chunk.slot);
+                continue;
+            }
+            self.log_damage(chunk, "a damaged chunk cannot be repaired");
+            in_folder.extend(in_head.then_some(*chunk));
+        }
+        // The head comes first: a later state must not rely on its damaged chunks, also after a crash.
+        self.read_again(&in_folder)?;
+        for chunk in chunks {
+            let volume = self.volume()?;
+            let lost = volume.states_without(chunk)?;
+            if !lost.is_empty() && !chunk.is_in(volume.head())? {
+                let dropped = volume.drop_states(&lost);
+                self.report_dropped(lost);
+                dropped?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the head what the folder holds in the place of these chunks.
+    fn read_again(&mut self, chunks: &[Chunk]) -> Result<()> {
+        let range = |Slot { number, index, .. }| (number, index * CHUNK..(index + 1) * CHUNK);
+        let hot: HotList = chunks.iter().map(|it| range(it.slot)).collect();
+        if hot.is_empty() {
+            return Ok(());
+        }
+        if self.is_live() {
+            return self.catch_up_with(&hot, &mut |_, _| {});
+        }
+        let mut scan = Scan::default();
+        scan.hot = &hot;
+        let Ok(found) = self.volume()?.rescan(&scan) else {
+            // That handles a bad sector too.
+            self.doubt_head()?;
+            return self.volume().map(drop);
+        };
+        self.report_dropped(found.lost);
+        Ok(())
+    }
+
+    /// The mount of the file server has its own page cache, which may hold the damaged bytes.
+    fn evict_from_mount(&mut self, chunk: &Chunk) {
+        if let Some((state, path)) = self.live_state().zip(self.path_in_head(chunk))
+            && let Ok(folder) = Folder::open(self.service.join(state))
+            && let Ok(file) = folder.file(Path::new(OsStr::from_bytes(&path)))
+        {
+            let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        }
+    }
+
+    fn log_damage(&mut self, chunk: &Chunk, what: &str) {
+        let path = self.path_in_head(chunk).unwrap_or_else(|| b"(removed)".to_vec());
+        let (file, offset) = (String::from_utf8_lossy(&path), chunk.slot.index * CHUNK);
+        tracing::error!(instance = %self.instance, ?file, offset, "{what}");
+    }
+
+    fn path_in_head(&mut self, chunk: &Chunk) -> Option<Vec<u8>> {
+        self.volume_index().ok()?.head().path(chunk.slot.number).ok()?
+    }
+
+    /// An intact copy for the repair of another board. None: this board has none.
+    pub(crate) fn find_chunk(&mut self, slot: Slot, id: ChunkId) -> Result<Option<Vec<u8>>> {
+        for state in self.kept_ids()?.into_iter().rev() {
+            let Some(root) = self.kept_root(to_checkpoint_id(state))? else { continue };
+            if root.chunk(slot.number, slot.index)? == Some(id) {
+                match self.read_slots(&root, &[slot]) {
+                    Err(error) if error.is_loss() => self.suspect(slot),
+                    read => return Ok(read?.pop()),
+                }
+                break;
+            }
+        }
+        // A standby may still have only manifests.
+        let store = self.folder().exists().then(|| self.store()).transpose()?;
+        Ok(store.and_then(|it| it.chunks(STATES).read_chunk(&id).ok()))
+    }
+
+    /// As [`Self::read_slots`], for a reader that can try again. Damage in a live file is no loss yet: a scrub decides.
+    pub(in crate::copies) fn read_to_send(
+        &mut self,
+        root: &Root,
+        slots: &[Slot],
+    ) -> Result<Vec<Vec<u8>>> {
+        let error = match self.read_slots(root, slots) {
+            Err(error) if error.is_loss() && self.is_live() => error,
+            read => return read,
+        };
+        let volume = self.volume()?;
+        let Some(&slot) = slots.iter().find(|it| volume.read(root, **it).is_err()) else {
+            return Err(error);
+        };
+        if root.chunk(slot.number, slot.index)? != volume.head().chunk(slot.number, slot.index)? {
+            return Err(error);
+        }
+        self.suspect(slot);
+        let why =
+            format!("{error}. This board asks the other one for a repair: try again in a minute");
+        Err(Error::Io(io::Error::other(why)).into())
+    }
+
+    /// Pins the newest state, if it is in place.
+    pub(crate) fn pin_newest_root(&mut self) -> Result<Option<(CkptId, Pin)>> {
+        let Some(id) = self.stored_states()?.pop() else { return Ok(None) };
+        Ok(self.kept_root(id)?.map(|_| (ckpt(id), self.pins.add(id))))
+    }
+}
+
+fn copy_of<'a>(chunk: &Chunk, copies: &'a Copies) -> Option<&'a [u8]> {
+    copies.iter().find(|(id, _)| *id == chunk.id).map(|(_, bytes)| &bytes[..])
+}
+
+fn or_damaged(repair: hedgerow_volume::Result<Verdict>) -> Verdict {
+    repair
+        .inspect_err(|error| tracing::error!(%error, "a repair cannot be written"))
+        .unwrap_or(Verdict::Damaged)
+}
