@@ -331,8 +331,7 @@ impl Services {
             }
             Effect::Extend { instance, until, .. } => self.workloads.extend(&instance, until),
             Effect::KeepAside { instance, epoch } => {
-                let folder = self.workloads.folder(&instance);
-                self.copies.keep_aside(&instance, folder, epoch);
+                self.copies.keep_aside(&instance, self.workloads.folder(&instance), epoch);
             }
             Effect::Stop { instance, kill: false } if node.finishes_clients(&instance) => {
                 self.workloads.stop_after_clients(&instance);
@@ -340,9 +339,10 @@ impl Services {
             Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
             Effect::Capture { instance, id, freeze, unless } => {
                 self.adopt_stopped_folder(&instance, node, freeze);
-                let folder = self.workloads.folder(&instance);
+                let (folder, members) = (self.workloads.folder(&instance), node.members());
                 let freezer = self.workloads.workers().freezer(&instance, freeze);
-                let begun = self.copies.capture(&instance, (id, unless), folder, freeze, freezer);
+                let ids = (id, unless);
+                let begun = self.copies.capture(&instance, ids, folder, freeze, freezer, members);
                 let result = Err(begun.err()?.to_string());
                 return Some(Input::Captured { instance, id, result });
             }

@@ -8,7 +8,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
-mod logged;
+pub(super) mod logged;
 mod priority;
 mod snapshot;
 
@@ -148,6 +148,12 @@ pub(crate) enum CaptureFailure {
     /// The folder cannot be represented as a state.
     #[error("the folder does not fit a state: {0}")]
     Manifest(#[from] ManifestError),
+    /// The folder cannot be represented as a state in place.
+    #[error("the folder does not fit a state: {0}")]
+    BeyondLimit(String),
+    /// The volume has no space for its index.
+    #[error("disk full while writing the index of its states: free some space")]
+    DiskFull,
     /// The state could not be made durable.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -174,17 +180,35 @@ pub(crate) fn capture_as(
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let _meter = Meter::start(service, Phase::Capture);
+    let captured = by_any_engine(worker, service, (id, skip_if), last, freezer);
+    worker.in_place.is_measured = captured.is_ok();
+    captured.map_err(|failure| worker.on_capture_failure(failure))
+}
+
+fn by_any_engine(
+    worker: &mut StoreWorker,
+    service: &Path,
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
+    last: bool,
+    freezer: &dyn Freezer,
+) -> Result<Capture, CaptureFailure> {
     let mark = mark_of(service, id.epoch)?;
     // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
     // that it lacks.
     if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
-        return logged::capture(worker, server, (id, skip_if), last, freezer);
+        return match worker.choose_in_place(&mark.state, Some(&server), freezer)? {
+            true => worker.capture_in_place(Some(server), (id, skip_if), last.then_some(freezer)),
+            false => logged::capture(worker, server, (id, skip_if), last, freezer),
+        };
     }
     if links::is_served(service) {
         return Err(CaptureFailure::FileServer(std::io::Error::other("it has ended")));
     }
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
+    if worker.choose_in_place(&mark.state, None, freezer)? {
+        return worker.capture_in_place(None, (id, skip_if), None);
+    }
     if is_in_snapshot_folder(&root) && worker.snapshots()?.is_some() {
         return by_snapshot(worker, (id, skip_if), last, freezer);
     }
@@ -354,14 +378,16 @@ fn scan(
 
 /// Refuses a state that may mix two moments.
 fn check_consistent(report: &CaptureReport, stayed_frozen: bool) -> Result<(), CaptureFailure> {
+    check_frozen(stayed_frozen)?;
     match report.unsettled.first() {
-        _ if !stayed_frozen => {
-            let what = "it was resumed while its files were read".to_owned();
-            Err(CaptureFailure::Changed(what))
-        }
         Some(path) => Err(CaptureFailure::Changed(format!("{path} changed while it was read"))),
         None => Ok(()),
     }
+}
+
+fn check_frozen(stayed_frozen: bool) -> Result<(), CaptureFailure> {
+    let resumed = || CaptureFailure::Changed("it was resumed while its files were read".to_owned());
+    stayed_frozen.then_some(()).ok_or_else(resumed)
 }
 
 /// Bytes of all files of a state, holes included.

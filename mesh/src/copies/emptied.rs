@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::SealedManifest;
 use hedgerow_sys::files::write_durably;
+use hedgerow_volume::state::{Kind, ROOT, View as _};
+use hedgerow_volume::tree::Root;
 use serde::{Deserialize, Serialize};
 
-use super::limit;
+use super::limit::{self, Limit};
 use super::space::Space;
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
+use super::store_worker::{StoreWorker, StoreWorkerError};
 
 /// The name of the file that records the protected state, beside the states of the service.
 const NOTE: &str = "full-state";
@@ -23,6 +25,8 @@ const FILES_MIN: u64 = 20;
 const BYTES_MIN: u64 = 16 << 20;
 /// A loss of files that hold fewer bytes in total is ignored.
 const LOSS_BYTES_MIN: u64 = 4096;
+/// In a root with more entries, folders and links count as files. So no capture reads a large index.
+const COUNTED_ENTRIES_MAX: u64 = 1024;
 
 /// The size of a state, in files and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -32,7 +36,7 @@ pub(crate) struct StateSize {
     #[serde(skip)]
     pub(super) space: Space,
     #[serde(skip)]
-    is_near_limit: bool,
+    near_limit: Option<Limit>,
 }
 
 /// A full state, and what was left after it.
@@ -49,8 +53,21 @@ impl StateSize {
             files: state.files().count() as u64,
             bytes: state.files().map(|(_, body)| body.size).sum(),
             space: Space::of(state),
-            is_near_limit: limit::is_near(state),
+            near_limit: limit::near(state),
         }
+    }
+
+    pub(super) fn of_root(state: &Root) -> hedgerow_volume::Result<Self> {
+        let totals = state.totals()?;
+        let (mut files, mut last) = (totals.entries, ROOT);
+        if totals.entries <= COUNTED_ENTRIES_MAX {
+            files = 0;
+            while let Some((number, node)) = state.next_node(last + 1)? {
+                (files, last) = (files + u64::from(node.kind == Kind::File), number);
+            }
+        }
+        let (space, near_limit) = (Space::of_totals(&totals), limit::near_in_place(&totals));
+        Ok(Self { files, bytes: totals.bytes, space, near_limit })
     }
 
     /// Whether a state holds about as much as another one, or more.
@@ -69,7 +86,7 @@ impl StateSize {
 impl StoreWorker {
     /// A new state is complete. If most of the state before it is gone, that one is kept.
     pub(super) fn check_for_loss(&mut self, id: CheckpointId, now: StateSize) {
-        limit::record(self.folder(), now.is_near_limit);
+        limit::record(self.folder(), now.near_limit);
         if let Err(error) = self.compare(id, now) {
             tracing::warn!(%error, "cannot tell whether a service has lost most of its files");
         }
@@ -105,8 +122,7 @@ impl StoreWorker {
     pub(super) fn newest_size(&mut self) -> Option<(CheckpointId, StateSize)> {
         if self.size.is_none() && self.store.is_some() {
             let id = self.stored_states().ok()?.pop()?;
-            let state = self.store().ok()?.manifest(STATES, ckpt(id)).ok()?;
-            self.size = Some((id, StateSize::of(&state)));
+            self.size = Some((id, self.state(id).ok()?.size().ok()?));
         }
         self.size
     }
@@ -118,8 +134,7 @@ impl StoreWorker {
     ) -> Result<Option<(CheckpointId, StateSize)>, StoreWorkerError> {
         let before = self.stored_states()?.into_iter().rfind(|other| *other < id);
         let Some(before) = before else { return Ok(None) };
-        let state = self.store()?.manifest(STATES, ckpt(before));
-        Ok(state.ok().map(|state| (before, StateSize::of(&state))))
+        Ok(self.state(before).and_then(|it| it.size()).ok().map(|size| (before, size)))
     }
 
     /// The state that is kept until an operator releases it.

@@ -6,6 +6,7 @@ use std::path::Path;
 use hedgerow_replication::SealedManifest;
 use hedgerow_replication::log::segments;
 use hedgerow_replication::manifest::Kind;
+use hedgerow_volume::state::{CHUNK, Totals};
 use rustix::fs::{stat, statvfs};
 
 use super::store_worker::{StoreWorker, ckpt};
@@ -35,6 +36,12 @@ impl Space {
         let bytes = content.chain(folders.map(|_| BLOCK_BYTES)).sum();
         Self { bytes, inodes: state.entries.len() as u64 }
     }
+
+    /// An estimate for a state in place: each entry wastes half a block.
+    pub(super) fn of_totals(totals: &Totals) -> Self {
+        let content = totals.bytes.min(totals.chunks * CHUNK);
+        Self { bytes: content + totals.entries * BLOCK_BYTES / 2, inodes: totals.entries }
+    }
 }
 
 impl Add for Space {
@@ -60,11 +67,14 @@ impl Disk {
 }
 
 impl StoreWorker {
-    /// What a takeover would still write: the newest state, unless a mirror or a snapshot has it, and the log after it.
+    /// What a takeover would still write: the newest state, unless plain files or a snapshot have it, and the log after it.
     pub(crate) fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
+        let is_renamed = self.kept_root(id).is_ok_and(|it| it.is_some())
+            && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
         let written = match &self.mirror {
+            _ if is_renamed => all,
             Some(mirror) => mirror.space(),
             None if self.snapshot_state().is_some() => all,
             None => Space::default(),

@@ -10,15 +10,16 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_files::wire::Control;
 use hedgerow_replication::capture::TrackedFolder;
 use hedgerow_replication::log::{self, Position, Touched};
-use hedgerow_replication::store::Draft;
 use hedgerow_replication::{CkptId, Layer, SealedManifest};
-use hedgerow_sys::beneath::Folder;
 
 use super::priority::PriorityGuard;
-use super::{CaptureFailure, Freezer, Frozen, Tracked, check_consistent, page_bytes, state_bytes};
-use crate::copies::emptied::StateSize;
+use super::{
+    CaptureFailure, Freezer, Frozen, Tracked, check_consistent, check_frozen, page_bytes,
+    state_bytes,
+};
 use crate::copies::folder::links;
 use crate::copies::log::{LogFolder, scratch_segment};
+use crate::copies::state::State;
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
 
 /// Maximum number of scans while the service keeps writing. Each scan reads what has changed during the previous one.
@@ -53,24 +54,30 @@ pub(super) fn capture(
         return Ok(Capture { bytes: state_bytes(state), stood_ms: 0, unchanged: true });
     }
     let mut draft = store.begin(STATES)?;
-    let mut scans = Scans { server, log, backing, folder, scanned, frozen: None };
-    let paused_for = scans.until_cut(ckpt(id), end, &mut draft, last.then_some(freezer));
-    let frozen = scans.end();
-    let stored = paused_for.and_then(|paused_for| {
-        check_consistent(
-            folder.report(),
-            frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()),
-        )?;
+    let mut read = |touched: Option<&Touched>, is_held| {
+        folder.scan_logged(&backing, touched, is_held, &mut draft).map_err(CaptureFailure::from)
+    };
+    let scans = Scans { server, log, scanned, read: &mut read };
+    let stored = scans.run(Some(ckpt(id)), end, last.then_some(freezer)).store(|| {
+        check_consistent(folder.report(), true)?;
         let ancestor = state.as_ref().map(SealedManifest::hash);
         let sealed = folder.seal(ckpt(id), Layer::Instance, ancestor)?;
         let _durable = draft.commit(&sealed)?;
-        Ok((sealed, paused_for))
+        Ok(sealed)
     });
-    if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
-        frozen.thaw();
-    }
     let (sealed, paused_for) = stored.inspect_err(|_| folder.doubt())?;
-    let (bytes, size) = (state_bytes(&sealed), StateSize::of(&sealed));
+    *state = Some(sealed.clone());
+    finish(worker, &State::Listed(sealed), began, paused_for)
+}
+
+/// Ends a capture whose state is durable.
+pub(in crate::copies) fn finish(
+    worker: &mut StoreWorker,
+    state: &State,
+    began: Instant,
+    paused_for: Duration,
+) -> Result<Capture, CaptureFailure> {
+    let (id, bytes, size) = (state.id(), state.bytes(), state.size()?);
     let (paused_us, all_us) = (paused_for.as_micros(), began.elapsed().as_micros());
     tracing::debug!(
         epoch = id.epoch.0,
@@ -80,7 +87,6 @@ pub(super) fn capture(
         all_us,
         "captured by the log"
     );
-    *state = Some(sealed);
     worker.check_for_loss(id, size);
     // This state includes the whole log that the board received as a standby. After an error, the next capture removes
     // that log.
@@ -89,38 +95,74 @@ pub(super) fn capture(
     Ok(Capture { bytes, stood_ms: paused_ms, unchanged: false })
 }
 
+/// One scan: of what has changed or of everything, and whether changes are held back meanwhile.
+type Read<'a> = dyn FnMut(Option<&Touched>, bool) -> Result<(), CaptureFailure> + 'a;
+
 /// The scans of one capture.
-struct Scans<'a> {
-    server: Control,
-    log: LogFolder,
-    backing: Folder,
-    folder: &'a mut TrackedFolder,
-    /// `folder` knows all changes before this position.
-    scanned: &'a mut Option<Position>,
+pub(in crate::copies) struct Scans<'a> {
+    pub(in crate::copies) server: Control,
+    pub(in crate::copies) log: LogFolder,
+    /// `read` has seen all changes before this position.
+    pub(in crate::copies) scanned: &'a mut Option<Position>,
+    pub(in crate::copies) read: &'a mut Read<'a>,
+}
+
+/// The result of the scans.
+#[must_use = "the service may be frozen"]
+pub(in crate::copies) struct Cut {
+    paused_for: Result<Duration, CaptureFailure>,
     frozen: Option<Box<dyn Frozen>>,
 }
 
+impl Cut {
+    /// Stores the state if the scans have succeeded. Also returns how long changes were held back.
+    pub(in crate::copies) fn store<T>(
+        self,
+        store: impl FnOnce() -> Result<T, CaptureFailure>,
+    ) -> Result<(T, Duration), CaptureFailure> {
+        let Self { paused_for, frozen } = self;
+        let stored = paused_for.and_then(|paused_for| {
+            check_frozen(frozen.as_ref().is_none_or(|frozen| frozen.stayed_frozen()))?;
+            Ok((store()?, paused_for))
+        });
+        if let Some(frozen) = frozen.filter(|frozen| stored.is_err() || !frozen.stays()) {
+            frozen.thaw();
+        }
+        stored
+    }
+}
+
 impl Scans<'_> {
-    /// Reads all changes, and begins the segment `id` behind them. Returns how long changes were held back. With a `freezer`
-    /// the service is frozen before that, and stays so.
+    /// Reads all changes, and begins the segment `id` behind them, if there is one. With a `freezer` the service is frozen
+    /// before that, and stays so. Closes the connection, which also ends a hold.
+    pub(in crate::copies) fn run(
+        mut self,
+        id: Option<CkptId>,
+        end: Option<Position>,
+        freezer: Option<&dyn Freezer>,
+    ) -> Cut {
+        let mut frozen = None;
+        Cut { paused_for: self.until_cut(id, end, freezer, &mut frozen), frozen }
+    }
+
     fn until_cut(
         &mut self,
-        id: CkptId,
+        id: Option<CkptId>,
         mut end: Option<Position>,
-        draft: &mut Draft<'_>,
         freezer: Option<&dyn Freezer>,
+        frozen: &mut Option<Box<dyn Frozen>>,
     ) -> Result<Duration, CaptureFailure> {
         let failed = CaptureFailure::FileServer;
         if end.is_none() {
             *self.scanned = None;
             self.server.hold().map_err(failed)?;
-            end = self.server.cut(scratch_segment(id)).map_err(failed)?.end;
+            end = self.server.cut(scratch_segment(id.unwrap_or_default())).map_err(failed)?.end;
             self.server.release().map_err(failed)?;
         }
         let mut before = Duration::MAX;
         for _ in 0..OPEN_SCANS_MAX {
             let began = Instant::now();
-            self.scan(end, false, draft)?;
+            self.scan(end, false)?;
             let took = began.elapsed();
             // If the service writes faster than this reads, each further scan makes the last one longer.
             if took < SHORT_SCAN || took >= std::mem::replace(&mut before, took) {
@@ -131,12 +173,14 @@ impl Scans<'_> {
         }
         let (_raised, since) = (PriorityGuard::begin(), Instant::now());
         if let Some(freezer) = freezer {
-            self.frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
+            *frozen = freezer.freeze().map_err(CaptureFailure::NotFrozen)?;
             self.flush_all()?;
         }
         let end = self.server.hold().map_err(failed)?.end;
-        self.scan(end, true, draft)?;
-        *self.scanned = self.server.cut(id).map_err(failed)?.end;
+        self.scan(end, true)?;
+        if let Some(id) = id {
+            *self.scanned = self.server.cut(id).map_err(failed)?.end;
+        }
         self.server.release().map_err(failed)?;
         Ok(since.elapsed())
     }
@@ -154,22 +198,12 @@ impl Scans<'_> {
     }
 
     /// Reads what has changed before `end`. Reads everything if the log does not list the changes.
-    fn scan(
-        &mut self,
-        end: Option<Position>,
-        is_held: bool,
-        draft: &mut Draft<'_>,
-    ) -> Result<(), CaptureFailure> {
+    fn scan(&mut self, end: Option<Position>, is_held: bool) -> Result<(), CaptureFailure> {
         let between = self.scanned.take().zip(end);
         let touched =
             between.and_then(|(from, to)| Touched::between(&self.log.segments(), from, to));
-        self.folder.scan_logged(&self.backing, touched.as_ref(), is_held, draft)?;
+        (self.read)(touched.as_ref(), is_held)?;
         *self.scanned = end;
         Ok(())
-    }
-
-    /// Closes the connection, which also ends a hold.
-    fn end(self) -> Option<Box<dyn Frozen>> {
-        self.frozen
     }
 }

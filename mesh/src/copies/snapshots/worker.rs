@@ -23,6 +23,8 @@ use super::{
     FOLDER, IMAGE, NoSnapshot, StateSnapshots, at, engine_of, failed, is_own_link, new_bytes,
     open_image, remove, unmount_service,
 };
+use crate::copies::in_place::store_root;
+use crate::copies::state::State;
 
 /// A state with at least this many bytes is large.
 const LARGE_BYTES: u64 = 64 << 20;
@@ -127,7 +129,7 @@ impl StoreWorker {
 
     fn refresh_now(&mut self, link: &Path, engine: Engine) -> Result<(), NoSnapshot> {
         let Some(id) = self.stored_states()?.last().copied() else { return Ok(()) };
-        let state = self.state(id)?;
+        let State::Listed(state) = self.state(id)? else { return Ok(()) };
         if !self.wants_snapshots(&state, link, engine)? {
             return Ok(());
         }
@@ -137,7 +139,7 @@ impl StoreWorker {
         }
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, snapshots) = (stop.clone(), self.snapshots.take());
-        let (service, folder) = (self.service.clone(), self.folder().to_owned());
+        let (service, folder) = (self.service.clone(), store_root(self.folder()));
         let write = move || {
             let mut snapshots = snapshots.map_or_else(|| StateSnapshots::make(&service), Ok)?;
             // The store continues changing meanwhile.
@@ -175,7 +177,7 @@ impl StoreWorker {
         }
     }
 
-    fn state(&mut self, id: CheckpointId) -> Result<SealedManifest, NoSnapshot> {
+    fn listed_state(&mut self, id: CheckpointId) -> Result<SealedManifest, NoSnapshot> {
         Ok(self.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?)
     }
 
@@ -205,7 +207,7 @@ impl StoreWorker {
     /// Gives the service a folder with this state of the store, as a copy of a snapshot. Returns false if the state
     /// must be written to an ordinary folder.
     pub(in crate::copies) fn begin_from_snapshot(&mut self, id: CheckpointId, link: &Path) -> bool {
-        let begun = self.state(id).and_then(|state| {
+        let begun = self.listed_state(id).and_then(|state| {
             if !self.wants_snapshots(&state, link, self.engine)? {
                 return Ok(false);
             }
