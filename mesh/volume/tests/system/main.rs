@@ -7,6 +7,7 @@
 
 mod compare;
 mod history;
+mod tails;
 
 use std::collections::BTreeMap;
 use std::{env, thread};
