@@ -7,6 +7,7 @@ mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read, Write};
+use std::mem::ManuallyDrop;
 use std::ops::Range;
 
 use hedgerow_replication::chunk::ChunkSource;
@@ -26,7 +27,8 @@ type Extensions = Vec<(String, Vec<u8>)>;
 
 /// An archive between two parts of its state.
 struct Archive<W: Write> {
-    tar: Builder<W>,
+    /// Its `drop` writes the end of an archive. After an error, `tar` would take those zeros for the rest of a file.
+    tar: ManuallyDrop<Builder<W>>,
     /// The ranges of the current file that its header has promised, and that are not written yet.
     runs: VecDeque<Range<u64>>,
     /// The zeros that fill the last block of that file.
@@ -39,8 +41,8 @@ struct Archive<W: Write> {
 ///
 /// # Errors
 /// A part of the state cannot be read, or the archive cannot be written.
-pub(super) fn write(state: &mut dyn Source, to: impl Write) -> io::Result<()> {
-    let (tar, symlinks) = (Builder::new(to), BTreeSet::new());
+pub(super) fn write(state: &mut dyn Source, mut to: impl Write) -> io::Result<()> {
+    let (tar, symlinks) = (ManuallyDrop::new(Builder::new(&mut to)), BTreeSet::new());
     let mut archive = Archive { tar, runs: VecDeque::new(), padding: 0, symlinks };
     if let Err(error) = for_each(state, |part, chunks| archive.add(part, chunks)) {
         if archive.runs.is_empty() {
@@ -49,7 +51,8 @@ pub(super) fn write(state: &mut dyn Source, to: impl Write) -> io::Result<()> {
         }
         return Err(error);
     }
-    archive.tar.into_inner()?.flush()
+    archive.tar.finish()?;
+    archive.tar.get_mut().flush()
 }
 
 impl<W: Write> Archive<W> {
@@ -88,7 +91,7 @@ impl<W: Write> Archive<W> {
 
     /// Writes an entry that is not a plain file.
     fn put_other(&mut self, part: &Part, Entry { path, meta, kind }: &Entry) -> io::Result<()> {
-        let (archive, name, mut pax) = (&mut self.tar, path.as_bytes(), extensions(meta));
+        let (archive, name, mut pax) = (&mut *self.tar, path.as_bytes(), extensions(meta));
         match kind {
             Kind::Folder => {
                 let name = [name, b"/"].concat();

@@ -58,6 +58,15 @@ fn create_files(folder: &Path) {
 }
 
 #[test]
+fn a_file_that_cannot_be_read_is_not_completed_with_zeros() {
+    let (folder, mut bytes) = (hedgerow_testkit::temp_dir(), Vec::new());
+    fs::write(folder.path().join("small"), "lost").unwrap();
+    let state = captured(folder.path(), &mut MemChunks::default());
+    write(&mut Whole::new(&state, &MemChunks::default()), &mut bytes).unwrap_err();
+    assert!(bytes[bytes.len() - BLOCK..].starts_with(b"small"), "it ends with the header");
+}
+
+#[test]
 fn gnu_tar_unpacks_exactly_the_state() {
     if !hedgerow_testkit::has_programs(&["tar"]) {
         return;
