@@ -10,8 +10,9 @@ use crate::key::BlobId;
 use crate::pack::{DATA, Pack, PackReader, Row};
 use crate::{Error, Item, Repository, Result, list};
 
-/// The maximum number of blobs that a backup leaves in one pack set: 128 GiB in chunks of 16 KiB.
-pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 23;
+/// The maximum number of blobs that a backup leaves in one pack set: 512 GiB in chunks of 16 KiB. Older releases
+/// read no more.
+pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 25;
 /// How many packs stay open. The chunks of a state that has changed often are spread over many packs.
 const OPEN_PACKS_MAX: usize = 16;
 
@@ -89,8 +90,14 @@ impl PackSet {
             };
             // Concurrent runs and an interrupted prune may leave two copies of each blob.
             if entries.len() + rows.len() > 4 * PACK_SET_BLOBS_MAX {
-                return Err(Error::TooLarge("one instance has more than 33 million chunks"));
+                return Err(Error::TooLarge("one instance has more than 134 million chunks"));
             }
+            entries
+                .try_reserve(rows.len())
+                .or_else(|_| entries.try_reserve_exact(rows.len()))
+                .map_err(|_| {
+                    Error::TooLarge("its index does not fit in memory. Use a larger computer")
+                })?;
             let pack = u32::try_from(packs.len()).expect("a folder has fewer files");
             let entry = |row| Entry { row, pack, is_needed: false, is_damaged: false };
             entries.extend(rows.into_iter().map(entry));

@@ -112,6 +112,12 @@ impl Draft {
 }
 
 impl<'a> PackSetWriter<'a> {
+    /// Refuses data with more chunks than a pack set holds. Call it first, so that no long transfer fails at its end.
+    pub fn check_capacity(chunks: u64) -> Result<()> {
+        let why = "one instance has more than 512 GiB of data. Save it with `export`";
+        if chunks < PACK_SET_BLOBS_MAX as u64 { Ok(()) } else { Err(Error::TooLarge(why)) }
+    }
+
     /// Whether the chunk with this BLAKE3 hash is stored already.
     pub fn has_chunk(&self, hash: &[u8; 32]) -> bool {
         self.has(self.pack_set.repository.key().blob_id(hash))
@@ -190,7 +196,7 @@ impl<'a> PackSetWriter<'a> {
         if !self.has(id) {
             if self.pack_set.entries.len() + self.added.len() >= PACK_SET_BLOBS_MAX {
                 return Err(Error::TooLarge(
-                    "the backups of one instance have 8 million chunks. Keep fewer backups",
+                    "the backups of one instance have 33 million chunks. Keep fewer backups",
                 ));
             }
             self.packs.put(id, content).inspect_err(|_| self.is_broken = true)?;
@@ -230,5 +236,16 @@ impl ContentWriter<'_, '_> {
             self.buffer.drain(..length);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pack_set_takes_200_gib_and_refuses_600_at_once() {
+        let fits = |gib: u64| PackSetWriter::check_capacity(gib << 16).is_ok();
+        assert_eq!([200, 600].map(fits), [true, false]);
     }
 }

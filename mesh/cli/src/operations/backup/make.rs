@@ -411,6 +411,9 @@ impl Maker<'_> {
             let (instance, board) = (&view.instance, reader.board());
             *doubt = Some(format!("{instance} is a stored state from {board}, because {why}"));
         }
+        PackSetWriter::check_capacity(
+            reader.part().bytes / u64::from(reader.manifest().chunk_bytes),
+        )?;
         let mut packs = self.draft.pack_set(&format!("{STATE}{}", view.instance))?;
         (self.progress)(Progress::Downloading(&view.instance));
         let copied =
