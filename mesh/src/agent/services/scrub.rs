@@ -241,8 +241,9 @@ impl Client {
         let of = instance.clone();
         let peer = self.query(move |_, node| {
             let Some(row) = row_of(node, &of) else { return Peer::Down };
-            let peer =
-                if row.active == node.id() { row.standby.or(row.fill) } else { Some(row.active) };
+            // The active gives repairs only to its standby, so no other board may wait for one.
+            let active = (row.standby == Some(node.id())).then_some(row.active);
+            let peer = if row.active == node.id() { row.standby.or(row.fill) } else { active };
             match with_names(node, peer.into_iter()).pop() {
                 Some((board, name)) => Peer::Up(board, name),
                 None if peer.is_none() => Peer::None,

@@ -1,7 +1,8 @@
 //! The jobs of a [scrub](crate::copies::scrub) for states in place, and the reads that hand damage over to it.
 //!
 //! A scan takes damaged bytes in a live folder for a change, and the next state then replaces the intact bytes on the
-//! standby. So such a chunk keeps its hash in the head until it is known that no other board has it.
+//! standby. So such a chunk keeps its hash in the head until it is known that no other board has it. A standby waits
+//! for that too: while the active is down, its states are the only ones.
 
 use std::ffi::OsStr;
 use std::io;
@@ -70,7 +71,9 @@ impl StoreWorker {
         let mut found = Scrubbed { damaged: chunks.len() as u64, ..Scrubbed::default() };
         let handled = self.try_repairs(chunks, copies).and_then(|(_, left)| {
             found.repaired = found.damaged - left.len() as u64;
-            self.give_up(&left, |chunk| is_final && copy_of(chunk, copies).is_none())
+            // If the copy cannot be written, a standby fetches a new state. The active can only try again.
+            let is_live = self.is_live();
+            self.give_up(&left, |chunk| is_final && (!is_live || copy_of(chunk, copies).is_none()))
         });
         found.lost_states =
             self.kept_ids().map_or(0, |left| before.len().saturating_sub(left.len())) as u64;
@@ -125,12 +128,12 @@ impl StoreWorker {
         Ok(verdicts)
     }
 
-    /// Drops the states that need these chunks (rule `rot-is-told`). A chunk of a live file waits, unless it `is_gone`.
+    /// Drops the states that need these chunks (rule `rot-is-told`). A chunk of the head waits, unless it `is_gone`.
     fn give_up(&mut self, chunks: &[Chunk], is_gone: impl Fn(&Chunk) -> bool) -> Result<()> {
         let mut in_folder = Vec::new();
         for chunk in chunks {
             let in_head = chunk.is_in(self.volume()?.head())?;
-            if in_head && self.is_live() && !is_gone(chunk) {
+            if in_head && !is_gone(chunk) {
                 self.log_damage(chunk, "a damaged chunk waits for its repair from the other board");
                 self.suspect(chunk.slot);
                 continue;
@@ -210,14 +213,14 @@ impl StoreWorker {
         Ok(store.and_then(|it| it.chunks(STATES).read_chunk(&id).ok()))
     }
 
-    /// As [`Self::read_slots`], for a reader that can try again. Damage in a live file is no loss yet: a scrub decides.
+    /// As [`Self::read_slots`], for a reader that can try again. Damage in the folder is no loss yet: a scrub decides.
     pub(in crate::copies) fn read_to_send(
         &mut self,
         root: &Root,
         slots: &[Slot],
     ) -> Result<Vec<Vec<u8>>> {
         let error = match self.read_slots(root, slots) {
-            Err(error) if error.is_loss() && self.is_live() => error,
+            Err(error) if error.is_loss() => error,
             read => return read,
         };
         let volume = self.volume()?;
