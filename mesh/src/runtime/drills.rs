@@ -5,6 +5,7 @@ mod in_place;
 mod run;
 mod sandbox;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,6 +34,10 @@ const SHIMS: &str = "drill";
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 /// A drill that has failed is repeated after this time.
 const RETRY_DELAY: Duration = Duration::from_secs(3600);
+/// Drills of a state in place write this much on average: 2 GiB per day.
+const WEAR_BYTES_PER_S: u64 = (2 << 30) / (24 * 3600);
+/// No size makes drills rarer than this.
+const PAUSE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// If the node does not ask about an instance for this time, this board is not its standby.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
@@ -137,8 +142,9 @@ impl Drills {
     }
 
     fn run_drill(&self, job: &Job, order: SpecHash, every: Duration, store: Option<Queue>) {
-        let (began, instance) = (Instant::now(), &job.instance);
-        let outcome = run::drill(&self.home, self.backends.clone(), job, store, &self.cancelled);
+        let (began, instance, written) = (Instant::now(), &job.instance, Cell::new(0));
+        let outcome =
+            run::drill(&self.home, self.backends.clone(), job, store, &self.cancelled, &written);
         // The disk may have failed since the last check.
         let outcome = outcome.map_err(|why| why.unless_disk_fails(probe(&self.home)));
         let lacked_network = matches!(outcome, Err(DrillError::NoNetwork(_)));
@@ -155,6 +161,9 @@ impl Drills {
         }
         let (node, fault) = (self.backends.shims.node, Text::capped(&fault));
         let drill = Drill { node, at: unix_now(), took_ms, fault };
+        // The operator's interval counts, and `status` must not show a failure long after its repair.
+        let is_bound = job.spec.later.drill_ms.is_some() || drill.has_failed();
+        let pause = pause.max(pause_for_wear(written.get(), is_bound.then_some(every)));
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
             entry.needs_verification = !drill.fault.is_empty() && !lacked_network;
@@ -168,7 +177,24 @@ impl Drills {
     }
 }
 
+/// The least time after a drill that has written these bytes.
+fn pause_for_wear(bytes: u64, max: Option<Duration>) -> Duration {
+    Duration::from_secs(bytes / WEAR_BYTES_PER_S).min(max.unwrap_or(PAUSE_MAX))
+}
+
 /// If no thread can be started, the next call tries again.
 fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>> {
     thread::Builder::new().name("hedgerow-drill".to_owned()).spawn(work).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_copy_is_drilled_less_often() {
+        let days = |gib: u64| pause_for_wear(gib << 30, None).as_secs() / (24 * 3600);
+        assert_eq!([1, 20, 200].map(days), [0, 10, 30]);
+        assert_eq!(pause_for_wear(200 << 30, Some(RETRY_DELAY)), RETRY_DELAY);
+    }
 }

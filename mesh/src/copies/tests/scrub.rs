@@ -1,5 +1,6 @@
 //! What scrubs and drills do with damage.
 
+use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 
 use hedgerow_core::service::spec::Engine;
@@ -69,6 +70,12 @@ async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
     for has_copy in [true, false] {
         fs::write(&file, "rot").unwrap();
         let chunk = on(&standby, first_slice).await.chunks[0];
+        let while_active_is_down = move |it: &mut StoreWorker| {
+            assert_eq!(it.repair_chunks(&[chunk], &[], false).unwrap().lost_states, 0);
+            let root = it.volume().unwrap().head().clone();
+            assert!(!it.read_to_send(&root, &[chunk.slot]).unwrap_err().is_loss());
+        };
+        on(&standby, while_active_is_down).await;
         let wanted = if has_copy { chunk.id } else { ChunkId::of(b"other") };
         let copy = on(&active, move |it| it.find_chunk(chunk.slot, wanted).unwrap()).await;
         let copies = Vec::from_iter(copy.map(|it| (wanted, it)));
@@ -105,8 +112,9 @@ async fn a_drill_gets_the_tail_and_hands_damage_over_to_a_scrub() {
             (queue.clone(), home.0.join(STORE), home.service(), home.0.join(name));
         let copy = move || {
             fs::create_dir(&scratch).unwrap();
-            let cancelled = &AtomicBool::new(is_cancelled);
-            let origin = DrillOrigin { queue, store: &store, service: &service, cancelled };
+            let (cancelled, written) = (&AtomicBool::new(is_cancelled), &Cell::new(0));
+            let origin =
+                DrillOrigin { queue, store: &store, service: &service, cancelled, written };
             match origin.copy_newest(&scratch, &scratch.join("to")) {
                 Ok(_) => fs::read_to_string(scratch.join("to/orders")).unwrap(),
                 Err(error) => error.to_string(),

@@ -3,6 +3,7 @@
 //! An overlay on the standby's folder would save the copy. But its lower folder must not change, so folds and their
 //! receipts would wait for the drill. And the writable layer of a container cannot be on an overlay.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub(crate) struct Origin<'a> {
     pub(crate) store: &'a Path,
     pub(crate) service: &'a Path,
     pub(crate) cancelled: &'a AtomicBool,
+    /// Counts the bytes of the copy.
+    pub(crate) written: &'a Cell<u64>,
 }
 
 impl Origin<'_> {
@@ -73,7 +76,9 @@ impl Origin<'_> {
                     .or_else(|_| check_space(&disk, needed))
                     .map_err(too_full)?;
             }
-            self.read(&mut volume, &root, slot)
+            let bytes = self.read(&mut volume, &root, slot)?;
+            self.written.set(self.written.get() + ENTRY_BYTES.max(bytes.len() as u64));
+            Ok(bytes)
         };
         // The first words of an error tell whether it counts against the copy, so it must come out unchanged.
         let read = |slot| {

@@ -1,6 +1,7 @@
 //! One drill. The runtime starts the service as it does in a takeover. This module plays the role of the node: it
 //! extends the lease and reads the reports.
 
+use std::cell::Cell;
 use std::error::Error;
 use std::io;
 use std::path::Path;
@@ -101,9 +102,10 @@ pub(super) fn drill(
     job: &Job,
     store: Option<Queue>,
     cancelled: &AtomicBool,
+    written: &Cell<u64>,
 ) -> Result<Outcome, DrillError> {
     let Some(_sandbox) =
-        Sandbox::enter(home, job, store, cancelled).map_err(DrillError::Sandbox)?
+        Sandbox::enter(home, job, store, cancelled, written).map_err(DrillError::Sandbox)?
     else {
         return Ok(Outcome::NoCopy);
     };

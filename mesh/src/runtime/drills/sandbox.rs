@@ -3,6 +3,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+use std::cell::Cell;
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
@@ -41,6 +42,7 @@ impl Sandbox {
         job: &Job,
         queue: Option<Queue>,
         cancelled: &AtomicBool,
+        written: &Cell<u64>,
     ) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
@@ -53,8 +55,13 @@ impl Sandbox {
         if let Some(state) = &job.spec.state {
             let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
             let (folder, to) = (top.make_folders(&**state, 0o755)?, upper.join(&**state));
-            let origin =
-                queue.map(|queue| Origin { queue, store: &store, service: &job.folder, cancelled });
+            let origin = queue.map(|queue| Origin {
+                queue,
+                store: &store,
+                service: &job.folder,
+                cancelled,
+                written,
+            });
             let is_in_place = origin.map_or(Ok(false), |it| it.copy_newest(&sandbox.0, &to))?;
             if !is_in_place && !copy_newest(&store, &folder, &to)? {
                 return Ok(None);
