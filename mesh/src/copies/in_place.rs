@@ -10,6 +10,7 @@ mod given;
 mod open;
 mod place;
 mod scrub;
+mod standby;
 mod states;
 
 use std::path::{Path, PathBuf};
@@ -54,6 +55,8 @@ pub(super) struct InPlace {
     pub(super) is_measured: bool,
     /// The name of the state folder, as a standby has learned it.
     pub(super) state: Option<String>,
+    /// The number of the entry at which the check of a private folder continues.
+    next_checked: hedgerow_volume::state::Number,
     /// Since when captures find the service running in the live folder without a file server.
     unguarded_since: Option<Instant>,
 }

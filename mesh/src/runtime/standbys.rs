@@ -64,8 +64,11 @@ impl Standbys {
             return Ok(());
         };
         let ready_in = locked(&self.0).get(&job.instance).and_then(|it| it.ready_in);
-        let is_damaged =
-            store.wait(move |it| ready_in.is_some_and(|epoch| it.has_lost_newest(epoch)));
+        let name = state.to_string();
+        let is_damaged = store.wait(move |it| {
+            it.check_standby(&name);
+            ready_in.is_some_and(|epoch| it.has_lost_newest(epoch))
+        });
         if is_damaged.map_err(|why| why.to_string())? {
             return Err("its newest copy is damaged: check the disk".to_owned());
         }

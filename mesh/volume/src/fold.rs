@@ -13,6 +13,7 @@
 mod apply;
 mod demand;
 mod duplicates;
+mod edits;
 mod plan;
 mod prepare;
 mod stage;
@@ -64,6 +65,8 @@ impl Volume {
 
     /// Folds with an empty label, and keeps the new head. After a power cut, both have happened or neither.
     pub fn fold_and_keep(&mut self, target: &Root, id: CkptId) -> Result<()> {
+        self.check_head()?;
+        self.check_files_to_change(target)?;
         self.fold_as(target, b"", Some(id))
     }
 

@@ -43,6 +43,7 @@ impl StoreWorker {
         (id, root): (CheckpointId, &Root),
         state: &str,
     ) -> Result<(), StoreWorkerError> {
+        self.check_files()?;
         let was_live = self.is_live_in(state);
         self.catch_up()?;
         self.take_folder_back()?;

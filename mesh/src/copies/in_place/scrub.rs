@@ -167,7 +167,12 @@ impl StoreWorker {
         }
         let mut scan = Scan::default();
         scan.hot = &hot;
-        let Ok(found) = self.volume()?.rescan(&scan) else {
+        self.rescan_private(&scan)
+    }
+
+    /// Makes the head what the private folder holds, and reports the states that are lost.
+    pub(super) fn rescan_private(&mut self, scan: &Scan<'_>) -> Result<()> {
+        let Ok(found) = self.volume()?.rescan(scan) else {
             // That handles a bad sector too.
             self.doubt_head()?;
             return self.volume().map(drop);

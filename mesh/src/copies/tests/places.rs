@@ -101,6 +101,18 @@ async fn a_start_renames_the_folder_and_is_repeated_after_a_crash() {
 }
 
 #[tokio::test]
+async fn a_takeover_refuses_a_folder_that_lacks_a_file() {
+    let board = Board::new(SMALL).await;
+    fs::remove_file(private(&board.home).join("orders")).unwrap();
+    let begun = on(&board.queue, |worker| {
+        let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+        worker.begin_from_volume((id(3, 1), &root), "state")
+    });
+    assert!(begun.await.unwrap_err().is_loss());
+    assert!(board.has_photo(&private(&board.home)));
+}
+
+#[tokio::test]
 async fn a_takeover_has_the_tail_and_the_base_stays() {
     let board = Board::new(SMALL).await;
     on(&board.queue, |worker| {

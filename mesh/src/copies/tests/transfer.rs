@@ -89,6 +89,43 @@ async fn a_target_that_has_lost_a_file_drops_its_state_and_gets_the_file_again()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_standby_notices_what_another_program_does_to_its_folder() {
+    let (mut a, mut b) = pair(TCP).await;
+    keep(&a, 2, &[("orders", b"one")]).await;
+    let faults: [fn(&Path) -> std::io::Result<()>; 4] = [
+        |it| fs::write(it.join("orders"), "edited"),
+        |it| fs::remove_file(it.join("orders")),
+        |it| fs::remove_dir_all(it),
+        |it| fs::remove_dir_all(it.with_file_name("index")),
+    ];
+    let is_lost = |worker: &mut StoreWorker| {
+        worker.check_standby("state");
+        worker.has_lost_newest(id(1, 2).epoch)
+    };
+    for (seq, fault) in (3..).zip(faults) {
+        keep(&a, seq, &[("orders", format!("order {seq}").as_bytes())]).await;
+        fetch(&mut a, &mut b, seq).await.0.unwrap();
+        assert!(!on(&b.queue, is_lost).await, "{seq}");
+        fault(&private_folder(&b)).unwrap();
+        assert!(on(&b.queue, is_lost).await, "{seq}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fold_does_not_hide_an_edit() {
+    let (mut a, mut b) = pair(TCP).await;
+    let mut db = random_bytes(2, MB / 10);
+    keep(&a, 2, &[("db", &db)]).await;
+    fetch(&mut a, &mut b, 2).await.0.unwrap();
+    fs::write(private_folder(&b).join("db"), random_bytes(3, MB / 5)).unwrap();
+    db.push(1);
+    keep(&a, 3, &[("db", &db)]).await;
+    assert!(fetch(&mut a, &mut b, 3).await.0.is_err());
+    fetch(&mut a, &mut b, 3).await.0.unwrap();
+    assert_equal_files(&a, &b);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
     let (mut a, b) = pair(TCP).await;
     keep(&a, 2, &[("orders", b"one")]).await;
