@@ -11,6 +11,7 @@ use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, Error};
 
 use crate::copies::fetch::FetchError;
+use crate::copies::in_place::{FOLDER, home};
 use crate::copies::messages::SLOTS_MAX;
 use crate::copies::space::Disk;
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
@@ -211,10 +212,10 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     Err(FetchError::DoesNotFit(lack))
 }
 
-/// Discards the stage, and a private folder that holds no state.
+/// Discards the stage. The files of the folder stay even without a state: they may become the last copy.
 pub(super) fn free_space(worker: &mut StoreWorker) -> Result<(), FetchError> {
-    if !worker.is_live() && worker.all_states()?.is_empty() {
-        // A new index has given the files other numbers, so a fold would need their space twice.
+    let private = std::fs::read_dir(home(worker.folder()).join(FOLDER));
+    if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
         return Ok(worker.remove_volume()?);
     }
     let volume = worker.volume()?;
@@ -244,4 +245,28 @@ pub(super) fn repair(worker: &mut StoreWorker) -> Result<(), FetchError> {
     worker.doubt_head()?;
     worker.volume()?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::service::order::Instance;
+    use hedgerow_core::trust::record::Name;
+
+    use super::*;
+    use crate::copies::store_worker::StoreWorkers;
+
+    #[test]
+    fn a_full_disk_removes_no_file_of_a_folder_without_a_state() {
+        let top = hedgerow_testkit::temp_dir();
+        let (workers, _) = StoreWorkers::open(top.path()).unwrap();
+        let queue = workers.of(&Instance { service: Name::capped("a"), ordinal: 0 }).unwrap();
+        let stays = queue.wait(|worker| {
+            worker.volume().unwrap();
+            let file = home(worker.folder()).join(FOLDER).join("orders");
+            std::fs::write(&file, "one").unwrap();
+            free_space(worker).unwrap();
+            file.exists()
+        });
+        assert!(stays.unwrap());
+    }
 }
