@@ -27,9 +27,10 @@ use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
 
 use super::folder::FolderError;
+use super::in_place::can_hold_volume;
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
-    VERSION, VERSION_OF_SEGMENTS, Want, WireError, halves,
+    VERSION, VERSION_OF_DELTAS, VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
 use super::store_worker::{
@@ -196,12 +197,13 @@ impl Fetcher {
         job: &Job,
     ) -> Result<Transferred, FetchError> {
         let queue = self.store_workers.of(&job.instance)?;
-        let held = queue.run(held).await??;
+        let (held, is_able) = queue.run(|it| (held(it), can_hold_volume(it.folder()))).await?;
+        let held = held?;
         if held.iter().any(|state| state.id == job.id) {
             return Ok(Transferred::default());
         }
         let want = Want {
-            version: VERSION,
+            version: if is_able || job.id.is_given() { VERSION } else { VERSION_OF_DELTAS },
             instance: job.instance.clone(),
             id: job.id,
             held: List::capped(held.into_iter().rev().take(HELD_MAX).rev()),
@@ -368,7 +370,7 @@ impl Channel {
     async fn ask(&mut self, want: &Want, first_wait: Duration) -> Result<Response, WireError> {
         loop {
             (self.consumed, self.credited, self.incoming.bytes) = (0, 0, 0);
-            let want = Want { version: self.version, ..want.clone() };
+            let want = Want { version: self.version.min(want.version), ..want.clone() };
             self.outgoing.send(&Request::Want(Box::new(want))).await?;
             let answer = self.answer(first_wait).await?;
             match answer.refusal() {

@@ -20,7 +20,7 @@ use std::{fs, io};
 use hedgerow_replication::{CkptId, Store};
 use hedgerow_sys::beneath::Folder;
 
-pub(super) use self::choice::suits;
+pub(super) use self::choice::{can_hold_volume, suits};
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
 use super::store_worker::STATES;

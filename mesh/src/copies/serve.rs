@@ -80,7 +80,9 @@ pub(super) enum PackError {
     #[error("cannot compress: {0}")]
     Compress(io::Error),
     /// The receiver knows only manifests, and cannot get this state as one.
-    #[error("the receiving board is too old for this much data: update Hedgerow there")]
+    #[error(
+        "for this much data, the receiving board needs a current Hedgerow, a file system such as ext4, and memory pages of at most 16 KiB"
+    )]
     NeedsInPlace,
 }
 

@@ -120,7 +120,7 @@ impl StoreWorker {
         // This always fails. The kernel compares the mounts before it looks at the names.
         Ok(renameat(folder, ".", &store, ".") != Err(Errno::XDEV)
             && Status::of(folder)?.device == Status::of(&store)?.device
-            && FILE_SYSTEMS.contains(&(i128::from(fstatfs(&store)?.f_type) as u32)))
+            && has_suitable_file_system(&store)?)
     }
 
     fn wants_in_place(&mut self, server: &Control) -> io::Result<bool> {
@@ -163,6 +163,17 @@ pub(in crate::copies) fn suits(folder: &Folder, disk: &Path, copies: u64) -> boo
             let size = measure(folder);
             is_large(size) || is_tight(size, disk, copies)
         })
+}
+
+/// Whether this board can receive states in place into this folder. Otherwise it asks for manifests.
+pub(in crate::copies) fn can_hold_volume(store: &Path) -> bool {
+    // An error must not start a second copy of the other kind.
+    chunk_bytes_for(page_bytes()) == CHUNK_BYTES
+        && Folder::open(store).and_then(|it| has_suitable_file_system(&it)).unwrap_or(true)
+}
+
+fn has_suitable_file_system(folder: &Folder) -> io::Result<bool> {
+    Ok(FILE_SYSTEMS.contains(&(i128::from(fstatfs(folder)?.f_type) as u32)))
 }
 
 fn forced() -> Option<bool> {

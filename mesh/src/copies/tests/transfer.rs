@@ -154,3 +154,8 @@ async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
     begin(&b.queue, &b.home.service(), 2, Begin::From(id(1, 2))).await;
     assert_eq!(fs::read(b.home.state().join("orders")).unwrap(), b"one");
 }
+
+#[test]
+fn an_unknown_file_system_holds_no_volume() {
+    assert!(!crate::copies::in_place::can_hold_volume(Path::new("/proc")));
+}
