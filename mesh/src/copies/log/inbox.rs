@@ -18,6 +18,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Inbox, LogError};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::files::sync_folder;
+use rustix::fs::{Access, access};
 use tokio::sync::watch;
 
 use super::LogFolder;
@@ -34,6 +35,8 @@ const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
+/// How often an idle session looks whether its segment still exists.
+const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The logs that this board receives.
@@ -78,6 +81,8 @@ enum InboxError {
     Io(#[from] io::Error),
     #[error("records came before the first receipt")]
     TooEarly,
+    #[error("another program has removed it; it is copied again")]
+    Removed,
 }
 
 impl Inboxes {
@@ -217,12 +222,17 @@ impl Session {
         loop {
             let is_idle =
                 |it: &mut Mailbox| !it.is_closed && it.held == known && it.records.is_empty();
-            let mut mailbox = self
+            let (mut mailbox, waited) = self
                 .posted
-                .wait_while(self.mailbox(), is_idle)
+                .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
                 .unwrap_or_else(PoisonError::into_inner);
             if mailbox.is_closed {
                 return Ok(());
+            }
+            if waited.timed_out() {
+                drop(mailbox);
+                inbox.iter().try_for_each(|it| check_exists(folder, it))?;
+                continue;
             }
             let (held, arrived) =
                 (mailbox.held.ok_or(InboxError::TooEarly)?, take(&mut mailbox.records));
@@ -249,8 +259,18 @@ impl Session {
                 }
             }
             let synced = Some(inbox.sync()?);
+            check_exists(folder, inbox)?;
             self.receipt.send_modify(|receipt| receipt.synced = synced);
         }
+    }
+}
+
+/// Writes to a removed file still succeed, but a takeover would not find them.
+fn check_exists(folder: &LogFolder, inbox: &Inbox) -> Result<(), InboxError> {
+    let end = inbox.end();
+    match access(folder.inbox().join(end.state.to_string()), Access::EXISTS) {
+        Err(rustix::io::Errno::NOENT) if end.offset > 0 => Err(InboxError::Removed),
+        _ => Ok(()),
     }
 }
 
@@ -291,5 +311,32 @@ pub(crate) fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
             worker.instance,
             replayed.dropped_bytes
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::log::{Change, Writer};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_ends_when_its_segment_is_removed() {
+        let top = hedgerow_testkit::temp_dir();
+        let (folder, id) = (LogFolder::in_store(top.path()), CkptId { epoch: 1, seq: 1 });
+        let inbox = folder.inbox();
+        fs::create_dir_all(&inbox).unwrap();
+        let mut log = Writer::new(&inbox).unwrap();
+        log.cut(id);
+        log.append(&Change::Write { path: b"a", inode: 9, offset: 0, bytes: b"x", mtime_ns: 1 });
+        log.flush().unwrap();
+        let mailbox = Mutex::new(Mailbox { held: Some(id), ..Mailbox::default() });
+        let (posted, receipt) = Default::default();
+        let session = Session { epoch: 1, mailbox, posted, receipt };
+        let mut receipts = session.receipt.subscribe();
+        let thread = std::thread::spawn(move || session.write(&folder));
+        assert!(receipts.wait_for(|it| it.synced.is_some()).await.is_ok());
+        fs::remove_dir_all(inbox).unwrap();
+        assert!(matches!(thread.join().unwrap(), Err(InboxError::Removed)));
     }
 }
