@@ -144,7 +144,8 @@ fn start_with_hidden_damage(worker: &mut StoreWorker) {
     meta.mtime_ns = 0;
     next.set_meta(number, &meta).unwrap();
     let root = next.finish().unwrap();
-    volume.fold_and_keep(&root, ckpt(id(1, 2))).unwrap();
+    volume.fold(&root, &[]).unwrap();
+    volume.keep(ckpt(id(1, 2))).unwrap();
     worker.begin_from_volume((id(1, 2), &root), "state").unwrap();
     assert!(!worker.read_to_send(&root, &[Slot::new(number, 0)]).unwrap_err().is_loss());
 }
