@@ -51,6 +51,8 @@ pub(crate) struct Tree {
     nameless: HashSet<u64>,
     /// Removed files to which the guard has made a link.
     only_in_guard: HashSet<u64>,
+    /// By inode, how many names a file has here besides its first. Counted when the guard first needs it.
+    extra_names: Option<HashMap<u64, u32>>,
     /// A reused buffer for the bytes that a write overwrites.
     old: Vec<u8>,
 }
@@ -96,6 +98,7 @@ impl Tree {
             orphans: HashMap::new(),
             nameless: HashSet::new(),
             only_in_guard: HashSet::new(),
+            extra_names: None,
             old: Vec::new(),
         })
     }

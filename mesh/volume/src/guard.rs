@@ -14,6 +14,7 @@
 //!
 //! A read-only generation has a *gap*: something was overwritten without a record. This mark needs no free space.
 
+pub(crate) mod evict;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -23,6 +24,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub use self::writer::Guard;
 
@@ -164,6 +166,8 @@ fn numbers(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<u64>> + 
 
 /// The folder of the guard, below the folder of an instance's store.
 pub const FOLDER: &str = ".in-place/guard";
+/// If two cuts are so far apart, only the extents that have changed between them stay hot.
+pub const IDLE_AFTER: Duration = Duration::from_secs(600);
 /// The unit that is saved, in bytes. A larger one needs fewer syncs, and copies more.
 pub(crate) const EXTENT: u64 = if cfg!(test) { 32 << 10 } else { 256 << 10 };
 const REMOVED: &str = "removed";

@@ -35,9 +35,7 @@ struct Tail {
 impl Packs {
     pub(crate) fn open(vfs: Arc<dyn Vfs>, places: Editor) -> Result<Self> {
         let files = vfs.list("")?.into_iter();
-        let sizes = files
-            .filter_map(|it| Some((it.name.strip_prefix(PREFIX)?.parse().ok()?, it.len_bytes)))
-            .collect();
+        let sizes = files.filter_map(|it| Some((number(&it.name)?, it.len_bytes))).collect();
         Ok(Self { vfs, places, sizes, tail: None, sync_failed: false })
     }
 
@@ -106,7 +104,7 @@ impl Packs {
     pub(crate) fn remove_unused(&mut self) -> Result<()> {
         self.close_tail()?;
         for (pack, _) in self.used_bytes()?.into_iter().filter(|(_, used)| *used == 0) {
-            self.vfs.remove(&name(pack))?;
+            crate::guard::found(self.vfs.remove(&name(pack)))?;
             self.sizes.remove(&pack);
         }
         Ok(())
@@ -181,6 +179,10 @@ impl Packs {
 pub(crate) fn is_loss(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
         || Errno::from_io_error(error) == Some(Errno::IO)
+}
+
+pub(crate) fn number(name: &str) -> Option<u32> {
+    name.strip_prefix(PREFIX)?.parse().ok()
 }
 
 fn name(pack: u32) -> String {

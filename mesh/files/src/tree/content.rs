@@ -35,7 +35,7 @@ impl Tree {
     }
 
     /// Ignores the caller's flags: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
-    fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
+    pub(super) fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
         let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pinned = self.node_fd(id)?;

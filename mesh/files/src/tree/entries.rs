@@ -102,6 +102,9 @@ impl Tree {
         // A file without a name was not synced.
         self.writeback.mark(id, Dirty::Anything);
         let status = self.or_abandon(Status::of(&fd))?;
+        if status.kind() == NodeKind::File && status.links > 1 {
+            self.count_new_name(id);
+        }
         if status.kind() != NodeKind::Special {
             match (&from, &self.logged_name(&name)) {
                 (Some(from), Some(to)) => self.journal.append(&Change::Link { from, to }),

@@ -29,6 +29,14 @@ impl Tree {
         act: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let (parent, id) = (self.node_fd(name.parent)?, self.inode_map.swap(status.inode));
+        if status.kind() == NodeKind::File
+            && status.links > 1
+            && self.is_last_here(name, status.inode)
+            && let Ok((fd, ..)) = self.open_file(id, false)
+        {
+            // Its other names are outside. It can change through them, so a link would not keep its bytes.
+            self.before_change(id, &fd, status.size, 0..status.size);
+        }
         let is_last = status.kind() == NodeKind::File && status.links == 1;
         if !(is_last && self.guard.before_removal(&parent, &name.text, status.inode)) {
             return act();
@@ -38,6 +46,26 @@ impl Tree {
             self.only_in_guard.insert(id);
         }
         Ok(())
+    }
+
+    pub(super) fn count_new_name(&mut self, id: u64) {
+        if let Some(extra) = &mut self.extra_names {
+            *extra.entry(self.inode_map.swap(id)).or_default() += 1;
+        }
+    }
+
+    /// Counts the removal of one of several names. Returns whether a guarded folder has no other one. A wrong yes only
+    /// costs a copy.
+    fn is_last_here(&mut self, name: &Name, inode: u64) -> bool {
+        let may_be =
+            self.guard.is_on() && self.nodes.is_last_name(self.inode_map.swap(inode), name);
+        if may_be && self.extra_names.is_none() {
+            self.extra_names = Some(self.count_extra_names());
+        }
+        let Some(extra) = &mut self.extra_names else { return false };
+        let Some(count) = extra.remove(&inode) else { return may_be };
+        extra.extend((count > 1).then(|| (inode, count - 1)));
+        false
     }
 
     /// The status of a node as the service must see it. SQLite, for example, checks whether its file was removed.

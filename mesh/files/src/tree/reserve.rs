@@ -10,6 +10,10 @@ impl Tree {
     /// Fails if this many new bytes would take reserved blocks. The guard gives way first.
     pub(super) fn check_reserve(&mut self, caller: Caller, bytes: u64) -> Result<()> {
         self.guard.leave_space(bytes);
+        self.check_blocks(caller, bytes)
+    }
+
+    fn check_blocks(&self, caller: Caller, bytes: u64) -> Result<()> {
         if caller.uid == 0 {
             return Ok(());
         }
@@ -29,15 +33,17 @@ impl Tree {
         offset: u64,
         length: u64,
     ) -> Result<()> {
-        self.check_reserve(caller, length).or_else(|_| {
-            let fd = self.opened.file(id)?;
-            let status = Status::of(&fd)?;
-            // The kernel reports preallocated blocks as a hole.
-            let allocated_end = match status.blocks.saturating_mul(512) >= status.size {
-                true => status.size,
-                false => rustix::fs::seek(&fd, SeekFrom::Hole(offset)).unwrap_or(0),
-            };
-            self.check_reserve(caller, length.saturating_sub(allocated_end.saturating_sub(offset)))
-        })
+        // No state may give way for bytes that have their blocks already.
+        if self.guard.lacking_bytes(length) == 0 && self.check_blocks(caller, length).is_ok() {
+            return Ok(());
+        }
+        let fd = self.opened.file(id)?;
+        let status = Status::of(&fd)?;
+        // The kernel reports preallocated blocks as a hole.
+        let allocated_end = match status.blocks.saturating_mul(512) >= status.size {
+            true => status.size,
+            false => rustix::fs::seek(&fd, SeekFrom::Hole(offset)).unwrap_or(0),
+        };
+        self.check_reserve(caller, length.saturating_sub(allocated_end.saturating_sub(offset)))
     }
 }

@@ -3,6 +3,7 @@
 //! The search reads the entire backing folder, but is rare: the file must have a hard link that was never looked up,
 //! and must change after the removal.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
@@ -21,7 +22,8 @@ impl Tree {
         }
         let status = self.status(id)?;
         let may_have_name = status.links > 0 && status.kind() != NodeKind::Folder;
-        let Some(path) = (if may_have_name { self.search(status.inode)? } else { None }) else {
+        let Some(path) = (if may_have_name { self.search(|it| it == status.inode)? } else { None })
+        else {
             self.nameless.insert(id);
             return Ok(false);
         };
@@ -38,7 +40,19 @@ impl Tree {
         if at == id { Ok(true) } else { Err(Errno::STALE) }
     }
 
-    fn search(&self, inode: u64) -> Result<Option<Vec<u8>>> {
+    /// For each inode with several names, how many it has besides the first. A count may be too low.
+    pub(super) fn count_extra_names(&self) -> HashMap<u64, u32> {
+        let mut inodes = Vec::new();
+        let _ = self.search(|inode| {
+            inodes.push(inode);
+            inodes.len() == COUNTED_MAX
+        });
+        inodes.sort_unstable();
+        let linked = inodes.chunk_by(|a, b| a == b).filter(|same| same.len() > 1);
+        linked.map(|same| (same[0], same.len() as u32 - 1)).collect()
+    }
+
+    fn search(&self, mut is_wanted: impl FnMut(u64) -> bool) -> Result<Option<Vec<u8>>> {
         // Each path ends with a slash, or is empty.
         let mut pending = vec![Vec::new()];
         while let Some(folder) = pending.pop() {
@@ -55,7 +69,7 @@ impl Tree {
                     let stat = rustix::fs::statat(entries.fd()?, name, AtFlags::SYMLINK_NOFOLLOW)?;
                     kind = FileType::from_raw_mode(Status::from(stat).mode);
                 }
-                if kind != FileType::Directory && entry.ino() == inode {
+                if kind != FileType::Directory && is_wanted(entry.ino()) {
                     return Ok(Some([&folder, name].concat()));
                 }
                 if kind == FileType::Directory && name != b"." && name != b".." {
@@ -72,3 +86,5 @@ impl Tree {
 
 /// The search fails if more folders are pending. A capture of a new state is then cheaper.
 const PENDING_MAX: usize = 1 << 16;
+/// The most names that are counted. A state cannot have more.
+const COUNTED_MAX: usize = 1 << 22;

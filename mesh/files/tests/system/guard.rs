@@ -11,7 +11,7 @@ use hedgerow_volume::fs::OsFs;
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::View;
 use hedgerow_volume::volume::{Slot, Volume};
-use rustix::fs::FallocateFlags;
+use rustix::fs::{AtFlags, CWD, FallocateFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::harness::{Fixture, map, open};
@@ -38,8 +38,11 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
         served.cut(id(seq));
         volume.settle(&[], Some(id(seq))).unwrap()
     };
-    let names = ["written", "mapped", "cut", "hole", "removed", "replaced", "moved", "linked"];
+    let names =
+        ["written", "mapped", "cut", "hole", "removed", "replaced", "moved", "linked", "shared"];
     names.iter().for_each(|name| fs::write(served.path(name), name.repeat(9999)).unwrap());
+    let outside = top.join("outside");
+    rustix::fs::linkat(served.backing(), "shared", CWD, &outside, AtFlags::empty()).unwrap();
     capture(&mut volume, 2);
     assert!(control.is_guarding().unwrap());
 
@@ -52,6 +55,8 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     fs::rename(served.path("moved"), served.path("replaced")).unwrap();
     fs::hard_link(served.path("linked"), served.path("link")).unwrap();
     ["removed", "linked", "link"].iter().for_each(|it| fs::remove_file(served.path(it)).unwrap());
+    fs::remove_file(served.path("shared")).unwrap();
+    fs::write(outside, "!").unwrap();
     for file in removed {
         file.write_all_at(b"!", 7).unwrap();
         assert_eq!(file.metadata().unwrap().nlink(), 0);

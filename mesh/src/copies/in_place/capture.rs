@@ -13,6 +13,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, Touched};
 use hedgerow_volume::Error;
+use hedgerow_volume::guard::IDLE_AFTER;
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::Number;
 use hedgerow_volume::tree::Root;
@@ -24,6 +25,9 @@ use crate::copies::capture::logged::{self, Scans};
 use crate::copies::capture::{CaptureFailure, FreezeError, Freezer};
 use crate::copies::state::State;
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt};
+
+/// Less than this in limbo and the packs is not worth a capture.
+const IDLE_BYTES_MIN: u64 = 32 << 20;
 
 /// Runs after the last scan, when the tracked state is what the folder holds. The flag says that a file server holds
 /// changes back; otherwise none runs.
@@ -55,7 +59,9 @@ impl StoreWorker {
         let paused_for = if let Some(server) = server {
             let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
             let is_current = |it: &State| end == Some(Position::of(ckpt(it.id())));
-            if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it)) {
+            if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it))
+                && !self.holds_idle_space(known.id())?
+            {
                 return Ok(unchanged(known));
             }
             self.follow_log(server, end, Some(ckpt(id)), freezer, (&[], &mut |_, _| {}))?
@@ -70,6 +76,18 @@ impl StoreWorker {
         };
         let state = self.state(id)?;
         logged::finish(self, &state, began, paused_for)
+    }
+
+    /// Whether an idle service needs one more state, equal to `newest`. Its cut ends the hot extents, and it replaces
+    /// the second newest state, which holds the files that were removed last.
+    fn holds_idle_space(&mut self, newest: CheckpointId) -> Result<bool, StoreWorkerError> {
+        let age = self.kept_at(newest).and_then(|at| at.elapsed().ok());
+        let volume = self.volume_index()?;
+        let mut roots = volume.kept().range(..=ckpt(newest)).map(|(_, root)| root);
+        let (last, before) = (roots.next_back(), roots.next_back());
+        Ok(age >= Some(IDLE_AFTER)
+            && last != before
+            && volume.space().is_ok_and(|it| it.limbo_bytes + it.pack_bytes >= IDLE_BYTES_MIN))
     }
 
     /// Keeps the live folder of a service that does not run. The node gets no such state.

@@ -50,6 +50,8 @@ fn a_hot_extent_is_saved_once_and_a_gap_is_noticed() {
     run.write("a", EXTENT..2 * EXTENT);
     run.capture();
     run.guard.leave_space(u64::MAX);
+    assert!(run.volume.hot_list(&guard).unwrap().is_some(), "that allocation fails in any case");
+    run.guard.give_up();
     run.write("a", EXTENT..EXTENT + 9);
     assert_eq!(run.volume.hot_list(&guard).unwrap(), None);
     let newest = run.kept.pop_last().unwrap().0;
@@ -58,6 +60,46 @@ fn a_hot_extent_is_saved_once_and_a_gap_is_noticed() {
     run.check();
     (0..99).for_each(|_| run.guard = Guard::start(guard.clone()));
     assert!(generations(&guard).unwrap().len() <= writer::GENERATIONS_MAX);
+}
+
+#[test]
+fn a_change_of_any_size_is_saved_and_cools_down_in_a_pause() {
+    let mut run = Run::new(0);
+    for _ in 0..3 {
+        run.write("a", 0..(writer::EXTENTS_MAX as u64 + 2) * EXTENT);
+        assert_eq!(run.capture(), []);
+    }
+    run.guard.cut_at = Duration::ZERO;
+    run.capture();
+    assert_eq!(run.volume.hot_list(&run.at("guard")).unwrap(), Some(Vec::new()));
+    run.check();
+}
+
+#[test]
+fn an_eviction_costs_only_the_states_that_need_its_files() {
+    let mut run = Run::new(0);
+    let index = hedgerow_replication::vfs::OsVfs::new(run.at("index")).unwrap();
+    run.volume = Volume::open(Arc::new(index), run.volume.fs.clone()).unwrap();
+    run.capture();
+    run.kept.clear();
+    run.write("a", 0..EXTENT);
+    run.write("b", 0..6 * EXTENT);
+    run.capture();
+    run.before_removal("a");
+    fs::remove_file(run.at("folder/a")).unwrap();
+    run.log.append(&Change::Remove { path: b"a" });
+    run.capture();
+    run.write("b", 0..6 * EXTENT);
+    run.capture();
+    // First the removed file goes, then the packs.
+    for bytes in [1, u64::MAX] {
+        assert!(evict::evict(&run.at("guard"), bytes).unwrap() >= EXTENT);
+        let oldest = run.kept.pop_first().unwrap().0;
+        assert_eq!(run.capture(), [oldest]);
+        assert!(!evict::is_marked(&run.at("guard")).unwrap());
+        run.volume.collect().unwrap();
+        run.check();
+    }
 }
 
 #[test]

@@ -7,11 +7,11 @@ use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD};
 
-use super::{EXTENT, Extent, REMOVED, SECTOR};
+use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict};
 use super::{generation, generations, link, remove_generations, remove_links};
 use crate::state::CHUNK;
 
@@ -25,6 +25,8 @@ pub struct Guard {
     /// For each hot extent, the count of cuts at its last change.
     hot: BTreeMap<Extent, u64>,
     cuts: u64,
+    /// The Unix time of the last cut.
+    pub(super) cut_at: Duration,
     /// The sizes at the last cut, of the files that have changed since. All bytes of other files count as old.
     old_sizes: BTreeMap<u64, u64>,
     /// Whether the folder may have saved bytes or links.
@@ -37,8 +39,6 @@ struct Open {
     path: PathBuf,
     file: File,
     end: u64,
-    /// The size of the earlier generations.
-    earlier_bytes: u64,
     has_saved: bool,
 }
 
@@ -50,8 +50,16 @@ impl Guard {
             Ok(fs::symlink_metadata(link(&folder, inode)).is_ok_and(|it| it.nlink() > 1))
         });
         let (is_on, hot, old_sizes) = (folder.is_dir(), BTreeMap::new(), BTreeMap::new());
-        let mut guard =
-            Self { folder, is_on, open: None, hot, cuts: 0, old_sizes, takes_space: is_on };
+        let mut guard = Self {
+            folder,
+            is_on,
+            open: None,
+            hot,
+            cuts: 0,
+            cut_at: now(),
+            old_sizes,
+            takes_space: is_on,
+        };
         if is_on {
             guard.begin();
         }
@@ -123,20 +131,32 @@ impl Guard {
         let _ = fs::remove_file(link(&self.folder, inode));
     }
 
-    /// Call this before the service takes up to `bytes` of the disk. If they do not fit, the guard frees all its space.
+    /// Call this before the service takes `bytes` more of the disk. If they do not fit, the older states give way, and
+    /// then all that the guard has saved.
     pub fn leave_space(&mut self, bytes: u64) {
-        if !self.takes_space {
+        let lacking = self.lacking_bytes(bytes);
+        // A huge allocation that fails in any case must not cost a state.
+        let is_hopeless =
+            lacking > 2 * SERVICE_BYTES && !evict::can_free(&self.folder, lacking - SERVICE_BYTES);
+        if lacking == 0 || is_hopeless {
             return;
         }
-        let disk = match &self.open {
-            Some(open) => rustix::fs::fstatvfs(&open.file),
-            None => rustix::fs::statvfs(&self.folder),
-        };
-        if disk.is_ok_and(|it| {
-            it.f_bavail.saturating_mul(it.f_frsize) < bytes.saturating_add(SERVICE_BYTES)
-        }) {
+        let has_space = bytes > 0
+            && evict::evict(&self.folder, lacking + EVICTION_BYTES).is_ok_and(|it| it >= lacking);
+        if !has_space && self.takes_space {
             self.give_up();
         }
+    }
+
+    /// How much [`Guard::leave_space`] would have to free.
+    pub fn lacking_bytes(&self, bytes: u64) -> u64 {
+        let disk = match &self.open {
+            Some(open) => rustix::fs::fstatvfs(&open.file),
+            None if self.is_on => rustix::fs::statvfs(&self.folder),
+            None => return 0,
+        };
+        let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        bytes.saturating_add(SERVICE_BYTES).saturating_sub(free)
     }
 
     fn old_size(&mut self, inode: u64, size: u64) -> u64 {
@@ -146,32 +166,34 @@ impl Guard {
         *self.old_sizes.entry(inode).or_insert(size)
     }
 
-    /// Makes these extents hot, with at most one sync of their bytes.
+    /// Makes these extents hot, with at most one sync of their bytes. All other changes wait meanwhile.
     fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: Range<u64>) -> io::Result<()> {
-        let mut cold = Vec::new();
-        for extent in indexes.map(|index| Extent { inode, index }) {
-            match self.hot.get_mut(&extent) {
-                Some(changed) => *changed = self.cuts,
-                None if cold.len() as u64 * EXTENT >= CHANGE_BYTES_MAX => break,
-                None => cold.push(extent),
-            }
+        let (extent, mut cold) = (|index| Extent { inode, index }, indexes.end - indexes.start);
+        for (_, changed) in self.hot.range_mut(extent(indexes.start)..extent(indexes.end)) {
+            *changed = self.cuts;
+            cold -= 1;
         }
-        let Some(open) = self.open.as_mut().filter(|_| !cold.is_empty()) else { return Ok(()) };
+        let Some(open) = self.open.as_mut().filter(|_| cold > 0) else { return Ok(()) };
         let file = File::from(file.try_clone_to_owned()?);
-        let (status, needed) = (file.metadata()?, cold.len() as u64 * EXTENT);
+        let status = file.metadata()?;
         if status.nlink() == 0 {
             // No state has this file.
             return Ok(());
         }
-        if needed >= CHANGE_BYTES_MAX
-            || open.earlier_bytes + open.end + needed > SAVED_BYTES_MAX
-            || self.hot.len() + cold.len() > EXTENTS_MAX
-            || free_bytes(&self.folder) < needed + 2 * SERVICE_BYTES
+        // The saved bytes are of use only if their copy in the packs fits too.
+        if free_bytes(&self.folder).saturating_sub(open.end + 2 * SERVICE_BYTES) / 2 < cold * EXTENT
         {
             return Err(ErrorKind::QuotaExceeded.into());
         }
         self.takes_space = true;
-        for extent in cold {
+        for extent in indexes.map(extent) {
+            if self.hot.contains_key(&extent) {
+                continue;
+            }
+            if self.hot.len() >= EXTENTS_MAX {
+                // A forgotten extent is saved again at its next change.
+                self.hot.clear();
+            }
             let Range { start, end } = extent.bytes();
             let mut bytes = vec![0; end.min(status.len()).saturating_sub(start) as usize];
             file.read_exact_at(&mut bytes, start)?;
@@ -190,7 +212,9 @@ impl Guard {
         let count_max = HOT_BYTES_MAX.min(free_bytes(&self.folder) / 4) / EXTENT;
         let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
         let count = recent.len();
-        recent.retain(|(_, changed)| self.cuts - changed <= HOT_CUTS);
+        let pause = now().saturating_sub(std::mem::replace(&mut self.cut_at, now()));
+        let cuts_max = if pause < IDLE_AFTER { HOT_CUTS } else { 1 };
+        recent.retain(|(_, changed)| self.cuts - changed <= cuts_max);
         recent.sort_by_key(|(_, changed)| *changed);
         self.hot.extend(recent.into_iter().rev().take(count_max as usize));
         self.hot.len() < count
@@ -222,7 +246,7 @@ impl Guard {
     }
 
     /// Leaves only an empty generation with a gap.
-    fn give_up(&mut self) {
+    pub(super) fn give_up(&mut self) {
         let newest = self.newest();
         let open =
             |number: &u64| File::options().write(true).open(generation(&self.folder, *number));
@@ -245,16 +269,14 @@ impl Open {
     fn create<'a>(folder: &Path, hot: impl Iterator<Item = &'a Extent>) -> io::Result<Self> {
         let _ = DirBuilder::new().mode(0o700).create(folder.join(REMOVED));
         let earlier = generations(folder)?;
-        let sizes = earlier.iter().filter_map(|it| fs::metadata(generation(folder, *it)).ok());
         // The volume knows a generation by its number, so an emptied folder must not repeat one.
-        let now_us = || UNIX_EPOCH.elapsed().map_or(0, |it| it.as_micros() as u64);
+        let now_us = || now().as_micros() as u64;
         let path =
             generation(folder, earlier.last().map_or_else(now_us, |it| it.saturating_add(1)));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
         let list: Vec<u8> = hot.flat_map(|extent| extent.header(0)).collect();
         file.write_all_at(&list, 0)?;
-        let (end, earlier_bytes) = (list.len() as u64, sizes.map(|it| it.len()).sum());
-        let mut open = Self { path, file, end, earlier_bytes, has_saved: false };
+        let mut open = Self { path, file, end: list.len() as u64, has_saved: false };
         // A repeated extent pads the list to a sector.
         Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
         Ok(open)
@@ -270,19 +292,22 @@ impl Open {
     }
 }
 
+fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
 fn free_bytes(folder: &Path) -> u64 {
     rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// The free space that the guard leaves to the service.
 const SERVICE_BYTES: u64 = 4 << 20;
-/// The limit for one truncation or hole. All other changes wait while it is saved.
-const CHANGE_BYTES_MAX: u64 = 256 << 20;
-/// The limits of the folder while no capture empties it.
-const SAVED_BYTES_MAX: u64 = 4 << 30;
+/// An eviction frees so much more than is lacking, so that the guard and the next capture can work.
+const EVICTION_BYTES: u64 = 32 << 20;
+/// The limit of the folder while no capture empties it.
 pub(super) const GENERATIONS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
 /// The limits of the two tables in memory, of about 3 MB each.
-const EXTENTS_MAX: usize = 1 << 16;
+pub(super) const EXTENTS_MAX: usize = if cfg!(test) { 8 } else { 1 << 16 };
 const FILES_MAX: usize = if cfg!(test) { 3 } else { 1 << 16 };
 /// How much stays hot at a cut, and for how many cuts without a change.
 const HOT_BYTES_MAX: u64 = 1 << 30;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use hedgerow_replication::ChunkId;
+use hedgerow_replication::{ChunkId, CkptId};
 
-use super::Volume;
+use super::{Slot, Volume};
 use crate::Result;
 use crate::fold::{STAGE_RESERVE_BYTES, changes};
 use crate::fs::Fs;
-use crate::guard::{self, EXTENT, Extent, Generation};
+use crate::guard::{self, EXTENT, Extent, Generation, evict};
 use crate::packs::Packs;
 use crate::scan::Inodes;
 use crate::state::{CHUNK, Number, chunk_id};
@@ -65,6 +65,32 @@ impl Volume {
             }
         }
         Ok(Some(list))
+    }
+
+    /// Drops the states whose space the file server has [taken](evict), and adds them to `lost`.
+    pub(super) fn drop_evicted(&mut self, guard: &Path, lost: &mut BTreeSet<CkptId>) -> Result<()> {
+        if !evict::is_marked(guard)? {
+            return Ok(());
+        }
+        // The mark stays during the first check, in case of a crash. The second one finds what was evicted meanwhile.
+        self.drop_incomplete(lost)?;
+        evict::set_mark(guard, false)?;
+        self.drop_incomplete(lost)
+    }
+
+    fn drop_incomplete(&mut self, lost: &mut BTreeSet<CkptId>) -> Result<()> {
+        let (incoming, mut ids) = (self.record.live.incoming.clone(), Vec::new());
+        for (id, state) in self.kept().clone() {
+            let mut next = Some(Slot::default());
+            while let Some(from) = next {
+                let (lacking, rest) = self.lacking_to_keep(&state, from, CHECK_CHUNKS)?;
+                ids.extend(lacking.first().map(|_| id));
+                next = rest.filter(|_| lacking.is_empty());
+            }
+        }
+        self.record.live.incoming = incoming;
+        lost.extend(&ids);
+        self.drop_states(&ids)
     }
 
     /// Removes from the guard what the committed head has made needless. `seen` is the end of the guard when the head
@@ -135,4 +161,5 @@ fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
     Ok((!all.is_empty()).then_some((extents, has_gap)))
 }
 
+const CHECK_CHUNKS: usize = 256;
 const HOT_LIST_MAX: usize = 1 << 17;

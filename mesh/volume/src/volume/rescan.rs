@@ -116,7 +116,7 @@ impl Volume {
                 format!("a head needs a closed scan, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
-        let lost = self.preserve(&old, &draft)?;
+        let mut lost = self.preserve(&old, &draft)?;
         let mut record = self.record.clone();
         record.kept.retain(|id, _| !lost.contains(id));
         record.samples = self.resample(&old, &draft.state)?;
@@ -135,9 +135,10 @@ impl Volume {
         (record.head, record.inodes) = (draft.state, draft.inodes);
         (record.label, record.live.draft) = (label.to_vec(), None);
         self.commit(record)?;
-        // The rest only frees space, and is tried again later. Its error must not hide what was kept and lost.
+        // The rest is tried again later. Its error must not hide what was kept and lost.
         if let Some((guard, seen)) = &draft.guard {
             let _ = self.trim_guard(guard, *seen, keep.is_some());
+            let _ = self.drop_evicted(guard, &mut lost);
         }
         if !lost.is_empty() {
             let _ = self.sweep_limbo();
@@ -244,7 +245,8 @@ impl Volume {
         let (mut files, mut lost) = (self.files(new), BTreeSet::new());
         for chunk in self.head().chunks(number, 0..u64::MAX) {
             let (index, id) = chunk?;
-            if !self.packs.has(&id)? && files.read(&Chunk::new(number, node, index, id))?.is_none()
+            if self.packs.get(&id)?.is_none()
+                && files.read(&Chunk::new(number, node, index, id))?.is_none()
             {
                 lost.extend(self.kept_with(|it| Ok(it.chunk(number, index)? == Some(id)))?);
             }

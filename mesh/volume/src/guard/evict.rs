@@ -1,0 +1,72 @@
+//! Gives the space of older states to a service whose disk is full. A write cannot wait for the agent, which may not run.
+//!
+//! The file server removes files from `limbo` and packs from `index`, both beside the folder of the guard. The sticky
+//! bit of `index` then tells the volume to check its states. This mark needs no free space.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use super::{REMOVED, found};
+use crate::packs;
+
+/// Removes files until they add up to `bytes`. Returns how much that has freed.
+pub(super) fn evict(guard: &Path, bytes: u64) -> io::Result<u64> {
+    let (mut files, mut freed) = (candidates(guard).peekable(), 0);
+    if files.peek().is_none() {
+        return Ok(0);
+    }
+    set_mark(guard, true)?;
+    while freed < bytes
+        && let Some(path) = files.next()
+    {
+        let size = disk_bytes(&path);
+        freed += fs::remove_file(path).map_or(0, |()| size);
+    }
+    // The volume may have cleared the mark meanwhile.
+    set_mark(guard, true)?;
+    Ok(freed)
+}
+
+/// Whether the older states and the guard together take that much.
+pub(super) fn can_free(guard: &Path, mut bytes: u64) -> bool {
+    let mut all = candidates(guard).chain(paths(guard)).chain(paths(&guard.join(REMOVED)));
+    all.any(|path| {
+        bytes = bytes.saturating_sub(disk_bytes(&path));
+        bytes == 0
+    })
+}
+
+pub(crate) fn is_marked(guard: &Path) -> io::Result<bool> {
+    Ok(found(fs::metadata(guard.with_file_name(INDEX)))?.is_some_and(|it| it.mode() & STICKY != 0))
+}
+
+pub(crate) fn set_mark(guard: &Path, is_set: bool) -> io::Result<()> {
+    let index = File::open(guard.with_file_name(INDEX))?;
+    index.set_permissions(Permissions::from_mode(if is_set { STICKY | 0o700 } else { 0o700 }))?;
+    index.sync_all()
+}
+
+/// Limbo comes first, because the newest state needs nothing there. Then come the packs, oldest first.
+fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let mut packs: Vec<_> = paths(&guard.with_file_name(INDEX))
+        .filter_map(|path| Some((packs::number(path.file_name()?.to_str()?)?, path)))
+        .collect();
+    packs.sort_unstable();
+    // The volume may be writing the last one.
+    packs.pop();
+    paths(&guard.with_file_name(LIMBO)).chain(packs.into_iter().map(|(_, path)| path))
+}
+
+fn paths(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().map_while(Result::ok).map(|it| it.path())
+}
+
+fn disk_bytes(path: &Path) -> u64 {
+    fs::symlink_metadata(path).map_or(0, |it| it.blocks() * 512)
+}
+
+const LIMBO: &str = "limbo";
+const INDEX: &str = "index";
+const STICKY: u32 = 0o1000;
