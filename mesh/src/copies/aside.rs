@@ -357,6 +357,18 @@ impl Entry {
         self.remove_note()
     }
 
+    /// Removes an entry whose files all have other names. It first becomes `trash` in `into`, so that a crash leaves no
+    /// part of it that looks complete.
+    pub(super) fn remove_through(&self, into: &Folder, trash: &str) -> io::Result<()> {
+        let holder = self.holder()?;
+        into.remove_tree(trash)?;
+        if holder.has(&self.note.name) {
+            holder.rename(&self.note.name, into, trash)?;
+            holder.sync()?;
+        }
+        self.remove_note().and_then(|()| into.remove_tree(trash))
+    }
+
     /// Moves the data to the unused name `name` in `into`, and removes the entry.
     #[cfg(feature = "containers")]
     pub(crate) fn put_back(&self, into: &Folder, name: &str) -> io::Result<()> {

@@ -10,6 +10,7 @@ mod given;
 mod open;
 mod place;
 mod scrub;
+mod shared;
 mod standby;
 mod states;
 
@@ -23,7 +24,7 @@ use hedgerow_sys::beneath::Folder;
 pub(super) use self::choice::{can_hold_volume, suits};
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
-use super::store_worker::STATES;
+use super::store_worker::{STATES, StoreWorker, to_checkpoint_id};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.
 const NAME: &str = ".in-place";
@@ -38,6 +39,8 @@ pub(crate) const GUARD: &str = "guard";
 const STORE: &str = "store";
 /// This file names the live folder, relative to the folder of the service.
 pub(crate) const LIVE: &str = "live";
+/// This file names the entry that is set aside and has the same files as the folder, see [`shared`].
+pub(super) const SHARED: &str = "shared";
 /// This file names the last boot in which the head was compared with the folder. Without it, all files are read.
 const CHECKED: &str = "checked";
 
@@ -86,24 +89,41 @@ fn hide_store(store: &Path) -> io::Result<()> {
     let hidden = home.make_folders(STORE, 0o700)?;
     home.sync()?;
     if store.has(STATES) {
-        hidden.remove_tree(STATES)?;
         store.rename(STATES, &hidden, STATES)?;
         hidden.sync()?;
     }
     store.sync()
 }
 
-/// Finishes an interrupted [`hide_store`]. If an older release has stored states meanwhile, they replace the hidden ones.
-pub(super) fn hide_store_again(store: &Path) -> io::Result<()> {
+/// Finishes an interrupted [`hide_store`]. If an older release has stored states meanwhile, the hidden ones are set aside.
+pub(super) fn hide_store_again(worker: &StoreWorker) -> io::Result<()> {
+    let store = worker.folder();
     if !home(store).join(STORE).exists() || !store.join(STATES).exists() {
         return Ok(());
     }
     // That release runs a service without the guard.
     remove_checked(store)?;
-    match Store::open_to_read(store).is_ok_and(|it| it.states(STATES).is_empty()) {
-        true => fs::remove_dir_all(store.join(STATES)),
-        false => hide_store(store),
+    let states_in = |root: &Path| {
+        let opened = Store::open_to_read(root).ok()?;
+        Some(opened.states(STATES).iter().map(|it| to_checkpoint_id(it.ckpt)).collect::<Vec<_>>())
+    };
+    if states_in(store).is_some_and(|it| it.is_empty()) {
+        return fs::remove_dir_all(store.join(STATES));
     }
+    let hidden = home(store).join(STORE);
+    let states = states_in(&hidden);
+    if states.as_ref().is_some_and(Vec::is_empty) {
+        Folder::open(&hidden)?.remove_tree(STATES)?;
+    } else {
+        let why =
+            worker.why_states(states.into_iter().flatten(), "from before an older release ran");
+        if let Err(error) = worker.take_store(&hidden, why) {
+            // A takeover needs the newer states, also on a full disk.
+            tracing::warn!(instance = %worker.instance, %error, "its older states cannot be set aside yet");
+            return Ok(());
+        }
+    }
+    hide_store(store)
 }
 
 /// This works on a full disk, too.

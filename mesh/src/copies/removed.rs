@@ -133,7 +133,7 @@ pub(crate) fn upload(
     }
     let reading = Meter::start(&service, Phase::Read);
     if has_log && suits(&folder, home, 3) {
-        let linked = Uploads::at(home).link(&instance, (&folder, entry.bytes()), in_use);
+        let linked = Uploads::at(home).link(&instance, (id, &folder, entry.bytes()), in_use);
         let failed =
             |why| io::Error::other(format!("{why}. The data stays in {}", entry.path().display()));
         if let Some(id) = linked.map_err(failed)? {

@@ -589,7 +589,7 @@ impl StoreWorker {
         let failed = |source| StoreWorkerError::Io { path: folder.clone(), source };
         let open = || -> Result<Store, StoreWorkerError> {
             create_durably(folder).map_err(failed)?;
-            in_place::hide_store_again(folder).map_err(failed)?;
+            in_place::hide_store_again(self).map_err(failed)?;
             let disk = OsVfs::new(in_place::store_root(folder)).map_err(failed)?;
             Ok(Store::open(Arc::new(disk), StoreConfig::default())?)
         };

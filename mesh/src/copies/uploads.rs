@@ -50,6 +50,10 @@ pub(crate) enum UploadError {
         "the data needs {needed_mb} MB of free disk space, and the disk has {free_mb} MB: free more space"
     )]
     NoSpace { needed_mb: u64, free_mb: u64 },
+    #[error(
+        "{0}. It cannot be moved instead while its files have other hard links, as in an entry `states` of `prune --dry-run`: export what you need of that entry, and delete only its folder"
+    )]
+    Shared(Box<Self>),
     #[error("{}: {source}; check the disk", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]

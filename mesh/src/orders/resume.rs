@@ -35,7 +35,8 @@ const BOARDS_AT_ONCE: usize = 16;
 /// How long a board may take to accept a task. It may have died just now.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether new instances continue with the data of a removed service of their name. That data stays set aside in any case.
+/// Whether new instances continue with the data of a removed service of their name. That data stays set aside, unless
+/// a copy of it does not fit on its disk.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub enum Resume {
@@ -137,7 +138,8 @@ impl Orders {
             orders.initial_states.push((*ordinal, state));
             drop(step);
             self.report(Progress::Note(&format!(
-                "{instance} continues with a copy of that data. The original stays until `{} prune {instance}`.",
+                "{instance} continues with a copy of that data. The original stays until `{} prune {instance}`. \
+                 If a copy does not fit on its disk, the service gets the original.",
                 self.program
             )));
         }

@@ -1,5 +1,6 @@
 //! Visits all files below a path that a service can change.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,8 @@ use hedgerow_sys::beneath::{Folder, Status};
 
 /// The maximum number of names that one walk visits: four times as many as a state can have.
 const NAMES_MAX: usize = 1 << 21;
+/// The maximum number of files whose further names a walk still expects.
+const LINKED_MAX: usize = 1 << 18;
 
 /// Calls `visit` for everything at and below `path` that is not a folder, until it breaks. Returns whether it did.
 pub(crate) fn files(
@@ -48,4 +51,17 @@ pub(crate) fn bytes(top: &Folder, path: &Path) -> u64 {
         ControlFlow::Continue(())
     });
     sum
+}
+
+/// Whether a file in this folder may have a hard link outside of it.
+pub(crate) fn has_outside_links(top: &Folder) -> bool {
+    let mut unseen = BTreeMap::new();
+    let walked = files(top, Path::new(""), |_, status| {
+        let names = unseen.remove(&status.inode).unwrap_or(status.names);
+        if names > 1 {
+            unseen.insert(status.inode, names - 1);
+        }
+        if unseen.len() > LINKED_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    walked.is_err() || !unseen.is_empty()
 }

@@ -260,16 +260,19 @@ impl StoreWorker {
         let mut notes =
             Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
         let Ok(folder) = Folder::open(service) else { return false };
-        self.continued_by == Some(epoch)
+        self.has_all_fsyncs(epoch, &mark)
             && mark.state == state
             && !self.is_live()
-&& (read_since(root)..epoch).contains(&mark.epoch)
+            && (read_since(root)..epoch).contains(&mark.epoch)
             && !notes.any(|it| folder.has(it.file()))
-            // After a run without the log, the successor may lack fsyncs.
-            && self.log_folder().last_off() < Some(mark.epoch)
             && self.full_state().is_none()
             && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
             && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)
+    }
+
+    /// Whether the epoch `successor` has all fsyncs of the last run here. After a run without the log, it may lack some.
+    fn has_all_fsyncs(&self, successor: Epoch, mark: &EpochMarker) -> bool {
+        self.continued_by == Some(successor) && self.log_folder().last_off() < Some(mark.epoch)
     }
 
     fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
@@ -341,6 +344,7 @@ impl StoreWorker {
         if Folder::open(self.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
             return Ok(());
         }
+        self.cancel_move().inspect_err(|_| self.must_stay = true)?;
         let mut packed = None;
         let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
             tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
@@ -373,29 +377,45 @@ impl StoreWorker {
     fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
         let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
         let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
+        let why = self.why_states(states, "of the removed service");
+        Why { origin: packed.map(Origin::of_copy), ..why }
+    }
+
+    /// Describes a store with these states.
+    pub(in crate::copies) fn why_states(
+        &self,
+        states: impl Iterator<Item = CheckpointId>,
+        whose: &str,
+    ) -> Why {
         let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
         let about = format!(
-            "the states {} of the removed service: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
+            "the states {} {whose}: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
             states.join(", "),
             self.instance
         );
-        Why { origin: packed.map(Origin::of_copy), ..Why::new(STORE_REASON, about) }
+        Why::new(STORE_REASON, about)
     }
 
     fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
-        let (aside, store) = (Aside::of(&self.service), self.folder().to_owned());
-        let name = store.file_name().unwrap_or_default();
+        let store = self.folder().to_owned();
         self.close_volume();
         self.remove_mirror();
         self.store = None;
+        self.take_store(&store, why).map_err(failed(&store))
+    }
+
+    /// Sets a store of this instance aside, in the layout of a data folder.
+    pub(in crate::copies) fn take_store(&self, store: &Path, why: Why) -> io::Result<()> {
+        let aside = Aside::of(&self.service);
+        let [old, new] = [store, self.folder()].map(|it| it.file_name().unwrap_or_default());
         let moved = aside.write(COPIES, why.clone(), |to| {
             let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
-            open_parent(&store)?.rename(name, &into, name)?;
+            open_parent(store)?.rename(old, &into, new)?;
             // An error would remove the entry, and with it the store.
             let _ = into.sync();
             io::Result::Ok(())
         });
-        moved.or_else(|_| take(&aside, &store, why)).map_err(failed(&store))
+        moved.or_else(|_| take(&aside, store, why))
     }
 
     /// As [`Self::unpack_last_copies`], but a state in place is not copied. Returns whether the store is gone.

@@ -123,6 +123,9 @@ impl StoreWorker {
         if !self.is_live() {
             return Ok(());
         }
+        if is_missing {
+            self.secure_moved_folder()?;
+        }
         let scanned = match self.log_folder().control().map_err(Error::from)? {
             Some(server) if !is_missing => {
                 let end = server.flush().map_err(Error::from)?.end;

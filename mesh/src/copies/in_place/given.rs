@@ -69,6 +69,7 @@ impl StoreWorker {
         source: &mut dyn Source,
     ) -> Result<(), UploadError> {
         let _meter = self.meter(Phase::Store);
+        self.cancel_move()?;
         self.catch_up()?;
         let received = self.receive_parts(id, source);
         if matches!(received, Err(UploadError::Volume(Error::Damaged(_)))) {

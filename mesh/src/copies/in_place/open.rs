@@ -27,7 +27,7 @@ type Result<T, E = StoreWorkerError> = std::result::Result<T, E>;
 /// An empty folder. It stands in for a live folder that is missing, or not needed yet.
 const EMPTY: &str = "empty";
 /// A folder gets this name before it is removed, so that a crash leaves no half of it in use.
-const TRASH: &str = "trash";
+pub(super) const TRASH: &str = "trash";
 
 /// An open volume.
 #[derive(Debug)]
@@ -165,6 +165,19 @@ impl StoreWorker {
         Ok(self.opened()?.folder.is_none())
     }
 
+    /// Packs what the kept states need of a live folder that an operator has moved to another disk, if that fits.
+    pub(super) fn secure_moved_folder(&mut self) -> Result<()> {
+        let moved = find_on_any_disk(self.folder(), &self.service).map_err(Error::from)?;
+        let bytes = self.volume_index()?.bytes_to_secure(b"")?;
+        let Some(moved) = moved.filter(|_| !lacks_space(self.folder(), bytes)) else {
+            return Ok(());
+        };
+        match self.volume_index()?.secure_from(moved.folder("").map_err(Error::from)?) {
+            Err(Error::Full(_)) => Ok(()),
+            secured => Ok(secured?),
+        }
+    }
+
     fn read_private_folder(&mut self) -> Result<()> {
         let mut scan = Scan::default();
         scan.full = true;
@@ -228,6 +241,7 @@ impl StoreWorker {
 
     /// Makes the state folder `state` the folder of the volume, where it is. The next scan reads all of it.
     pub(in crate::copies) fn adopt_state_folder(&mut self, state: &str) -> Result<()> {
+        self.cancel_move()?;
         if self.is_live() {
             return self.mark_live(state);
         }
@@ -339,6 +353,12 @@ pub(crate) fn open_offline(store: &Path, service: &Path) -> Result<Option<Offlin
 
 /// None if the live folder is missing, or on another disk by now.
 fn find_folder(store: &Path, service: &Path) -> io::Result<Option<Folder>> {
+    let Some(found) = find_on_any_disk(store, service)? else { return Ok(None) };
+    let home = Folder::open(home(store))?;
+    Ok((Status::of(&found)?.device == Status::of(&home)?.device).then_some(found))
+}
+
+fn find_on_any_disk(store: &Path, service: &Path) -> io::Result<Option<Folder>> {
     let home = Folder::open(home(store))?;
     if let Some(private) = unless_missing(home.folder(FOLDER))? {
         return Ok(Some(private));
@@ -354,8 +374,7 @@ fn find_folder(store: &Path, service: &Path) -> io::Result<Option<Folder>> {
             Some(Err(error)) => return Err(io::Error::other(error)),
         }
     };
-    let Some(found) = found else { return Ok(None) };
-    Ok((Status::of(&found)?.device == Status::of(&home)?.device).then_some(found))
+    Ok(found)
 }
 
 fn live_name(store: &Path) -> io::Result<Option<String>> {

@@ -56,7 +56,8 @@ impl StoreWorker {
             }
             return Err(error);
         }
-        self.give_folder(state)
+        self.give_folder(state)?;
+        Ok(self.finish_move()?)
     }
 
     /// Folds the private folder to a kept state. With `replays`, it also gets the received log after that state.
@@ -75,6 +76,9 @@ impl StoreWorker {
             let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
             report_replay(self, &tail.replayed());
             target = tail.into_state(self.volume()?)?;
+        }
+        if target != *self.volume()?.head() && self.cancel_move()? {
+            return Err(Error::damaged(format!("state {} must be fetched again", ckpt(id))).into());
         }
         Ok(self.volume()?.fold(&target, &[])?)
     }
@@ -128,7 +132,7 @@ impl StoreWorker {
     pub(crate) fn before_run(&mut self, state: &str, is_guarded: bool) {
         self.receiving = None;
         if self.is_live()
-            && !(is_guarded && self.is_live_in(state))
+            && !(is_guarded && self.is_live_at(state).unwrap_or(true))
             && let Err(error) = self.leave_live_folder()
         {
             tracing::error!(instance = %self.instance, %error, "its older states on this board may get lost");

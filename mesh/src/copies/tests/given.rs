@@ -10,6 +10,7 @@ use hedgerow_volume::parts::{Kept, Parts};
 use super::bulk::{TCP, fetch, pair};
 use super::undo::version;
 use super::*;
+use crate::copies::aside::{Aside, Why, entries};
 use crate::copies::undo::{self, DAY_S, preflight};
 use crate::copies::uploads::{UploadError, Uploads};
 use crate::remote::Channel;
@@ -131,8 +132,7 @@ async fn a_resumed_service_gets_a_copy_that_fits_its_name() {
     let (home, aside) = (Home::new(), Home::new());
     let ((_stores, queue), uploads) = (stores(&home), Uploads::at(&home.0));
     fs::write(aside.0.join("orders"), "old").unwrap();
-    let link = |bytes| uploads.link("shop", (&Folder::open(&aside.0).unwrap(), bytes), None);
-    assert!(matches!(link(1 << 60), Err(UploadError::NoSpace { .. })) && uploads.list().is_empty());
+    let link = |bytes| uploads.link("shop", ("", &Folder::open(&aside.0).unwrap(), bytes), None);
     let (earlier, given) = (link(3).unwrap().unwrap(), link(3).unwrap().unwrap());
     assert!(uploads.movable("shop", given).is_none());
     for (id, fits) in [(earlier, false), (given, true)] {
@@ -143,4 +143,29 @@ async fn a_resumed_service_gets_a_copy_that_fits_its_name() {
     assert_eq!(run(&queue, 1, (1, Begin::From(given)), "new").await, "old");
     uploads.remove(&uploads.list()[0]);
     assert_eq!(fs::read(aside.0.join("orders")).unwrap(), b"old");
+}
+
+#[tokio::test]
+async fn data_whose_copy_does_not_fit_is_moved_only_by_the_start() {
+    let home = Home::new();
+    let ((_stores, queue), uploads) = (stores(&home), Uploads::at(&home.0));
+    let write = |to: &Path| fs::create_dir(to).and_then(|()| fs::write(to.join("orders"), "old"));
+    Aside::of(&home.service()).write("", Why::new("removed", ""), write).unwrap();
+    let (entry, other) = (entries(&home.0).remove(0), home.0.join("other"));
+    let link = || uploads.link("shop", (&entry.id, &entry.open().unwrap(), 1 << 60), None);
+    fs::hard_link(entry.path().join("orders"), &other).unwrap();
+    assert!(matches!(link(), Err(UploadError::Shared(_))) && uploads.list().is_empty());
+    fs::remove_file(other).unwrap();
+    for starts in [false, true] {
+        let given = link().unwrap().unwrap();
+        let upload = uploads.movable("shop", given).unwrap();
+        assert!(on(&queue, move |worker| worker.take_upload(&upload).unwrap()).await);
+        if starts {
+            assert_eq!(run(&queue, 1, (1, Begin::From(given)), "new").await, "old");
+        } else {
+            on(&queue, |worker| worker.retire_store(false).unwrap()).await;
+            on(&queue, |worker| worker.keep(&[]).unwrap()).await;
+        }
+        assert_eq!(set_aside(&home, "removed"), vec!["old"; usize::from(!starts)]);
+    }
 }

@@ -125,6 +125,21 @@ async fn states_that_an_older_release_has_stored_meanwhile_are_found() {
     let (_all, queue) = stores(&home);
     assert_eq!(stored_states(&queue).await, [id(1, 2), id(2, 1)]);
     assert!(!store_of(&home).join(STATES).exists());
+    let hidden = crate::copies::aside::entries(&home.0)[0].path().join("shop.0");
+    assert_eq!(Store::open_to_read(&hidden).unwrap().states(STATES).len(), 1);
+}
+
+#[tokio::test]
+async fn states_outlive_a_move_of_the_folder_to_another_disk() {
+    let home = Home::new();
+    let (_all, queue) = migrated(&home).await;
+    let disk = PathBuf::from(format!("/dev/shm/hedgerow-moved-{}", std::process::id()));
+    let moved = std::process::Command::new("mv").arg(home.state()).arg(&disk).status();
+    assert!(moved.unwrap().success());
+    std::os::unix::fs::symlink(&disk, home.state()).unwrap();
+    on(&queue, |worker| worker.before_run("state", false)).await;
+    fs::remove_dir_all(disk).unwrap();
+    assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
 }
 
 #[tokio::test]

@@ -223,3 +223,19 @@ async fn a_removal_copies_nothing() {
         }
     }
 }
+
+#[tokio::test]
+async fn writes_that_the_successor_may_lack_are_set_aside_once() {
+    for (continued_by, kept) in [(Some(Epoch(5)), 0), (None, 1)] {
+        let board = Board::after_run(SMALL).await;
+        on(&board.queue, move |worker| {
+            worker.continued_by = continued_by;
+            let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+            worker.prepare_to_receive(id(5, 1), &root).unwrap();
+        })
+        .await;
+        assert!(board.receive(5).await);
+        assert_eq!(set_aside(&board.home, "unsent"), vec!["new"; kept]);
+        assert!(board.entry("unsent").is_none_or(|it| !it.path().join("best").exists()));
+    }
+}

@@ -21,14 +21,14 @@ use hedgerow_volume::scan::Scan;
 use hedgerow_volume::volume::Volume;
 
 use super::{NewUpload, SPACE_PERCENT, UploadError, Uploads, id_of, random_id, require_space};
-use crate::copies::aside::link_tree;
+use crate::copies::aside::{link_tree, walk};
 use crate::copies::folder::restore_options;
-use crate::copies::in_place::{FOLDER, INDEX, LIMBO, home};
+use crate::copies::in_place::{FOLDER, INDEX, LIMBO, SHARED, home};
 use crate::copies::store_worker::ckpt;
 
 /// The file with the salt.
 const SALT: &str = "salt";
-/// This file says that the files of the upload have no other names. Only then may a service get them.
+/// This file says that the files of the upload have no other names. So a service may get them.
 const UNSHARED: &str = "unshared";
 /// The epoch of a salt. No state has it.
 const SALT_EPOCH: u64 = u64::MAX;
@@ -86,21 +86,28 @@ impl Uploads {
     }
 
     /// Makes an upload of hard links to the files in `from`, which take `bytes`. It outlasts their removal. None: the
-    /// links cannot be made, as for another disk.
+    /// links cannot be made, as for another disk. If a copy does not fit, the service gets these files, and `entry` goes.
     pub(in crate::copies) fn link(
         &self,
         instance: &str,
-        (from, bytes): (&Folder, u64),
+        (entry, from, bytes): (&str, &Folder, u64),
         in_use: Option<CheckpointId>,
     ) -> Result<Option<CheckpointId>, UploadError> {
         let new = self.make(instance, random_id(), in_use)?;
         // The service gets a copy. That and the upload each have an index.
         let needed = bytes + 2 * bytes / CONTENT_PER_INDEX_BYTE;
-        require_space(&self.0, needed + self.bytes_of_service(instance))?;
+        let no_space = require_space(&self.0, needed + self.bytes_of_service(instance)).err();
+        let moves = no_space.is_some();
+        if let Some(error) = no_space.filter(|_| walk::has_outside_links(from)) {
+            return Err(UploadError::Shared(Box::new(error)));
+        }
         let path = home(new.path());
         let into = fs::create_dir(&path).and_then(|()| Folder::open(&path)).map_err(Error::from)?;
         if link_tree(from, &into, FOLDER).is_err() {
             return Ok(None);
+        }
+        if moves {
+            write_durably(&path.join(SHARED), entry.as_bytes()).map_err(Error::from)?;
         }
         let volume = create(new.path())?;
         Ok(Some(self.finish(instance, new, volume)?))
@@ -139,7 +146,8 @@ impl Uploads {
 
     /// The folder of an upload whose volume the instance may take.
     pub(crate) fn movable(&self, instance: &str, id: CheckpointId) -> Option<PathBuf> {
-        Some(self.path(instance, id)).filter(|it| it.join(UNSHARED).exists())
+        Some(self.path(instance, id))
+            .filter(|it| it.join(UNSHARED).exists() || home(it).join(SHARED).exists())
     }
 
     /// None: there is no such upload with a volume.

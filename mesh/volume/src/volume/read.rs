@@ -20,7 +20,7 @@ pub struct Reader<'a> {
 
 /// The plain files by number, while the folder holds one state.
 pub(crate) struct Files {
-    fs: Arc<dyn Fs>,
+    pub(super) fs: Arc<dyn Fs>,
     state: Root,
     last: Option<(Number, Box<dyn File>)>,
 }

@@ -1,9 +1,15 @@
 //! Keeps states through the packs alone: before an unguarded change of the folder, or without a fold.
 
-use hedgerow_replication::{ChunkId, CkptId};
+use std::sync::Arc;
 
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_replication::{ChunkId, CkptId};
+use hedgerow_sys::beneath::Folder;
+
+use super::read::Files;
 use super::{Chunk, Slot, Volume, file};
 use crate::fold::{STAGE_RESERVE_BYTES, changes};
+use crate::fs::OsFs;
 use crate::state::{self, CHUNK, Node, Number, Queue, View};
 use crate::tree::Root;
 use crate::{Error, Result};
@@ -13,10 +19,20 @@ impl Volume {
     ///
     /// It lasts until a fold, or until [`Volume::settle`] keeps a state. Chunks that are gone already are skipped.
     pub fn secure(&mut self, path: &[u8]) -> Result<()> {
+        self.secure_files(path, self.files(self.head()))
+    }
+
+    /// As [`Volume::secure`] for all files. It reads them in `copy`, which may be on another disk.
+    pub fn secure_from(&mut self, copy: Folder) -> Result<()> {
+        let mut files = self.files(self.head());
+        files.fs = Arc::new(OsFs::plain(copy, RestoreOptions { ignore_owners: true })?);
+        self.secure_files(b"", files)
+    }
+
+    fn secure_files(&mut self, path: &[u8], mut files: Files) -> Result<()> {
         self.check_head()?;
         let (head, mut left) = (self.head().clone(), self.queue_of(path)?);
-        let (mut files, mut secured) =
-            (self.files(&head), self.trees.edit(&self.record.live.secured));
+        let mut secured = self.trees.edit(&self.record.live.secured);
         while let Some((number, node)) = next_file(&head, &mut left)? {
             secured.put(&Slot::new(number, 0).key(), &[])?;
             for chunk in head.chunks(number, 0..u64::MAX) {

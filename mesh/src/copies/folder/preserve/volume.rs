@@ -25,6 +25,7 @@ use crate::copies::in_place::{FOLDER, Selection, home};
 use crate::copies::progress::Phase;
 use crate::copies::state::State;
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space};
+use crate::copies::trial::is_unpassed;
 
 /// A larger copy would keep a service down for too long.
 const QUICK_COPY_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 1 << 30 };
@@ -45,7 +46,7 @@ impl StoreWorker {
             && !Superseded::ALL.iter().any(is_undecided)
     }
 
-    /// Call it before chunks of a state from another board are staged. Returns [`Self::may_fold`].
+    /// Call it before chunks of a state from another board are staged. Returns whether the folder is folded.
     ///
     /// A state folder stays in its place until that state is complete: only it has the last fsyncs on this board.
     pub(crate) fn prepare_to_receive(
@@ -56,6 +57,9 @@ impl StoreWorker {
         if !self.may_fold(id) {
             return Ok(false);
         }
+        if self.cancel_move()? {
+            return Err(FolderError::Unreachable("that had files that are set aside".to_owned()));
+        }
         self.set_aside_before_fold(id, root)?;
         // Catching up discards what an interrupted transfer has staged.
         let resumes = self.is_live() && self.receiving.is_some();
@@ -65,8 +69,42 @@ impl StoreWorker {
         if self.live_state().is_some_and(|state| !self.can_take_folder_back(&state)) {
             self.leave_live_folder()?;
         }
-        self.receiving = Some(id);
-        Ok(true)
+        let folds = self.set_unsent_aside(id, root)?;
+        self.receiving = folds.then_some(id);
+        Ok(folds)
+    }
+
+    /// Copies the files that differ from the state `id`, once, if that state may lack fsyncs of this board. False: the
+    /// copy does not fit. The folder then stays until the next start, and states are kept beside it.
+    fn set_unsent_aside(&mut self, id: CheckpointId, next: &Root) -> Result<bool, FolderError> {
+        if !self.is_live() {
+            return Ok(true);
+        }
+        let Some(mark) = EpochMarker::read(&self.service)? else { return Ok(true) };
+        let about = format!("files of epoch {} that may have unsent writes", mark.epoch.0);
+        if self.has_all_fsyncs(id.epoch, &mark)
+            || is_unpassed(&self.service, mark.epoch)
+            || Aside::of(&self.service)
+                .entries()
+                .iter()
+                .any(|it| it.note.why.about.starts_with(&about) && it.open().is_ok())
+        {
+            return Ok(true);
+        }
+        let (head, why) = (
+            self.volume()?.head().clone(),
+            Why::new("unsent", format!("{about}{}", only_differing(id))),
+        );
+        match self.copy_aside(Selection { root: &head, without: Some(next) }, "", why) {
+            Err(FolderError::SetAside { .. }) => Ok(false),
+            Err(error) if error.is_loss() => {
+                // The next attempt then copies the files as they are.
+                self.doubt_head()?;
+                self.receiving = None;
+                Err(error)
+            }
+            copied => copied.map(|()| true),
+        }
     }
 
     /// Call it when all chunks are staged, in the same job as the fold.
@@ -128,7 +166,7 @@ impl StoreWorker {
         if self.is_quick(bytes) || !is_urgent && self.fits(bytes) {
             return Ok(all);
         }
-        why.about += &format!(" (only the files that differ from state {})", ckpt(*id));
+        why.about += &only_differing(*id);
         Ok(Selection { root, without: Some(next) })
     }
 
@@ -243,4 +281,8 @@ impl StoreWorker {
         self.must_stay = false;
         Ok(self.keep(&[])?)
     }
+}
+
+fn only_differing(from: CheckpointId) -> String {
+    format!(" (only the files that differ from state {})", ckpt(from))
 }
