@@ -59,6 +59,8 @@ pub struct WeakMesh {
     pub lan: Lan,
     /// The hardware of each board. A change applies at the next boot, except for the size of the card.
     pub hardware: Vec<Hardware>,
+    /// The variables of each daemon that starts.
+    pub environment: &'static [(&'static str, &'static str)],
     cards: Vec<Card>,
     /// None for a board that has no power.
     machines: Vec<Option<Machine>>,
@@ -82,6 +84,7 @@ impl WeakMesh {
                 .collect(),
             machines: hardware.iter().map(|_| None).collect(),
             hardware: hardware.to_vec(),
+            environment: &[],
             up_options: Vec::new(),
             boards,
             lan,
@@ -156,7 +159,7 @@ impl WeakMesh {
         command.arg(&board.program).arg("--home").arg(&board.home);
         command.args(["up", "--no-mdns", "--name", &format!("pi-{index}")]);
         command.args(["--memory", &format!("{} MiB", self.hardware[index].memory_bytes >> 20)]);
-        command.args(&self.up_options);
+        command.args(&self.up_options).envs(self.environment.iter().copied());
         board.up_as(command);
     }
 

@@ -41,6 +41,7 @@ mod forget;
 mod health;
 mod http;
 mod images;
+mod in_place;
 mod interface;
 mod isolation;
 mod jobs;

@@ -68,22 +68,31 @@ fn a_board_from_an_old_card_image_replaces_no_newer_data() {
 }
 
 /// Three boards with simulated SD cards, and a writing service whose active and standby are two of these boards.
-struct Setup {
-    mesh: WeakMesh,
+pub(crate) struct Setup {
+    pub(crate) mesh: WeakMesh,
     /// The writer's reports. No power cut affects this folder.
     reports: TempDir,
 }
 
 impl Setup {
     fn new() -> Option<Self> {
+        Self::with(include_str!("power_cuts/synced_writer.py"), &[])
+    }
+
+    /// With this Python script as the writer, and these variables for the agents.
+    pub(crate) fn with(
+        script: &str,
+        environment: &'static [(&'static str, &'static str)],
+    ) -> Option<Self> {
         let mut mesh = WeakMesh::new(HEDGEROW, &[Hardware::default(); 3])?;
         hedgerow_files::check().inspect_err(|reason| skip(reason)).ok()?;
         has_programs(&["python3"]).then_some(())?;
+        mesh.environment = environment;
         mesh.start(&["--preset", "wan"]);
 
         let reports = temp_dir();
         let [writer, service] = ["writer.py", "writer.toml"].map(|it| reports.path().join(it));
-        fs::write(&writer, include_str!("power_cuts/synced_writer.py")).unwrap();
+        fs::write(&writer, script).unwrap();
         // Without `strict`, the active may continue alone when this computer is busy.
         let text = format!(
             "name = 'writer'\ncommand = {}\nstate = 'state'\nreplicate.fsync = 'strict'\n\
@@ -96,7 +105,7 @@ impl Setup {
     }
 
     /// Waits until the service writes and has a ready standby. Returns its active and its standby.
-    fn until_protected(&self) -> (usize, usize) {
+    pub(crate) fn until_protected(&self) -> (usize, usize) {
         let (before, mut row) = (self.report("acknowledged").len(), Value::Null);
         until("writes are acknowledged", || self.report("acknowledged").len() > before + 20);
         until("all boards see the service protected", || {
@@ -110,7 +119,7 @@ impl Setup {
     }
 
     /// Boots these boards, and checks that the next writer finds all acknowledged records. No writer may be running.
-    fn boot_and_verify(&mut self, boards: &[usize]) {
+    pub(crate) fn boot_and_verify(&mut self, boards: &[usize]) {
         let acknowledged = self.report("acknowledged").into_iter().max().unwrap();
         let starts = self.report("found").len();
         boards.iter().for_each(|&index| self.mesh.boot(index));
@@ -170,4 +179,4 @@ fn copy_image(from: &Path, to: &Path) {
 /// The size of a record of the writer.
 const RECORD_BYTES: u64 = 3000;
 /// The board that votes, but never has a copy of the data.
-const OBSERVER: usize = 0;
+pub(crate) const OBSERVER: usize = 0;

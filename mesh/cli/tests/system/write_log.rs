@@ -41,18 +41,24 @@ while True:
 "#;
 
 /// Three boards, each with namespaces for processes and mounts. An agent that is killed starts again.
-struct Cluster {
-    boards: Vec<Board>,
+pub(crate) struct Cluster {
+    pub(crate) boards: Vec<Board>,
+    /// The variables of each board that starts.
+    pub(crate) environment: &'static [(&'static str, &'static str)],
     reports: TempDir,
 }
 
 impl Cluster {
     fn new() -> Option<Self> {
+        Self::with(&[])
+    }
+
+    pub(crate) fn with(environment: &'static [(&'static str, &'static str)]) -> Option<Self> {
         if let Err(why) = hedgerow_files::check() {
             skip(&why);
             return None;
         }
-        let mut cluster = Self { boards: Vec::new(), reports: temp_dir() };
+        let mut cluster = Self { boards: Vec::new(), environment, reports: temp_dir() };
         has_programs(&["python3", "unshare"]).then_some(())?;
         for number in 0..3 {
             let board = Board::new(HEDGEROW);
@@ -66,17 +72,18 @@ impl Cluster {
         Some(cluster)
     }
 
-    fn up(&mut self, number: usize) {
+    pub(crate) fn up(&mut self, number: usize) {
         let mut agent = self.boards[number].up_command(&number.to_string());
         agent.args(["--preset", "sd"]);
         let mut command = Command::new("unshare");
         command.args(["--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c"]);
         command.args([r#"while :; do "$@"; done"#, "board"]);
         command.arg(agent.get_program()).args(agent.get_args());
+        command.envs(self.environment.iter().copied());
         self.boards[number].up_as(command);
     }
 
-    fn cut_power(&mut self, number: usize) {
+    pub(crate) fn cut_power(&mut self, number: usize) {
         let all = self.processes(number);
         self.boards[number].signal(Signal::KILL);
         self.boards[number].wait_exit();
@@ -84,7 +91,7 @@ impl Cluster {
     }
 
     /// All processes of a board. Parents come before their children.
-    fn processes(&self, number: usize) -> Vec<u32> {
+    pub(crate) fn processes(&self, number: usize) -> Vec<u32> {
         let mut all = children(self.boards[number].daemon.as_ref().unwrap().id());
         let mut next = 0;
         while let Some(parent) = all.get(next).copied() {
@@ -134,7 +141,7 @@ impl Cluster {
 
     /// Waits until the active board shows this value in the service's field `fsync`. Returns the service's row on that
     /// board.
-    fn until_fsync(&self, name: &str, fsync: &str) -> Value {
+    pub(crate) fn until_fsync(&self, name: &str, fsync: &str) -> Value {
         let mut row = None;
         until(&format!("{name} is {fsync}"), || {
             let statuses = self.boards.iter().filter_map(Board::status);
