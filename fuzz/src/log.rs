@@ -65,7 +65,7 @@ fn replay(disk: &MemVfs, receipt: Position) {
 }
 
 /// A record with a correct checksum.
-fn framed(at: Position, body: &[u8]) -> Vec<u8> {
+pub(crate) fn framed(at: Position, body: &[u8]) -> Vec<u8> {
     let record = [&(body.len() as u32).to_le_bytes(), body].concat();
     let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes).concat();
     let checksum = blake3::hash(&[record.as_slice(), &position].concat());
@@ -73,7 +73,7 @@ fn framed(at: Position, body: &[u8]) -> Vec<u8> {
 }
 
 /// The body of a change. Files stay small.
-fn change(input: &mut Bytes<'_>) -> Vec<u8> {
+pub(crate) fn change(input: &mut Bytes<'_>) -> Vec<u8> {
     let text = |text: &[u8]| [&[text.len() as u8], text].concat();
     let path = |input: &mut Bytes<'_>| text(PATHS[input.below(PATHS.len())]);
     let number = |input: &mut Bytes<'_>| vec![input.byte() | 0x80, input.byte() & 0x1f];

@@ -1,4 +1,6 @@
-//! Fuzzes what a peer or a disk can give to a volume: pages, rows, and the index file.
+//! Fuzzes what a peer or a disk can give to a volume: pages, rows, the index file, and [`streams`].
+
+mod streams;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -17,13 +19,20 @@ use hedgerow_volume::{Error, Result, manifest};
 use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
 
-/// Takes the bytes as the pages of a peer, as changes of a state's rows, or as damage to an index.
+/// Takes the bytes as the pages of a peer, as changes of a state's rows, as damage to an index or to the parts of a
+/// state, as the file of a guard, or as a write log.
 pub fn volume(data: &[u8]) {
     let mut input = Bytes(data);
-    match input.below(3) {
+    match input.below(6) {
         0 => assert!(matches!(pages(input), Ok(()) | Err(Error::BadPeer(_)))),
         1 => changed_rows(input).expect("a checked state can be used"),
-        _ => assert!(matches!(damaged_index(input), Ok(()) | Err(Error::Damaged(_)))),
+        2 => assert!(matches!(damaged_index(input), Ok(()) | Err(Error::Damaged(_)))),
+        3 => assert!(matches!(
+            streams::parts(input),
+            Ok(()) | Err(Error::Invalid(_) | Error::BadPeer(_))
+        )),
+        4 => streams::guard(input).expect("a damaged record only ends its file"),
+        _ => streams::tails(input).expect("an accepted log can be used"),
     }
 }
 
@@ -124,17 +133,22 @@ fn assert_holds(volume: &mut Volume, state: &Root) -> Result<()> {
 }
 
 /// A damaged index gives an error or the rows of its last commit.
-fn damaged_index(mut input: Bytes<'_>) -> Result<()> {
+fn damaged_index(input: Bytes<'_>) -> Result<()> {
     let (mut bytes, disk) = (SAMPLE.index.clone(), MemVfs::new(0));
+    flip_bits(&mut bytes, input);
+    disk.create(INDEX)?.write_at(0, &bytes)?;
+    let trees = Trees::open(Arc::new(disk))?;
+    assert_eq!(rows(&trees.committed().root("state"))?, SAMPLE.new);
+    trees.compact()
+}
+
+/// Also cuts the end off. `bytes` must not be empty.
+fn flip_bits(bytes: &mut Vec<u8>, mut input: Bytes<'_>) {
     while input.0.len() > 2 {
         let at = usize::from(input.short()) % bytes.len();
         bytes[at..].iter_mut().zip(input.piece()).for_each(|(byte, flips)| *byte ^= flips);
     }
     bytes.truncate(bytes.len().saturating_sub(input.short().into()));
-    disk.create(INDEX)?.write_at(0, &bytes)?;
-    let trees = Trees::open(Arc::new(disk))?;
-    assert_eq!(rows(&trees.committed().root("state"))?, SAMPLE.new);
-    trees.compact()
 }
 
 fn build(trees: &Trees, rows: &[Row]) -> Result<Root> {
@@ -195,6 +209,16 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("copied-values".to_owned(), vec![1, 4, 20, 20, 0, 4, 40, 40, 0]),
         ("damaged-head".to_owned(), vec![2, 20, 16, 1, 0, 1]),
         ("damaged-page".to_owned(), vec![2, 0, 48, 2, 0, 1, 1]),
+        ("parts".to_owned(), vec![3, 0, 8, 5, 0, 20, 0, 1, 0, 1, 5, 0, 90, 0, 1, 0, 0]),
+        ("smallest-parts".to_owned(), vec![3, 1, 0, 0, 0, 5, 0, 12, 0, 1, 0, 0]),
+        ("guard".to_owned(), vec![4, 2, 5, 0, 0, 0, 6, 0, 0, 80, 7, 8, 1, 9, 0, 7, 0, 16, 1, 0, 1]),
+        (
+            "tails".to_owned(),
+            vec![
+                5, 2, 3, 0, 0, 164, 3, 1, 0, 0, 9, 0, 2, 4, 1, 0, 0, 9, 3, 2, 0, 1, 0, 12, 0, 4, 4,
+                0, 1, 6, 0,
+            ],
+        ),
     ]
 }
 
