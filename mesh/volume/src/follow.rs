@@ -1,9 +1,9 @@
 //! Applies a received write log to a state, without a change of the folder.
 //!
-//! One pass over the log edits names, sizes and metadata, and notes which parts of the log belong to each chunk. A chunk
+//! One read of the log edits names, sizes and metadata, and notes which parts of the log belong to each chunk. A chunk
 //! is put together only on demand, so it is hashed and written once, however often the service has changed it.
 //!
-//! The result is what [`log::replay`] makes of a folder that holds the state.
+//! The result is what [`log::replay()`] makes of a folder that holds the state.
 
 mod attributes;
 mod changes;
