@@ -51,7 +51,7 @@ pub(crate) enum UploadError {
     )]
     NoSpace { needed_mb: u64, free_mb: u64 },
     #[error(
-        "{0}. It cannot be moved instead while its files have other hard links, as in an entry `states` of `prune --dry-run`: export what you need of that entry, and delete only its folder"
+        "{0}. It cannot be moved instead while its files have other hard links, as in its older states. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
     )]
     Shared(Box<Self>),
     #[error("{}: {source}; check the disk", path.display())]

@@ -26,6 +26,9 @@ pub(crate) struct PruneArgs {
     /// Only data that was set aside longer ago, such as 24h or 30d, and no images.
     #[arg(long, value_name = "TIME")]
     pub(crate) older_than: Option<Lifetime>,
+    /// Only entries with stored states, and no plain files or images.
+    #[arg(long)]
+    pub(crate) states: bool,
     /// Only on this board [default: all boards, or this one if it has no operator's key].
     #[arg(long)]
     pub(crate) board: Option<String>,
@@ -121,6 +124,7 @@ async fn list(orders: &Orders, boards: &[NodeView], args: &PruneArgs) -> Outcome
         let is_old = |limit: Lifetime| matches!(limit, Lifetime::Seconds(s) if it.age >= Some(s));
         args.name.as_ref().is_none_or(|name| it.service == Some(name.to_string()))
             && args.older_than.is_none_or(is_old)
+            && (!args.states || it.reason == "states")
     };
     let members =
         boards.iter().enumerate().filter(|(_, board)| board.board_state() != BoardState::Left);

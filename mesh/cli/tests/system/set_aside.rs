@@ -173,6 +173,8 @@ fn a_program_keeps_its_files_through_rm_and_another_state_folder_until_they_are_
     board.json(&["prune", "--yes", "--older-than", "1h"]);
     board.json(&["prune", "--yes", "another"]);
     assert_eq!(listed(&board).len(), states.len() + files.len());
+    board.json(&["prune", "--yes", "notes", "--states"]);
+    assert_eq!(listed(&board).len(), files.len());
     assert_eq!(files.iter().map(|it| it["bytes"].as_u64().unwrap()).sum::<u64>(), 14);
     assert_eq!(finish(board.command(&["prune"]), "y\n").code, Some(0));
     assert_eq!(content(&board.home.join("set-aside")), "");
