@@ -11,6 +11,7 @@ mod open;
 mod place;
 mod scrub;
 mod shared;
+mod space;
 mod standby;
 mod states;
 
@@ -24,6 +25,7 @@ use hedgerow_sys::beneath::Folder;
 pub(super) use self::choice::{can_hold_volume, suits};
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
+pub(crate) use self::space::stored_bytes;
 use super::store_worker::{STATES, StoreWorker, to_checkpoint_id};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.

@@ -263,7 +263,9 @@ impl Orders {
         instance: &str,
         wants_advice: bool,
     ) -> Option<Listing> {
-        let task = service_task(instance, Verb::ListUndo, &Question { wants_advice }).ok()?;
+        let task =
+            service_task(instance, Verb::ListUndo, &Question { wants_advice, wants_space: false })
+                .ok()?;
         Listing::read(&self.begin(board, task).await.ok()?).await
     }
 }

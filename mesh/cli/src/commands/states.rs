@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use hedgerow::control::schema::UndoStateView;
 use hedgerow::orders::Progress;
 use hedgerow_core::interface::io::{StateView, StatesView};
+use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::base::context::{Context, progress};
@@ -23,10 +24,19 @@ use crate::operations::states::{At, ask, at};
 /// No agent answers, or there is no such service.
 pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
     let listed = ask(context, name).await?;
-    context.show(&listed, |listed| match &listed.before_updates[..] {
-        [] => to_text(listed),
-        kept if listed.states.is_empty() && listed.silent.is_empty() => before_updates(kept),
-        kept => format!("{}\n{}", to_text(listed), before_updates(kept)),
+    context.show(&listed, |listed| {
+        let tables = match &listed.before_updates[..] {
+            [] => to_text(listed),
+            kept if listed.states.is_empty() && listed.silent.is_empty() => before_updates(kept),
+            kept => format!("{}\n{}", to_text(listed), before_updates(kept)),
+        };
+        match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
+            Some(space) => format!(
+                "{}\n\nStates take up to {space} on a board, besides the present files.\n",
+                tables.trim_end()
+            ),
+            None => tables,
+        }
     })
 }
 

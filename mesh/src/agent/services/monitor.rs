@@ -167,7 +167,9 @@ impl Client {
         history.undo_asked_at = Some(now);
         let (client, name) = (self.clone(), view.instance.clone());
         tokio::spawn(async move {
-            let listing = client.ask_for_undo(board, &name, Question { wants_advice: true }).await;
+            let listing = client
+                .ask_for_undo(board, &name, Question { wants_advice: true, wants_space: false })
+                .await;
             let mut past = client.services.monitor.past();
             // The instance may have another version by now.
             let history = past.instances.get_mut(&name).filter(|it| it.undo_asked_at == Some(now));

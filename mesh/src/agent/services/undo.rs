@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use crate::agent::Client;
 use crate::board::home::Home;
 use crate::board::revisions::{Head, RevisionStore};
+use crate::copies::in_place::stored_bytes;
 use crate::copies::progress::{Meter, Phase, unless_stalled};
 use crate::copies::store_worker::{Queue, STATES};
 use crate::copies::undo::tasks::{Advice, LIST_TIMEOUT, Listing, Question};
@@ -55,7 +56,8 @@ impl Client {
                     sealed.iter().filter_map(|it| it.open(&root, &service)).collect();
                 advice(&heads, current, &states, unix_now())
             });
-            Listing { states, fault, advice, is_unreadable }
+            let stored_bytes = if question.wants_space { stored_bytes(&store) } else { None };
+            Listing { states, fault, advice, is_unreadable, stored_bytes }
         })
         .await
     }

@@ -23,6 +23,8 @@ const LISTING_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Question {
     /// Whether the board shall read its revisions for [`Listing::advice`].
     pub(crate) wants_advice: bool,
+    /// Whether the board shall measure [`Listing::stored_bytes`].
+    pub(crate) wants_space: bool,
 }
 
 /// What one board has of one instance.
@@ -37,6 +39,8 @@ pub(crate) struct Listing {
     pub(crate) advice: Option<Advice>,
     /// Whether the board cannot read its list of states. Then `fault` says why.
     pub(crate) is_unreadable: bool,
+    /// The space of all states, without the folder that has the present files. None: unknown.
+    pub(crate) stored_bytes: Option<u64>,
 }
 
 /// The rollback that undoes the last update.

@@ -24,6 +24,9 @@ pub struct ExtendedStatesView {
     /// The states that were kept before updates, newest first.
     #[serde(default)]
     pub before_updates: Vec<UndoStateView>,
+    /// The space that states take besides the present files: the larger value of active and standby. None: unknown.
+    #[serde(default)]
+    pub stored_bytes: Option<u64>,
 }
 
 /// The data of a version at the moment when another version replaced it.
@@ -61,11 +64,12 @@ impl Client {
             )
         });
         let boards = boards.await?;
-        let asked = join_all(
-            boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, Question::default())),
-        );
+        let question = Question { wants_advice: false, wants_space: true };
+        let asked =
+            join_all(boards.iter().map(|(board, _)| self.ask_for_undo(*board, &name, question)));
         let (reply, listings) = tokio::join!(self.answer(Command::States(name.clone())), asked);
         let Reply::States(base) = reply? else { return Err(AskError::bug()) };
+        let stored_bytes = listings.iter().flatten().filter_map(|it| it.stored_bytes).max();
         let mut copies = Vec::new();
         for ((_, board), listing) in boards.iter().zip(listings) {
             copies.extend(listing.unwrap_or_default().states.into_iter().map(|it| (it, board)));
@@ -77,6 +81,6 @@ impl Client {
             revision: same[0].0.revision,
             boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
         });
-        Ok(ExtendedStatesView { base, before_updates: states.rev().collect() })
+        Ok(ExtendedStatesView { base, before_updates: states.rev().collect(), stored_bytes })
     }
 }
