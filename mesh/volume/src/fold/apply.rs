@@ -43,12 +43,7 @@ impl Volume {
         self.unsynced = true;
         self.commit(Record { head, label, kept, samples, inodes, ..Record::default() })?;
         // Files that were staged for another target.
-        let mut next = stage.next_file(0)?;
-        while let Some(number) = next {
-            self.release(number)?;
-            next = number.checked_add(1).map_or(Ok(None), |from| stage.next_file(from))?;
-        }
-        Ok(())
+        stage.files().try_for_each(|number| self.release(number?))
     }
 
     fn plan(&self) -> impl Iterator<Item = Result<Change<'_>>> {
@@ -135,7 +130,10 @@ impl Volume {
         let file = self.fs.edit(&at)?;
         // From here on, the head says nothing about the file, so each gap between new chunks must become a hole.
         let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
-        file.set_len(node.size)?;
+        // Even a cut to the same size costs a write to the journal.
+        if file.status()?.size != node.size {
+            file.set_len(node.size)?;
+        }
         for chunk in change.chunks(0) {
             let (index, _, id) = chunk?;
             let Some(id) = id else {

@@ -24,10 +24,21 @@ pub(crate) fn changes<'a>(
 ) -> impl Iterator<Item = Result<Change<'a>>> {
     let mut done = Some(from.saturating_sub(1));
     std::iter::from_fn(move || {
-        // A new search skips the other rows of a large file or folder.
-        let row = state::diff_from(head, target, done.take()?, u64::MAX).next()?;
-        Some(row.and_then(|(number, _)| Change::new(head, target, *done.insert(number))))
+        let change = change_after(head, target, done.take()?).transpose()?;
+        Some(change.inspect(|it| done = Some(it.number)))
     })
+}
+
+fn change_after<'a>(head: &'a Root, target: &'a Root, done: Number) -> Result<Option<Change<'a>>> {
+    // New entries have consecutive numbers, and a look-up nearby is much cheaper than a search from the top.
+    let Some(next) = done.checked_add(1) else { return Ok(None) };
+    let neighbour = Change::new(head, target, next)?;
+    if neighbour.old != neighbour.new {
+        return Ok(Some(neighbour));
+    }
+    // A new search skips the other rows of a large file or folder.
+    let row = state::diff_from(head, target, done, u64::MAX).next().transpose()?;
+    row.map(|(number, _)| Change::new(head, target, number)).transpose()
 }
 
 impl<'a> Change<'a> {

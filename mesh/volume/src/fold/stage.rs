@@ -52,6 +52,13 @@ impl Stage {
         rows.filter_map(|row| row.map(|(_, it)| it.first_chunk().copied().map(ChunkId)).transpose())
     }
 
+    /// The files that have a row, ascending.
+    pub(super) fn files(&self) -> impl Iterator<Item = Result<Number>> {
+        let mut last = None;
+        let numbers = self.rows.range(Keys::all()).map(|row| Ok(Slot::from_key(&row?.0)?.number));
+        numbers.filter(move |it| !it.as_ref().is_ok_and(|it| last.replace(*it) == Some(*it)))
+    }
+
     /// The first file from this number on that has a row.
     pub(crate) fn next_file(&self, from: Number) -> Result<Option<Number>> {
         let row = self.rows.first(Keys::all().starting_at(&Slot::new(from, 0).key()))?;
@@ -159,9 +166,9 @@ impl Volume {
         }
         let chunk = Chunk { slot, id: ChunkId::of(bytes), len: bytes.len() };
         if !self.stage.is_in_place(&chunk)? {
-            self.check_space(STAGE_RESERVE_BYTES)?;
             let in_place = self.write_in_place(slot, bytes)?;
             if !in_place {
+                self.check_space(STAGE_RESERVE_BYTES)?;
                 self.packs.put(&chunk.id, bytes)?;
             }
             self.stage.note(&chunk, in_place)?;

@@ -1,5 +1,6 @@
 //! Reads the rows of a state.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use hedgerow_replication::ChunkId;
@@ -10,7 +11,7 @@ use hedgerow_replication::path::{Blob, PATH_BYTES_MAX};
 use super::rows::{CHILD, Child, GROUP_CHUNKS, Group, Key, LINK, Value, XATTR};
 use super::rows::{groups, malformed, rest, tagged};
 use super::{Link, Node, Number, ROOT, Stream, Totals, join, refusal};
-use crate::tree::{Keys, Root, Row, Rows};
+use crate::tree::{Hash, Keys, Root, Row, Rows};
 use crate::{Error, Result};
 
 /// A finished state, or one in an editor. Paths have `/` between names, and the empty path is [`ROOT`].
@@ -103,16 +104,8 @@ pub trait View {
 
     /// The path of the first name of an entry. `None` if no path of at most 4095 bytes leads to it. In a valid state,
     /// that means that the entry does not exist.
-    fn path(&self, mut number: Number) -> Result<Option<Vec<u8>>> {
-        let (mut names, mut len) = (Vec::new(), 0);
-        while number != ROOT {
-            let link = self.first_link(number)?.filter(|it| len + it.name.len() <= PATH_BYTES_MAX);
-            let Some(Link { parent, name }) = link else { return Ok(None) };
-            (number, len) = (parent, len + name.len() + 1);
-            names.push(name);
-        }
-        names.reverse();
-        Ok(Some(names.join(&b'/')))
+    fn path(&self, number: Number) -> Result<Option<Vec<u8>>> {
+        walk_up(self, number)
     }
 
     /// The path of a name whose parent must exist.
@@ -144,6 +137,49 @@ impl View for Root {
     fn rows(&self, keys: Keys) -> Rows {
         self.range(keys)
     }
+
+    fn first_row(&self, keys: Keys) -> Result<Option<Row>> {
+        self.first(keys)
+    }
+
+    fn path(&self, number: Number) -> Result<Option<Vec<u8>>> {
+        if number == ROOT {
+            return Ok(Some(Vec::new()));
+        }
+        let Some(link) = self.first_link(number)? else { return Ok(None) };
+        Ok(cached_path_of(self, &link)?.filter(|path| path.len() <= PATH_BYTES_MAX))
+    }
+
+    fn path_of(&self, link: &Link) -> Result<Vec<u8>> {
+        cached_path_of(self, link)?.ok_or_else(|| missing(link.parent))
+    }
+}
+
+/// Neighbouring entries mostly have the same folder. The key has the hash of the state, so it is never out of date.
+fn cached_path_of(state: &Root, link: &Link) -> Result<Option<Vec<u8>>> {
+    type Folder = ((Hash, Number), Option<Vec<u8>>);
+    thread_local!(static LAST: Cell<Option<Folder>> = const { Cell::new(None) });
+    let key = (state.hash(), link.parent);
+    let folder = match LAST.take() {
+        Some((last, folder)) if last == key => folder,
+        _ => walk_up(state, link.parent)?,
+    };
+    let path = folder.as_ref().map(|it| join(it, &link.name));
+    LAST.set(Some((key, folder)));
+    Ok(path)
+}
+
+/// [`View::path`], with one look-up for each name.
+fn walk_up(state: &(impl View + ?Sized), mut number: Number) -> Result<Option<Vec<u8>>> {
+    let (mut names, mut len) = (Vec::new(), 0);
+    while number != ROOT {
+        let link = state.first_link(number)?.filter(|it| len + it.name.len() <= PATH_BYTES_MAX);
+        let Some(Link { parent, name }) = link else { return Ok(None) };
+        (number, len) = (parent, len + name.len() + 1);
+        names.push(name);
+    }
+    names.reverse();
+    Ok(Some(names.join(&b'/')))
 }
 
 /// Whether all paths below a folder keep their limit if its own path has `len` bytes. Reads each name below it.

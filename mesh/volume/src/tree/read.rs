@@ -54,6 +54,16 @@ impl Root {
         Ok(self.page(0, key)?.and_then(|page| page.get(key).map(<[u8]>::to_vec)))
     }
 
+    /// The first row in `keys`. Mostly as cheap as [`Root::get`].
+    pub(crate) fn first(&self, keys: Keys) -> Result<Option<Row>> {
+        let Some(page) = self.page(0, &keys.start)? else { return Ok(None) };
+        let at = page.seek(&keys.start);
+        if at == page.len() {
+            return self.range(keys).next().transpose();
+        }
+        Ok(keys.ends_after(page.key(at)).then(|| (page.key(at).to_vec(), page.value(at).to_vec())))
+    }
+
     /// The rows in `keys`.
     pub fn range(&self, keys: Keys) -> Rows {
         let mut cursor = Cursor::of_rows(self, keys);
