@@ -67,6 +67,6 @@ fn disk_bytes(path: &Path) -> u64 {
     fs::symlink_metadata(path).map_or(0, |it| it.blocks() * 512)
 }
 
-const LIMBO: &str = "limbo";
+const LIMBO: &str = "limbo/files";
 const INDEX: &str = "index";
 const STICKY: u32 = 0o1000;
