@@ -53,6 +53,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::members::Members;
@@ -68,7 +69,7 @@ use self::folder::preserve::Superseded;
 use self::log::{Feeds, Inboxes};
 use self::messages::WireError;
 use self::serve::Server;
-use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers};
+use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
 
 /// After this time, the processes of a service that was removed have ended.
 const ENDED_AFTER: Duration = Duration::from_secs(10);
@@ -168,7 +169,7 @@ impl Copies {
     }
 
     /// Call it before the node gets this input, so that the write logs see it too.
-    pub(crate) fn before(&mut self, input: &Input) {
+    pub(crate) fn before(&mut self, input: &mut Input, node: &Node) {
         match input {
             Input::Fetched { instance, id, result: Ok(_), .. } => {
                 self.inboxes.on_stored(instance, *id)
@@ -176,6 +177,11 @@ impl Copies {
             // The acknowledgements of the write log may depend on a state that is gone.
             Input::Spoilt { instance, .. } => self.inboxes.close(instance),
             Input::Workload { instance, report } => self.feeds.on_report(instance, report),
+            Input::Captured { instance, id, result: Ok(capture) } if !capture.unchanged => {
+                self.feeds.on_captured(instance, ckpt(*id))
+            }
+            Input::Sending(to) => self.feeds.on_sending(*to),
+            Input::Log { instance, report, .. } => self.feeds.adjust_lags(instance, report, node),
             _ => {}
         }
     }

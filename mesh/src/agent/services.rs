@@ -259,7 +259,7 @@ impl Services {
         swarm: &Swarm,
     ) -> (Option<Input>, bool) {
         match event {
-            ServiceEvent::Input(input) => {
+            ServiceEvent::Input(mut input) => {
                 if let Input::Fetched { instance, id, result: Ok(_), .. } = &input
                     && !id.is_given()
                 {
@@ -275,7 +275,7 @@ impl Services {
                     // Until the next periodic check, a damaged copy would count as protection.
                     self.execute(check, node, swarm);
                 }
-                self.copies.before(&input);
+                self.copies.before(&mut input, node);
                 (Some(input), false)
             }
             ServiceEvent::Updates(call) => (None, call.answer(node, swarm)),

@@ -250,6 +250,10 @@ impl StoreWorkers {
         LogFolder::in_store(&self.folder(instance))
     }
 
+    pub(super) fn service_folder(&self, instance: &Instance) -> PathBuf {
+        self.services.join(instance.to_string())
+    }
+
     fn folder(&self, instance: &Instance) -> PathBuf {
         self.root.join(format!("{}.{}", instance.service, instance.ordinal))
     }
@@ -260,7 +264,7 @@ impl StoreWorkers {
             folder: self.folder(instance),
             store: None,
             in_place: InPlace::default(),
-            service: self.services.join(instance.to_string()),
+            service: self.service_folder(instance),
             engine: Engine::Auto,
             has_begun: false,
             replays_log: false,

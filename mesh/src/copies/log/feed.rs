@@ -3,13 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
 use hedgerow_core::interface::lineage::LineageReport;
+use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::{Fsync, OnIsolation};
 use hedgerow_files::wire::{self, Progress, Request};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
@@ -25,6 +29,7 @@ use super::ends::for_node;
 use super::ledger::Ledger;
 use super::push::Push;
 use super::{LogFolder, is_absent};
+use crate::copies::progress::{self, Phase};
 use crate::copies::store_worker::StoreWorkers;
 
 /// The shortest time between two reports to the node, unless a bypass needs a state.
@@ -153,6 +158,44 @@ impl Feeds {
         feed.started.notify_one();
     }
 
+    /// A new state can be fetched.
+    pub(in crate::copies) fn on_captured(&self, instance: &Instance, id: CkptId) {
+        if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
+            feed.shared().ledger.on_capture(Some(id), Instant::now());
+        }
+    }
+
+    /// A transfer to this board has advanced. Those of other instances may wait for it.
+    pub(in crate::copies) fn on_sending(&self, to: NodeId) {
+        for Entry { feed, .. } in self.by_instance.values() {
+            feed.shared().ledger.on_sending(to, Instant::now());
+        }
+    }
+
+    /// Gives each board that must still join its [`Ledger::lag_to_join`]. The lag of a ready standby, and any lag with
+    /// local fsyncs, stays true: it tells what a takeover loses.
+    pub(in crate::copies) fn adjust_lags(
+        &self,
+        instance: &Instance,
+        report: &mut LogReport,
+        node: &Node,
+    ) {
+        // A service that keeps running in isolation has local fsyncs.
+        let order =
+            node.ordered(instance).filter(|(it, _)| it.on_isolation != OnIsolation::KeepRunning);
+        let fsync = order.and_then(|(spec, _)| spec.later.log);
+        let row = node.directory().newest().and_then(|it| it.table.row(instance));
+        if let (Some(Fsync::Standby | Fsync::Strict), Some(row), Some(entry)) =
+            (fsync, row, self.by_instance.get(instance))
+        {
+            let (shared, now) = (entry.feed.shared(), Instant::now());
+            report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
+                let is_ready = row.ready && row.standby == Some(board);
+                (board, if is_ready { ms } else { shared.ledger.lag_to_join(&board, ms, now) })
+            }));
+        }
+    }
+
     /// The end of each log, and the receipts of its targets.
     pub(crate) fn positions(&self) -> Vec<LineageReport> {
         let mut all = Vec::new();
@@ -199,7 +242,7 @@ impl Feeds {
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(feed.clone().follow_servers());
-        tasks.spawn(feed.clone().report(self.inputs.clone()));
+        tasks.spawn(feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)));
         Entry { feed, _tasks: tasks, pushes: BTreeMap::new() }
     }
 
@@ -303,9 +346,13 @@ impl Feed {
     }
 
     /// Reports each change to the node, and removes the segments that nobody needs.
-    async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>) {
-        let (mut reported, mut cleaned) = (Reported::default(), None);
+    async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>, service: PathBuf) {
+        let (mut reported, mut cleaned, mut captured_bytes) = (Reported::default(), None, None);
         loop {
+            let bytes = progress::of(&service).remove(&Phase::Capture);
+            if std::mem::replace(&mut captured_bytes, bytes) < bytes {
+                self.shared().ledger.on_capture(None, Instant::now());
+            }
             let (reports, segments, has_unsent, has_ages) = {
                 let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
                 let (off, now) = (*is_off && !ledger.has_server(), Instant::now());

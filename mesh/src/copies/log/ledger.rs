@@ -23,6 +23,12 @@ const LAG_BYTES: u64 = 4 << 20;
 const SLOW_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Data that has bypassed the log is captured after this time, or at its fsync. So a short upload needs only one state.
 const BYPASS_DELAY: Duration = Duration::from_millis(300);
+/// Behind a bypass, a pause of this length is no stall. A transfer reports only once in a second, and a sync not at all.
+const PROGRESS_GRACE: Duration = Duration::from_secs(5);
+/// The largest lag of a board that keeps up state by state. Its fsyncs stay well below [`SLOW_WAIT_MAX`].
+const KEEP_UP_LAG_MS_MAX: u32 = 30_000;
+/// The largest lag at which the node lets a board join.
+const CLOSE_LAG_MS: u32 = 999;
 /// Changes within this time share one timestamp.
 const AGE_STEP: Duration = Duration::from_millis(20);
 /// Maximum entries in each list. Beyond that, entries are merged.
@@ -40,6 +46,10 @@ pub(super) struct Ledger {
     pub(super) receipts: BTreeMap<NodeId, Position>,
     /// When the receipt of each of these boards has advanced last.
     advanced: BTreeMap<NodeId, Instant>,
+    /// When the capture or the transfer of the next state for each of these boards has advanced last.
+    state_advanced: BTreeMap<NodeId, Instant>,
+    /// The newest state that a board can fetch.
+    captured: CkptId,
     /// The boards whose stream has reached a position at which the log does not continue.
     stuck: BTreeMap<NodeId, Position>,
 }
@@ -50,7 +60,7 @@ struct Server {
     end: Option<Position>,
     /// The newest state at which the log began a new segment (a "cut").
     cut: CkptId,
-    /// The newest segment that cannot be sent to its end, because it is too long or has a bypass.
+    /// The newest segment that cannot be sent to its end, because it is too long.
     full: Option<CkptId>,
     /// The newest bypass.
     bypass: Option<Bypass>,
@@ -120,6 +130,7 @@ impl Ledger {
         let Some(receipt) = receipt else {
             self.receipts.remove(&from);
             self.advanced.remove(&from);
+            self.state_advanced.remove(&from);
             return self.set_stuck(from, None);
         };
         if self.receipts.insert(from, receipt).is_some_and(|before| before < receipt) {
@@ -129,6 +140,29 @@ impl Ledger {
             let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
             server.unconfirmed.drain(..confirmed);
         }
+    }
+
+    /// A capture has advanced, or has `completed` a state. That explains no wait for a board with a state to fetch.
+    pub(super) fn on_capture(&mut self, completed: Option<CkptId>, now: Instant) {
+        let idle = self.receipts.iter().filter(|(_, has)| has.state >= self.captured);
+        self.state_advanced.extend(idle.map(|(board, _)| (*board, now)));
+        self.captured = completed.unwrap_or(self.captured);
+    }
+
+    /// A transfer to this board has advanced.
+    pub(super) fn on_sending(&mut self, to: NodeId, now: Instant) {
+        if self.receipts.contains_key(&to) {
+            self.state_advanced.insert(to, now);
+        }
+    }
+
+    /// The lag that decides whether a board may join. During an upload, the true lag never falls below the time for one
+    /// state. So a board that keeps up state by state counts as close.
+    pub(super) fn lag_to_join(&self, board: &NodeId, lag_ms: u32, now: Instant) -> u32 {
+        let keeps_up = self.is_behind_bypass(board)
+            && lag_ms <= KEEP_UP_LAG_MS_MAX
+            && self.last_progress(board).is_some_and(|at| now - at <= PROGRESS_GRACE);
+        if keeps_up { lag_ms.min(CLOSE_LAG_MS) } else { lag_ms }
     }
 
     pub(super) fn set_stuck(&mut self, board: NodeId, at: Option<Position>) {
@@ -221,10 +255,26 @@ impl Ledger {
     /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
     /// not come: the node must then find out which board is at fault.
     fn is_stuck(&self, server: &Server, board: &NodeId, has: Position, now: Instant) -> bool {
-        match server.bypass.is_some_and(|it| has.state <= it.from.state) {
-            true => server.waiting.front().is_some_and(|it| now - it.since >= SLOW_WAIT_MAX),
+        match self.is_behind_bypass(board) {
+            true => server.waiting.front().is_some_and(|it| {
+                now - it.since >= SLOW_WAIT_MAX || now > self.grace_end(board, it)
+            }),
             false => self.stuck.get(board).is_some_and(|at| has <= *at),
         }
+    }
+
+    fn is_behind_bypass(&self, board: &NodeId) -> bool {
+        let bypass = self.server.as_ref().and_then(|server| server.bypass);
+        bypass.zip(self.receipts.get(board)).is_some_and(|(it, has)| has.state <= it.from.state)
+    }
+
+    fn last_progress(&self, board: &NodeId) -> Option<Instant> {
+        self.advanced.get(board).max(self.state_advanced.get(board)).copied()
+    }
+
+    /// From when on the wait of an fsync for a board behind a bypass is a stall.
+    fn grace_end(&self, board: &NodeId, fsync: &Waiting) -> Instant {
+        self.last_progress(board).map_or(fsync.since, |at| at.max(fsync.since)) + PROGRESS_GRACE
     }
 
     fn is_long(&self, end: Position) -> bool {
@@ -243,6 +293,7 @@ impl Ledger {
         let advanced = |board: &NodeId| match self.receipts.get(board)? {
             // The burst is not in the log. Its state comes in one piece, without receipts.
             has if Some(has.state) <= full => Some(now),
+            _ if self.is_behind_bypass(board) => Some(now.min(self.grace_end(board, fsync))),
             _ => self.advanced.get(board).copied(),
         };
         let advanced = boards.iter().filter(lacks).map(advanced).min();
@@ -256,7 +307,7 @@ impl Server {
     fn on_bypass(&mut self, segment: CkptId, now: Instant) {
         if self.bypass.is_none_or(|it| it.from.state != segment) {
             let from = self.end.filter(|end| end.state == segment).unwrap_or(Position::of(segment));
-            (self.bypass, self.full) = (Some(Bypass { from, since: now }), Some(segment));
+            self.bypass = Some(Bypass { from, since: now });
         }
     }
 
@@ -345,6 +396,7 @@ mod tests {
 
         ledger.on_progress(&progress(2, at(2, 0)), now);
         ledger.set_stuck(board(1), at(1, 100));
+        ledger.on_sending(board(1), now + Duration::from_secs(8));
         let report = ledger.report(now + Duration::from_secs(9));
         assert_eq!((report.wants_state, report.waits_ms), (false, 1));
         assert_eq!(*report.behind, [(board(1), 9_000)]);
@@ -353,6 +405,29 @@ mod tests {
         ledger.on_receipt(board(1), at(2, 0), now);
         assert_eq!((ledger.take_answer(), ledger.sendable_end()), (Some(2), at(2, 0)));
         assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
+    }
+
+    #[test]
+    fn a_board_behind_a_bypass_is_close_until_its_state_stops_advancing() {
+        let (mut ledger, begun) = (needing(&[1]), Instant::now());
+        let after = |seconds| begun + Duration::from_secs(seconds);
+        let seen = |ledger: &Ledger, seconds| {
+            let LogReport { waits_ms, behind, .. } = ledger.report(after(seconds));
+            (waits_ms, behind.len(), ledger.lag_to_join(&board(1), 9_000, after(seconds)))
+        };
+        let progress = Progress { ticket: 1, end: at(1, 200), ..Progress::default() };
+        ledger.on_progress(&progress.with_bypass(), begun);
+        ledger.on_receipt(board(1), at(1, 0), begun);
+        assert_eq!(seen(&ledger, 7), (2_000, 0, 9_000), "no capture advances");
+        ledger.on_capture(at(2, 0).map(|it| it.state), after(8));
+        assert_eq!(seen(&ledger, 12), (1, 1, CLOSE_LAG_MS));
+        ledger.on_capture(None, after(14));
+        assert_eq!(seen(&ledger, 15), (2_000, 0, 9_000), "it does not fetch its state");
+        ledger.on_sending(board(1), after(16));
+        assert_eq!(seen(&ledger, 17), (1, 1, CLOSE_LAG_MS));
+        assert_eq!(ledger.lag_to_join(&board(1), 31_000, after(17)), 31_000);
+        ledger.on_receipt(board(1), at(2, 0), after(18));
+        assert_eq!(ledger.lag_to_join(&board(1), 9_000, after(18)), 9_000, "it is in the log");
     }
 
     #[test]
