@@ -1,11 +1,12 @@
 //! The disk space that a standby needs to start a service. The start writes the files beside the copy in the store.
 
+use std::collections::BTreeSet;
 use std::ops::Add;
 use std::path::Path;
 
-use hedgerow_replication::SealedManifest;
-use hedgerow_replication::log::segments;
+use hedgerow_replication::log::{Change, LogError, for_each_change, segments};
 use hedgerow_replication::manifest::Kind;
+use hedgerow_replication::{CkptId, SealedManifest};
 use hedgerow_volume::state::{CHUNK, Totals};
 use rustix::fs::{stat, statvfs};
 
@@ -13,6 +14,8 @@ use super::store_worker::{StoreWorker, ckpt};
 
 /// Most file systems allocate in blocks of this size.
 const BLOCK_BYTES: u64 = 4096;
+/// So much of a log is read for an estimate. Transfers and takeovers wait meanwhile.
+const SAMPLE_BYTES: u64 = 8 << 20;
 
 /// An amount of disk space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -71,19 +74,63 @@ impl StoreWorker {
     pub(crate) fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
-        let is_renamed = self.kept_root(id).is_ok_and(|it| it.is_some())
-            && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
+        let is_in_place = self.kept_root(id).is_ok_and(|it| it.is_some());
+        let is_renamed =
+            is_in_place && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
         let written = match &self.mirror {
             _ if is_renamed => all,
             Some(mirror) => mirror.space(),
             None if self.snapshot_state().is_some() => all,
             None => Space::default(),
         };
-        let log = segments(&self.log_folder().inbox()).unwrap_or_default();
+        let inbox = self.log_folder().inbox();
+        let log = segments(&inbox).unwrap_or_default();
         let log: u64 = log.iter().filter(|(base, _)| *base >= ckpt(id)).map(|(_, len)| len).sum();
+        // A fold stages each changed chunk, and keeps its old bytes for the state.
+        let changed = if is_in_place { changed_bytes(&inbox, ckpt(id), log) } else { 0 };
         Space {
-            bytes: all.bytes.saturating_sub(written.bytes) + log,
+            bytes: all.bytes.saturating_sub(written.bytes) + log + 2 * changed.min(all.bytes),
             inodes: all.inodes.saturating_sub(written.inodes),
         }
+    }
+}
+
+/// The size of the chunks that the log after a state writes in files of that state. For a long log, it is an estimate.
+fn changed_bytes(inbox: &Path, state: CkptId, log_bytes: u64) -> u64 {
+    let (mut chunks, mut created) = (BTreeSet::new(), BTreeSet::new());
+    let (mut read, mut last) = (0_u64, 0);
+    let ended = for_each_change(inbox, state, None, |at, change| {
+        read += at.offset.saturating_sub(std::mem::replace(&mut last, at.offset));
+        match change {
+            _ if read > SAMPLE_BYTES => return Err(None::<LogError>),
+            Change::Create { inode, .. } => created.extend([inode]),
+            Change::Write { inode, offset, bytes, .. } if !created.contains(&inode) => {
+                let end = (offset + bytes.len() as u64).div_ceil(CHUNK);
+                chunks.extend((offset / CHUNK..end).map(|index| (inode, index)));
+            }
+            _ => {}
+        }
+        Ok(())
+    });
+    let count = chunks.len() as u64;
+    CHUNK * if matches!(ended, Err(None)) { count * log_bytes.max(read) / read } else { count }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::log::Writer;
+
+    use super::*;
+
+    #[test]
+    fn a_small_write_changes_a_whole_chunk_once() {
+        let (inbox, id) = (hedgerow_testkit::temp_dir(), CkptId { epoch: 1, seq: 1 });
+        let mut log = Writer::new(inbox.path()).unwrap();
+        log.cut(id);
+        for offset in [0, 100, 9 * CHUNK - 1] {
+            log.append(&Change::Write { path: b"a", inode: 9, offset, bytes: b"xy", mtime_ns: 1 });
+        }
+        log.flush().unwrap();
+        assert_eq!(changed_bytes(inbox.path(), id, 0), 3 * CHUNK);
     }
 }
