@@ -62,6 +62,8 @@ pub(super) struct InPlace {
     pub(super) state: Option<String>,
     /// The number of the entry at which the check of a private folder continues.
     next_checked: hedgerow_volume::state::Number,
+    /// [`StoreWorker::check_guard`] does nothing before this time.
+    next_guard_check: Option<Instant>,
     /// Since when captures find the service running in the live folder without a file server.
     unguarded_since: Option<Instant>,
 }

@@ -96,8 +96,10 @@ pub(crate) struct Note {
     resume: Option<SliceStart>,
     /// The same in the head of the volume, as file number and index. It goes before `resume`.
     resume_head: Option<(u64, u64)>,
-    /// A chunk of the head whose repair must not wait for a pass.
-    suspect: Option<(u64, u64)>,
+    /// The chunks of the head whose repair must not wait for a pass.
+    suspects: Vec<(u64, u64)>,
+    /// Says which damaged file the service has got. It lasts as long as `found`.
+    damage_in_use: Option<String>,
     /// The damage since the last pass that found none.
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
@@ -136,7 +138,8 @@ impl Note {
             ended_at: Some(now),
             found,
             unrepaired,
-            suspect: self.suspect,
+            suspects: std::mem::take(&mut self.suspects),
+            damage_in_use: self.damage_in_use.take().filter(|_| self.is_recent),
             ..Self::default()
         };
     }
@@ -158,12 +161,17 @@ impl Note {
     }
 
     pub(crate) fn suspect(&self) -> Option<Position> {
-        self.suspect.map(in_head)
+        self.suspects.first().copied().map(in_head)
+    }
+
+    pub(super) fn suspects(&self) -> Vec<Slot> {
+        self.suspects.iter().map(|it| Slot::new(it.0, it.1)).collect()
     }
 
     /// There may be more damage, so a whole pass becomes due.
-    pub(crate) fn clear_suspect(&mut self) {
-        (self.suspect, self.ended_at) = (None, None);
+    pub(super) fn set_suspects(&mut self, slots: &[Slot]) {
+        self.suspects = slots.iter().map(|it| (it.number, it.index)).collect();
+        self.ended_at = None;
     }
 
     /// Removes the chunks that are still damaged from a store that was just opened. It would list lost states again.
@@ -176,13 +184,21 @@ impl Note {
     /// The sentence for `status`. Repaired damage counts too: the disk may be failing.
     pub(crate) fn warning(&self, program: &str, instance: &str) -> Option<String> {
         let Scrubbed { damaged, repaired, lost_states, .. } = self.found;
-        (damaged > 0).then(|| {
+        let found = (damaged > 0).then(|| {
             format!(
                 "a scrub found damage in its copies on this board (pieces: {damaged}, repaired: {repaired}, states \
-                 lost: {lost_states}). Check the disk. This message ends when `{program} scrub {instance}` finds no \
-                 more damage"
+                 lost: {lost_states})"
             )
-        })
+        });
+        let what = self
+            .damage_in_use
+            .clone()
+            .into_iter()
+            .chain(found)
+            .reduce(|a, b| format!("{a}; {b}"))?;
+        Some(format!(
+            "{what}. Check the disk. This message ends when `{program} scrub {instance}` finds no more damage"
+        ))
     }
 }
 
@@ -283,11 +299,24 @@ impl StoreWorker {
 
     /// Asks for an early scrub from this chunk of the volume on.
     pub(crate) fn suspect(&self, slot: Slot) {
-        if Note::read(self.folder()).suspect.is_none()
+        let known = Note::read(self.folder()).suspects();
+        if known.len() < UNREPAIRED_MAX
+            && !known.contains(&slot)
             && let Err(error) =
-                self.change_scrub_note(|it| it.suspect = Some((slot.number, slot.index)))
+                self.change_scrub_note(|it| it.suspects.push((slot.number, slot.index)))
         {
             tracing::error!(instance = %self.instance, %error, "damage waits for the next scrub");
+        }
+    }
+
+    /// Tells the operator that the service has a damaged file, which a scrub may be unable to repair.
+    pub(super) fn record_damage_in_use(&self, what: &str) {
+        let text = format!("{what}: compare that file with a backup");
+        tracing::error!(instance = %self.instance, "{text}");
+        let noted =
+            self.change_scrub_note(|it| (it.damage_in_use, it.is_recent) = (Some(text), true));
+        if let Err(error) = noted {
+            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
         }
     }
 

@@ -72,6 +72,9 @@ impl Standbys {
         if is_damaged.map_err(|why| why.to_string())? {
             return Err("its newest copy is damaged: check the disk".to_owned());
         }
+        if let Some(file) = store.wait(StoreWorker::damaged_file).map_err(|why| why.to_string())? {
+            return Err(format!("its copy of {file} is damaged: check the disk"));
+        }
         let needed = store.wait(StoreWorker::space_to_start).map_err(|why| why.to_string())?;
         let disk = Disk::of(&job.folder.join(&**state));
         disk.map_or(Ok(()), |disk| self.reserve(&job.instance, needed, disk))

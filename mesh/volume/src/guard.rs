@@ -35,6 +35,16 @@ pub fn clear(folder: &Path) -> io::Result<()> {
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
 }
 
+/// Whether the guard has left a gap, or has evicted something. The volume finds the lost states when it settles.
+pub fn may_have_lost_states(folder: &Path) -> io::Result<bool> {
+    for number in generations(folder)? {
+        if Generation::open(folder, number, 0)?.is_some_and(|it| it.has_gap) {
+            return Ok(true);
+        }
+    }
+    evict::is_marked(folder)
+}
+
 /// An aligned part of a file, of [`EXTENT`] bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Extent {

@@ -25,7 +25,7 @@ use crate::remote::{Asker, Channel, service_task};
 
 /// The time between two looks for a pass that is due, and before the first one.
 const POLL_INTERVAL: Duration = Duration::from_secs(20 * 60);
-/// The time between two looks for damage that a reader has found.
+/// The time between two looks for damage that a reader has found, and for states that the guard has given up.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(30);
 /// So many chunks fit into the details of one task.
 const WANTED_MAX: usize = 32;
@@ -96,6 +96,9 @@ impl Client {
         let suspects = async {
             while self.runs_after(SUSPECT_INTERVAL).await {
                 for instance in self.scrubbed_instances().await {
+                    if let Err(error) = self.scrub_job(&instance, StoreWorker::check_guard).await {
+                        tracing::warn!(%instance, error.message, "some of its listed states may be lost");
+                    }
                     if let Err(error) = self.scrub_suspect(&instance).await {
                         tracing::warn!(%instance, error.message, "damage waits for the next scrub");
                     }
@@ -123,8 +126,8 @@ impl Client {
         if matches!(self.scrub_peer(instance).await?, Peer::Down) {
             return Ok(());
         }
-        self.scrub_job(instance, |worker| worker.change_scrub_note(Note::clear_suspect)).await?;
-        self.clone().scrub_step(instance.clone(), at).await.map(drop)
+        let step = self.clone().scrub_step(instance.clone(), at).await;
+        step.and(self.scrub_job(instance, StoreWorker::forget_repaired).await)
     }
 
     /// Makes a whole pass without pauses, and sends [`Message`]s.

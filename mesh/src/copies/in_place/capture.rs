@@ -13,7 +13,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, Touched};
 use hedgerow_volume::Error;
-use hedgerow_volume::guard::IDLE_AFTER;
+use hedgerow_volume::guard::{IDLE_AFTER, may_have_lost_states};
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::Number;
 use hedgerow_volume::tree::Root;
@@ -28,6 +28,8 @@ use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt};
 
 /// Less than this in limbo and the packs is not worth a capture.
 const IDLE_BYTES_MIN: u64 = 32 << 20;
+/// A gap lasts until the next cut. So the pause after a check of it is this many times as long as the check.
+const GAP_PAUSE_FACTOR: u32 = 50;
 
 /// Runs after the last scan, when the tracked state is what the folder holds. The flag says that a file server holds
 /// changes back; otherwise none runs.
@@ -111,6 +113,22 @@ impl StoreWorker {
     /// private.
     pub(crate) fn catch_up(&mut self) -> Result<(), StoreWorkerError> {
         self.catch_up_with(&[], &mut |_, _| {})
+    }
+
+    /// Drops and reports the states that the guard has given up. Without a standby, no capture may come to do that.
+    pub(crate) fn check_guard(&mut self) -> Result<(), StoreWorkerError> {
+        let (began, guard) = (Instant::now(), home(self.folder()).join(GUARD));
+        // A scan would discard what a transfer has staged.
+        if self.receiving.is_some()
+            || self.in_place.next_guard_check > Some(began)
+            || !may_have_lost_states(&guard).map_err(Error::from)?
+            || self.kept_ids()?.is_empty()
+        {
+            return Ok(());
+        }
+        let checked = self.catch_up();
+        self.in_place.next_guard_check = Some(began + began.elapsed() * GAP_PAUSE_FACTOR);
+        checked
     }
 
     /// As [`Self::catch_up`]. It reads the `doubted` ranges in any case.
@@ -202,6 +220,9 @@ impl StoreWorker {
         end: Option<Position>,
         keep: Option<CkptId>,
     ) -> Result<(), StoreWorkerError> {
+        if self.doubt()? == Doubt::Everything {
+            self.report_silent_change()?;
+        }
         // The name of a scratch segment may be used again.
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());

@@ -56,6 +56,9 @@ impl StoreWorker {
             }
             return Err(error);
         }
+        if let Some(file) = self.damaged_file() {
+            self.record_damage_in_use(&format!("it has started here with damage in {file}"));
+        }
         self.give_folder(state)?;
         Ok(self.finish_move()?)
     }

@@ -15,13 +15,13 @@ use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::Error;
 use hedgerow_volume::scan::Scan;
-use hedgerow_volume::state::{CHUNK, View as _};
+use hedgerow_volume::state::{CHUNK, Difference, Number, View as _, diff_from};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Volume};
 use rustix::fs::{Advice, fadvise};
 
 use crate::copies::pinned::Pin;
-use crate::copies::scrub::{Position, SLICE_BYTES, Scrubbed, Step};
+use crate::copies::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
 
 type Result<T> = std::result::Result<T, StoreWorkerError>;
@@ -201,6 +201,55 @@ impl StoreWorker {
         self.volume_index().ok()?.head().path(chunk.slot.number).ok()?
     }
 
+    /// Names a file of the head whose damage is known, and not repaired yet.
+    pub(crate) fn damaged_file(&mut self) -> Option<String> {
+        let number = self.damaged_suspects().ok()?.first()?.number;
+        Some(shown_path(self.volume_index().ok()?.head(), number))
+    }
+
+    /// Call it after a repair. The first suspect goes last, so that it cannot block the others.
+    pub(crate) fn forget_repaired(&mut self) -> Result<()> {
+        let mut left = self.damaged_suspects()?;
+        if !left.is_empty() {
+            left.rotate_left(1);
+        }
+        self.change_scrub_note(|note| note.set_suspects(&left))
+    }
+
+    fn damaged_suspects(&mut self) -> Result<Vec<Slot>> {
+        let mut slots = Note::read(self.folder()).suspects();
+        if slots.is_empty() || self.kept_ids()?.is_empty() {
+            return Ok(Vec::new());
+        }
+        let volume = self.volume()?;
+        slots.retain(|it| matches!(volume.read(volume.head(), *it), Err(Error::Damaged(_))));
+        Ok(slots)
+    }
+
+    /// Reports the first file in which a read of all files has found other bytes, but the same size and time.
+    ///
+    /// The new bytes count all the same: without the hot list, they may be the last write before a power cut.
+    pub(super) fn report_silent_change(&mut self) -> Result<()> {
+        let volume = self.volume()?;
+        let (old, new, mut after) = (volume.head().clone(), volume.tracked().clone(), 0);
+        let end = if old.is_empty() { 0 } else { old.totals()?.next };
+        while after < end
+            && let Some(row) = diff_from(&old, &new, after, u64::MAX).next()
+        {
+            // A difference of size or time would come first.
+            let (number, first) = row?;
+            if matches!(first, Difference::Chunk { .. }) {
+                let file = shown_path(&new, number);
+                self.record_damage_in_use(&format!(
+                    "{file} has other content but the same size and time, and new states have that content"
+                ));
+                break;
+            }
+            after = number;
+        }
+        Ok(())
+    }
+
     /// An intact copy for the repair of another board. None: this board has none.
     pub(crate) fn find_chunk(&mut self, slot: Slot, id: ChunkId) -> Result<Option<Vec<u8>>> {
         for state in self.kept_ids()?.into_iter().rev() {
@@ -246,6 +295,11 @@ impl StoreWorker {
         let Some(id) = self.stored_states()?.pop() else { return Ok(None) };
         Ok(self.kept_root(id)?.map(|_| (ckpt(id), self.pins.add(id))))
     }
+}
+
+fn shown_path(state: &Root, number: Number) -> String {
+    let path = state.path(number).ok().flatten().unwrap_or_default();
+    format!("./{}", String::from_utf8_lossy(&path).escape_debug())
 }
 
 fn copy_of<'a>(chunk: &Chunk, copies: &'a Copies) -> Option<&'a [u8]> {

@@ -74,6 +74,8 @@ async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
             assert_eq!(it.repair_chunks(&[chunk], &[], false).unwrap().lost_states, 0);
             let root = it.volume().unwrap().head().clone();
             assert!(!it.read_to_send(&root, &[chunk.slot]).unwrap_err().is_loss());
+            it.forget_repaired().unwrap();
+            assert_eq!(it.damaged_file().unwrap(), "./orders");
         };
         on(&standby, while_active_is_down).await;
         let wanted = if has_copy { chunk.id } else { ChunkId::of(b"other") };
@@ -86,6 +88,7 @@ async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
             [1, u64::from(has_copy), u64::from(!has_copy)]
         );
         assert_eq!(fs::read(&file).unwrap() == b"one", has_copy);
+        assert_eq!(on(&standby, StoreWorker::damaged_file).await, None);
         assert_eq!(on(&standby, |it| it.has_lost_newest(Epoch(1))).await, !has_copy);
         assert!(Note::read(&homes[1].0.join(STORE)).warning("", "").is_some());
     }
@@ -166,5 +169,32 @@ async fn damage_in_a_live_file_enters_no_state_while_another_board_may_repair_it
         let found = on(&queue, move |it| it.repair_chunks(&[chunk], &copies, true).unwrap()).await;
         assert_eq!([found.repaired, found.lost_states], if has_copy { [1, 0] } else { [0, 3] });
         assert_eq!(fs::read(home.state().join("orders")).unwrap() == b"one", has_copy);
+    }
+}
+
+#[tokio::test]
+async fn a_start_and_a_read_of_all_files_name_the_damaged_file() {
+    let home = Home::new();
+    let (_all, queue, file) = with_volume(&home, false).await;
+    let warning = || Note::read(&home.0.join(STORE)).warning("", "").unwrap();
+    fs::write(file, "rot").unwrap();
+    let chunk = on(&queue, first_slice).await.chunks[0];
+    on(&queue, move |it| it.suspect(chunk.slot)).await;
+    on(&queue, start_with_hidden_damage).await;
+    assert!(warning().starts_with("it has started here with damage in ./orders"));
+    on(&queue, |it| it.doubt_head().and_then(|()| it.catch_up()).unwrap()).await;
+    assert!(warning().starts_with("./orders has other content"));
+}
+
+#[tokio::test]
+async fn a_state_that_a_gap_has_cost_is_dropped_without_a_capture() {
+    let home = Home::new();
+    let (_all, queue, file) = with_volume(&home, true).await;
+    fs::write(file, "unsaved").unwrap();
+    let generation = fs::File::create(home.0.join(STORE).join(".in-place/guard/1")).unwrap();
+    for (mode, left) in [(0o600, 1), (0o400, 0)] {
+        generation.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+        on(&queue, StoreWorker::check_guard).await.unwrap();
+        assert_eq!(stored_states(&queue).await.len(), left);
     }
 }
