@@ -9,7 +9,8 @@ use super::session::Failure;
 use super::tasks::{failed, send_all};
 use crate::agent::Client;
 use crate::agent::telemetry::Request;
-use crate::remote::pipe::{NO_PART, NO_STATE, NO_VOLUME, Pipe};
+use crate::remote::pipe::{NO_PART, NO_STATE, NO_VOLUME, Pipe, TOO_LARGE};
+use crate::remote::states::BY_BULK;
 use crate::remote::{Channel, Frame};
 
 /// The exit code of a task.
@@ -76,9 +77,26 @@ pub(super) async fn answer(value: &impl Serialize, channel: &Channel) -> Ended {
     send_all(&json[..], Frame::Output, channel).await.map(|()| 0)
 }
 
+/// The codes on which an asker acts. Others, such as `unreachable`, would have a wrong meaning on its side.
+const FORWARDED_CODES: [&str; 5] = [NO_STATE, NO_PART, NO_VOLUME, TOO_LARGE, BY_BULK];
+
 impl From<ReplyError> for Failure {
     fn from(error: ReplyError) -> Self {
-        let code = [NO_STATE, NO_PART, NO_VOLUME].into_iter().find(|code| *code == error.code);
+        let code = FORWARDED_CODES.into_iter().find(|code| *code == error.code);
         Self::new(code.unwrap_or("failed"), error.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{BY_BULK, Failure, TOO_LARGE};
+    use crate::remote::pipe::error;
+
+    #[test]
+    fn the_asker_gets_the_codes_on_which_it_acts() {
+        for (code, sent) in [(BY_BULK, BY_BULK), (TOO_LARGE, TOO_LARGE), ("unreachable", "failed")]
+        {
+            assert_eq!(Failure::from(error(code, "why")).code, sent);
+        }
     }
 }
