@@ -142,10 +142,13 @@ impl StoreWorker {
         }
         lost.sort_unstable();
         self.size.take_if(|(id, _)| lost.contains(&ckpt(*id)));
+        let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
         tracing::error!(
-            instance = %self.instance, ?lost,
+            instance = %self.instance, lost = %names.join(", "),
             "states here cannot be read: check the disk, its free space, and whether another program changes the files"
         );
-        self.report_lost(lost.into_iter().map(to_checkpoint_id).collect());
+        let lost: Vec<_> = lost.into_iter().map(to_checkpoint_id).collect();
+        self.unlist_undo_states(&lost);
+        self.report_lost(lost);
     }
 }

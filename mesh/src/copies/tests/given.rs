@@ -77,6 +77,19 @@ async fn an_update_is_undone_and_redone_without_a_copy() {
     }
 }
 
+#[tokio::test]
+async fn an_undo_state_that_an_edit_has_destroyed_is_not_listed() {
+    let home = Home::new();
+    let (_stores, queue) = stores(&home);
+    let old = update(&home, &queue).await;
+    for name in ["photo", "same photo"] {
+        fs::write(home.state().join(name), "edited").unwrap();
+    }
+    on(&queue, |worker| worker.catch_up().unwrap()).await;
+    assert!(!is_whole(&queue, old).await);
+    assert!(on(&queue, |worker| worker.catalog().states.is_empty()).await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_other_board_gets_only_the_difference_and_keeps_its_folder() {
     let (mut a, mut b) = pair(TCP).await;

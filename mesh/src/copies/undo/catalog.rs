@@ -161,6 +161,14 @@ impl StoreWorker {
         }
     }
 
+    /// Removes lost states from the catalog, so that no command offers them.
+    pub(crate) fn unlist_undo_states(&mut self, lost: &[CheckpointId]) {
+        if self.catalog().states.iter().any(|it| lost.contains(&it.id)) {
+            // After a failure, `expire_undo_states` removes them.
+            let _ = self.change_catalog(|all| all.states.retain(|it| !lost.contains(&it.id)));
+        }
+    }
+
     /// Changes the catalog durably. Nothing is written if it stays the same.
     pub(crate) fn change_catalog(
         &mut self,
