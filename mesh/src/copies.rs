@@ -85,6 +85,8 @@ pub(crate) struct Copies {
     pub(crate) feeds: Feeds,
     /// The write logs that this board receives.
     pub(crate) inboxes: Inboxes,
+    /// How often a store has lost states with given ids, such as undo states.
+    pub(crate) given_losses: u64,
     store_workers: StoreWorkers,
     server: Arc<Server>,
     fetcher: Arc<Fetcher>,
@@ -107,6 +109,7 @@ impl Copies {
             server: Arc::new(Server::new(store_workers.clone(), inputs.clone())),
             fetcher: Arc::new(Fetcher::new(store_workers.clone())),
             store_workers,
+            given_losses: 0,
             fetching: BTreeMap::new(),
             tasks: JoinSet::new(),
             inputs,
@@ -175,7 +178,10 @@ impl Copies {
                 self.inboxes.on_stored(instance, *id)
             }
             // The acknowledgements of the write log may depend on a state that is gone.
-            Input::Spoilt { instance, .. } => self.inboxes.close(instance),
+            Input::Spoilt { instance, states } => {
+                self.inboxes.close(instance);
+                self.given_losses += u64::from(states.iter().any(|id| id.is_given()));
+            }
             Input::Workload { instance, report } => self.feeds.on_report(instance, report),
             Input::Captured { instance, id, result: Ok(capture) } if !capture.unchanged => {
                 self.feeds.on_captured(instance, ckpt(*id))

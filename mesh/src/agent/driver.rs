@@ -246,6 +246,8 @@ impl Driver {
                 }
                 Effect::Send { to, message } => self.send(to, &message),
                 Effect::Persist { op, record } => {
+                    #[cfg(feature = "net")]
+                    self.services.on_persist(&record);
                     self.state.backlog.extend(self.journal.persist(op, record).map(persisted));
                 }
                 Effect::Reply { op, reply } => {

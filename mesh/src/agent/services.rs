@@ -34,6 +34,7 @@ use std::sync::Arc;
 
 use hedgerow_core::base::id::{Epoch, Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
+use hedgerow_core::interface::journal::Record;
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::interface::power::Switch;
 use hedgerow_core::node::Node;
@@ -368,6 +369,16 @@ impl Services {
             | Effect::Event(_) => unreachable!("the driver carries these out"),
         }
         None
+    }
+
+    /// Tells a store which of its states are checkpoints.
+    pub(super) fn on_persist(&self, record: &Record) {
+        if let Record::Pinned { instance, states } = record
+            && let Some(queue) = self.copies.store(instance)
+        {
+            let states = states.clone();
+            queue.put(move |worker| worker.record_checkpoints(&states));
+        }
     }
 
     /// The network layer has started, or started again.

@@ -7,6 +7,7 @@
 mod capture;
 mod choice;
 mod given;
+mod losses;
 mod open;
 mod place;
 mod scrub;
@@ -23,6 +24,7 @@ use hedgerow_replication::{CkptId, Store};
 use hedgerow_sys::beneath::Folder;
 
 pub(super) use self::choice::{can_hold_volume, suits};
+pub(crate) use self::losses::recent_losses;
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
 pub(crate) use self::space::stored_bytes;
@@ -54,6 +56,8 @@ pub(super) struct InPlace {
     closed_with: Vec<CkptId>,
     /// Whether this job has looked for the folder.
     is_attached: bool,
+    /// Whether the service is known to keep no hourly or daily states.
+    lacks_history: bool,
     /// Whether all members can hold states in place.
     pub(super) is_known_to_all: bool,
     /// Whether the last capture has succeeded, so that the newest state tells the size of the data.

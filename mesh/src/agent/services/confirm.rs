@@ -15,7 +15,7 @@ use super::states::survives_reboot;
 use crate::agent::Client;
 use crate::copies::capture::open_present;
 use crate::copies::progress::unless_stalled;
-use crate::copies::store_worker::ckpt;
+use crate::copies::store_worker::{Queue, ckpt};
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, Result, WORK_MAX, error, failed};
 use crate::remote::states::on_thread;
@@ -143,6 +143,13 @@ impl Subject<'_> {
         if captures {
             self.client.capture(&self.instance).await.map_err(|why| error(NOT_COPIED, why))?;
         }
+        if self.data().await?.is_stopped {
+            let secured =
+                self.queue().await?.run(move |worker| worker.before_edits(captures)).await;
+            if let Err(error) = secured.map_err(failed)? {
+                tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older states");
+            }
+        }
         let sync = move || std::io::Result::Ok(rustix::fs::syncfs(folder.open_itself()?)?);
         let synced = on_thread(sync).await?;
         synced
@@ -158,11 +165,15 @@ impl Subject<'_> {
             return Ok(Err("its next start may replace its folder with a stored state".to_owned()));
         }
         self.client.adopt_stopped(&self.instance).await.map_err(failed)?;
-        let (of, epoch) = (self.instance.clone(), self.epoch);
-        let queue = self.client.query(move |services, _| services.copies.store_for(&of));
-        let queue = queue.await.map_err(failed)?.map_err(failed)?;
+        let (queue, epoch) = (self.queue().await?, self.epoch);
         let opened = queue.run(move |worker| open_present(worker, epoch)).await.map_err(failed)?;
         Ok(opened.map_err(|why| why.to_string()))
+    }
+
+    async fn queue(&self) -> Result<Queue> {
+        let of = self.instance.clone();
+        let queue = self.client.query(move |services, _| services.copies.store_for(&of));
+        queue.await.map_err(failed)?.map_err(failed)
     }
 
     /// Waits until a target holds the newest state of `saved`. Returns its name, and why the standby lacks the state.

@@ -25,7 +25,7 @@ use crate::board::faults;
 use crate::board::home::Home;
 use crate::board::home::{FEDERATION, GATEWAY_FAULT};
 use crate::copies::compression::DeltaView;
-use crate::copies::{limit, scrub};
+use crate::copies::{in_place, limit, scrub};
 use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.
@@ -255,6 +255,7 @@ impl Client {
         all.extend(home.and_then(|it| it.fault_of_state(name)).map(problem("state-folder")));
         let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));
+        all.extend(home.and_then(|it| dropped_states(&it.store_of(name))));
         let note = home.map(|it| scrub::Note::read(&it.store_of(name))).unwrap_or_default();
         all.extend(note.warning(self.terms.hedgerow, name).map(problem("data-damaged")));
         all.extend(
@@ -301,6 +302,11 @@ fn undone_takeovers(node: &Node) -> BTreeMap<String, Remark> {
             (instance.to_string(), Remark::problem("newer-data", text))
         })
         .collect()
+}
+
+fn dropped_states(store: &Path) -> Option<Remark> {
+    let (text, is_problem) = in_place::recent_losses(store)?;
+    Some(Remark { is_problem, ..Remark::problem("states-dropped", text) })
 }
 
 /// Whether other boards protect the instance. Then this board fetches no more, and its failures do not matter.

@@ -226,8 +226,9 @@ impl StoreWorker {
         // The name of a scratch segment may be used again.
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
+        let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
-        self.report_dropped(lost);
+        self.report_dropped_for(lost, was_full);
         self.end_doubt()
     }
 

@@ -32,7 +32,7 @@ pub(super) const TRASH: &str = "trash";
 /// An open volume.
 #[derive(Debug)]
 pub(super) struct Open {
-    volume: Volume,
+    pub(super) volume: Volume,
     /// The folder that it reads. None for [`EMPTY`].
     folder: Option<Status>,
     /// The content of [`CHECKED`].
@@ -276,7 +276,7 @@ impl StoreWorker {
         if lacks_space(self.folder(), bytes) {
             let all = self.kept_ids()?;
             self.volume_index()?.drop_states(&all)?;
-            self.report_dropped(all);
+            self.report_dropped_for(all, true);
         }
         // After a crash, the empty head would meet the files again.
         self.doubt_head()?;

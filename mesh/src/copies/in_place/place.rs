@@ -142,6 +142,23 @@ impl StoreWorker {
         }
     }
 
+    /// Lets the kept states survive the usual edits of a stopped service's files. `is_scanned`: a capture has just run.
+    pub(crate) fn before_edits(&mut self, is_scanned: bool) -> Result<(), StoreWorkerError> {
+        /// `stop` waits for this copy, which takes some seconds on an SD card.
+        const EDITABLE_BYTES_MAX: u64 = 64 << 20;
+        const EDITABLE_ENTRIES_MAX: usize = 10_000;
+
+        if !self.is_live() || self.kept_ids()?.is_empty() {
+            return Ok(());
+        }
+        let _meter = self.meter(crate::copies::progress::Phase::Capture);
+        self.receiving = None;
+        if !is_scanned {
+            self.catch_up()?;
+        }
+        Ok(self.volume()?.secure_small(EDITABLE_BYTES_MAX, EDITABLE_ENTRIES_MAX)?)
+    }
+
     /// Call it before files at or below `path` in the state folder are changed or moved without the file server.
     #[cfg_attr(not(feature = "containers"), allow(dead_code, reason = "only they change files"))]
     pub(crate) fn before_change(&mut self, path: &Path) -> Result<(), StoreWorkerError> {

@@ -10,14 +10,16 @@ use hedgerow_volume::volume::Slot;
 
 use super::given::for_each_batch;
 use super::{GUARD, hide_store, home, store_root};
-use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
+use crate::copies::store_worker::{
+    STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full, to_checkpoint_id,
+};
 
 type Result<T> = std::result::Result<T, StoreWorkerError>;
 
 /// How often the read of one chunk is repeated while the service changes its file.
 const RETRIES_MAX: u32 = 7;
 /// So many of the newest states stay, as in the store. The node may not know them yet.
-const NEWEST_KEPT: usize = 2;
+pub(super) const NEWEST_KEPT: usize = 2;
 
 impl StoreWorker {
     /// The ids of the states in place, oldest first.
@@ -136,11 +138,17 @@ impl StoreWorker {
     }
 
     /// Tells the operator and the node about the states that the volume has lost, if any.
-    pub(crate) fn report_dropped(&mut self, mut lost: Vec<CkptId>) {
+    pub(crate) fn report_dropped(&mut self, lost: Vec<CkptId>) {
+        self.report_dropped_for(lost, false);
+    }
+
+    /// As [`Self::report_dropped`]. `was_full`: space has been lacking, even if there is enough now.
+    pub(super) fn report_dropped_for(&mut self, mut lost: Vec<CkptId>, was_full: bool) {
         if lost.is_empty() {
             return;
         }
         lost.sort_unstable();
+        self.record_losses(&lost, was_full || is_nearly_full(self.folder()));
         self.size.take_if(|(id, _)| lost.contains(&ckpt(*id)));
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
         tracing::error!(

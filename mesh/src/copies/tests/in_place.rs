@@ -71,6 +71,30 @@ async fn a_read_follows_a_moved_file_and_a_state_whose_bytes_are_gone_is_dropped
 }
 
 #[tokio::test]
+async fn an_edit_after_a_stop_loses_nothing_and_only_a_lost_checkpoint_is_reported() {
+    for (is_stopped, is_checkpoint) in [(true, true), (false, true), (false, false)] {
+        let home = Home::new();
+        let (_all, queue) = migrated(&home).await;
+        if is_checkpoint {
+            on(&queue, |worker| worker.record_checkpoints(&[id(1, 2)])).await;
+        }
+        if is_stopped {
+            on(&queue, |worker| worker.before_edits(false).unwrap()).await;
+        }
+        captured(&queue, &home.service(), id(1, 3)).await.unwrap();
+        on(&queue, StoreWorker::close_volume).await;
+        on(&queue, |worker| worker.volume().unwrap().collect().unwrap()).await;
+        fs::write(home.state().join("orders"), "edited").unwrap();
+        on(&queue, |worker| worker.set_history(false)).await;
+        captured(&queue, &home.service(), id(1, 4)).await.unwrap();
+        assert_eq!(orders(&queue, id(1, 2)).await.as_deref(), is_stopped.then_some("one"));
+        let told = in_place::recent_losses(&store_of(&home));
+        let told = told.map(|(text, is_problem)| is_problem && text.contains("checkpoint 1.2. "));
+        assert_eq!(told, (is_checkpoint && !is_stopped).then_some(true));
+    }
+}
+
+#[tokio::test]
 async fn a_missing_live_folder_loses_its_states_and_is_not_touched() {
     let home = Home::new();
     let (_all, queue) = migrated(&home).await;

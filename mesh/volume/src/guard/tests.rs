@@ -103,6 +103,20 @@ fn an_eviction_costs_only_the_states_that_need_its_files() {
 }
 
 #[test]
+fn small_files_stay_secured_across_a_capture_at_rest() {
+    let mut run = Run::new(0);
+    run.write("a", 0..EXTENT);
+    run.write("b", 0..9);
+    run.capture();
+    run.volume.secure_small(EXTENT, 100).unwrap();
+    run.volume.settle(&[], Some(CkptId { epoch: 9, seq: 1 })).unwrap();
+    run.volume.collect().unwrap();
+    assert_eq!(run.volume.bytes_to_secure(b"").unwrap(), EXTENT);
+    run.volume.secure_small(EXTENT + 9, 2).unwrap();
+    assert_eq!(run.volume.bytes_to_secure(b"").unwrap(), 0);
+}
+
+#[test]
 fn secured_states_need_no_folder() {
     let mut run = Run::new(0);
     run.write("a", 0..EXTENT);

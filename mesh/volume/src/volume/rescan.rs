@@ -123,12 +123,17 @@ impl Volume {
         // The scan may have seen bytes that are only in the page cache.
         note_changes(&*self.fs, &old, &draft.state, &draft.inodes)?;
         self.unsynced = true;
-        if !lost.is_empty() || (keep.is_some() && !record.live.secured.is_empty()) {
+        // A state without a label is captured at rest, where unguarded changes may still follow.
+        let releases = keep.is_some() && !label.is_empty() && !record.live.secured.is_empty();
+        if releases {
+            record.live.secured = Root::default();
+        }
+        if !lost.is_empty() || releases {
             self.garbage_bytes += self.packs.file_bytes();
         }
         if let Some(id) = keep {
             record.keep(id, draft.state.clone())?;
-            (record.live.at_cut, record.live.secured) = Default::default();
+            record.live.at_cut = Root::default();
         } else if draft.guard.is_some() && record.live.at_cut.is_empty() {
             record.live.at_cut = old;
         }

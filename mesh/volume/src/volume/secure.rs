@@ -1,5 +1,6 @@
 //! Keeps states through the packs alone: before an unguarded change of the folder, or without a fold.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use hedgerow_replication::restore::RestoreOptions;
@@ -17,21 +18,53 @@ use crate::{Error, Result};
 impl Volume {
     /// Packs what kept states need of the files at or below `path`. The head must be what the folder holds.
     ///
-    /// It lasts until a fold, or until [`Volume::settle`] keeps a state. Chunks that are gone already are skipped.
+    /// It lasts until a fold, or until [`Volume::settle`] keeps a state with a label, as of a running service.
+    /// Chunks that are gone already are skipped.
     pub fn secure(&mut self, path: &[u8]) -> Result<()> {
-        self.secure_files(path, self.files(self.head()))
+        self.secure_files(self.queue_of(path)?, self.files(self.head()))
+    }
+
+    /// As [`Volume::secure`], for the smallest and shallowest files that fit `bytes_max` and a quarter of the free space.
+    /// It looks at `entries_max` entries, level by level.
+    pub fn secure_small(&mut self, bytes_max: u64, entries_max: usize) -> Result<()> {
+        self.check_head()?;
+        let fits = self.head().totals()?.entries <= entries_max as u64;
+        let per_folder = if fits { entries_max } else { entries_max.div_ceil(FOLDER_PART) };
+        let mut waiting = VecDeque::from([(state::ROOT, 0)]);
+        let (mut entries_left, mut found) = (entries_max, Vec::new());
+        while let Some((number, depth)) = waiting.pop_front() {
+            if let Some(Node { size, .. }) = file(self.head(), number)? {
+                found.push((size.saturating_mul(2_u64.saturating_pow(depth)), size, number));
+                continue;
+            }
+            for child in self.head().children(number).take(per_folder.min(entries_left)) {
+                waiting.push_back((child?.1, depth + 1));
+                entries_left -= 1;
+            }
+        }
+        found.sort_unstable();
+        let spare = self.fs.free_bytes()?.saturating_sub(STAGE_RESERVE_BYTES);
+        let (mut bytes_left, mut chosen) =
+            (bytes_max.min(spare / FREE_PART), Queue::new(&self.trees));
+        for (_, size, number) in found {
+            if let Some(rest) = bytes_left.checked_sub(size) {
+                bytes_left = rest;
+                chosen.push(&number)?;
+            }
+        }
+        self.secure_files(chosen, self.files(self.head()))
     }
 
     /// As [`Volume::secure`] for all files. It reads them in `copy`, which may be on another disk.
     pub fn secure_from(&mut self, copy: Folder) -> Result<()> {
         let mut files = self.files(self.head());
         files.fs = Arc::new(OsFs::plain(copy, RestoreOptions { ignore_owners: true })?);
-        self.secure_files(b"", files)
+        self.secure_files(self.queue_of(b"")?, files)
     }
 
-    fn secure_files(&mut self, path: &[u8], mut files: Files) -> Result<()> {
+    fn secure_files(&mut self, mut left: Queue<Number>, mut files: Files) -> Result<()> {
         self.check_head()?;
-        let (head, mut left) = (self.head().clone(), self.queue_of(path)?);
+        let head = self.head().clone();
         let mut secured = self.trees.edit(&self.record.live.secured);
         while let Some((number, node)) = next_file(&head, &mut left)? {
             secured.put(&Slot::new(number, 0).key(), &[])?;
@@ -161,4 +194,8 @@ fn next_file(state: &Root, left: &mut Queue<Number>) -> Result<Option<(Number, N
     Ok(None)
 }
 
+/// One folder gets only this part of the entries, so that it cannot hide the other folders.
+const FOLDER_PART: usize = 10;
+/// Small files get only this part of the free space.
+const FREE_PART: u64 = 4;
 const BATCH_CHUNKS: usize = 1024;

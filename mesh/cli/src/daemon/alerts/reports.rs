@@ -15,7 +15,7 @@ use super::message::cut;
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
-const LOCAL: [&str; 27] = [
+const LOCAL: [&str; 28] = [
     "not-joined",
     "refused",
     "duplicate-key",
@@ -41,6 +41,7 @@ const LOCAL: [&str; 27] = [
     "state-folder",
     "state-emptied",
     "state-large",
+    "states-dropped",
     "data-damaged",
     "newer-data",
 ];

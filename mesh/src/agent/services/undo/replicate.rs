@@ -6,6 +6,7 @@ use std::time::Duration;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::KeepStates;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::trust::remote::Verb;
@@ -35,6 +36,10 @@ const AGE_INTERVAL: Duration = Duration::from_secs(3600);
 struct Situation {
     base: CheckpointId,
     days: u16,
+    /// Whether it keeps hourly or daily states.
+    has_history: bool,
+    /// Changes when this board loses an undo state, which the other board may still have.
+    losses: u64,
     /// The ordered version and its epoch, if this board is the active.
     here: Option<(Digest16, Epoch)>,
     /// The order that has started last.
@@ -52,7 +57,7 @@ struct Schedule {
 }
 
 impl Situation {
-    fn of(node: &Node, row: &Row) -> Option<Self> {
+    fn of(node: &Node, row: &Row, losses: u64) -> Option<Self> {
         let (instance, me) = (row.instance(), node.id());
         let (spec, epoch) = node.ordered(&instance).filter(|(spec, _)| spec.state.is_some())?;
         let peer = match row.active == me {
@@ -63,6 +68,8 @@ impl Situation {
         Some(Self {
             base: row.base,
             days: days_of(spec),
+            has_history: spec.later.keep_states != KeepStates::default(),
+            losses,
             here: (row.active == me).then(|| (spec.digest(), epoch)),
             started: node.directory().serving(&instance).map(|it| (it.epoch, it.spec)),
             peer: with_names(node, peer.into_iter()).pop(),
@@ -92,7 +99,9 @@ impl Client {
                 row.active == node.id() || services.copies.store(&row.instance()).is_some()
             };
             let rows = rows.filter(|row| !row.removing).filter(is_here);
-            rows.filter_map(|row| Some((row.instance(), Situation::of(node, row)?))).collect()
+            let losses = services.copies.given_losses;
+            rows.filter_map(|row| Some((row.instance(), Situation::of(node, row, losses)?)))
+                .collect()
         });
         let all: BTreeMap<Instance, Situation> = all.await?;
         schedules.retain(|instance, _| all.contains_key(instance));
@@ -123,10 +132,12 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, here, peer, .. }, of) = (situation, instance.clone());
+        let (Situation { base, days, has_history, here, peer, .. }, of) =
+            (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {
+            worker.set_history(has_history);
             if let Some(writer) = here {
                 adopt(worker, writer);
             }
