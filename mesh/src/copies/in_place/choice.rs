@@ -19,8 +19,9 @@ use crate::copies::store_worker::{StoreWorker, lacks_space};
 
 /// `always` or `never` in this variable of the agent replaces the test of the size.
 const VARIABLE: &str = "HEDGEROW_IN_PLACE";
-/// Data of this size is kept in place.
-const LARGE: Space = Space { bytes: 1 << 30, inodes: 50_000 };
+/// Data of this size is kept in place: about half of what a manifest can list. Smaller data keeps its second copy, so its
+/// older states survive any edit of the folder.
+const LARGE: Space = Space { bytes: 8 << 30, inodes: 100_000 };
 /// From this size on, so is data for which the disk has no second place. With less, the disk is full for another reason.
 const TIGHT_BYTES_MIN: u64 = 64 << 20;
 /// A service that starts or ends is without its file server for less than this.
