@@ -93,8 +93,8 @@ async fn a_standby_notices_what_another_program_does_to_its_folder() {
     let (mut a, mut b) = pair(TCP).await;
     keep(&a, 2, &[("orders", b"one")]).await;
     let faults: [fn(&Path) -> std::io::Result<()>; 4] = [
-        |it| fs::write(it.join("orders"), "edited"),
-        |it| fs::remove_file(it.join("orders")),
+        |it| fs::write(it.join("3"), "edited"),
+        |it| fs::remove_file(it.join("4")),
         |it| fs::remove_dir_all(it),
         |it| fs::remove_dir_all(it.with_file_name("index")),
     ];
@@ -103,7 +103,8 @@ async fn a_standby_notices_what_another_program_does_to_its_folder() {
         worker.has_lost_newest(id(1, 2).epoch)
     };
     for (seq, fault) in (3..).zip(faults) {
-        keep(&a, seq, &[("orders", format!("order {seq}").as_bytes())]).await;
+        // A new file, because the packs have a second copy of overwritten content.
+        keep(&a, seq, &[(seq.to_string().as_str(), format!("order {seq}").as_bytes())]).await;
         fetch(&mut a, &mut b, seq).await.0.unwrap();
         assert!(!on(&b.queue, is_lost).await, "{seq}");
         fault(&private_folder(&b)).unwrap();
