@@ -132,7 +132,7 @@ pub(crate) fn upload(
         return upload_packed(home, &entry, in_use);
     }
     let reading = Meter::start(&service, Phase::Read);
-    if has_log && suits(&folder, home, 3) {
+    if has_log && suits(&folder, home, 3, 0) {
         let linked = Uploads::at(home).link(&instance, (id, &folder, entry.bytes()), in_use);
         let failed =
             |why| io::Error::other(format!("{why}. The data stays in {}", entry.path().display()));

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use hedgerow_files::wire::Control;
 use hedgerow_replication::chunk::{CHUNK_BYTES, chunk_bytes_for};
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
-use rustix::fs::{fstatfs, renameat};
+use rustix::fs::{fstatfs, renameat, statvfs};
 use rustix::io::Errno;
 
 use crate::copies::aside::walk;
 use crate::copies::capture::{CaptureFailure, FreezeError, Freezer, page_bytes};
 use crate::copies::folder::links;
 use crate::copies::space::Space;
-use crate::copies::store_worker::{StoreWorker, lacks_space};
+use crate::copies::store_worker::StoreWorker;
 
 /// `always` or `never` in this variable of the agent replaces the test of the size.
 const VARIABLE: &str = "HEDGEROW_IN_PLACE";
@@ -24,6 +24,8 @@ const VARIABLE: &str = "HEDGEROW_IN_PLACE";
 const LARGE: Space = Space { bytes: 8 << 30, inodes: 100_000 };
 /// From this size on, so is data for which the disk has no second place. With less, the disk is full for another reason.
 const TIGHT_BYTES_MIN: u64 = 64 << 20;
+/// Data that takes this fraction of its disk is itself the reason for a lack of space.
+const TIGHT_DISK_DIVISOR: u64 = 5;
 /// A service that starts or ends is without its file server for less than this.
 const UNGUARDED_AFTER: Duration = Duration::from_secs(2);
 /// File systems with hard links, modes and safe renames: ext4, XFS, btrfs, F2FS, ZFS, tmpfs and overlayfs.
@@ -91,9 +93,14 @@ impl StoreWorker {
     }
 
     /// Whether a state folder without a file server can be in place, and belongs there.
-    pub(in crate::copies) fn suits_at_rest(&self, state: &str) -> bool {
+    pub(in crate::copies) fn suits_at_rest(&mut self, state: &str) -> bool {
         let folder = Folder::open(&self.service).and_then(|it| it.folder(state));
-        self.can_be_live(state) && folder.is_ok_and(|it| suits(&it, self.folder(), 1))
+        let stored_bytes = self.newest_bytes();
+        self.can_be_live(state) && folder.is_ok_and(|it| suits(&it, self.folder(), 1, stored_bytes))
+    }
+
+    fn newest_bytes(&mut self) -> u64 {
+        self.newest_size().map_or(0, |(_, size)| size.space.bytes)
     }
 
     /// Whether a rename can exchange the state folder `state` and the private folder.
@@ -134,7 +141,8 @@ impl StoreWorker {
             Some((_, size)) => size.space,
             None => measure(&server.backing()?),
         };
-        Ok(is_large(size) || is_tight(size, self.folder(), 1))
+        let stored_bytes = self.newest_bytes();
+        Ok(is_large(size) || is_tight(size.bytes, disk_bytes(self.folder()), 1, stored_bytes))
     }
 
     /// Whether a service without a file server does not run. Leaving the live folder copies all data, so one look at a
@@ -157,12 +165,18 @@ impl StoreWorker {
 }
 
 /// Whether the data in this folder belongs in place. With a manifest, `disk` would get so many `copies` of it.
-pub(in crate::copies) fn suits(folder: &Folder, disk: &Path, copies: u64) -> bool {
+/// It has `stored_bytes` of them already.
+pub(in crate::copies) fn suits(
+    folder: &Folder,
+    disk: &Path,
+    copies: u64,
+    stored_bytes: u64,
+) -> bool {
     chunk_bytes_for(page_bytes()) == CHUNK_BYTES
         && hedgerow_files::check().is_ok()
         && forced().unwrap_or_else(|| {
             let size = measure(folder);
-            is_large(size) || is_tight(size, disk, copies)
+            is_large(size) || is_tight(size.bytes, disk_bytes(disk), copies, stored_bytes)
         })
 }
 
@@ -185,8 +199,18 @@ fn forced() -> Option<bool> {
     }
 }
 
-fn is_tight(size: Space, disk: &Path, copies: u64) -> bool {
-    size.bytes >= TIGHT_BYTES_MIN && lacks_space(disk, size.bytes * copies)
+/// The change is permanent, so a disk that others fill for a moment must not cause it. But data that fills the disk
+/// itself changes early, while its standby still has space for both kinds.
+fn is_tight(bytes: u64, (free, all): (u64, u64), copies: u64, stored_bytes: u64) -> bool {
+    let fills_disk = bytes >= all / TIGHT_DISK_DIVISOR;
+    let needed = if fills_disk { bytes } else { bytes.saturating_sub(stored_bytes) };
+    needed >= TIGHT_BYTES_MIN && free < needed * copies
+}
+
+/// The free space and the size of a disk. An unknown disk has no limit.
+fn disk_bytes(disk: &Path) -> (u64, u64) {
+    statvfs(disk)
+        .map_or((u64::MAX, u64::MAX), |it| (it.f_bavail * it.f_frsize, it.f_blocks * it.f_frsize))
 }
 
 fn is_large(size: Space) -> bool {
@@ -202,4 +226,18 @@ fn measure(folder: &Folder) -> Space {
         if is_large(size) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     size
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_others_fill_does_not_change_data_that_has_its_second_copy() {
+        const GIB: u64 = 1 << 30;
+        assert!(!is_tight(GIB, (0, 32 * GIB), 1, GIB));
+        assert!(is_tight(GIB, (GIB / 2, 32 * GIB), 1, 0), "its first copy does not fit");
+        assert!(is_tight(GIB, (GIB / 2, 3 * GIB), 1, GIB), "it fills the disk itself");
+        assert!(!is_tight(GIB, (GIB, 3 * GIB), 1, GIB));
+    }
 }
