@@ -120,6 +120,10 @@ pub(crate) struct Progress {
 
 impl std::fmt::Display for Progress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The estimate leaves out the fold, which takes minutes for a million files.
+        if self.percent >= 99 && self.seconds_left < 60 {
+            return write!(f, "{} %, then the files are put in place", self.percent);
+        }
         let minutes = self.seconds_left.div_ceil(60).max(1);
         write!(f, "{} %, about {minutes} min left", self.percent)
     }
