@@ -76,7 +76,11 @@ pub(crate) fn framed(at: Position, body: &[u8]) -> Vec<u8> {
 pub(crate) fn change(input: &mut Bytes<'_>) -> Vec<u8> {
     let text = |text: &[u8]| [&[text.len() as u8], text].concat();
     let path = |input: &mut Bytes<'_>| text(PATHS[input.below(PATHS.len())]);
-    let number = |input: &mut Bytes<'_>| vec![input.byte() | 0x80, input.byte() & 0x1f];
+    // The shortest form, as a writer makes it. A tail refuses a write with a padded number.
+    let number = |input: &mut Bytes<'_>| match (input.byte(), input.byte() & 0x1f) {
+        (low, 0) => vec![low & 0x7f],
+        (low, high) => vec![low | 0x80, high],
+    };
     let time = |input: &mut Bytes<'_>| vec![input.byte(); 8];
     let stamp = |input: &mut Bytes<'_>| [number(input), vec![0, 0], time(input)].concat();
     let tag = 3 + input.below(9) as u8;
