@@ -83,6 +83,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("src/copies/in_place/open.rs", 1, "parts of a volume that no state needs; no live folder"),
     ("src/copies/in_place/place.rs", 2, "after `set_aside_unless_older`"),
     ("src/copies/in_place/given.rs", 1, "an upload becomes the first volume of its instance"),
+    ("src/copies/in_place/losses.rs", 1, "a marker"),
     ("src/copies/in_place/shared.rs", 1, "a marker"),
     ("src/copies/limit.rs", 1, "a marker"),
     ("src/copies/mirror/files.rs", 6, "after `before_replacing` or `is_folder_outdated`"),
