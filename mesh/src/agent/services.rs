@@ -138,6 +138,9 @@ impl Services {
     ) -> Result<Self, StartError> {
         let (workloads, reported) =
             Workloads::open(&settings.shim, home, identity.public(), stores.clone(), hosts)?;
+        if let Some(installed) = &installed {
+            stores.watch_trials(hedgerow_updates::steps::Programs::new(home, installed.clone()));
+        }
         let program = installed.map(|installed| Program { installed });
         let updates = Updates::start((home, lock), identity, (program, is_gateway), &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;

@@ -181,7 +181,6 @@ pub(crate) fn capture_as(
 ) -> Result<Capture, CaptureFailure> {
     let _meter = Meter::start(service, Phase::Capture);
     let captured = by_any_engine(worker, service, (id, skip_if), last, freezer);
-    worker.in_place.is_measured = captured.is_ok();
     captured.map_err(|failure| worker.on_capture_failure(failure))
 }
 

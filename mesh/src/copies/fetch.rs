@@ -27,7 +27,6 @@ use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
 
 use super::folder::FolderError;
-use super::in_place::can_hold_volume;
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
     VERSION, VERSION_OF_DELTAS, VERSION_OF_SEGMENTS, Want, WireError, halves,
@@ -197,7 +196,7 @@ impl Fetcher {
         job: &Job,
     ) -> Result<Transferred, FetchError> {
         let queue = self.store_workers.of(&job.instance)?;
-        let (held, is_able) = queue.run(|it| (held(it), can_hold_volume(it.folder()))).await?;
+        let (held, is_able) = queue.run(|it| (held(it), it.accepts_in_place())).await?;
         let held = held?;
         if held.iter().any(|state| state.id == job.id) {
             return Ok(Transferred::default());

@@ -23,7 +23,9 @@ use std::{fs, io};
 use hedgerow_replication::{CkptId, Store};
 use hedgerow_sys::beneath::Folder;
 
-pub(super) use self::choice::{can_hold_volume, suits};
+pub(super) use self::choice::board_suits;
+#[cfg(test)]
+pub(super) use self::choice::can_hold_volume;
 pub(crate) use self::losses::recent_losses;
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
@@ -60,8 +62,6 @@ pub(super) struct InPlace {
     lacks_history: bool,
     /// Whether all members can hold states in place.
     pub(super) is_known_to_all: bool,
-    /// Whether the last capture has succeeded, so that the newest state tells the size of the data.
-    pub(super) is_measured: bool,
     /// The name of the state folder, as a standby has learned it.
     pub(super) state: Option<String>,
     /// The number of the entry at which the check of a private folder continues.

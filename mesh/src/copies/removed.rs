@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
 use super::folder::EpochMarker;
-use super::in_place::{store_root, suits};
+use super::in_place::{board_suits, store_root};
 use super::last_images::{self, Digests};
 use super::log::LogFolder;
 use super::previous::LocalCopy;
@@ -132,7 +132,7 @@ pub(crate) fn upload(
         return upload_packed(home, &entry, in_use);
     }
     let reading = Meter::start(&service, Phase::Read);
-    if has_log && suits(&folder, home, 3, 0) {
+    if has_log && board_suits() {
         let linked = Uploads::at(home).link(&instance, (id, &folder, entry.bytes()), in_use);
         let failed =
             |why| io::Error::other(format!("{why}. The data stays in {}", entry.path().display()));

@@ -28,6 +28,7 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store, StoreConfig};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::files::sync_folder;
+use hedgerow_updates::steps::Programs;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use tokio::sync::{mpsc, oneshot};
 
@@ -104,6 +105,7 @@ pub(crate) struct StoreWorkers {
     /// Only one process, and one node in it, uses these stores at a time.
     lock: Arc<File>,
     inputs: InputSender,
+    programs: Arc<OnceLock<Programs>>,
 }
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.
@@ -171,12 +173,19 @@ pub(crate) struct StoreWorker {
     /// When the disk was last probed because the store had stopped.
     probed_at: Option<Instant>,
     inputs: InputSender,
+    /// The versions of the program, if signed releases can replace it.
+    programs: Arc<OnceLock<Programs>>,
 }
 
 impl StoreWorkers {
     /// Reports unreadable states to the node from now on.
     pub(super) fn report_to(&self, inputs: &mpsc::Sender<Input>) {
         let _ = self.inputs.set(inputs.downgrade());
+    }
+
+    /// From now on, the stores keep their format while a new version of the program is on trial.
+    pub(crate) fn watch_trials(&self, programs: Programs) {
+        let _ = self.programs.set(programs);
     }
 
     /// Opens every store below `home`, and lists its complete states. Blocks.
@@ -189,10 +198,10 @@ impl StoreWorkers {
         create_durably(&root).map_err(failed(&root))?;
         let path = root.join(".lock");
         let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
-        let (queues, inputs) = (Arc::default(), InputSender::default());
+        let (queues, inputs, programs) = Default::default();
         let services = home.join(SERVICES);
         let store_workers =
-            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs };
+            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs, programs };
         let mut held = Held::new();
         for entry in fs::read_dir(&root).map_err(failed(&root))? {
             let name = entry.map_err(failed(&root))?.file_name();
@@ -289,6 +298,7 @@ impl StoreWorkers {
             reported_full_at: None,
             probed_at: None,
             inputs: self.inputs.clone(),
+            programs: self.programs.clone(),
         }
     }
 
@@ -556,6 +566,10 @@ impl StoreWorker {
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Emptied { instance: self.instance.clone(), state });
         }
+    }
+
+    pub(super) fn is_program_on_trial(&self) -> bool {
+        self.programs.get().is_some_and(|it| it.due().trial.is_some())
     }
 
     /// The folder for temporary files of transfers.

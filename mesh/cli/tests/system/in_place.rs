@@ -16,7 +16,7 @@ use crate::write_log::Cluster;
 
 #[test]
 fn one_copy_is_repaired_taken_over_exported_and_restored() {
-    let Some(mut cluster) = with_notes(ALWAYS) else { return };
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (first, second) = protected(&cluster);
     until_in_place(&cluster.boards[second], "notes");
     write(&cluster, first, "dd if=/dev/urandom of=data bs=1M count=8 iflag=fullblock conv=fsync");
@@ -61,7 +61,7 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
 #[test]
 fn sqlite_loses_no_commit_in_blackouts_with_torn_writes() {
     let writer = include_str!("power_cuts/sqlite_writer.py");
-    let Some(mut test) = Setup::with(writer, ALWAYS) else { return };
+    let Some(mut test) = Setup::with(writer, DEFAULT) else { return };
     for seed in [1, 2] {
         test.until_protected();
         // The next commits overwrite pages of this state.
@@ -86,7 +86,7 @@ fn manifests_stay_readable_after_a_migration_but_not_for_an_older_release() {
     let older = Board::at(release, cluster.boards[standby].home.clone());
     assert!(!older.home.join(VOLUME).exists());
 
-    cluster.environment = ALWAYS;
+    cluster.environment = DEFAULT;
     cluster.cut_power(standby);
     assert!(exported(&older, &["--at", &at]) == old);
     cluster.up(standby);
@@ -106,7 +106,7 @@ fn manifests_stay_readable_after_a_migration_but_not_for_an_older_release() {
 
 #[test]
 fn a_backup_in_several_parts_is_restored_in_a_new_mesh() {
-    let Some(cluster) = with_notes(ALWAYS) else { return };
+    let Some(cluster) = with_notes(DEFAULT) else { return };
     let (active, _) = protected(&cluster);
     write(&cluster, active, SMALL_FILES);
     // Long symlinks fill a part with few entries. The hard link refers to an earlier part.
@@ -126,7 +126,7 @@ fn a_backup_in_several_parts_is_restored_in_a_new_mesh() {
     });
     drop(cluster);
 
-    let cluster = Cluster::with(ALWAYS).unwrap();
+    let cluster = Cluster::with(DEFAULT).unwrap();
     order(&cluster, &["restore", "--from", "usb"]);
     order(&cluster, &["restore", "--from", "usb", "--to", "plain"]);
     until_both_have(&cluster, &saved);
@@ -235,7 +235,7 @@ place.constraints = ["node.hostname != 0"]
 const SMALL_FILES: &str = "head -c 100000 /dev/urandom > data; echo old > word; sync data word";
 const OVERWRITE: &str = "dd if=/dev/urandom of=data bs=5000 seek=3 count=2 conv=notrunc,fsync; \
                          echo new > next; mv next word; sync word .";
-const ALWAYS: &[(&str, &str)] = &[("HEDGEROW_IN_PLACE", "always")];
+const DEFAULT: &[(&str, &str)] = &[];
 const NEVER: &[(&str, &str)] = &[("HEDGEROW_IN_PLACE", "never")];
 const LIVE: &str = "services/notes/state";
 const VOLUME: &str = "copies/notes.0/.in-place";

@@ -160,3 +160,22 @@ async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
 fn an_unknown_file_system_holds_no_volume() {
     assert!(!crate::copies::in_place::can_hold_volume(Path::new("/proc")));
 }
+
+#[tokio::test]
+async fn a_board_keeps_its_format_until_a_new_program_is_committed() {
+    let home = Home::new();
+    let (workers, queue) = stores(&home);
+    on(&queue, StoreWorker::make).await.unwrap();
+    let programs = hedgerow_updates::steps::Programs::new(&home.0, home.0.join("installed"));
+    workers.watch_trials(programs.clone());
+    fs::create_dir_all(home.0.join("program/hedgerow.slots")).unwrap();
+    fs::write(home.0.join("program/hedgerow.slots/a"), "").unwrap();
+    programs.try_out('a', 60_000).unwrap();
+    assert!(!on(&queue, |worker| worker.accepts_in_place()).await);
+    programs.commit('a').unwrap();
+    assert!(on(&queue, |worker| worker.accepts_in_place()).await);
+    // A later trial goes back to a release that knows the volume.
+    on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
+    programs.try_out('a', 60_000).unwrap();
+    assert!(on(&queue, |worker| worker.accepts_in_place()).await);
+}
