@@ -38,7 +38,7 @@ pub(crate) mod uploads;
 
 pub(crate) mod fetch;
 pub(crate) mod messages;
-mod mirror;
+mod outdated;
 pub(crate) mod serve;
 mod spool;
 #[cfg(test)]
@@ -327,14 +327,6 @@ impl Copies {
         Box::pin(async move {
             fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|it| it.why())
         })
-    }
-
-    /// Removes the mirrors of the instances that `is_needed` does not name.
-    pub(crate) fn remove_mirrors(&self, is_needed: impl Fn(&Instance) -> bool) {
-        for queue in self.store_workers.except(is_needed) {
-            // If the queue is full, the next call tries again.
-            queue.put(StoreWorker::remove_mirror);
-        }
     }
 
     /// A peer was admitted on a new connection.

@@ -40,7 +40,6 @@ use hedgerow_core::interface::power::Switch;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
-use hedgerow_core::state::table::Row;
 use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
@@ -423,14 +422,9 @@ impl Services {
         self.upload_fetcher.watch(node);
     }
 
-    /// Removes the images and mirrors that no service needs, and retries a postponed sweep. Called periodically.
+    /// Removes the images that no service needs, and retries a postponed sweep. Called periodically.
     pub(super) fn clean_up(&self, node: &Node) {
         self.sweeper.retry(node);
-        if let Some(newest) = node.directory().newest() {
-            let is_here =
-                |row: &Row| [Some(row.active), row.standby, row.fill].contains(&Some(node.id()));
-            self.copies.remove_mirrors(|instance| newest.table.row(instance).is_some_and(is_here));
-        }
         if let Some(containers) = data::needed_containers(node) {
             self.workloads.clean_up(containers);
         }

@@ -198,7 +198,7 @@ pub(crate) fn begin(
     if worker.since.take_if(|since| *since == epoch).is_some() {
         preserve::store_since(StateFolder::find(service, state)?.path(), epoch);
     }
-    finish(service, state, epoch).inspect(|_| worker.remove_mirror_in_background())
+    finish(service, state, epoch)
 }
 
 /// Reads the marker. If the power failed before the journal had the start of `epoch`, the service may have written by
@@ -359,10 +359,7 @@ fn restore_in_place(
         }
         false => {
             worker.free_snapshots();
-            match worker.begin_from_mirror(id, folder) {
-                true => Ok(()),
-                false => worker.write_state(id, folder),
-            }
+            worker.write_state(id, folder)
         }
     };
     if placed.as_ref().is_err_and(FolderError::is_loss) {

@@ -36,10 +36,6 @@ type Result<T> = std::result::Result<T, StoreWorkerError>;
 pub struct Scrubbed {
     /// The verified bytes of stored states.
     pub stored_bytes: u64,
-    /// The verified bytes of the mirror, from which a standby starts.
-    pub mirror_bytes: u64,
-    /// Whether a part of the mirror was not checked, because it was being written.
-    pub mirror_skipped: bool,
     /// The damaged pieces: chunks, manifests and footers.
     pub damaged: u64,
     /// Those of them that were replaced, or that no state needs.
@@ -68,7 +64,6 @@ pub(crate) struct WantedChunks {
 pub(crate) enum Position {
     States(SliceStart),
     Volume(ScrubCursor),
-    Mirror(Slot),
 }
 
 /// The result of one job.
@@ -111,8 +106,6 @@ pub(crate) struct Note {
 impl Scrubbed {
     pub(crate) fn include(&mut self, step: Self) {
         self.stored_bytes += step.stored_bytes;
-        self.mirror_bytes += step.mirror_bytes;
-        self.mirror_skipped = step.mirror_skipped;
         self.damaged += step.damaged;
         self.repaired += step.repaired;
         self.lost_states += step.lost_states;
@@ -156,7 +149,7 @@ impl Note {
             Position::Volume(ScrubCursor::Head(at)) => {
                 self.resume_head = Some((at.number, at.index))
             }
-            _ => {}
+            Position::Volume(_) => {}
         }
     }
 
@@ -203,7 +196,7 @@ impl Note {
 }
 
 impl StoreWorker {
-    /// Verifies one slice. The states come first, because they repair the mirror.
+    /// Verifies one slice: first of the manifests, then of the volume.
     pub(crate) fn scrub_slice(&mut self, at: Position) -> Result<Step> {
         let mut step = Step::default();
         match at {
@@ -216,17 +209,6 @@ impl StoreWorker {
                 step.damage = (damaged_pieces(&slice) > 0).then_some(slice);
             }
             Position::Volume(from) => return self.scrub_volume(&from),
-            Position::Mirror(from) => match self.scrub_mirror(from, SLICE_BYTES) {
-                Some(slice) => {
-                    step.found.mirror_bytes = slice.read_bytes;
-                    (step.found.damaged, step.found.repaired) = (slice.repaired, slice.repaired);
-                    step.next = slice.next.map(Position::Mirror);
-                    self.record_damage(step.found, &[]);
-                }
-                None => {
-                    (step.found.mirror_skipped, step.next) = (true, Some(Position::Mirror(from)))
-                }
-            },
         }
         Ok(step)
     }

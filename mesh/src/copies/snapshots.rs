@@ -38,7 +38,7 @@ use hedgerow_sys::beneath::{Folder, Status};
 
 use self::resizer::Resizer;
 pub(crate) use self::worker::is_own_folder;
-pub(super) use self::worker::{SnapshotJob, is_large};
+pub(super) use self::worker::SnapshotJob;
 use super::folder::{EpochMarker, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;

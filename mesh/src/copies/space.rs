@@ -77,12 +77,8 @@ impl StoreWorker {
         let is_in_place = self.kept_root(id).is_ok_and(|it| it.is_some());
         let is_renamed =
             is_in_place && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
-        let written = match &self.mirror {
-            _ if is_renamed => all,
-            Some(mirror) => mirror.space(),
-            None if self.snapshot_state().is_some() => all,
-            None => Space::default(),
-        };
+        let is_written = is_renamed || self.snapshot_state().is_some();
+        let written = if is_written { all } else { Space::default() };
         let inbox = self.log_folder().inbox();
         let log = segments(&inbox).unwrap_or_default();
         let log: u64 = log.iter().filter(|(base, _)| *base >= ckpt(id)).map(|(_, len)| len).sum();

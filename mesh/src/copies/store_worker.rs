@@ -36,7 +36,7 @@ use super::capture::Tracked;
 use super::emptied::StateSize;
 use super::in_place::{self, InPlace};
 use super::log::LogFolder;
-use super::mirror::{Joined, Mirror};
+use super::outdated::Deletion;
 use super::pinned::Pins;
 use super::scrub::Note;
 use super::snapshots::{SnapshotJob, StateSnapshots};
@@ -148,9 +148,7 @@ pub(crate) struct StoreWorker {
     /// The state for whose transfer the live folder was scanned, if nothing has used the folder since.
     pub(super) receiving: Option<CheckpointId>,
     pub(super) snapshots: Option<StateSnapshots>,
-    pub(super) mirror: Option<Mirror>,
-    /// Removes a mirror. Drop it before the next one is begun.
-    pub(super) mirror_removal: Option<Joined>,
+    pub(super) deletion: Option<Deletion>,
     /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
     pub(crate) continued_by: Option<Epoch>,
     pub(super) snapshot_job: Option<SnapshotJob>,
@@ -215,7 +213,7 @@ impl StoreWorkers {
             let queue = store_workers.start(&mut store_workers.all(), worker)?;
             // After a reboot, their image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
-                worker.resume_mirror();
+                worker.resume_deletion();
                 if let Err(error) = worker.snapshots() {
                     tracing::error!(instance = %worker.instance, %error, "its snapshots cannot be used");
                 }
@@ -226,8 +224,7 @@ impl StoreWorkers {
 
     /// The times at which the states were stored, as inputs for the node. Blocks.
     pub(crate) fn dates(&self) -> Vec<Input> {
-        let queues: Vec<Queue> = self.all().values().cloned().collect();
-        let dates = queues.into_iter().filter_map(|queue| {
+        let dates = self.queues().into_iter().filter_map(|queue| {
             let states = queue.wait(StoreWorker::dates).ok()?;
             let (instance, states) = (queue.instance, List::capped(states.into_iter().rev()));
             (!states.is_empty()).then_some(Input::Dated { instance, states })
@@ -249,9 +246,9 @@ impl StoreWorkers {
         self.all().get(instance).cloned()
     }
 
-    /// The queues of all stores but those that `is_left_out` names.
-    pub(crate) fn except(&self, is_left_out: impl Fn(&Instance) -> bool) -> Vec<Queue> {
-        self.all().values().filter(|queue| !is_left_out(&queue.instance)).cloned().collect()
+    /// The queues of all stores.
+    pub(crate) fn queues(&self) -> Vec<Queue> {
+        self.all().values().cloned().collect()
     }
 
     /// Where an instance has its write log.
@@ -284,8 +281,7 @@ impl StoreWorkers {
             has_checkpoints: false,
             receiving: None,
             snapshots: None,
-            mirror: None,
-            mirror_removal: None,
+            deletion: None,
             continued_by: None,
             snapshot_job: None,
             refresh_at: None,
@@ -443,9 +439,9 @@ impl StoreWorker {
     /// Tells the node if the disk is nearly full, so that the node removes the least needed states. Reports are spaced
     /// out, so that the node has time to react.
     pub(super) fn check_free_space(&mut self) {
-        // A takeover without a snapshot, a mirror or a volume writes the whole state once more.
-        let next = self.size.filter(|_| self.snapshots.is_none() && self.mirror.is_none());
-        let next = next.filter(|_| !self.has_volume()).map_or(0, |(_, size)| size.space.bytes);
+        // A takeover without a snapshot or a volume writes the whole state once more.
+        let next = self.size.filter(|_| self.snapshots.is_none() && !self.has_volume());
+        let next = next.map_or(0, |(_, size)| size.space.bytes);
         if is_nearly_full(&self.folder) || lacks_space(&self.folder, next) {
             self.report_lack_of_space();
         }
@@ -482,7 +478,7 @@ impl StoreWorker {
             return trimmed;
         }
         (self.previous, self.size, self.has_begun) = (None, None, false);
-        self.remove_mirror();
+        self.deletion = None;
         self.empty_image();
         if let Err(error) = self.remove_snapshots() {
             tracing::warn!(instance = %self.instance, %error, "cannot remove the snapshots of a service");

@@ -79,7 +79,7 @@ fn add_data(cluster: &Cluster, megabytes: u64) {
         let outcome = finish_within(cluster.mesh.boards[0].command(args), "", SLOW);
         assert_eq!(outcome.code, Some(0), "{}", outcome.err);
     }
-    // The standby writes its mirror.
+    // The standby writes its copy.
     sleep(Duration::from_secs(megabytes / 5));
 }
 

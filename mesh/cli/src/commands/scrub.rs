@@ -65,7 +65,7 @@ pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome
         );
         return Err(Failure::new(Exit::Failed, "data-damaged", message));
     }
-    if report.copies.iter().any(|it| it.result.is_none_or(|found| found.mirror_skipped)) {
+    if report.copies.iter().any(|it| it.result.is_none()) {
         let message = "some copies were not checked: repeat the command later";
         return Err(Failure::new(Exit::Failed, "incomplete", message));
     }
@@ -95,14 +95,9 @@ fn describe(found: &Scrubbed) -> String {
         return "no stored data".to_owned();
     }
     let Scrubbed { damaged, repaired, lost_states, .. } = *found;
-    let mirror = match found.mirror_bytes {
-        _ if found.mirror_skipped => ", but not the mirror, which is being written".to_owned(),
-        0 => String::new(),
-        bytes => format!(" and {} of the mirror", HumanBytes(bytes)),
-    };
     let damage = match damaged {
         0 => "No damage".to_owned(),
         _ => format!("Damaged pieces: {damaged}, repaired: {repaired}, states lost: {lost_states}"),
     };
-    format!("checked {} of stored states{mirror}. {damage}", HumanBytes(found.stored_bytes))
+    format!("checked {} of stored states. {damage}", HumanBytes(found.stored_bytes))
 }

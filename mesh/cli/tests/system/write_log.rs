@@ -27,9 +27,6 @@ acked = os.open(notes + "-acked", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 lost = int(([0] + open(notes + "-acked").read().split())[-1]) - number
 with open(notes + "-starts", "a") as starts:
     print(max(lost, 0), file=starts)
-# Only a large state gets a mirror.
-if notes.endswith("count") and number == 0:
-    os.ftruncate(os.open("state/large", os.O_RDWR | os.O_CREAT), 64 << 20)
 # While an fsync of the folder waits, nobody can list the folder.
 synced = os.open("state", os.O_RDONLY) if notes.endswith("strict") else count
 while True:
@@ -187,7 +184,7 @@ impl Drop for Cluster {
 }
 
 #[test]
-fn a_former_active_keeps_its_files_as_the_mirror_across_a_power_cut() {
+fn a_former_active_keeps_its_files_as_its_copy_across_a_power_cut() {
     let Some(mut cluster) = Cluster::new() else { return };
     cluster.run("count", "");
     let (first, second) = cluster.protected("count", 1);
@@ -200,7 +197,7 @@ fn a_former_active_keeps_its_files_as_the_mirror_across_a_power_cut() {
     let original = Some(held.metadata().unwrap().ino());
     cluster.boards[0].json(&["failover", "count"]);
     assert_eq!(cluster.protected("count", 2), (second, first));
-    until("its folder is the mirror", || inode("copies/count.0/.volume/folder/count") == original);
+    until("its folder is its copy", || inode("copies/count.0/.in-place/folder/count") == original);
     cluster.cut_power(first);
     cluster.up(first);
     cluster.protected("count", 2);
@@ -228,11 +225,11 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let (active, standby) = cluster.protected("count", 3);
     let home = cluster.boards[standby].home.clone();
     let inode = |path: &str| fs::metadata(home.join(path)).map(|it| it.ino()).ok();
-    until("the standby has a mirror", || inode("copies/count.0/.volume/folder/count").is_some());
-    let mirrored = inode("copies/count.0/.volume/folder/count");
+    until("the standby has the files", || inode("copies/count.0/.in-place/folder/count").is_some());
+    let copied = inode("copies/count.0/.in-place/folder/count");
     cluster.cut_power(active);
     let (next, _) = cluster.protected("count", 4);
-    assert_eq!(inode("services/count/state/count"), mirrored, "the state was written again");
+    assert_eq!(inode("services/count/state/count"), copied, "the state was written again");
     assert_ne!(next, active);
 
     let starts = cluster.lines("count-starts").len();

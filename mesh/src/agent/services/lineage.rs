@@ -104,7 +104,7 @@ impl LineageDriver {
 /// What the node must know before it starts. Blocks.
 pub(super) fn first_inputs(home: &Path, stores: &StoreWorkers) -> Vec<Input> {
     let notes = read_notes(&home.join(LINEAGE)).into_iter().map(LineageReport::Notes);
-    let queues = stores.except(|_| false).into_iter();
+    let queues = stores.queues().into_iter();
     let ends = queues.flat_map(|queue| queue.wait(StoreWorker::log_ends).unwrap_or_default());
     notes.chain(ends).map(Input::Lineage).collect()
 }

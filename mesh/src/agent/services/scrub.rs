@@ -11,7 +11,7 @@ use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::SliceStart;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::volume::{Chunk, Slot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::states::{row_of, with_names};
 use crate::agent::Client;
@@ -35,8 +35,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 10;
 /// The position is written to the disk after this many slices.
 const SAVE_SLICES: u64 = 256;
-/// How many pauses in a row a pass waits for a mirror that is being written.
-const WAITS_MAX: u32 = 120;
 
 /// The other board of an instance.
 enum Peer {
@@ -52,18 +50,17 @@ struct Pass {
     found: Scrubbed,
     left_bytes: u64,
     volume_bytes: u64,
-    waits: u32,
 }
 
 impl Pass {
     fn new(instance: Instance, from: Position) -> Self {
         let at = Some(from);
-        Self { instance, at, found: Scrubbed::default(), left_bytes: 0, volume_bytes: 0, waits: 0 }
+        Self { instance, at, found: Scrubbed::default(), left_bytes: 0, volume_bytes: 0 }
     }
 
     /// Verifies and repairs one slice. False: the pass has ended.
     async fn advance(&mut self, client: &Client) -> Result<bool> {
-        let Some(at) = self.at.clone().filter(|_| self.waits < WAITS_MAX) else {
+        let Some(at) = self.at.clone() else {
             let end = |it: &mut StoreWorker| it.change_scrub_note(|note| note.end_pass(unix_now()));
             return client.scrub_job(&self.instance, end).await.map(|()| false);
         };
@@ -73,10 +70,6 @@ impl Pass {
         self.found.include(step.found);
         self.volume_bytes = step.volume_bytes;
         (self.at, self.left_bytes) = (step.next, step.left_bytes);
-        self.waits = if step.found.mirror_skipped { self.waits + 1 } else { 0 };
-        if self.waits > 0 {
-            sleep(PAUSE).await;
-        }
         Ok(true)
     }
 }
@@ -137,7 +130,7 @@ impl Client {
         let mut pass =
             Pass::new(instance.await.map_err(failed)?, Position::States(SliceStart::default()));
         while pipe.keep_alive(pass.advance(self)).await?? {
-            let bytes = pass.found.stored_bytes + pass.found.mirror_bytes;
+            let bytes = pass.found.stored_bytes;
             pipe.send_json(&Message::Progress {
                 bytes,
                 of: pass.volume_bytes.max(bytes + pass.left_bytes),

@@ -161,7 +161,7 @@ impl Sweeper {
         self.put(instance, move |worker| worker.before_restore(epoch, base));
     }
 
-    /// Tells the store whether the state folder may become the mirror. The node fetches only after it has compared its
+    /// Tells the store whether the state folder may be replaced. The node fetches only after it has compared its
     /// data with the active, and all that it preserves has a note (rule `newer-copy-is-kept`).
     fn before_fetch(&self, instance: &Instance, fsync: Option<Fsync>, node: &Node) {
         let row = table_of(node).and_then(|table| table.row(instance));

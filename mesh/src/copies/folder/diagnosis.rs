@@ -52,7 +52,7 @@ pub(crate) fn fault(service: &Path, log: LogFolder) -> Option<String> {
     if let FolderMatch::Missing(why) = found.identify() {
         return Some(format!("on this board, {why}"));
     }
-    // A former active has no folder once that is set aside, or has become the mirror.
+    // A former active has no folder once that is set aside, or has become the standby's copy.
     if found.device.is_none() || !is_empty(found.path()) {
         return None;
     }

@@ -399,8 +399,7 @@ impl StoreWorker {
     fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
         let store = self.folder().to_owned();
         self.close_volume();
-        self.remove_mirror();
-        self.store = None;
+        (self.store, self.deletion) = (None, None);
         self.take_store(&store, why).map_err(failed(&store))
     }
 
@@ -646,7 +645,7 @@ fn read_since(root: &Meta) -> Epoch {
 }
 
 /// Records in the state that folders of earlier epochs are not older versions of it.
-pub(super) fn store_since(state: &Path, epoch: Epoch) {
+pub(in crate::copies) fn store_since(state: &Path, epoch: Epoch) {
     let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
     // Some file systems have no attributes. Then a board must have seen the removal.
     let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());

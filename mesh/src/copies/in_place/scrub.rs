@@ -33,7 +33,7 @@ const HOLD_TRUSTED: Duration = Duration::from_secs(300);
 impl StoreWorker {
     /// Verifies one slice, and repairs what needs no other board.
     pub(in crate::copies) fn scrub_volume(&mut self, from: &ScrubCursor) -> Result<Step> {
-        let mut step = Step { next: Some(Position::Mirror(Slot::default())), ..Step::default() };
+        let mut step = Step::default();
         let kept = self.kept_ids()?.len() as u64;
         if kept == 0 {
             return Ok(step);
@@ -43,7 +43,7 @@ impl StoreWorker {
                 step.volume_bytes = self.volume()?.head().totals()?.bytes;
                 (step.found, step.chunks) = self.try_repairs(&slice.suspects, &[])?;
                 step.found.stored_bytes = slice.read_bytes;
-                step.next = slice.next.map(Position::Volume).or(step.next);
+                step.next = slice.next.map(Position::Volume);
             }
             Err(error) => {
                 self.check_index()?;

@@ -46,7 +46,6 @@ impl StoreWorker {
     /// Call this before a root is kept.
     pub(crate) fn before_keep(&mut self) -> Result<()> {
         self.volume_index()?;
-        self.remove_mirror_in_background();
         if store_root(self.folder()) == self.folder() {
             (self.store, self.previous) = (None, None);
             hide_store(self.folder()).map_err(Error::from)?;

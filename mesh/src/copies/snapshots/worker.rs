@@ -64,7 +64,7 @@ impl ChunkSource for UntilStopped<'_> {
 }
 
 /// Whether it takes so long to write this state that a standby should do so before a takeover.
-pub(in crate::copies) fn is_large(state: &SealedManifest) -> bool {
+fn is_large(state: &SealedManifest) -> bool {
     state_bytes(state) >= LARGE_BYTES || state.entries.len() >= LARGE_ENTRIES
 }
 
@@ -100,15 +100,13 @@ impl StoreWorker {
         Ok(self.snapshots.as_mut())
     }
 
-    /// A state has arrived on this standby. Makes it a snapshot periodically, or mirrors it, so that a takeover has little
-    /// to write.
+    /// A state has arrived on this standby. Without the write log, it becomes a snapshot periodically, so that a takeover
+    /// has little to write.
     pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
         if spec.later.log.is_some() {
-            return self.mirror_newest(state);
-        }
-        if self.mirror.is_some() {
-            self.remove_mirror();
+            self.in_place.state = Some(state.to_string());
+            return self.discard_outdated_folder(state);
         }
         let writes = |job: &SnapshotJob| job.thread.as_ref().is_some_and(|it| !it.is_finished());
         if self.snapshot_job.as_ref().is_some_and(writes) {

@@ -14,7 +14,7 @@ use crate::copies::fetch::FetchError;
 use crate::copies::in_place::{FOLDER, home};
 use crate::copies::messages::SLOTS_MAX;
 use crate::copies::space::Disk;
-use crate::copies::store_worker::{STATES, StoreWorker, ckpt, lacks_space};
+use crate::copies::store_worker::{STATES, StoreWorker, ckpt};
 
 /// The chunks that one job examines.
 pub(super) const BATCH_CHUNKS: usize = SLOTS_MAX;
@@ -194,14 +194,6 @@ impl Session {
 
 /// Refuses a state whose new files cannot fit, before they fill the disk.
 fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
-    // At a migration, no later manifest comes that would remove the mirror. The index and the log need space too.
-    let wanted = demand.added_bytes + demand.added_bytes / 4;
-    if lacks_space(worker.folder(), wanted) {
-        let staged = worker.volume()?.space()?.limbo_bytes;
-        if lacks_space(worker.folder(), wanted.saturating_sub(staged)) {
-            worker.remove_mirror();
-        }
-    }
     let Some(Disk { free, .. }) = Disk::of(worker.folder()) else { return Ok(()) };
     if demand.added_bytes <= free.bytes && demand.added_entries <= free.inodes {
         return Ok(());
@@ -262,24 +254,6 @@ mod tests {
 
     use super::*;
     use crate::copies::store_worker::StoreWorkers;
-
-    #[test]
-    fn the_mirror_is_removed_only_for_a_state_that_needs_its_space() {
-        let top = hedgerow_testkit::temp_dir();
-        let (workers, _) = StoreWorkers::open(top.path()).unwrap();
-        let queue = workers.of(&Instance { service: Name::capped("a"), ordinal: 0 }).unwrap();
-        let stays = queue.wait(|worker| {
-            worker.volume().unwrap();
-            let (mirror, mut demand) = (worker.folder().join(".volume/folder"), Demand::default());
-            std::fs::create_dir_all(&mirror).unwrap();
-            [1, 1 << 60].map(|bytes| {
-                demand.added_bytes = bytes;
-                let _ = check_space(worker, demand);
-                mirror.exists()
-            })
-        });
-        assert_eq!(stays.unwrap(), [true, false]);
-    }
 
     #[test]
     fn a_full_disk_removes_no_file_of_a_folder_without_a_state() {
