@@ -147,9 +147,13 @@ impl Copies {
                 too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
             }
             let result = result.map_err(|error| error.to_string());
+            let has_shrunk = result.is_ok() && worker.has_shrunk();
             worker.check_free_space();
             // An error means that the driver is gone.
-            let _ = inputs.blocking_send(Input::Captured { instance: of, id, result });
+            let _ = inputs.blocking_send(Input::Captured { instance: of.clone(), id, result });
+            if has_shrunk {
+                worker.report(Input::Shrunk(of));
+            }
             if let Some(panic) = panic {
                 resume_unwind(panic);
             }

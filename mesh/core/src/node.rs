@@ -214,7 +214,12 @@ impl Node {
                 states.iter().for_each(|(id, unix)| self.holdings.date(&instance, *id, *unix));
             }
             Input::Sending(to) => self.holdings.record_sending(&to, now),
+            Input::Shrunk(instance) => self.copies.capture_soon(&instance),
             Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
+            Input::HistoryTooLarge { instance, excess_percent } => {
+                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
+                copies.trim_default_history(&mut ctx, &instance, excess_percent);
+            }
             Input::DataElsewhere { instance, is_elsewhere } => {
                 self.on_data_elsewhere(now, &instance, is_elsewhere, out);
             }

@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use hedgerow_core::interface::io::Input;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::SealedManifest;
 use hedgerow_sys::files::write_durably;
@@ -114,7 +115,7 @@ impl StoreWorker {
         }
         let text = serde_json::to_vec(&FullState { id: full, had, left: now });
         write_durably(&path, &text.map_err(|error| failed(error.into()))?).map_err(failed)?;
-        self.report_full_state(full);
+        self.report(Input::Emptied { instance: self.instance.clone(), state: full });
         Ok(())
     }
 

@@ -7,6 +7,7 @@
 mod capture;
 mod choice;
 mod given;
+mod history;
 mod losses;
 mod open;
 mod place;
@@ -26,6 +27,7 @@ use hedgerow_sys::beneath::Folder;
 pub(super) use self::choice::board_suits;
 #[cfg(test)]
 pub(super) use self::choice::can_hold_volume;
+pub(crate) use self::history::History;
 pub(crate) use self::losses::recent_losses;
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
@@ -58,8 +60,9 @@ pub(super) struct InPlace {
     closed_with: Vec<CkptId>,
     /// Whether this job has looked for the folder.
     is_attached: bool,
-    /// Whether the service is known to keep no hourly or daily states.
-    lacks_history: bool,
+    history: History,
+    /// [`StoreWorker::check_history`] does nothing before this time.
+    next_history_check: Option<Instant>,
     /// Whether all members can hold states in place.
     pub(super) is_known_to_all: bool,
     /// The name of the state folder, as a standby has learned it.

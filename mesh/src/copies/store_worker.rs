@@ -445,6 +445,8 @@ impl StoreWorker {
         if is_nearly_full(&self.folder) || lacks_space(&self.folder, next) {
             self.report_lack_of_space();
         }
+        // The periodic check logs errors.
+        let _ = self.check_history();
     }
 
     /// Asks the node to remove the least needed states.
@@ -453,9 +455,14 @@ impl StoreWorker {
             return;
         }
         self.reported_full_at = Some(Instant::now());
+        self.report(Input::DiskNearlyFull);
+    }
+
+    /// Tells the node. Blocks.
+    pub(super) fn report(&self, input: Input) {
         if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
             // An error means that the driver is gone.
-            let _ = inputs.blocking_send(Input::DiskNearlyFull);
+            let _ = inputs.blocking_send(input);
         }
     }
 
@@ -544,24 +551,13 @@ impl StoreWorker {
         self.newest_lost = lost.iter().copied().chain(self.newest_lost).max();
         // If there are too many, the newest ones matter.
         let states = List::capped(lost.into_iter().rev());
-        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
-            // An error means that the driver is gone.
-            let _ = inputs.blocking_send(Input::Spoilt { instance: self.instance.clone(), states });
-        }
+        self.report(Input::Spoilt { instance: self.instance.clone(), states });
     }
 
     /// Whether the newest state of this epoch was damaged, and nothing has replaced it yet.
     pub(crate) fn has_lost_newest(&mut self, epoch: Epoch) -> bool {
         let lost = self.newest_lost.filter(|id| id.epoch == epoch);
         lost.is_some() && self.stored_states().unwrap_or_default().pop() < lost
-    }
-
-    /// Tells the node to keep this state, since most of its files are gone.
-    pub(super) fn report_full_state(&self, state: CheckpointId) {
-        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
-            // An error means that the driver is gone.
-            let _ = inputs.blocking_send(Input::Emptied { instance: self.instance.clone(), state });
-        }
     }
 
     pub(super) fn is_program_on_trial(&self) -> bool {

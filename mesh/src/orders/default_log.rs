@@ -3,11 +3,12 @@
 //! The order contains this decision, because all boards of a service must agree. Such an order has the log and the
 //! engine `Auto`. A file that asks for the log gives the engine `Folder`.
 
-use hedgerow_core::service::spec::{Fsync, ServiceSpec};
+use hedgerow_core::service::spec::{Fsync, NO_HISTORY, ServiceSpec};
 use hedgerow_core::wire::WIRE_LOG;
 
 use super::revisions::History;
 use super::{Orders, Progress, Result};
+use crate::copies::WIRE_IN_PLACE;
 
 impl Orders {
     /// A service gets the log when it first has data. After an order without the log, the log stays off until a file
@@ -48,6 +49,16 @@ impl Orders {
             },
         };
         spec.later.log = has_log.then_some(Fsync::Standby);
+        Ok(())
+    }
+
+    /// Older boards cannot read the refusal of a default history, and keep none. Nor does a service without the log.
+    pub(super) async fn drop_needless_refusal(&self, spec: &mut ServiceSpec) -> Result<()> {
+        if spec.later.extensions.get(NO_HISTORY).is_some()
+            && (spec.later.log.is_none() || self.board.status().await?.wire < WIRE_IN_PLACE)
+        {
+            spec.later.extensions.set(NO_HISTORY, None).expect("the list gets shorter");
+        }
         Ok(())
     }
 

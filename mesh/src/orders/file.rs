@@ -198,17 +198,23 @@ struct LimitsTable {
 #[derive(Deserialize, Debug, Default, Clone, Copy)]
 #[serde(deny_unknown_fields, default, expecting = "keys such as `hourly` and `daily`")]
 struct KeepStatesTable {
-    hourly: u16,
-    daily: u16,
+    hourly: Option<u16>,
+    daily: Option<u16>,
     update_days: Option<u16>,
 }
 
 impl KeepStatesTable {
+    fn counts(self) -> KeepStates {
+        KeepStates { hourly: self.hourly.unwrap_or(0), daily: self.daily.unwrap_or(0) }
+    }
+
     /// The keys that `KeepStates` lacks.
     fn extensions(self) -> Extensions {
         let days = self.update_days.filter(|days| *days != undo::DAYS_DEFAULT);
         let mut all = Extensions::default();
         all.set(undo::DAYS_TAG, days.map(|days| days.to_le_bytes().into())).expect("two bytes fit");
+        let is_off = self.hourly.or(self.daily).is_some() && self.counts() == KeepStates::default();
+        all.set(hedgerow_core::service::spec::NO_HISTORY, is_off.then(Vec::new)).expect("it is empty");
         all
     }
 }
@@ -400,7 +406,7 @@ fn specification(file: File) -> Result<ServiceSpec, TooMany> {
         env: List::try_from(env).map_err(|over| TooMany::Variables(over.len))?,
         later: Later {
             about: file.about,
-            keep_states: KeepStates { hourly: kept.hourly, daily: kept.daily },
+            keep_states: kept.counts(),
             user: file.user.0,
             group: file.group.0,
             engine: replicate.engine(),

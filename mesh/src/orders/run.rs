@@ -183,6 +183,7 @@ impl Orders {
         if is_described {
             self.add_default_log(&mut spec, &history).await?;
         }
+        self.drop_needless_refusal(&mut spec).await?;
         match &run.source {
             Source::Revision(_) => {}
             Source::Pasted(pasted) => {

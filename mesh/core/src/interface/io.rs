@@ -192,6 +192,15 @@ pub enum Input {
     KnownClone,
     /// How far the data on this board has got.
     Lineage(super::lineage::LineageReport),
+    /// The states of an instance take more space than its default history may. Repeated while that lasts.
+    HistoryTooLarge {
+        /// The instance.
+        instance: Instance,
+        /// How much of that space is too much.
+        excess_percent: u8,
+    },
+    /// The newest state of an instance is much smaller than the one before. Only a further state frees that space.
+    Shrunk(Instance),
 }
 
 /// Something that the driver must do.

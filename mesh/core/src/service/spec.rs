@@ -19,11 +19,14 @@ use super::routing::Routing;
 use super::scaling::{Scaling, ScalingError};
 use crate::base::bounded::{List, Text};
 use crate::base::codec;
-use crate::base::extensions::{ExtensionError, Extensions};
+use crate::base::extensions::{ExtensionError, Extensions, Tag};
 use crate::base::id::Digest16;
 use crate::trust::record::{Class, LABELS_MAX, Name};
 use crate::trust::secrets::Secrets;
 
+/// An empty extension: the file sets `keep_states.hourly` and `keep_states.daily` to 0.
+#[doc(hidden)]
+pub const NO_HISTORY: Tag = Tag::optional(9);
 /// The most words of a command line.
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
@@ -461,6 +464,15 @@ impl ServiceSpec {
             !placement.is_sharded && (placement.instances() > 1 || self.later.scaling.is_some());
         let may_have_data = !self.may_lack_data() || self.state.is_some() && !has_replicas;
         self.leaves_engine_open() && can_wait && may_have_data && !keeps_more && !commits
+    }
+
+    /// Whether boards keep hourly and daily states unasked, as far as their free space allows.
+    #[doc(hidden)]
+    pub fn has_default_history(&self) -> bool {
+        let Later { log, keep_states, extensions, .. } = &self.later;
+        log.is_some()
+            && *keep_states == KeepStates::default()
+            && extensions.get(NO_HISTORY).is_none()
     }
 
     /// The restart limit that applies after this exit.

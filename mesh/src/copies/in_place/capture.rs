@@ -15,7 +15,7 @@ use hedgerow_replication::log::{Position, Touched};
 use hedgerow_volume::Error;
 use hedgerow_volume::guard::{IDLE_AFTER, may_have_lost_states};
 use hedgerow_volume::scan::Scan;
-use hedgerow_volume::state::Number;
+use hedgerow_volume::state::{CHUNK, Number, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{HotList, Volume};
 
@@ -24,10 +24,12 @@ use super::{GUARD, home};
 use crate::copies::capture::logged::{self, Scans};
 use crate::copies::capture::{CaptureFailure, FreezeError, Freezer};
 use crate::copies::state::State;
-use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt};
+use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
 
 /// Less than this in limbo and the packs is not worth a capture.
 const IDLE_BYTES_MIN: u64 = 32 << 20;
+/// The space of a removal of at least this fraction of the data is freed at once.
+const SHRUNK_DIVISOR: u64 = 16;
 /// A gap lasts until the next cut. So the pause after a check of it is this many times as long as the check.
 const GAP_PAUSE_FACTOR: u32 = 50;
 
@@ -83,6 +85,9 @@ impl StoreWorker {
     /// Whether an idle service needs one more state, equal to `newest`. Its cut ends the hot extents, and it replaces
     /// the second newest state, which holds the files that were removed last.
     fn holds_idle_space(&mut self, newest: CheckpointId) -> Result<bool, StoreWorkerError> {
+        if self.has_shrunk() {
+            return Ok(true);
+        }
         let age = self.kept_at(newest).and_then(|at| at.elapsed().ok());
         let volume = self.volume_index()?;
         let mut roots = volume.kept().range(..=ckpt(newest)).map(|(_, root)| root);
@@ -90,6 +95,20 @@ impl StoreWorker {
         Ok(age >= Some(IDLE_AFTER)
             && last != before
             && volume.space().is_ok_and(|it| it.limbo_bytes + it.pack_bytes >= IDLE_BYTES_MIN))
+    }
+
+    /// Whether the second newest state holds much data that the service has removed.
+    pub(in crate::copies) fn has_shrunk(&mut self) -> bool {
+        let mut sizes = || {
+            let volume = self.has_volume().then(|| self.volume_index().ok())??;
+            let kept = volume.kept().iter().rev();
+            let mut roots = kept.filter(|(id, _)| !to_checkpoint_id(**id).is_given());
+            let mut next = || Some(roots.next()?.1.totals().ok()?.chunks * CHUNK);
+            Some((next()?, next()?))
+        };
+        sizes().is_some_and(|(now, before)| {
+            before.saturating_sub(now) >= IDLE_BYTES_MIN.max(before / SHRUNK_DIVISOR)
+        })
     }
 
     /// Keeps the live folder of a service that does not run. The node gets no such state.

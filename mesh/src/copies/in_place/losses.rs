@@ -11,7 +11,7 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_sys::files::{sync_folder, write_durably};
 
-use super::home;
+use super::{History, home};
 use super::states::NEWEST_KEPT;
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt, to_checkpoint_id};
 use crate::copies::undo::{Catalog, DAY_S};
@@ -35,11 +35,6 @@ impl StoreWorker {
         }
     }
 
-    /// Says whether the service asks for hourly or daily states.
-    pub(crate) fn set_history(&mut self, has_history: bool) {
-        self.in_place.lacks_history = !has_history;
-    }
-
     /// Call it while the catalog still lists the `lost` states. It opens nothing, because opening can find a loss.
     pub(super) fn record_losses(&self, lost: &[CkptId], is_full: bool) {
         let (home, catalog) = (home(self.folder()), self.catalog());
@@ -53,7 +48,7 @@ impl StoreWorker {
                 "undo"
             } else if checkpoints.lines().any(|it| it == name) {
                 "checkpoint"
-            } else if !self.in_place.lacks_history && all.range(*id..).count() > NEWEST_KEPT {
+            } else if self.in_place.history == History::Asked && all.range(*id..).count() > NEWEST_KEPT {
                 "older"
             } else {
                 continue;

@@ -85,7 +85,7 @@ async fn an_edit_after_a_stop_loses_nothing_and_only_a_lost_checkpoint_is_report
         on(&queue, StoreWorker::close_volume).await;
         on(&queue, |worker| worker.volume().unwrap().collect().unwrap()).await;
         fs::write(home.state().join("orders"), "edited").unwrap();
-        on(&queue, |worker| worker.set_history(false)).await;
+        on(&queue, |worker| worker.set_history(in_place::History::Off)).await;
         captured(&queue, &home.service(), id(1, 4)).await.unwrap();
         assert_eq!(orders(&queue, id(1, 2)).await.as_deref(), is_stopped.then_some("one"));
         let told = in_place::recent_losses(&store_of(&home));

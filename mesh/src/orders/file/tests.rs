@@ -257,6 +257,18 @@ fn either_key_turns_the_write_log_on() {
 }
 
 #[test]
+fn only_counts_of_zero_refuse_the_default_history() {
+    let has_default = |keys: &str| {
+        let file = format!(
+            "name = \"a\"\ncommand = [\"a\"]\nstate = \"s\"\nreplicate.engine = \"log\"\nkeep_states = {{ {keys} }}"
+        );
+        parse(&file).unwrap().spec.has_default_history()
+    };
+    assert!(has_default("") && has_default("update_days = 3"));
+    assert!(!has_default("hourly = 0, daily = 0") && !has_default("daily = 2"));
+}
+
+#[test]
 fn update_days_has_the_bytes_of_its_golden_sample() {
     let spec = parse(&FULL_EXAMPLE.replace("daily = 7", "update_days = 30")).unwrap().spec;
     let bytes = hedgerow_core::base::codec::encode(&spec).unwrap();

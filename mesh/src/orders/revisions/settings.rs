@@ -51,6 +51,10 @@ impl Revision {
             fields.extend(later);
         }
         fields.remove("name");
+        if self.spec.later.extensions.get(hedgerow_core::service::spec::NO_HISTORY).is_some() {
+            fields.remove("extensions");
+            fields.insert("keep_states".to_owned(), json!({"hourly": "0", "daily": "0"}));
+        }
         if self.spec.later.extensions.get(undo::DAYS_TAG).is_some() {
             fields.remove("extensions");
             // As text, because a number that is 0 counts as not given.

@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 use crate::service::spec::KeepStates;
 use crate::state::table::CheckpointId;
 
+/// For a service with the write log whose file says nothing.
+pub(super) const DEFAULT_HISTORY: KeepStates = KeepStates { hourly: 24, daily: 7 };
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 

@@ -87,8 +87,8 @@ impl Logged {
         self.pending_catch_up(log).map(|_| now).or(is_wanted.then_some(now + REPAIR_BACKOFF))
     }
 
-    /// The newest state cannot be read, or its capture has failed. The log may continue only after that state.
-    pub(super) fn on_no_state(&mut self) {
+    /// Timed captures resume. After a state that cannot be read or captured, the log may continue only from a new one.
+    pub(super) fn end_freshness(&mut self) {
         self.fresh_until = Time::default();
     }
 }

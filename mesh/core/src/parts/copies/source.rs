@@ -312,7 +312,7 @@ impl Source {
             commit.capture_seq = commit.capture_seq.filter(|part| *part != failed.id.seq);
         }
         self.failed += 1;
-        self.logged.on_no_state();
+        self.logged.end_freshness();
     }
 
     /// Whether all members must learn of a failed capture, so that the protection ends and no move begins.
@@ -463,6 +463,13 @@ impl Copies {
             capturing.last = false;
         }
         self.proceed(ctx, instance);
+    }
+
+    /// The next capture comes at the interval of the service, also if all targets follow the log.
+    pub(crate) fn capture_soon(&mut self, instance: &Instance) {
+        if let Some(source) = self.sources.get_mut(instance) {
+            source.logged.end_freshness();
+        }
     }
 
     /// An operator wants a state now, and wants it pinned.
@@ -630,7 +637,7 @@ impl Copies {
             let last_one = source.capturing.as_ref().is_some_and(|capturing| capturing.last);
             let newest = source.newest.is_some_and(|(newest, _)| corrupt.contains(&newest));
             if newest {
-                source.logged.on_no_state();
+                source.logged.end_freshness();
             }
             if newest && !source.closing && !last_one {
                 // A handover may wait for this state. It must learn that the state will not come.

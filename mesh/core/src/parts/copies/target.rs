@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::history::history;
+use super::history::{DEFAULT_HISTORY, history};
 use super::source::OFFER_RETRY;
 use super::{Copies, Notice};
 use crate::base::bounded::{List, Text};
@@ -12,6 +12,7 @@ use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
 use crate::parts::ops::Purpose;
 use crate::service::order::Instance;
+use crate::service::spec::ServiceSpec;
 use crate::state::table::{CheckpointId, Generation, Row};
 use crate::wire::copies::{Offer, Stored, Unstorable};
 
@@ -107,8 +108,8 @@ impl Copies {
         }
     }
 
-    /// The disk is nearly full. Deletes the older half of the history, before this board has to refuse a new state. If
-    /// that is not enough, this is called again.
+    /// The disk is nearly full. Deletes each default history, and the older half of the others, before this board has
+    /// to refuse a new state. If that is not enough, this is called again.
     pub(crate) fn evict_history(&mut self, ctx: &mut CallContext<'_>) {
         // Each store of the board reports its disk, and removing takes a moment.
         if self.evicted_at.values().any(|at| ctx.now < *at + EVICTION_INTERVAL) {
@@ -116,12 +117,29 @@ impl Copies {
         }
         let held: Vec<Instance> = ctx.holdings.instances().cloned().collect();
         for instance in held {
+            self.trim_default_history(ctx, &instance, 100);
             let count = ctx.holdings.own(&instance).count();
             let kept = older_states(ctx, &instance);
             self.keep_with(ctx, &instance, &kept[..kept.len() / 2]);
             if ctx.holdings.own(&instance).count() < count {
                 self.evicted_at.insert(instance, ctx.now);
             }
+        }
+    }
+
+    /// Deletes the oldest part of a default history (rule `default-history-gives-way`).
+    pub(crate) fn trim_default_history(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        instance: &Instance,
+        percent: u8,
+    ) {
+        let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
+        let spec = row.and_then(|row| ctx.specs.get(&row.spec));
+        if spec.is_some_and(ServiceSpec::has_default_history) {
+            let kept = older_states(ctx, instance);
+            let count = kept.len() * usize::from(100_u8.saturating_sub(percent)) / 100;
+            self.keep_with(ctx, instance, &kept[..count]);
         }
     }
 
@@ -220,11 +238,15 @@ impl Copies {
 }
 
 /// The history of an instance that its specification wants, newest first. A board without a role in the service keeps
-/// its older states, too: it may be the only board that has them.
+/// those that the file asks for, too: it may be the only board that has them.
 fn older_states(ctx: &CallContext<'_>, instance: &Instance) -> Vec<CheckpointId> {
     let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
     let Some(row) = row else { return Vec::new() };
     match ctx.specs.get(&row.spec) {
+        Some(spec) if spec.has_default_history() => {
+            let has_role = [Some(row.active), row.standby, row.fill].contains(&Some(ctx.me.id()));
+            if has_role { history(ctx.holdings.dated(instance), DEFAULT_HISTORY) } else { Vec::new() }
+        }
         Some(spec) => history(ctx.holdings.dated(instance), spec.later.keep_states),
         // An operator has changed the specification. The new one may be in transit, and boards without a role in the
         // service never get it.

@@ -422,3 +422,37 @@ fn older_states_stay_until_the_disk_is_nearly_full() {
     });
     assert_eq!(kept.next_back(), Some(2));
 }
+
+/// A standby that stores a state each hour.
+#[test]
+fn a_default_history_gives_way_without_a_warning() {
+    for is_refused in [false, true] {
+        let mut board = TestBoard::new();
+        let active = board.peer(1);
+        let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+        spec.later.log = Some(crate::service::spec::Fsync::Standby);
+        let tag = crate::service::spec::NO_HISTORY;
+        spec.later.extensions.set(tag, is_refused.then(Vec::new)).unwrap();
+        let spec = board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+        let row = Row { spec, ready: true, ..row("kv", active, Some(board.me.id())) };
+        board.set_table(1, vec![row.clone()]);
+        let (mut copies, end_ms) = (Copies::default(), 10 * 3_600_000);
+        for seq in 1..=10 {
+            let (ms, id) = (seq * 3_600_000, CheckpointId { epoch: row.epoch, seq });
+            board.time.read_clock(ms / 1_000, at(ms));
+            copies.on_fetched(&mut board.ctx(ms), kv(), id, active, Ok(Transferred::default()));
+        }
+        let oldest = |board: &TestBoard| board.holdings.own(&kv()).next().unwrap().seq;
+        if is_refused {
+            assert_eq!(oldest(&board), 9);
+            continue;
+        }
+        assert_eq!(oldest(&board), 1);
+        copies.trim_default_history(&mut board.ctx(end_ms), &kv(), 1);
+        assert_eq!(oldest(&board), 2);
+        copies.trim_default_history(&mut board.ctx(end_ms), &kv(), 50);
+        assert_eq!(oldest(&board), 7);
+        copies.evict_history(&mut board.ctx(end_ms));
+        assert_eq!((oldest(&board), copies.evicted_at(&kv())), (9, None));
+    }
+}

@@ -6,7 +6,6 @@ use std::time::Duration;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::KeepStates;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::trust::remote::Verb;
@@ -19,6 +18,7 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
 use crate::copies::undo::tasks::Question;
+use crate::copies::in_place::History;
 use crate::copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use crate::remote::pipe::failed;
 use crate::remote::states::chunks::distinct;
@@ -36,8 +36,7 @@ const AGE_INTERVAL: Duration = Duration::from_secs(3600);
 struct Situation {
     base: CheckpointId,
     days: u16,
-    /// Whether it keeps hourly or daily states.
-    has_history: bool,
+    history: History,
     /// Changes when this board loses an undo state, which the other board may still have.
     losses: u64,
     /// The ordered version and its epoch, if this board is the active.
@@ -68,7 +67,7 @@ impl Situation {
         Some(Self {
             base: row.base,
             days: days_of(spec),
-            has_history: spec.later.keep_states != KeepStates::default(),
+            history: History::of(spec),
             losses,
             here: (row.active == me).then(|| (spec.digest(), epoch)),
             started: node.directory().serving(&instance).map(|it| (it.epoch, it.spec)),
@@ -132,12 +131,12 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, has_history, here, peer, .. }, of) =
+        let (Situation { base, days, history, here, peer, .. }, of) =
             (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {
-            worker.set_history(has_history);
+            worker.set_history(history);
             if let Some(writer) = here {
                 adopt(worker, writer);
             }
