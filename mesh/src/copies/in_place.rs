@@ -67,6 +67,12 @@ pub(super) struct InPlace {
     pub(super) is_known_to_all: bool,
     /// The name of the state folder, as a standby has learned it.
     pub(super) state: Option<String>,
+    /// Whether the placement table is known to forbid this board to take over.
+    pub(super) is_not_ready: bool,
+    /// Since when fetches fail for lack of space.
+    pub(super) lacks_space_since: Option<Instant>,
+    /// The states that a fold has dropped, until the node has learned of the state that replaces them.
+    pub(super) replaced: Vec<CkptId>,
     /// The number of the entry at which the check of a private folder continues.
     next_checked: hedgerow_volume::state::Number,
     /// [`StoreWorker::check_guard`] does nothing before this time.

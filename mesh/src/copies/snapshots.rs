@@ -37,8 +37,8 @@ use hedgerow_replication::{CkptId, SealedManifest, Store, place};
 use hedgerow_sys::beneath::{Folder, Status};
 
 use self::resizer::Resizer;
-pub(crate) use self::worker::is_own_folder;
 pub(super) use self::worker::SnapshotJob;
+pub(crate) use self::worker::is_own_folder;
 use super::folder::{EpochMarker, forget_disk};
 use super::store_worker::{STATES, StoreWorkerError};
 use crate::hosted;

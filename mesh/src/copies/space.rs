@@ -1,13 +1,13 @@
 //! The disk space that a standby needs to start a service. The start writes the files beside the copy in the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Add;
 use std::path::Path;
 
 use hedgerow_replication::log::{Change, LogError, for_each_change, segments};
 use hedgerow_replication::manifest::Kind;
 use hedgerow_replication::{CkptId, SealedManifest};
-use hedgerow_volume::state::{CHUNK, Totals};
+use hedgerow_volume::state::{CHUNK, Totals, View as _};
 use rustix::fs::{stat, statvfs};
 
 use super::store_worker::{StoreWorker, ckpt};
@@ -74,26 +74,37 @@ impl StoreWorker {
     pub(crate) fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
-        let is_in_place = self.kept_root(id).is_ok_and(|it| it.is_some());
-        let is_renamed =
-            is_in_place && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
+        let root = self.kept_root(id).ok().flatten();
+        let is_renamed = root.is_some()
+            && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
         let is_written = is_renamed || self.snapshot_state().is_some();
         let written = if is_written { all } else { Space::default() };
         let inbox = self.log_folder().inbox();
         let log = segments(&inbox).unwrap_or_default();
         let log: u64 = log.iter().filter(|(base, _)| *base >= ckpt(id)).map(|(_, len)| len).sum();
-        // A fold stages each changed chunk, and keeps its old bytes for the state.
-        let changed = if is_in_place { changed_bytes(&inbox, ckpt(id), log) } else { 0 };
+        let (changed, cut) = root.map_or((0, 0), |root| {
+            let size_of = |path: &[u8]| Some(root.node(root.resolve(path).ok()??).ok()??.size);
+            replaced_bytes(&inbox, ckpt(id), log, &size_of)
+        });
+        // A fold stages each changed chunk. It keeps the old bytes of changed and of cut chunks for the state.
+        let folded = changed.min(all.bytes) + changed.saturating_add(cut).min(all.bytes);
         Space {
-            bytes: all.bytes.saturating_sub(written.bytes) + log + 2 * changed.min(all.bytes),
+            bytes: all.bytes.saturating_sub(written.bytes) + log + folded,
             inodes: all.inodes.saturating_sub(written.inodes),
         }
     }
 }
 
-/// The size of the chunks that the log after a state writes in files of that state. For a long log, it is an estimate.
-fn changed_bytes(inbox: &Path, state: CkptId, log_bytes: u64) -> u64 {
+/// What the log after a state does to the files of that state: the size of the chunks that it writes, and of what it
+/// cuts off or makes a hole of. For a long log, it is an estimate. `size_of` gives the size of a path in the state.
+fn replaced_bytes(
+    inbox: &Path,
+    state: CkptId,
+    log_bytes: u64,
+    size_of: &dyn Fn(&[u8]) -> Option<u64>,
+) -> (u64, u64) {
     let (mut chunks, mut created) = (BTreeSet::new(), BTreeSet::new());
+    let (mut cut, mut holes) = (BTreeMap::new(), 0_u64);
     let (mut read, mut last) = (0_u64, 0);
     let ended = for_each_change(inbox, state, None, |at, change| {
         read += at.offset.saturating_sub(std::mem::replace(&mut last, at.offset));
@@ -104,12 +115,20 @@ fn changed_bytes(inbox: &Path, state: CkptId, log_bytes: u64) -> u64 {
                 let end = (offset + bytes.len() as u64).div_ceil(CHUNK);
                 chunks.extend((offset / CHUNK..end).map(|index| (inode, index)));
             }
+            Change::Resize { path, inode, size, .. } if !created.contains(&inode) => {
+                let most: &mut u64 = cut.entry(inode).or_default();
+                *most = size_of(path).unwrap_or(0).saturating_sub(size).max(*most);
+            }
+            Change::Hole { inode, length, .. } if !created.contains(&inode) => {
+                holes = holes.saturating_add(length);
+            }
             _ => {}
         }
         Ok(())
     });
     let count = chunks.len() as u64;
-    CHUNK * if matches!(ended, Err(None)) { count * log_bytes.max(read) / read } else { count }
+    let count = if matches!(ended, Err(None)) { count * log_bytes.max(read) / read } else { count };
+    (count * CHUNK, cut.into_values().fold(holes, u64::saturating_add))
 }
 
 #[cfg(test)]
@@ -119,14 +138,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_write_changes_a_whole_chunk_once() {
+    fn a_small_write_changes_a_whole_chunk_once_and_a_truncation_all_that_it_cuts() {
         let (inbox, id) = (hedgerow_testkit::temp_dir(), CkptId { epoch: 1, seq: 1 });
         let mut log = Writer::new(inbox.path()).unwrap();
         log.cut(id);
         for offset in [0, 100, 9 * CHUNK - 1] {
             log.append(&Change::Write { path: b"a", inode: 9, offset, bytes: b"xy", mtime_ns: 1 });
         }
+        for size in [400_000, 300_000, 2_000_000] {
+            log.append(&Change::Resize { path: b"a", inode: 9, size, mtime_ns: 1 });
+        }
         log.flush().unwrap();
-        assert_eq!(changed_bytes(inbox.path(), id, 0), 3 * CHUNK);
+        assert_eq!(replaced_bytes(inbox.path(), id, 0, &|_| Some(1_000_000)), (3 * CHUNK, 700_000));
     }
 }

@@ -214,7 +214,8 @@ impl KeepStatesTable {
         let mut all = Extensions::default();
         all.set(undo::DAYS_TAG, days.map(|days| days.to_le_bytes().into())).expect("two bytes fit");
         let is_off = self.hourly.or(self.daily).is_some() && self.counts() == KeepStates::default();
-        all.set(hedgerow_core::service::spec::NO_HISTORY, is_off.then(Vec::new)).expect("it is empty");
+        all.set(hedgerow_core::service::spec::NO_HISTORY, is_off.then(Vec::new))
+            .expect("it is empty");
         all
     }
 }

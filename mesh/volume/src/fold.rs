@@ -16,6 +16,7 @@ mod duplicates;
 mod edits;
 mod plan;
 mod prepare;
+mod room;
 mod stage;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -76,7 +77,7 @@ impl Volume {
             let why = format!("a fold needs a state, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
-        let mut intent = self.prepare(target, label)?;
+        let mut intent = self.prepare(target, label, true)?;
         keep.map_or(Ok(()), |id| intent.keep(id, target.clone()))?;
         self.commit(intent)?;
         self.finish_fold()?;

@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use hedgerow::net::Home;
-use hedgerow_testkit::{Board, TIMEOUT, Unflushed, finish_within, temp_dir, until};
+use hedgerow_testkit::{
+    Board, SmallDisk, TIMEOUT, Unflushed, finish_within, temp_dir, until, until_within,
+};
 use hedgerow_volume::parts::Parts;
 
+use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
 use crate::power_cuts::{OBSERVER, Setup};
 use crate::update::{RELEASE_0_3_1, released};
@@ -136,6 +139,60 @@ fn a_backup_in_several_parts_is_restored_in_a_new_mesh() {
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 2003);
         assert_eq!(fs::metadata(folder.join("same")).unwrap().nlink(), 2);
     }
+}
+
+#[test]
+fn a_standby_follows_although_old_and_new_content_do_not_fit_together() {
+    let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(300)) else { return };
+    let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
+    let Some(mut cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let notes =
+        file(&cluster.boards[0], &NOTES.replace(", fsync = \"strict\"", "").replace("1h", "1s"));
+    cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
+    let (active, standby) = protected(&cluster);
+    let record =
+        |name| format!("dd if=/dev/urandom of={name} bs=1M count=150 iflag=fullblock conv=fsync");
+    write(&cluster, active, &record("monday"));
+    cluster.boards[0].sync_standby("notes");
+
+    // A recorder replaces all its data while the standby is off.
+    cluster.cut_power(standby);
+    write(&cluster, active, &format!("rm monday; {}", record("data")));
+    cluster.up(standby);
+    let live = live_folder(&cluster, active);
+    until_within("the copy has made room", 3 * TIMEOUT, || {
+        !cluster.boards[standby].home.join(PRIVATE).join("monday").exists()
+    });
+    until_both_have(&cluster, &content(&live));
+
+    // What a truncation removes would have to be copied for the state before it.
+    write(&cluster, active, "truncate -s 1000 data; sync data");
+    until("the standby has followed", || {
+        cluster.boards[0].try_json(&["checkpoint", "notes"]);
+        content(&cluster.boards[standby].home.join(PRIVATE)) == content(&live)
+    });
+    assert_eq!(protected(&cluster), (active, standby));
+}
+
+#[test]
+fn a_large_removal_frees_its_space_with_the_next_state() {
+    let Some(cluster) = Cluster::with(DEFAULT) else { return };
+    let notes =
+        file(&cluster.boards[0], &format!("{}keep_states.hourly = 0", NOTES.replace("1h", "1s")));
+    cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
+    let (active, standby) = protected(&cluster);
+    write(
+        &cluster,
+        active,
+        "for it in data film; do head -c 34000000 /dev/urandom > $it; done; sync data film",
+    );
+    write(&cluster, active, "rm film; sync .");
+    // A reader causes a state, as the next minute would.
+    exported(&cluster.boards[0], &[]);
+    until("both boards have freed the film", || {
+        let copies = [active, standby].map(|it| disk_kib(&cluster.boards[it].home.join(VOLUME)));
+        copies[0] < 10_000 && copies[1] < 44_000
+    });
 }
 
 /// The files `data` and `word`. They are too long to print.

@@ -51,14 +51,20 @@ impl Cluster {
     }
 
     pub(crate) fn with(environment: &'static [(&'static str, &'static str)]) -> Option<Self> {
+        Self::of([(); 3].map(|()| Board::new(HEDGEROW)), environment)
+    }
+
+    pub(crate) fn of(
+        boards: [Board; 3],
+        environment: &'static [(&'static str, &'static str)],
+    ) -> Option<Self> {
         if let Err(why) = hedgerow_files::check() {
             skip(&why);
             return None;
         }
         let mut cluster = Self { boards: Vec::new(), environment, reports: temp_dir() };
         has_programs(&["python3", "unshare"]).then_some(())?;
-        for number in 0..3 {
-            let board = Board::new(HEDGEROW);
+        for (number, board) in boards.into_iter().enumerate() {
             board.init_or_join(cluster.boards.first());
             cluster.boards.push(board);
             cluster.up(number);

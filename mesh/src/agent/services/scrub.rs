@@ -92,7 +92,8 @@ impl Client {
                     if let Err(error) = self.scrub_job(&instance, StoreWorker::check_guard).await {
                         tracing::warn!(%instance, error.message, "some of its listed states may be lost");
                     }
-                    if let Err(error) = self.scrub_job(&instance, StoreWorker::check_history).await {
+                    if let Err(error) = self.scrub_job(&instance, StoreWorker::check_history).await
+                    {
                         tracing::warn!(%instance, error.message, "the space of its older states is unknown");
                     }
                     if let Err(error) = self.scrub_suspect(&instance).await {

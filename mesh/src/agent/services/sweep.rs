@@ -161,15 +161,19 @@ impl Sweeper {
         self.put(instance, move |worker| worker.before_restore(epoch, base));
     }
 
-    /// Tells the store whether the state folder may be replaced. The node fetches only after it has compared its
+    /// Tells the store whether the state folder and the copy may be replaced. The node fetches only after it has compared its
     /// data with the active, and all that it preserves has a note (rule `newer-copy-is-kept`).
     fn before_fetch(&self, instance: &Instance, fsync: Option<Fsync>, node: &Node) {
         let row = table_of(node).and_then(|table| table.row(instance));
+        let is_ready = row.is_none_or(|row| row.ready && row.standby == Some(node.id()));
         let row = row.filter(|row| row.active != node.id() && continues_fsyncs(row, fsync));
         let epoch = row.filter(|_| !self.workers.has(instance)).map(|row| row.epoch);
         if let Ok(queue) = self.stores.of(instance) {
             // If the queue is full, the next state tries again.
-            queue.put(move |worker| worker.continued_by = epoch);
+            queue.put(move |worker| {
+                worker.continued_by = epoch;
+                worker.set_ready(is_ready);
+            });
         }
     }
 

@@ -3,6 +3,7 @@
 //! Staged chunks stay if the stream breaks, also for a newer state. Only the fold is one long job of the store.
 
 mod link;
+mod room;
 mod session;
 
 use std::collections::VecDeque;

@@ -11,8 +11,8 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_sys::files::{sync_folder, write_durably};
 
-use super::{History, home};
 use super::states::NEWEST_KEPT;
+use super::{History, home};
 use crate::copies::store_worker::{STATES, StoreWorker, ckpt, to_checkpoint_id};
 use crate::copies::undo::{Catalog, DAY_S};
 
@@ -48,7 +48,9 @@ impl StoreWorker {
                 "undo"
             } else if checkpoints.lines().any(|it| it == name) {
                 "checkpoint"
-            } else if self.in_place.history == History::Asked && all.range(*id..).count() > NEWEST_KEPT {
+            } else if self.in_place.history == History::Asked
+                && all.range(*id..).count() > NEWEST_KEPT
+            {
                 "older"
             } else {
                 continue;

@@ -9,9 +9,21 @@ use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
 const CHECKED_ENTRIES: usize = 1024;
 
 impl StoreWorker {
+    /// Call it before a fetch. Only the copy of a board that cannot take over may give up its space.
+    pub(crate) fn set_ready(&mut self, is_ready: bool) {
+        self.in_place.is_not_ready = !is_ready;
+    }
+
+    /// Call it when the node knows the newest state here. `state` names the state folder.
+    pub(in crate::copies) fn on_standby(&mut self, state: &str) {
+        self.in_place.state = Some(state.to_owned());
+        let replaced = std::mem::take(&mut self.in_place.replaced);
+        self.report_given_up(replaced);
+    }
+
     /// Reports the states whose files another program has removed or changed. `state` names the state folder.
     pub(crate) fn check_standby(&mut self, state: &str) {
-        self.in_place.state = Some(state.to_owned());
+        self.on_standby(state);
         if let Err(error) = self.check_files() {
             tracing::warn!(instance = %self.instance, %error, "the files of its copy cannot be checked");
         }

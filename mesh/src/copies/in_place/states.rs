@@ -141,6 +141,11 @@ impl StoreWorker {
         self.report_dropped_for(lost, false);
     }
 
+    /// As [`Self::report_dropped`], for states whose space a newer one needs.
+    pub(in crate::copies) fn report_given_up(&mut self, lost: Vec<CkptId>) {
+        self.report_dropped_for(lost, true);
+    }
+
     /// As [`Self::report_dropped`]. `was_full`: space has been lacking, even if there is enough now.
     pub(super) fn report_dropped_for(&mut self, mut lost: Vec<CkptId>, was_full: bool) {
         if lost.is_empty() {
@@ -150,10 +155,13 @@ impl StoreWorker {
         self.record_losses(&lost, was_full || is_nearly_full(self.folder()));
         self.size.take_if(|(id, _)| lost.contains(&ckpt(*id)));
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
-        tracing::error!(
-            instance = %self.instance, lost = %names.join(", "),
-            "states here cannot be read: check the disk, its free space, and whether another program changes the files"
-        );
+        let why = match was_full {
+            true => "states here have given up their space for newer data: free some space",
+            false => {
+                "states here cannot be read: check the disk, and whether another program changes the files"
+            }
+        };
+        tracing::error!(instance = %self.instance, lost = %names.join(", "), "{why}");
         let lost: Vec<_> = lost.into_iter().map(to_checkpoint_id).collect();
         self.unlist_undo_states(&lost);
         self.report_lost(lost);

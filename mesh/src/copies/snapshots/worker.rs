@@ -105,7 +105,7 @@ impl StoreWorker {
     pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
         let Some(state) = &spec.state else { return };
         if spec.later.log.is_some() {
-            self.in_place.state = Some(state.to_string());
+            self.on_standby(state);
             return self.discard_outdated_folder(state);
         }
         let writes = |job: &SnapshotJob| job.thread.as_ref().is_some_and(|it| !it.is_finished());

@@ -10,6 +10,8 @@ use crate::tree::Root;
 pub struct Demand {
     /// The chunks that differ, without holes.
     pub chunks: u64,
+    /// Those of them that replace other content.
+    pub overwritten_chunks: u64,
     /// The new entries.
     pub added_entries: u64,
     /// The disk space of the new files.
@@ -31,8 +33,9 @@ impl Demand {
                         None => added = Some((number, new)),
                     }
                 }
-                (number, Difference::Chunk { index, new: Some(_), .. }) => {
+                (number, Difference::Chunk { index, old, new: Some(_) }) => {
                     sum.chunks += 1;
+                    sum.overwritten_chunks += u64::from(old.is_some());
                     let file = added.as_ref().filter(|it| it.0 == number);
                     sum.added_bytes += file.map_or(0, |it| disk_bytes(it.1.chunk_len(index)));
                 }

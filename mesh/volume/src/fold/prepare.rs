@@ -15,7 +15,13 @@ use crate::volume::{Chunk, Phase, Record, Slot, Volume, file, file_spot, spot};
 use crate::{Error, Result};
 
 impl Volume {
-    pub(super) fn prepare(&mut self, target: &Root, label: &[u8]) -> Result<Record> {
+    /// Without `saves_undo`, the intent keeps no state.
+    pub(super) fn prepare(
+        &mut self,
+        target: &Root,
+        label: &[u8],
+        saves_undo: bool,
+    ) -> Result<Record> {
         let transit = Area::Transit.root();
         for name in self.fs.list(&transit)? {
             // A leftover that came back after a power cut would pass for a detached entry.
@@ -28,6 +34,10 @@ impl Volume {
             let change = change?;
             if let Some(node) = &change.new {
                 needed_bytes += ENTRY_BYTES + self.prepare_content(&change)?;
+                if saves_undo && change.new_file().is_some() {
+                    // A damaged chunk of an older state must not stop newer states. Reading it gives an error.
+                    self.save_undo(&change, change.head)?;
+                }
                 self.prepare_entry(&change, node)?;
                 self.probe(&change, node, &mut probed)?;
             }
@@ -51,11 +61,12 @@ impl Volume {
         let (moves, samples) = (moves.root()?, self.resample(&head, target)?);
         self.check_space(needed_bytes)?;
         let (target, label) = (target.clone(), label.to_vec());
-        Ok(Record { phase, target, label, moves, samples, ..self.record.clone() })
+        let mut intent = Record { phase, target, label, moves, samples, ..self.record.clone() };
+        intent.kept.retain(|_, _| saves_undo);
+        Ok(intent)
     }
 
-    /// Completes the redo and the undo of a file. Returns the size of the redo: in a hole, and on btrfs, writing it takes
-    /// new space.
+    /// Completes the redo of a file. Returns its size: in a hole, and on btrfs, writing it takes new space.
     fn prepare_content(&mut self, change: &Change<'_>) -> Result<u64> {
         let (number, Some(node)) = (change.number, change.new_file()) else { return Ok(0) };
         if let Some(old) = change.old_file().filter(|old| old.size != node.size) {
@@ -83,8 +94,6 @@ impl Volume {
         if self.fs.status(&at)?.map_or(0, |it| it.size) < trusted_bytes {
             return Err(was_cut(&at));
         }
-        // A damaged chunk of an older state must not stop newer states. Reading it gives an error.
-        self.save_undo(change, change.head)?;
         Ok(needed_bytes)
     }
 
@@ -148,19 +157,16 @@ impl Volume {
             let Some(node) = file(holder, number)? else { continue };
             for chunk in state::chunk_diff(holder, change.target, number, 0) {
                 let (index, Some(id), _) = chunk? else { continue };
-                let mut users = Vec::new();
-                for (ckpt, state) in &kept {
-                    users.extend((state.chunk(number, index)? == Some(id)).then_some(*ckpt));
-                }
-                if users.is_empty() || self.packs.get(&id)?.is_some() {
+                let chunk = Chunk::new(number, &node, index, id);
+                if !self.is_kept(&chunk)? || self.packs.get(&id)?.is_some() {
                     continue;
                 }
-                match files.read(&Chunk::new(number, &node, index, id))? {
+                match files.read(&chunk)? {
                     Some(bytes) => {
                         self.check_space(STAGE_RESERVE_BYTES)?;
                         self.packs.put(&id, &bytes)?;
                     }
-                    None => lost.extend(users),
+                    None => lost.extend(self.kept_with(|it| chunk.is_in(it))?),
                 }
             }
         }

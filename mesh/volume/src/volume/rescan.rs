@@ -259,7 +259,7 @@ impl Volume {
         Ok(lost)
     }
 
-    pub(super) fn kept_with(
+    pub(crate) fn kept_with(
         &self,
         has: impl Fn(&Root) -> Result<bool>,
     ) -> Result<BTreeSet<CkptId>> {

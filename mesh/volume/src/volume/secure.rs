@@ -165,7 +165,7 @@ impl Volume {
         self.commit(record)
     }
 
-    pub(super) fn is_kept(&self, chunk: &Chunk) -> Result<bool> {
+    pub(crate) fn is_kept(&self, chunk: &Chunk) -> Result<bool> {
         for state in self.kept().values().rev() {
             if chunk.is_in(state)? {
                 return Ok(true);

@@ -245,7 +245,11 @@ fn older_states(ctx: &CallContext<'_>, instance: &Instance) -> Vec<CheckpointId>
     match ctx.specs.get(&row.spec) {
         Some(spec) if spec.has_default_history() => {
             let has_role = [Some(row.active), row.standby, row.fill].contains(&Some(ctx.me.id()));
-            if has_role { history(ctx.holdings.dated(instance), DEFAULT_HISTORY) } else { Vec::new() }
+            if has_role {
+                history(ctx.holdings.dated(instance), DEFAULT_HISTORY)
+            } else {
+                Vec::new()
+            }
         }
         Some(spec) => history(ctx.holdings.dated(instance), spec.later.keep_states),
         // An operator has changed the specification. The new one may be in transit, and boards without a role in the

@@ -16,9 +16,9 @@ use super::super::uploads::download;
 use super::Result;
 use crate::agent::Client;
 use crate::agent::error::Gone;
+use crate::copies::in_place::History;
 use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
 use crate::copies::undo::tasks::Question;
-use crate::copies::in_place::History;
 use crate::copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use crate::remote::pipe::failed;
 use crate::remote::states::chunks::distinct;
@@ -131,8 +131,7 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, history, here, peer, .. }, of) =
-            (situation, instance.clone());
+        let (Situation { base, days, history, here, peer, .. }, of) = (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {

@@ -10,6 +10,7 @@ use hedgerow_volume::tree::{Root, Trees};
 use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, Error};
 
+use super::room;
 use crate::copies::fetch::FetchError;
 use crate::copies::in_place::{FOLDER, home};
 use crate::copies::messages::SLOTS_MAX;
@@ -84,6 +85,13 @@ impl Session {
             )));
         }
         let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
+        if folds && room::must_give_up(worker, &target, demand)? {
+            worker.make_private(self.id, &target)?;
+            room::give_up(worker, &target)?;
+            return Err(FetchError::Repaired(
+                "the outdated copy here has given up its space".to_owned(),
+            ));
+        }
         self.target = target;
         self.check_volume(worker)?;
         let (is_live, volume) = (worker.is_live(), worker.volume()?);
@@ -184,11 +192,18 @@ impl Session {
         worker.before_keep()?;
         self.check_volume(worker)?;
         let (volume, id) = (worker.volume()?, ckpt(self.id));
-        Ok(if folds {
-            volume.fold_and_keep(&self.target, id)
+        if !folds {
+            return Ok(volume.keep_as(id, &self.target)?);
+        }
+        if volume.undo_fits(&self.target)? {
+            volume.fold_and_keep(&self.target, id)?;
         } else {
-            volume.keep_as(id, &self.target)
-        }?)
+            let older = Vec::from_iter(volume.kept().keys().copied());
+            volume.fold_and_keep_only(&self.target, id)?;
+            worker.in_place.replaced.extend(older);
+        }
+        worker.in_place.lacks_space_since = None;
+        Ok(())
     }
 }
 
@@ -208,6 +223,7 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
+    room::note_lack(worker);
     worker.report_lack_of_space();
     Err(FetchError::DoesNotFit(lack))
 }
@@ -218,6 +234,7 @@ pub(super) fn free_space(worker: &mut StoreWorker) -> Result<(), FetchError> {
     if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
         return Ok(worker.remove_volume()?);
     }
+    room::note_lack(worker);
     let volume = worker.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
     worker.report_lack_of_space();

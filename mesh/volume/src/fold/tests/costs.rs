@@ -200,3 +200,47 @@ fn neither_an_append_nor_an_abort_hides_that_a_file_was_cut() {
     assert_eq!(board.volume.rescan(&Scan::default()).unwrap().lost, [id(0)]);
     assert_eq!(board.cost(&target), [2, 2, 0]);
 }
+
+#[test]
+fn a_fold_whose_undo_does_not_fit_replaces_the_older_states_in_one_step() {
+    for step in 0.. {
+        let mut board = Board::new(step, None);
+        board.write("gone", "g");
+        board.write("log", "abcd");
+        board.volume.keep(id(0)).unwrap();
+        let target = board.with_file(&board.without("gone"), "log", "a");
+        for spare in [2, 3] {
+            let free = 2 * STAGE_RESERVE_BYTES + spare * CHUNK;
+            board.disk.set_capacity_bytes(board.disk.used_bytes() + free);
+            assert_eq!(board.volume.undo_fits(&target).unwrap(), spare == 3);
+        }
+        board.disk.fail_step(board.disk.counts().steps + step);
+        if board.volume.fold_and_keep_only(&target, id(1)).is_ok() {
+            let space = board.volume.space().unwrap();
+            return assert!(step > 0 && space.limbo_bytes + space.pack_bytes == 0);
+        }
+        board.cut(Loss::Whole);
+        board.reopen().unwrap();
+        let only = id(u64::from(board.head() == target));
+        assert_eq!(Vec::from_iter(board.volume.kept().keys()), [&only]);
+        board.check();
+    }
+}
+
+#[test]
+fn making_room_removes_only_what_the_target_lacks() {
+    for (cuts_changed, left, cost) in [(false, 6, [4, 4, 1]), (true, 4, [5, 5, 0])] {
+        let mut board = Board::new(0, None);
+        board.write("same", "st");
+        board.write("db", "abcd");
+        board.write("monday", "mno");
+        board.volume.keep(id(0)).unwrap();
+        let target = board.with_file(&board.head(), "tuesday", "uvw");
+        let target = board.edited(&target, |it| it.remove(&it.locate(b"monday")?));
+        let target = board.with_file(&target, "db", "abxd");
+        board.volume.make_room_for(&target, cuts_changed).unwrap();
+        assert!(board.volume.kept().is_empty());
+        assert_eq!(board.disk.used_bytes(), left * CHUNK);
+        assert_eq!(board.cost(&target), cost);
+    }
+}

@@ -1,0 +1,59 @@
+//! Makes room for a state on a standby whose disk cannot hold both the old and the new content.
+
+use std::time::{Duration, Instant};
+
+use hedgerow_volume::Demand;
+use hedgerow_volume::state::{CHUNK, View as _};
+use hedgerow_volume::tree::Root;
+
+use crate::copies::fetch::FetchError;
+use crate::copies::space::Space;
+use crate::copies::store_worker::{StoreWorker, lacks_space};
+
+/// So long, the node may drop older states, and the mesh may find a standby with more space. A row that has just
+/// become ready is known by then, too.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 20 });
+/// For the index and the log.
+const RESERVE_BYTES: u64 = 32 << 20;
+
+/// A fetch has failed for lack of space.
+pub(super) fn note_lack(worker: &mut StoreWorker) {
+    worker.in_place.lacks_space_since.get_or_insert_with(Instant::now);
+}
+
+/// Whether the outdated copy here must go, because `target` fits only in its place.
+pub(super) fn must_give_up(
+    worker: &mut StoreWorker,
+    target: &Root,
+    demand: Demand,
+) -> Result<bool, FetchError> {
+    let has_waited =
+        worker.in_place.lacks_space_since.is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
+    if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
+        return Ok(false);
+    }
+    let volume = worker.volume()?;
+    let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
+    let available = space.free_bytes + space.limbo_bytes + space.pack_bytes + head.bytes;
+    Ok(Space::of_totals(&target.totals()?).bytes + RESERVE_BYTES <= available)
+}
+
+/// Drops all states, and removes the content that `target` does not have. The folder must be private.
+pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), FetchError> {
+    let all = worker.kept_ids()?;
+    worker.report_given_up(all);
+    worker.volume()?.make_room_for(target, false)?;
+    let demand = Demand::between(worker.volume()?.head(), target)?;
+    if !fits(worker, demand) {
+        worker.volume()?.make_room_for(target, true)?;
+    }
+    worker.in_place.lacks_space_since = None;
+    Ok(())
+}
+
+/// An overwritten chunk needs space in the packs, and the fold asks for as much again.
+fn fits(worker: &StoreWorker, demand: Demand) -> bool {
+    let in_place = demand.added_bytes + demand.appended_bytes.min(demand.chunks * CHUNK);
+    let overwritten = demand.overwritten_chunks * CHUNK;
+    !lacks_space(worker.folder(), in_place + 2 * overwritten + RESERVE_BYTES)
+}
