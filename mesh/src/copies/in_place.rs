@@ -61,6 +61,8 @@ pub(super) struct InPlace {
     /// Whether this job has looked for the folder.
     is_attached: bool,
     history: History,
+    /// Whether the service is known to have the write log.
+    has_log: bool,
     /// [`StoreWorker::check_history`] does nothing before this time.
     next_history_check: Option<Instant>,
     /// Whether all members can hold states in place.

@@ -10,6 +10,7 @@ use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use rustix::fs::{fstatfs, renameat};
 use rustix::io::Errno;
 
+use super::InPlace;
 use crate::copies::capture::{CaptureFailure, FreezeError, Freezer, page_bytes};
 use crate::copies::folder::links;
 use crate::copies::store_worker::StoreWorker;
@@ -23,6 +24,11 @@ const FILE_SYSTEMS: [u32; 7] =
     [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 impl StoreWorker {
+    /// Says whether the service has the write log when it runs.
+    pub(crate) fn set_has_log(&mut self, has_log: bool) {
+        self.in_place.has_log = has_log;
+    }
+
     /// Whether the next state of the state folder `state` is in place. The volume is then live, and otherwise it is not.
     pub(in crate::copies) fn choose_in_place(
         &mut self,
@@ -41,7 +47,12 @@ impl StoreWorker {
                 (continues || self.in_place.is_known_to_all && self.may_migrate())
                     && self.can_adopt(state, server).map_err(failed)?
             }
-            None => is_live && self.is_at_rest(freezer, unguarded_since)?,
+            None => {
+                // A single board makes no states while the service runs.
+                let InPlace { has_log, is_known_to_all, .. } = self.in_place;
+                (is_live || has_log && is_known_to_all && self.suits_at_rest(state))
+                    && self.is_at_rest(freezer, unguarded_since)?
+            }
         };
         if !(is_live && is_in_place) {
             self.leave_live_folder()?;

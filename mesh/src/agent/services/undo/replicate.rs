@@ -37,6 +37,7 @@ struct Situation {
     base: CheckpointId,
     days: u16,
     history: History,
+    has_log: bool,
     /// Changes when this board loses an undo state, which the other board may still have.
     losses: u64,
     /// The ordered version and its epoch, if this board is the active.
@@ -68,6 +69,7 @@ impl Situation {
             base: row.base,
             days: days_of(spec),
             history: History::of(spec),
+            has_log: spec.later.log.is_some(),
             losses,
             here: (row.active == me).then(|| (spec.digest(), epoch)),
             started: node.directory().serving(&instance).map(|it| (it.epoch, it.spec)),
@@ -131,11 +133,13 @@ impl Client {
         situation: Situation,
         elapsed: Duration,
     ) -> Result<()> {
-        let (Situation { base, days, history, here, peer, .. }, of) = (situation, instance.clone());
+        let (Situation { base, days, history, has_log, here, peer, .. }, of) =
+            (situation, instance.clone());
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {
             worker.set_history(history);
+            worker.set_has_log(has_log);
             if let Some(writer) = here {
                 adopt(worker, writer);
             }
