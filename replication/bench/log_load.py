@@ -6,6 +6,7 @@ A client sends the name of a job and its arguments as a line of JSON, and gets a
 All data is random, so that neither compression nor equal chunks help.
 """
 
+import hashlib
 import json
 import os
 import random
@@ -78,12 +79,54 @@ def scatter(count: int, each_second: int, is_synced: bool) -> float:
     return longest
 
 
+def commits(count: int) -> float:
+    """Replaces random pages, each followed by a `commit`. Returns the longest wait in seconds."""
+    with open("state/work/file", "r+b", buffering=0) as file, socket.socket(socket.AF_UNIX) as control:
+        control.connect(os.environ["HEDGEROW_CONTROL"])
+        pages, longest = os.fstat(file.fileno()).st_size // PAGE, 0.0
+        for _ in range(count):
+            os.pwrite(file.fileno(), os.urandom(PAGE), random.randrange(pages) * PAGE)
+            began = time.monotonic()
+            control.sendall(b"commit\n")
+            if not (answer := control.recv(64)).startswith(b"ok"):
+                raise RuntimeError(answer)
+            longest = max(longest, time.monotonic() - began)
+    return longest
+
+
+def library(size_mb: int, count: int) -> float:
+    """So many files of equal size, 1,000 in each folder, and a final fsync. Returns the seconds."""
+    began, size = time.monotonic(), size_mb * MB // count
+    for number in range(count):
+        if number % 1000 == 0:
+            os.mkdir(f"state/work/{number // 1000}")
+        with open(f"state/work/{number // 1000}/{number}", "wb") as file:
+            file.writelines(os.urandom(min(MB, size - at)) for at in range(0, size, MB))
+    sync("state/work")
+    return time.monotonic() - began
+
+
+def checksum() -> float:
+    """Of the names and the content of all files."""
+    digest = hashlib.sha1()
+    for folder, below, names in os.walk("state/work"):
+        below.sort()
+        for path in sorted(os.path.join(folder, name) for name in names):
+            with open(path, "rb") as file:
+                digest.update(path.encode() + hashlib.file_digest(file, "sha1").digest())
+    return int.from_bytes(digest.digest()[:6])
+
+
+def nothing() -> float:
+    return 0
+
+
 def size() -> float:
     return os.path.getsize("state/work/file")
 
 
 def main() -> None:
-    jobs: list[Callable[..., float]] = [clear, fill, bulk, small_files, scatter, size]
+    jobs: list[Callable[..., float]] = [clear, fill, bulk, small_files, scatter, commits, library, checksum, nothing, size]
     listener = socket.socket(socket.AF_UNIX)
     # An abstract name ends with its process.
     listener.bind(f"\0{sys.argv[1]}")

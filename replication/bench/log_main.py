@@ -1,6 +1,8 @@
 """The options of `log`."""
 
 import argparse
+import dataclasses
+import itertools
 import os
 import signal
 import sys
@@ -8,6 +10,7 @@ from pathlib import Path
 
 import log_files
 import log_postgres
+import log_volume
 from log_plan import Plan
 from testbed import Failure, isolate
 
@@ -17,6 +20,8 @@ PARTS = {
     "large": log_files.large,
     "wear": log_files.wear,
     "memory": log_files.memory,
+    "volume": log_volume.volume,
+    "commit": log_volume.commit,
 }
 
 
@@ -32,11 +37,14 @@ def main(description: str) -> None:
         "--seconds", type=int, help="the length of a round (default: 5 for `postgres`, 30 for `large`, 60 for `wear`)"
     )
     parser.add_argument("--sizes", help="for `large`, in MB (default: 1,1000). 10000 needs 43 GB of free space")
+    parser.add_argument("--volumes", help="for `volume`, as MB/FILES (default: 2000/500,100/50000)")
+    parser.add_argument("--before", type=Path, help="an earlier program, with which each part runs, too")
     parser.add_argument("--jobs", help=f"for `postgres`: some of {','.join(log_postgres.JOBS)}")
     parser.add_argument("--engine", default="log", choices=["log", "folder", "snapshots"], help="the engine to measure")
     parser.add_argument("--beside", help="further engines for all parts but `postgres`, such as folder,snapshots")
     parser.add_argument("--preset", default="lan")
     args = parser.parse_intermixed_args()
+    volumes = (it.partition("/") for it in (args.volumes or ("20/500" if args.quick else "2000/500,100/50000")).split(","))
     plan = Plan(
         program=args.program.resolve(),
         engine=args.engine,
@@ -47,6 +55,7 @@ def main(description: str) -> None:
         seconds=args.seconds or (2 if args.quick else None),
         sizes_mb=[int(it) for it in (args.sizes or ("1,20" if args.quick else "1,1000")).split(",")],
         jobs=args.jobs.split(",") if args.jobs else list(log_postgres.JOBS),
+        volumes=[(int(size), int(count)) for size, _, count in volumes],
     )
     if unknown := (set(args.parts) - set(PARTS)) | (set(plan.jobs) - set(log_postgres.JOBS)):
         parser.error(f"unknown: {', '.join(sorted(unknown))}")
@@ -54,12 +63,13 @@ def main(description: str) -> None:
     # Ends like Ctrl-C, so that no folder is left.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     has_failed = False
-    for part in args.parts or PARTS:
+    plans = {"": plan} | ({", before": dataclasses.replace(plan, program=args.before.resolve())} if args.before else {})
+    for part, (which, its_plan) in itertools.product(args.parts or PARTS, plans.items()):
         try:
             isolate()
-            for line in PARTS[part](plan):
-                print(f"{part}: {line}", flush=True)
+            for line in PARTS[part](its_plan):
+                print(f"{part}{which}: {line}", flush=True)
         except Failure as failure:
             has_failed = True
-            print(f"{part}: FAILED: {failure}", file=sys.stderr)
+            print(f"{part}{which}: FAILED: {failure}", file=sys.stderr)
     sys.exit(has_failed)

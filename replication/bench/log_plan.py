@@ -20,6 +20,7 @@ class Plan:
     seconds: int | None
     sizes_mb: list[int]
     jobs: list[str]
+    volumes: list[tuple[int, int]]
 
     def engines(self, *beside: str) -> list[str]:
         return list(dict.fromkeys([self.engine, *(beside if self.beside is None else self.beside)]))
