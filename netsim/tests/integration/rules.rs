@@ -24,7 +24,11 @@ const PAGES: [&str; 12] = [
 ];
 
 /// Rules that no change of one place in the core can break, and why.
-const WITHOUT_MUTANT: [(&str, &str); 12] = [
+const WITHOUT_MUTANT: [(&str, &str); 13] = [
+    (
+        "default-history-gives-way",
+        "the driver measures; mesh/core/src/parts/copies/tests.rs tests it",
+    ),
     ("updates-can-be-undone", "the driver keeps the state; mesh/src/copies/undo.rs is tested"),
     ("success-is-confirmed", "the driver waits; mesh/cli/tests/system/set_aside/cp.rs tests it"),
     (
