@@ -4,6 +4,8 @@
 pub(crate) mod capacity;
 pub(crate) mod growth;
 pub(crate) mod health;
+#[doc(hidden)]
+pub mod ledger;
 pub mod paths;
 pub mod placement;
 pub(crate) mod power;

@@ -8,12 +8,11 @@
 //! ```
 //!
 //! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
-//! See `docs/design/fsync.md`.
+//! The [ledger](hedgerow_core::policy::ledger) decides when an fsync is answered. See `docs/design/fsync.md`.
 
 mod ends;
 mod feed;
 mod inbox;
-mod ledger;
 mod messages;
 mod push;
 mod reader;

@@ -13,7 +13,7 @@ use crate::state::table::CheckpointId;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Position {
     pub(crate) state: CheckpointId,
-    offset: u64,
+    pub(crate) offset: u64,
 }
 
 impl Position {

@@ -90,6 +90,11 @@ pub(super) fn for_node(position: Position) -> lineage::Position {
     lineage::Position::new(to_checkpoint_id(position.state), position.offset)
 }
 
+pub(super) fn for_log(position: lineage::Position) -> Position {
+    let (state, offset) = position.parts();
+    Position { state: ckpt(state), offset }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::node::Node;
+use hedgerow_core::policy::ledger::{self, Ledger, LogEnd, Reported};
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::{Fsync, OnIsolation};
 use hedgerow_files::wire::{self, Progress, Request};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
@@ -25,12 +25,11 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::ends::for_node;
-use super::ledger::Ledger;
+use super::ends::{for_log, for_node};
 use super::push::Push;
 use super::{LogFolder, is_absent};
 use crate::copies::progress::{self, Phase};
-use crate::copies::store_worker::StoreWorkers;
+use crate::copies::store_worker::{StoreWorkers, ckpt, to_checkpoint_id};
 
 /// The shortest time between two reports to the node, unless a bypass needs a state.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
@@ -161,38 +160,26 @@ impl Feeds {
     /// A new state can be fetched.
     pub(in crate::copies) fn on_captured(&self, instance: &Instance, id: CkptId) {
         if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
-            feed.shared().ledger.on_capture(Some(id), Instant::now());
+            feed.shared().ledger.on_capture(Some(to_checkpoint_id(id)), ledger_time());
         }
     }
 
     /// A transfer to this board has advanced. Those of other instances may wait for it.
     pub(in crate::copies) fn on_sending(&self, to: NodeId) {
         for Entry { feed, .. } in self.by_instance.values() {
-            feed.shared().ledger.on_sending(to, Instant::now());
+            feed.shared().ledger.on_sending(to, ledger_time());
         }
     }
 
-    /// Gives each board that must still join its [`Ledger::lag_to_join`]. The lag of a ready standby, and any lag with
-    /// local fsyncs, stays true: it tells what a takeover loses.
+    /// See [`Ledger::adjust_lags`].
     pub(in crate::copies) fn adjust_lags(
         &self,
         instance: &Instance,
         report: &mut LogReport,
         node: &Node,
     ) {
-        // A service that keeps running in isolation has local fsyncs.
-        let order =
-            node.ordered(instance).filter(|(it, _)| it.on_isolation != OnIsolation::KeepRunning);
-        let fsync = order.and_then(|(spec, _)| spec.later.log);
-        let row = node.directory().newest().and_then(|it| it.table.row(instance));
-        if let (Some(Fsync::Standby | Fsync::Strict), Some(row), Some(entry)) =
-            (fsync, row, self.by_instance.get(instance))
-        {
-            let (shared, now) = (entry.feed.shared(), Instant::now());
-            report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
-                let is_ready = row.ready && row.standby == Some(board);
-                (board, if is_ready { ms } else { shared.ledger.lag_to_join(&board, ms, now) })
-            }));
+        if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
+            feed.shared().ledger.adjust_lags(instance, report, node, ledger_time());
         }
     }
 
@@ -201,9 +188,9 @@ impl Feeds {
         let mut all = Vec::new();
         for (of, Entry { feed, .. }) in &self.by_instance {
             let ledger = &feed.shared().ledger;
-            all.extend(ledger.end().map(|end| LineageReport::Written(of.clone(), for_node(end))));
+            all.extend(ledger.end().map(|end| LineageReport::Written(of.clone(), end)));
             for (by, at) in &ledger.receipts {
-                all.push(LineageReport::Confirmed(of.clone(), *by, for_node(*at)));
+                all.push(LineageReport::Confirmed(of.clone(), *by, *at));
             }
         }
         all
@@ -262,19 +249,20 @@ impl Feeds {
 impl Feed {
     /// A board has sent a receipt. None: its stream has ended.
     pub(super) fn on_receipt(&self, from: NodeId, receipt: Option<Position>) {
-        self.update(|shared| shared.ledger.on_receipt(from, receipt, Instant::now()));
+        let receipt = receipt.map(for_node);
+        self.update(|shared| shared.ledger.on_receipt(from, receipt, ledger_time()));
     }
 
     /// The position at which the log does not continue for a board, so that it needs a newer state.
     pub(super) fn set_stuck(&self, board: NodeId, at: Option<Position>) {
-        self.update(|shared| shared.ledger.set_stuck(board, at));
+        self.update(|shared| shared.ledger.set_stuck(board, at.map(for_node)));
     }
 
     /// Makes a change, and answers the fsyncs that it unblocks. One lock covers both, so no answer is based on an
     /// outdated `FsyncNeed`.
     fn update(&self, change: impl FnOnce(&mut Shared)) {
         let mut shared = self.shared();
-        let now = Instant::now();
+        let now = ledger_time();
         let due = shared.ledger.due_bypass(now);
         change(&mut shared);
         let answer = shared.ledger.take_answer().or(shared.unsent.take());
@@ -307,7 +295,7 @@ impl Feed {
                     self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
                     let Err(error) = self.follow(&server).await;
                     tracing::debug!(instance = %self.instance, %error, "its file server has ended");
-                    let end = self.shared().ledger.end();
+                    let end = self.shared().ledger.end().map(for_log);
                     self.update(Shared::on_server_end);
                     self.end.send_replace(None);
                     if let Some(end) = end {
@@ -338,8 +326,8 @@ impl Feed {
             let length = server.recv(&mut packet).await?;
             let (progress, mut end) = (Progress::decode(&packet[..length])?, None);
             self.update(|shared| {
-                shared.ledger.on_progress(&progress, Instant::now());
-                end = shared.ledger.sendable_end();
+                shared.ledger.on_progress(&for_ledger(&progress), ledger_time());
+                end = shared.ledger.sendable_end().map(for_log);
             });
             self.end.send_if_modified(|known| std::mem::replace(known, end) != end);
         }
@@ -351,12 +339,13 @@ impl Feed {
         loop {
             let bytes = progress::of(&service).remove(&Phase::Capture);
             if std::mem::replace(&mut captured_bytes, bytes) < bytes {
-                self.shared().ledger.on_capture(None, Instant::now());
+                self.shared().ledger.on_capture(None, ledger_time());
             }
             let (reports, segments, has_unsent, has_ages) = {
                 let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
-                let (off, now) = (*is_off && !ledger.has_server(), Instant::now());
-                let segments = ledger.end().map(|end| (ledger.oldest_needed(targets), end.state));
+                let (off, now) = (*is_off && !ledger.has_server(), ledger_time());
+                let needed = ledger.oldest_needed(targets).map(ckpt);
+                let segments = ledger.end().map(|end| (needed, for_log(end).state));
                 let (report, due) =
                     (LogReport { off, ..ledger.report(now) }, ledger.due_bypass(now));
                 let has_ages = report.waits_ms > 0
@@ -394,23 +383,21 @@ impl Feed {
     }
 }
 
-/// What the node was told last.
-#[derive(Default)]
-struct Reported {
-    report: LogReport,
-    due_bypass: Option<CkptId>,
+/// The time for the ledgers. Unlike the lease clock it leaves out a suspend, during which no board is late.
+fn ledger_time() -> Time {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Time(0) + ORIGIN.elapsed()
 }
 
-impl Reported {
-    /// The reports to send. The node captures at once only when `wants_state` turns true, so each bypass ends the
-    /// request before it.
-    fn advance(&mut self, report: LogReport, due_bypass: Option<CkptId>) -> Vec<LogReport> {
-        let before = std::mem::replace(self, Self { report: report.clone(), due_bypass });
-        if before.report.wants_state && due_bypass.is_some() && due_bypass != before.due_bypass {
-            return vec![LogReport { wants_state: false, ..report.clone() }, report];
-        }
-        if report == before.report { Vec::new() } else { vec![report] }
-    }
+fn for_ledger(progress: &Progress) -> ledger::Progress {
+    let bypassed = progress.bypassed_end();
+    let end = match bypassed.or(progress.end) {
+        None => LogEnd::Broken,
+        Some(end) if !end.is_sendable() => LogEnd::Unsendable(to_checkpoint_id(end.state)),
+        Some(end) if bypassed.is_some() => LogEnd::Bypassed(for_node(end)),
+        Some(end) => LogEnd::Sendable(for_node(end)),
+    };
+    ledger::Progress { end, ticket: progress.ticket, answered: progress.answered }
 }
 
 /// Removes the segments before `needed`, and the oldest ones if there are too many. The segment `open` always stays.
@@ -433,14 +420,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bypass_is_a_new_request_for_a_state() {
-        let mut reported = Reported::default();
-        let sent = [1, 1, 2].map(|seq| {
-            let report = LogReport { wants_state: true, ..LogReport::default() };
-            let reports = reported.advance(report, Some(CkptId { epoch: 1, seq }));
-            reports.iter().map(|it| it.wants_state).collect::<Vec<_>>()
-        });
-        assert_eq!(sent, [vec![true], vec![], vec![false, true]]);
+    fn the_ledger_learns_whether_the_end_of_the_log_can_be_sent() {
+        let state = CkptId { epoch: 3, seq: 4 };
+        let at = |state, offset| Progress {
+            end: Some(Position { state, offset }),
+            ..Progress::default()
+        };
+        let end = |progress: Progress| for_ledger(&progress).end;
+        let (logged, bypassed) = (at(state, 300), at(state, 300).with_bypass());
+        assert!(!bypassed.end.unwrap().is_sendable(), "an older agent sees a full segment");
+        assert!(matches!(end(logged), LogEnd::Sendable(it) if Some(for_log(it)) == logged.end));
+        assert!(matches!(end(bypassed), LogEnd::Bypassed(it) if Some(for_log(it)) == logged.end));
+        assert!(matches!(end(at(state, log::SEGMENT_BYTES_MAX)), LogEnd::Unsendable(_)));
+        assert!(matches!(end(at(super::super::scratch_segment(state), 0)), LogEnd::Unsendable(_)));
+        assert!(matches!(end(Progress::default()), LogEnd::Broken));
     }
 
     #[test]

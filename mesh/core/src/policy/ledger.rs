@@ -1,14 +1,20 @@
-//! Which fsyncs of a service may be answered. No input or output: the caller says what time it is.
+//! Which fsyncs of a service may be answered, and what the node learns of its log.
+//!
+//! The agent and the simulator each keep one ledger for each log that they send. It is no part of the node, because no
+//! fsync may wait for the node's queue. See `docs/design/fsync.md`.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{Duration, Instant};
 
-use hedgerow_core::base::bounded::List;
-use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{FsyncNeed, LogReport};
-use hedgerow_files::wire::Progress;
-use hedgerow_replication::CkptId;
-use hedgerow_replication::log::Position;
+use crate::base::bounded::List;
+use crate::base::id::NodeId;
+use crate::base::machine::Time;
+use crate::interface::io::{FsyncNeed, LogReport};
+use crate::interface::lineage::Position;
+use crate::node::Node;
+use crate::service::order::Instance;
+use crate::service::spec::{Fsync, OnIsolation};
+use crate::state::table::CheckpointId;
 
 /// A longer segment triggers a new capture. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
@@ -36,22 +42,55 @@ const ENTRIES_MAX: usize = 4096;
 
 /// What is known about the log of one instance, and about the boards that get it.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
-    pub(super) need: FsyncNeed,
+pub struct Ledger {
+    /// The boards that an fsync waits for.
+    pub need: FsyncNeed,
     /// The free space on the disk of the log, when the open segment was new.
-    pub(super) free_bytes: u64,
+    pub free_bytes: u64,
     /// None while no file server is connected.
     server: Option<Server>,
     /// The boards with an open stream, and the position up to which each can reproduce the folder.
-    pub(super) receipts: BTreeMap<NodeId, Position>,
+    pub receipts: BTreeMap<NodeId, Position>,
     /// When the receipt of each of these boards has advanced last.
-    advanced: BTreeMap<NodeId, Instant>,
+    advanced: BTreeMap<NodeId, Time>,
     /// When the capture or the transfer of the next state for each of these boards has advanced last.
-    state_advanced: BTreeMap<NodeId, Instant>,
+    state_advanced: BTreeMap<NodeId, Time>,
     /// The newest state that a board can fetch.
-    captured: CkptId,
+    captured: CheckpointId,
     /// The boards whose stream has reached a position at which the log does not continue.
     stuck: BTreeMap<NodeId, Position>,
+}
+
+/// A report of the file server. Each one is complete, so only the newest matters.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// Where the log ends.
+    pub end: LogEnd,
+    /// The sequence number of the newest fsync, from 1. All changes before that fsync are logged before `end`.
+    pub ticket: u64,
+    /// All fsyncs up to this sequence number are answered, or have failed.
+    pub answered: u64,
+}
+
+/// The end of a log, and whether it can be sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum LogEnd {
+    /// Changes are not logged until the next state.
+    #[default]
+    Broken,
+    /// The segment can be sent up to here.
+    Sendable(Position),
+    /// The segment ends here, and bulk data is left out of it.
+    Bypassed(Position),
+    /// This segment is too long, or follows no state.
+    Unsendable(CheckpointId),
+}
+
+/// What the node was told last.
+#[derive(Debug, Default)]
+pub struct Reported {
+    report: LogReport,
+    due_bypass: Option<CheckpointId>,
 }
 
 #[derive(Debug, Default)]
@@ -59,16 +98,16 @@ struct Server {
     /// None while the log is broken.
     end: Option<Position>,
     /// The newest state at which the log began a new segment (a "cut").
-    cut: CkptId,
+    cut: CheckpointId,
     /// The newest segment that cannot be sent to its end, because it is too long.
-    full: Option<CkptId>,
+    full: Option<CheckpointId>,
     /// The newest bypass.
     bypass: Option<Bypass>,
     /// The sequence number of the newest fsync that was seen.
     ticket: u64,
     waiting: VecDeque<Waiting>,
     /// Ends of the log that some board lacks, each with the time of its oldest change.
-    unconfirmed: VecDeque<(Position, Instant)>,
+    unconfirmed: VecDeque<(Position, Time)>,
 }
 
 /// Bulk data is left out of the rest of a segment. No receipt can pass it, except that for a later state.
@@ -76,7 +115,7 @@ struct Server {
 struct Bypass {
     /// The segment can be sent up to here.
     from: Position,
-    since: Instant,
+    since: Time,
 }
 
 /// All fsyncs up to `ticket`.
@@ -85,24 +124,30 @@ struct Waiting {
     ticket: u64,
     /// The log position that these fsyncs need. None: the changes are in no log, so the next state must contain them.
     at: Option<Position>,
-    since: Instant,
+    since: Time,
 }
 
 impl Ledger {
     /// Handles a progress report of the file server.
-    pub(super) fn on_progress(&mut self, progress: &Progress, now: Instant) {
+    pub fn on_progress(&mut self, progress: &Progress, now: Time) {
         let first = || Server { ticket: progress.answered, ..Server::default() };
         let server = self.server.get_or_insert_with(first);
-        let end = progress.bypassed_end().or(progress.end).filter(|end| end.is_sendable());
-        if let Some(end) = end.and(progress.bypassed_end()) {
-            server.on_bypass(end.state, now);
-        }
-        let full = progress.end.filter(|it| end.is_none() && it.state == server.cut);
-        server.full = full.map(|it| it.state).or(server.full);
+        let end = match progress.end {
+            LogEnd::Broken => None,
+            LogEnd::Sendable(end) => Some(end),
+            LogEnd::Bypassed(end) => {
+                server.on_bypass(end.state, now);
+                Some(end)
+            }
+            LogEnd::Unsendable(segment) => {
+                server.full = (segment == server.cut).then_some(segment).or(server.full);
+                None
+            }
+        };
         if let Some(end) = end {
             server.cut = end.state;
             let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
-            unlogged.for_each(|it| it.at = Some(Position::of(end.state)));
+            unlogged.for_each(|it| it.at = Some(Position::new(end.state, 0)));
             if server.end != Some(end) {
                 server.track_unconfirmed(end, now);
             }
@@ -121,12 +166,12 @@ impl Ledger {
     }
 
     /// The file server has ended, and its fsyncs with it.
-    pub(super) fn on_server_end(&mut self) {
+    pub fn on_server_end(&mut self) {
         self.server = None;
     }
 
     /// A board has sent a receipt. None: its stream has ended.
-    pub(super) fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>, now: Instant) {
+    pub fn on_receipt(&mut self, from: NodeId, receipt: Option<Position>, now: Time) {
         let Some(receipt) = receipt else {
             self.receipts.remove(&from);
             self.advanced.remove(&from);
@@ -143,29 +188,46 @@ impl Ledger {
     }
 
     /// A capture has advanced, or has `completed` a state. That explains no wait for a board with a state to fetch.
-    pub(super) fn on_capture(&mut self, completed: Option<CkptId>, now: Instant) {
+    pub fn on_capture(&mut self, completed: Option<CheckpointId>, now: Time) {
         let idle = self.receipts.iter().filter(|(_, has)| has.state >= self.captured);
         self.state_advanced.extend(idle.map(|(board, _)| (*board, now)));
         self.captured = completed.unwrap_or(self.captured);
     }
 
     /// A transfer to this board has advanced.
-    pub(super) fn on_sending(&mut self, to: NodeId, now: Instant) {
+    pub fn on_sending(&mut self, to: NodeId, now: Time) {
         if self.receipts.contains_key(&to) {
             self.state_advanced.insert(to, now);
         }
     }
 
+    /// Gives each board that must still join its lag to join. The lag of a ready standby, and any lag with local fsyncs,
+    /// stays true: it tells what a takeover loses.
+    pub fn adjust_lags(&self, instance: &Instance, report: &mut LogReport, node: &Node, now: Time) {
+        // A service that keeps running in isolation has local fsyncs.
+        let order =
+            node.ordered(instance).filter(|(it, _)| it.on_isolation != OnIsolation::KeepRunning);
+        let fsync = order.and_then(|(spec, _)| spec.later.log);
+        let row = node.directory().newest().and_then(|it| it.table.row(instance));
+        if let (Some(Fsync::Standby | Fsync::Strict), Some(row)) = (fsync, row) {
+            report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
+                let is_ready = row.ready && row.standby == Some(board);
+                (board, if is_ready { ms } else { self.lag_to_join(&board, ms, now) })
+            }));
+        }
+    }
+
     /// The lag that decides whether a board may join. During an upload, the true lag never falls below the time for one
     /// state. So a board that keeps up state by state counts as close.
-    pub(super) fn lag_to_join(&self, board: &NodeId, lag_ms: u32, now: Instant) -> u32 {
+    fn lag_to_join(&self, board: &NodeId, lag_ms: u32, now: Time) -> u32 {
         let keeps_up = self.is_behind_bypass(board)
             && lag_ms <= KEEP_UP_LAG_MS_MAX
-            && self.last_progress(board).is_some_and(|at| now - at <= PROGRESS_GRACE);
+            && self.last_progress(board).is_some_and(|at| now.since(at) <= PROGRESS_GRACE);
         if keeps_up { lag_ms.min(CLOSE_LAG_MS) } else { lag_ms }
     }
 
-    pub(super) fn set_stuck(&mut self, board: NodeId, at: Option<Position>) {
+    /// The position at which the log does not continue for a board, so that it needs a newer state.
+    pub fn set_stuck(&mut self, board: NodeId, at: Option<Position>) {
         match at {
             Some(at) => self.stuck.insert(board, at),
             None => self.stuck.remove(&board),
@@ -173,7 +235,7 @@ impl Ledger {
     }
 
     /// Removes the fsyncs that every needed board has, and returns the newest ticket among them.
-    pub(super) fn take_answer(&mut self) -> Option<u64> {
+    pub fn take_answer(&mut self) -> Option<u64> {
         let Self { need, server, receipts, .. } = self;
         let Server { waiting, cut, .. } = server.as_mut()?;
         // A state that was made without a cut says nothing about the log.
@@ -190,30 +252,30 @@ impl Ledger {
     }
 
     /// Whether a file server is connected.
-    pub(super) fn has_server(&self) -> bool {
+    pub fn has_server(&self) -> bool {
         self.server.is_some()
     }
 
     /// The end of the log. None while it is broken.
-    pub(super) fn end(&self) -> Option<Position> {
+    pub fn end(&self) -> Option<Position> {
         self.server.as_ref()?.end
     }
 
     /// The position up to which the streams may send.
-    pub(super) fn sendable_end(&self) -> Option<Position> {
+    pub fn sendable_end(&self) -> Option<Position> {
         self.open_bypass().map(|it| it.from).or(self.end())
     }
 
     /// Whether the open segment has a bypass.
-    pub(super) fn is_bypassed(&self) -> bool {
+    pub fn is_bypassed(&self) -> bool {
         self.open_bypass().is_some()
     }
 
     /// The open segment, if it has a bypass whose state must be captured now.
-    pub(super) fn due_bypass(&self, now: Instant) -> Option<CkptId> {
+    pub fn due_bypass(&self, now: Time) -> Option<CheckpointId> {
         let Bypass { from, since } = self.open_bypass()?;
         let is_awaited = self.server.as_ref()?.waiting.back().is_some_and(|it| it.at > Some(from));
-        (is_awaited || now - since >= BYPASS_DELAY).then_some(from.state)
+        (is_awaited || now.since(since) >= BYPASS_DELAY).then_some(from.state)
     }
 
     fn open_bypass(&self) -> Option<Bypass> {
@@ -222,17 +284,17 @@ impl Ledger {
     }
 
     /// The oldest segment that one of these boards may ask for. None if that is unknown.
-    pub(super) fn oldest_needed(&self, targets: &[NodeId]) -> Option<CkptId> {
+    pub fn oldest_needed(&self, targets: &[NodeId]) -> Option<CheckpointId> {
         let mut receipts = targets.iter().map(|target| self.receipts.get(target));
         receipts.try_fold(self.end()?.state, |oldest, receipt| Some(oldest.min(receipt?.state)))
     }
 
     /// The report for the node.
-    pub(super) fn report(&self, now: Instant) -> LogReport {
+    pub fn report(&self, now: Time) -> LogReport {
         let Some(server) = &self.server else { return LogReport::default() };
         // 0 means "none".
         let age_ms =
-            |since: Instant| u32::try_from((now - since).as_millis()).unwrap_or(u32::MAX).max(1);
+            |since: Time| u32::try_from(now.since(since).as_millis()).unwrap_or(u32::MAX).max(1);
         let is_ahead = |has: &Position| has.state > server.cut;
         let follows = |(board, has): &(&NodeId, &Position)| {
             server.end.is_some() && !self.is_stuck(server, board, **has, now) && !is_ahead(has)
@@ -254,10 +316,10 @@ impl Ledger {
 
     /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
     /// not come: the node must then find out which board is at fault.
-    fn is_stuck(&self, server: &Server, board: &NodeId, has: Position, now: Instant) -> bool {
+    fn is_stuck(&self, server: &Server, board: &NodeId, has: Position, now: Time) -> bool {
         match self.is_behind_bypass(board) {
             true => server.waiting.front().is_some_and(|it| {
-                now - it.since >= SLOW_WAIT_MAX || now > self.grace_end(board, it)
+                now.since(it.since) >= SLOW_WAIT_MAX || now > self.grace_end(board, it)
             }),
             false => self.stuck.get(board).is_some_and(|at| has <= *at),
         }
@@ -268,12 +330,12 @@ impl Ledger {
         bypass.zip(self.receipts.get(board)).is_some_and(|(it, has)| has.state <= it.from.state)
     }
 
-    fn last_progress(&self, board: &NodeId) -> Option<Instant> {
+    fn last_progress(&self, board: &NodeId) -> Option<Time> {
         self.advanced.get(board).max(self.state_advanced.get(board)).copied()
     }
 
     /// From when on the wait of an fsync for a board behind a bypass is a stall.
-    fn grace_end(&self, board: &NodeId, fsync: &Waiting) -> Instant {
+    fn grace_end(&self, board: &NodeId, fsync: &Waiting) -> Time {
         self.last_progress(board).map_or(fsync.since, |at| at.max(fsync.since)) + PROGRESS_GRACE
     }
 
@@ -285,7 +347,7 @@ impl Ledger {
 
     /// Since when an fsync has made no progress. The node replaces a standby based on this time, and a standby that is
     /// working through a burst must stay.
-    fn stalled_since(&self, fsync: &Waiting, now: Instant) -> Instant {
+    fn stalled_since(&self, fsync: &Waiting, now: Time) -> Time {
         let FsyncNeed::Boards(boards) = &self.need else { return fsync.since };
         let lacks =
             |board: &&NodeId| fsync.at.is_none_or(|at| self.receipts.get(board) < Some(&at));
@@ -297,24 +359,49 @@ impl Ledger {
             _ => self.advanced.get(board).copied(),
         };
         let advanced = boards.iter().filter(lacks).map(advanced).min();
-        let advanced = advanced.flatten().filter(|_| now - fsync.since < SLOW_WAIT_MAX);
+        let advanced = advanced.flatten().filter(|_| now.since(fsync.since) < SLOW_WAIT_MAX);
         advanced.map_or(fsync.since, |at| fsync.since.max(at))
+    }
+}
+
+impl Reported {
+    /// The reports to send. The node captures at once only when `wants_state` turns true, so each bypass ends the
+    /// request before it.
+    pub fn advance(
+        &mut self,
+        report: LogReport,
+        due_bypass: Option<CheckpointId>,
+    ) -> Vec<LogReport> {
+        let before = std::mem::replace(self, Self { report: report.clone(), due_bypass });
+        if before.report.wants_state && due_bypass.is_some() && due_bypass != before.due_bypass {
+            return vec![LogReport { wants_state: false, ..report.clone() }, report];
+        }
+        if report == before.report { Vec::new() } else { vec![report] }
+    }
+}
+
+impl Position {
+    /// The state that the position follows, and the offset in the log after it.
+    #[doc(hidden)]
+    pub fn parts(self) -> (CheckpointId, u64) {
+        (self.state, self.offset)
     }
 }
 
 impl Server {
     /// Call it before `end` advances.
-    fn on_bypass(&mut self, segment: CkptId, now: Instant) {
+    fn on_bypass(&mut self, segment: CheckpointId, now: Time) {
         if self.bypass.is_none_or(|it| it.from.state != segment) {
-            let from = self.end.filter(|end| end.state == segment).unwrap_or(Position::of(segment));
+            let from =
+                self.end.filter(|end| end.state == segment).unwrap_or(Position::new(segment, 0));
             self.bypass = Some(Bypass { from, since: now });
         }
     }
 
-    fn track_unconfirmed(&mut self, end: Position, now: Instant) {
+    fn track_unconfirmed(&mut self, end: Position, now: Time) {
         let is_full = self.unconfirmed.len() >= ENTRIES_MAX;
         match self.unconfirmed.back_mut() {
-            Some((last, since)) if now - *since < AGE_STEP => *last = end,
+            Some((last, since)) if now.since(*since) < AGE_STEP => *last = end,
             _ => {
                 // The second oldest entry is dropped, so the oldest one keeps its age.
                 if is_full && let Some((second, _)) = self.unconfirmed.remove(1) {
@@ -328,17 +415,31 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
-    use hedgerow_core::base::id::Keypair;
-    use hedgerow_replication::log::SEGMENT_BYTES_MAX;
-
     use super::*;
+    use crate::base::id::{Epoch, Keypair};
 
     fn board(number: u8) -> NodeId {
         Keypair::from_seed(&[number; 32]).public()
     }
 
+    fn state(seq: u64) -> CheckpointId {
+        CheckpointId { epoch: Epoch(3), seq }
+    }
+
     fn at(seq: u64, offset: u64) -> Option<Position> {
-        Some(Position { state: CkptId { epoch: 3, seq }, offset })
+        Some(Position::new(state(seq), offset))
+    }
+
+    fn progress(ticket: u64, end: Option<Position>) -> Progress {
+        Progress { ticket, end: end.map_or(LogEnd::Broken, LogEnd::Sendable), answered: 0 }
+    }
+
+    fn bypassed(ticket: u64, end: Option<Position>) -> Progress {
+        Progress { ticket, end: LogEnd::Bypassed(end.unwrap()), answered: 0 }
+    }
+
+    fn unsendable(ticket: u64, segment: CheckpointId) -> Progress {
+        Progress { ticket, end: LogEnd::Unsendable(segment), answered: 0 }
     }
 
     fn needing(boards: &[u8]) -> Ledger {
@@ -347,7 +448,7 @@ mod tests {
     }
 
     fn sync(ledger: &mut Ledger, ticket: u64, end: Option<Position>) {
-        ledger.on_progress(&Progress { ticket, end, ..Progress::default() }, Instant::now());
+        ledger.on_progress(&progress(ticket, end), Time(0));
     }
 
     #[test]
@@ -355,12 +456,12 @@ mod tests {
         let mut ledger = needing(&[1, 2]);
         sync(&mut ledger, 1, at(1, 100));
         sync(&mut ledger, 2, at(1, 200));
-        ledger.on_receipt(board(1), at(1, 200), Instant::now());
-        ledger.on_receipt(board(3), at(1, 200), Instant::now());
+        ledger.on_receipt(board(1), at(1, 200), Time(0));
+        ledger.on_receipt(board(3), at(1, 200), Time(0));
         assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(2), at(1, 199), Instant::now());
+        ledger.on_receipt(board(2), at(1, 199), Time(0));
         assert_eq!((ledger.take_answer(), ledger.take_answer()), (Some(1), None));
-        ledger.on_receipt(board(2), at(2, 0), Instant::now());
+        ledger.on_receipt(board(2), at(2, 0), Time(0));
         assert_eq!(ledger.take_answer(), None, "the log was not cut at that state");
         sync(&mut ledger, 2, at(2, 0));
         assert_eq!(ledger.take_answer(), Some(2));
@@ -369,26 +470,24 @@ mod tests {
     #[test]
     fn an_fsync_of_a_broken_log_waits_for_the_next_state() {
         let mut ledger = needing(&[1]);
-        ledger.on_receipt(board(1), at(1, 500), Instant::now());
+        ledger.on_receipt(board(1), at(1, 500), Time(0));
         sync(&mut ledger, 1, None);
-        let scratch = super::super::scratch_segment(CkptId { epoch: 3, seq: 2 });
-        sync(&mut ledger, 2, Some(Position::of(scratch)));
-        assert!(ledger.report(Instant::now()).wants_state);
+        ledger.on_progress(&unsendable(2, CheckpointId { epoch: Epoch(0), seq: 2 }), Time(0));
+        assert!(ledger.report(Time(0)).wants_state);
         assert_eq!(ledger.take_answer(), None);
         sync(&mut ledger, 2, at(2, 70));
         assert_eq!(ledger.take_answer(), None);
-        ledger.on_receipt(board(1), at(2, 0), Instant::now());
+        ledger.on_receipt(board(1), at(2, 0), Time(0));
         assert_eq!(ledger.take_answer(), Some(2));
     }
 
     #[test]
     fn an_fsync_behind_a_bypass_gets_a_state_at_once_and_its_board_still_follows() {
-        let (mut ledger, now) = (needing(&[1]), Instant::now());
-        let progress = |ticket, end| Progress { ticket, end, ..Progress::default() };
+        let (mut ledger, now) = (needing(&[1]), Time(0));
         ledger.on_progress(&progress(1, at(1, 100)), now);
-        ledger.on_progress(&progress(1, at(1, 200)).with_bypass(), now);
+        ledger.on_progress(&bypassed(1, at(1, 200)), now);
         assert!(!ledger.report(now).wants_state && ledger.report(now + BYPASS_DELAY).wants_state);
-        ledger.on_progress(&progress(2, at(1, 300)).with_bypass(), now);
+        ledger.on_progress(&bypassed(2, at(1, 300)), now);
         assert!(ledger.report(now).wants_state);
         assert_eq!((ledger.sendable_end(), ledger.end()), (at(1, 100), at(1, 300)));
         ledger.on_receipt(board(1), at(1, 100), now);
@@ -409,17 +508,16 @@ mod tests {
 
     #[test]
     fn a_board_behind_a_bypass_is_close_until_its_state_stops_advancing() {
-        let (mut ledger, begun) = (needing(&[1]), Instant::now());
+        let (mut ledger, begun) = (needing(&[1]), Time(0));
         let after = |seconds| begun + Duration::from_secs(seconds);
         let seen = |ledger: &Ledger, seconds| {
             let LogReport { waits_ms, behind, .. } = ledger.report(after(seconds));
             (waits_ms, behind.len(), ledger.lag_to_join(&board(1), 9_000, after(seconds)))
         };
-        let progress = Progress { ticket: 1, end: at(1, 200), ..Progress::default() };
-        ledger.on_progress(&progress.with_bypass(), begun);
+        ledger.on_progress(&bypassed(1, at(1, 200)), begun);
         ledger.on_receipt(board(1), at(1, 0), begun);
         assert_eq!(seen(&ledger, 7), (2_000, 0, 9_000), "no capture advances");
-        ledger.on_capture(at(2, 0).map(|it| it.state), after(8));
+        ledger.on_capture(Some(state(2)), after(8));
         assert_eq!(seen(&ledger, 12), (1, 1, CLOSE_LAG_MS));
         ledger.on_capture(None, after(14));
         assert_eq!(seen(&ledger, 15), (2_000, 0, 9_000), "it does not fetch its state");
@@ -431,11 +529,20 @@ mod tests {
     }
 
     #[test]
+    fn each_bypass_is_a_new_request_for_a_state() {
+        let mut reported = Reported::default();
+        let sent = [1, 1, 2].map(|seq| {
+            let report = LogReport { wants_state: true, ..LogReport::default() };
+            let reports = reported.advance(report, Some(state(seq)));
+            reports.iter().map(|it| it.wants_state).collect::<Vec<_>>()
+        });
+        assert_eq!(sent, [vec![true], vec![], vec![false, true]]);
+    }
+
+    #[test]
     fn an_agent_that_connects_during_a_bypass_sends_nothing_of_that_segment() {
         let mut ledger = needing(&[1]);
-        let progress = Progress { end: at(4, 300), ..Progress::default() }.with_bypass();
-        assert!(!progress.end.unwrap().is_sendable(), "an older agent sees a full segment");
-        ledger.on_progress(&progress, Instant::now());
+        ledger.on_progress(&bypassed(0, at(4, 300)), Time(0));
         assert_eq!(ledger.sendable_end(), at(4, 0));
     }
 
@@ -444,8 +551,8 @@ mod tests {
         let mut ledger = needing(&[1]);
         sync(&mut ledger, 1, None);
         let failed = Progress { ticket: 1, answered: 1, ..Progress::default() };
-        ledger.on_progress(&failed, Instant::now());
-        assert_eq!(ledger.report(Instant::now()).waits_ms, 0);
+        ledger.on_progress(&failed, Time(0));
+        assert_eq!(ledger.report(Time(0)).waits_ms, 0);
     }
 
     #[test]
@@ -453,16 +560,16 @@ mod tests {
         let mut ledger = Ledger::default();
         sync(&mut ledger, 7, None);
         assert_eq!(ledger.take_answer(), None);
-        assert!(ledger.report(Instant::now()).waits_ms > 0);
+        assert!(ledger.report(Time(0)).waits_ms > 0);
         ledger.need = FsyncNeed::Nobody;
         assert_eq!(ledger.take_answer(), Some(7));
     }
 
     #[test]
     fn a_slow_board_is_not_taken_for_a_stalled_one() {
-        let (mut ledger, begun) = (needing(&[1]), Instant::now());
+        let (mut ledger, begun) = (needing(&[1]), Time(0));
         let after = |seconds| begun + Duration::from_secs(seconds);
-        ledger.on_progress(&Progress { ticket: 1, end: at(1, 900), ..Progress::default() }, begun);
+        ledger.on_progress(&progress(1, at(1, 900)), begun);
         ledger.on_receipt(board(1), at(1, 100), after(1));
         assert_eq!(ledger.report(after(2)).waits_ms, 2_000);
         ledger.on_receipt(board(1), at(1, 200), after(10));
@@ -472,9 +579,8 @@ mod tests {
         assert_eq!(ledger.report(after(61)).waits_ms, 61_000);
 
         let mut ledger = needing(&[1]);
-        for (ticket, end) in [(0, at(1, 0)), (1, at(1, SEGMENT_BYTES_MAX))] {
-            ledger.on_progress(&Progress { ticket, end, ..Progress::default() }, begun);
-        }
+        ledger.on_progress(&progress(0, at(1, 0)), begun);
+        ledger.on_progress(&unsendable(1, state(1)), begun);
         ledger.on_receipt(board(1), at(1, 100), begun);
         assert_eq!(ledger.report(after(30)).waits_ms, 1, "the state of a burst is on its way");
     }
@@ -484,8 +590,8 @@ mod tests {
         let wants_state = |end, has| {
             let mut ledger = Ledger { free_bytes: 1 << 40, ..needing(&[1]) };
             sync(&mut ledger, 0, at(1, end));
-            ledger.on_receipt(board(1), at(1, has), Instant::now());
-            ledger.report(Instant::now()).wants_state
+            ledger.on_receipt(board(1), at(1, has), Time(0));
+            ledger.report(Time(0)).wants_state
         };
         assert!(!wants_state(SEGMENT_BYTES + 1, 0) && wants_state(BURST_BYTES_MAX + 1, 0));
         assert!(wants_state(SEGMENT_BYTES + 1, SEGMENT_BYTES));
@@ -493,16 +599,15 @@ mod tests {
 
     #[test]
     fn a_board_is_as_far_behind_as_the_oldest_change_that_it_lacks() {
-        let (mut ledger, begun) = (needing(&[1]), Instant::now());
-        let mut progress = Progress::default();
+        let (mut ledger, begun) = (needing(&[1]), Time(0));
         for second in 0..3 {
-            progress.end = at(1, 100 * (second + 1));
+            let progress = progress(0, at(1, 100 * (second + 1)));
             ledger.on_progress(&progress, begun + Duration::from_secs(second));
         }
-        ledger.on_receipt(board(1), at(1, 100), Instant::now());
+        ledger.on_receipt(board(1), at(1, 100), Time(0));
         let now = begun + Duration::from_secs(3);
         assert_eq!(*ledger.report(now).behind, [(board(1), 2000)]);
-        ledger.on_receipt(board(1), at(1, 300), Instant::now());
+        ledger.on_receipt(board(1), at(1, 300), Time(0));
         assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
     }
 }
