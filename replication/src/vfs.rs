@@ -110,7 +110,8 @@ impl OsVfs {
     }
 
     /// The disk below `root`, which is not created.
-    pub(crate) fn at(root: impl Into<PathBuf>) -> Self {
+    #[doc(hidden)]
+    pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 }

@@ -13,8 +13,10 @@ mod segments;
 mod tests;
 
 use std::path::Path;
+use std::sync::Arc;
 
 use hedgerow_replication::log::{self, Replayed};
+use hedgerow_replication::vfs::{OsVfs, Vfs};
 use hedgerow_replication::{ChunkId, CkptId};
 
 use self::changes::Draft;
@@ -46,8 +48,19 @@ impl Tail {
         from: CkptId,
         until: Option<CkptId>,
     ) -> Result<Self> {
-        let mut draft = Draft::new(trees, base, inbox)?;
-        let replayed = log::for_each_change(inbox, from, until, |at, change| {
+        Self::read_on(trees, base, Arc::new(OsVfs::at(inbox)), from, until)
+    }
+
+    /// As [`Tail::read`], with the segments at the root of `inbox`.
+    pub fn read_on(
+        trees: &Trees,
+        base: &Root,
+        inbox: Arc<dyn Vfs>,
+        from: CkptId,
+        until: Option<CkptId>,
+    ) -> Result<Self> {
+        let mut draft = Draft::new(trees, base, inbox.clone())?;
+        let replayed = log::for_each_change_on(&*inbox, from, until, |at, change| {
             draft.apply(at, change).map_err(|error| match error {
                 Error::Invalid(why) => {
                     Error::invalid(format!("could not replay the change at {at}: {why}"))

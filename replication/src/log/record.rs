@@ -67,6 +67,29 @@ impl Change<'_> {
     }
 }
 
+impl Position {
+    /// The record of a change at this position, as a [`Writer`](super::Writer) appends it. For a log in memory.
+    #[doc(hidden)]
+    pub fn record_of_change(self, change: Change<'_>) -> Vec<u8> {
+        self.record(&Record::Change(change))
+    }
+
+    /// The same for the record that ends a segment at the state `next`.
+    #[doc(hidden)]
+    pub fn record_of_cut(self, next: CkptId) -> Vec<u8> {
+        self.record(&Record::Next(next))
+    }
+
+    fn record(self, record: &Record<'_>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if self.offset == 0 {
+            encode(&Record::Begin, self, &mut bytes);
+        }
+        encode(record, self.after(bytes.len()), &mut bytes);
+        bytes
+    }
+}
+
 /// Decodes and validates a record that has passed [`verifies`].
 pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogError> {
     let damaged = |why| Err(LogError::Damaged { at, why });

@@ -75,7 +75,7 @@ pub fn replay_from(
     }
     let top = Folder::open(root).map_err(failed("open"))?;
     let mut target = Target { root: top, files: Files::default(), options };
-    let done = walk(disk, from, None, |at, change| {
+    let done = for_each_change_on(disk, from, None, |at, change| {
         target.apply(change).map_err(|source| {
             let path = root.join(os(change.paths().next().unwrap_or_default()));
             LogError::Replay { at, path, source }
@@ -99,10 +99,15 @@ pub fn for_each_change<E: From<LogError>>(
     until: Option<CkptId>,
     on_change: impl FnMut(Position, Change<'_>) -> Result<(), E>,
 ) -> Result<Replayed, E> {
-    walk(&OsVfs::at(folder), from, until, on_change)
+    for_each_change_on(&OsVfs::at(folder), from, until, on_change)
 }
 
-fn walk<E: From<LogError>>(
+/// As [`for_each_change`], with the segments at the root of `disk`.
+///
+/// # Errors
+/// As for [`for_each_change`].
+#[doc(hidden)]
+pub fn for_each_change_on<E: From<LogError>>(
     disk: &dyn Vfs,
     from: CkptId,
     until: Option<CkptId>,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::Path;
+use std::sync::Arc;
 
 use hedgerow_replication::log::{Change, NewEntry, Position, Stamp};
+use hedgerow_replication::vfs::Vfs;
 
 use super::attributes;
 use super::patches::{Patch, Patches, Source};
@@ -36,7 +37,7 @@ struct Open {
 }
 
 impl Draft {
-    pub(super) fn new(trees: &Trees, base: &Root, inbox: &Path) -> Result<Self> {
+    pub(super) fn new(trees: &Trees, base: &Root, inbox: Arc<dyn Vfs>) -> Result<Self> {
         Ok(Self {
             state: Editor::new(trees, base)?,
             patches: Patches::new(trees),

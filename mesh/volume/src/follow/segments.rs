@@ -1,21 +1,29 @@
 //! Reads the bytes of writes from the log a second time. The checksum of a record covers only the first read, so each
 //! part has its own.
 
-use std::fs::File;
-use std::io::{BufReader, Read};
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{LogError, Position};
+use hedgerow_replication::vfs::{Vfs, VfsFile};
 
 use crate::{Error, Result};
 
 #[derive(Debug)]
 pub(super) struct Segments {
-    folder: PathBuf,
+    disk: Arc<dyn Vfs>,
     ids: Vec<CkptId>,
-    /// The segment that was read last, and where that read has ended. The parts of one write lie close together.
-    last: Option<(Position, BufReader<File>)>,
+    last: Option<Buffered>,
+}
+
+/// The segment that was read last. The parts of one write lie close together.
+#[derive(Debug)]
+struct Buffered {
+    file: Box<dyn VfsFile>,
+    len_bytes: u64,
+    /// Where `bytes` begins.
+    start: Position,
+    bytes: Vec<u8>,
 }
 
 /// Where the log has some bytes.
@@ -28,8 +36,8 @@ pub(super) struct Address {
 }
 
 impl Segments {
-    pub(super) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), ids: Vec::new(), last: None }
+    pub(super) fn new(disk: Arc<dyn Vfs>) -> Self {
+        Self { disk, ids: Vec::new(), last: None }
     }
 
     /// Call it in the order of the log.
@@ -45,19 +53,35 @@ impl Segments {
     pub(super) fn read(&mut self, address: Address, into: &mut [u8]) -> Result<()> {
         let state = self.ids[address.segment as usize];
         let at = Position { state, offset: address.offset.into() };
-        let (end, mut file) = match self.last.take().filter(|(end, _)| end.state == state) {
+        let mut last = match self.last.take().filter(|it| it.start.state == state) {
             Some(last) => last,
             None => {
-                let file = File::open(self.folder.join(state.to_string()))?;
-                (Position::of(state), BufReader::with_capacity(BUFFER_BYTES, file))
+                let file = self.disk.open(&state.to_string())?;
+                Buffered { len_bytes: file.len_bytes()?, file, start: at, bytes: Vec::new() }
             }
         };
-        file.seek_relative(at.offset as i64 - end.offset as i64)?;
-        file.read_exact(into)?;
+        last.read(at.offset, into)?;
         if checksum(into) != address.checksum {
             return Err(LogError::Damaged { at, why: "differs between two reads" }.into());
         }
-        self.last = Some((Position { state, offset: at.offset + into.len() as u64 }, file));
+        self.last = Some(last);
+        Ok(())
+    }
+}
+
+impl Buffered {
+    fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<()> {
+        let (len, end) = (into.len() as u64, self.start.offset + self.bytes.len() as u64);
+        if len >= BUFFER_BYTES {
+            return Ok(self.file.read_at(offset, into)?);
+        }
+        if offset < self.start.offset || offset + len > end {
+            let wanted = self.len_bytes.saturating_sub(offset).clamp(len, BUFFER_BYTES);
+            self.bytes.resize(wanted as usize, 0);
+            self.file.read_at(offset, &mut self.bytes)?;
+            self.start.offset = offset;
+        }
+        into.copy_from_slice(&self.bytes[(offset - self.start.offset) as usize..][..into.len()]);
         Ok(())
     }
 }
@@ -67,4 +91,4 @@ fn checksum(bytes: &[u8]) -> u32 {
     u32::from_le_bytes([a, b, c, d])
 }
 
-const BUFFER_BYTES: usize = 2 << 10;
+const BUFFER_BYTES: u64 = 2 << 10;

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use hedgerow_replication::log::{Change, NewEntry, Stamp, Writer};
 use hedgerow_replication::manifest::Entry;
@@ -32,7 +31,7 @@ impl Service {
         let (top, volume) = (crate::fold::tests::real::scratch(), volume());
         let mut writer = Writer::new(&top.path().join("log")).unwrap();
         writer.cut(id(1));
-        let model = Draft::new(volume.trees(), volume.head(), top.path()).unwrap();
+        let model = Draft::new(volume.trees(), volume.head(), Arc::new(MemVfs::new(0))).unwrap();
         Self { top, writer, random: Edits::new(seed), model }
     }
 
