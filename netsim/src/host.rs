@@ -20,7 +20,7 @@ use crate::seed::{Purpose, Stream};
 use crate::service::{Point, Release, WRITE_INTERVAL};
 use crate::store::{States, Stores};
 use crate::time::Nanos;
-use crate::write_log::{Inbox, Sender, Server};
+use crate::write_log::{Replicas, Sender, Server};
 
 /// A running capture, which stores the folder of a service as a new state.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +68,8 @@ pub struct Host {
     pub fsyncs: Stream,
     /// The write logs that the agent sends.
     pub(crate) senders: BTreeMap<Instance, Sender>,
-    /// The write logs that this host has received.
-    pub(crate) inboxes: BTreeMap<Instance, Inbox>,
+    /// The write logs that this host has received, and the volumes that they are replayed on.
+    pub(crate) replicas: Replicas,
     /// The ends of the write logs that were written here in this boot.
     pub(crate) segments: BTreeMap<Instance, Position>,
     /// The stored notes of the node.
@@ -192,7 +192,7 @@ impl Host {
             draws: Stream::new(seed, Purpose::Shim, board, 0),
             fsyncs: Stream::new(seed, Purpose::Store, board, 0),
             senders: BTreeMap::new(),
-            inboxes: BTreeMap::new(),
+            replicas: Replicas::new(seed, board),
             segments: BTreeMap::new(),
             notes: Vec::new(),
         }
@@ -214,6 +214,12 @@ impl Host {
         self.captured.clear();
         self.fetches.clear();
         self.senders.clear();
+        let starting =
+            |of: &Instance| self.shims.get(of).filter(|it| it.replays && it.run.is_none());
+        self.replicas.agent_gone(|instance| match starting(instance)?.begin {
+            Begin::From(id) => Some(id),
+            _ => None,
+        });
         for run in self.shims.values_mut().filter_map(|shim| shim.run.as_mut()) {
             run.asked.clear();
         }

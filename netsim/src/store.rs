@@ -24,7 +24,7 @@ use hedgerow_replication::vfs::Loss;
 use hedgerow_replication::{ManifestHash, Transfer};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::bytes::{Bytes, Frame, Sending};
+pub(crate) use self::bytes::{Bytes, Frame, Sending, checkpoint_id, ckpt};
 use self::names::Names;
 use crate::seed::{Purpose, Stream};
 use crate::service::{Found, Point};

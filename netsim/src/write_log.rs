@@ -1,63 +1,48 @@
-//! The model of the write log on a host: positions and receipts (acknowledgements), without bytes. `world/write_log.rs`
-//! moves them.
+//! The write log on a host, with real bytes. `world/write_log.rs` moves them, and decides when each step happens.
 //!
-//! A position is a [`Point`]. If a board holds a state after which the log has no gap, the board can reproduce each
-//! later point.
+//! ```text
+//!            active                                    target
+//! content ─▶ Server ─▶ records ═══ batch ═══▶ Inbox ─▶ Tail ─▶ fold ─▶ folder
+//!              ▲ answers                        │              ▲
+//!              └─ Ledger ◀═══════ receipt ══════┘            states
+//! ```
+//!
+//! The ledger, the records, the inbox, the tail and the fold are production code. The file server and the streams are
+//! models.
 
-use std::collections::BTreeMap;
+mod content;
+mod mirror;
+mod replica;
+mod server;
+
+use std::collections::BTreeSet;
 
 use hedgerow_core::base::id::{Epoch, NodeId};
-use hedgerow_core::interface::io::{FsyncNeed, LogReport};
-use hedgerow_core::interface::lineage::Position;
-use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::interface::lineage;
+use hedgerow_core::policy::ledger::{Ledger, Reported};
+use hedgerow_replication::log::Position;
 
-use crate::service::Point;
-use crate::time::Nanos;
-
-/// The file server of one run. It survives the agent.
-#[derive(Debug, Default)]
-pub(crate) struct Server {
-    /// The latest states that were captured since the last gap in the log. Empty: the log is broken.
-    pub(crate) cuts: Vec<CheckpointId>,
-    /// The fsyncs without an answer: the writes that each one covers, and when it came.
-    pub(crate) waiting: Vec<(u64, Nanos)>,
-}
+pub(crate) use self::replica::Replicas;
+pub(crate) use self::server::{Records, Server};
+use crate::store::{checkpoint_id, ckpt};
 
 /// What an agent knows of the log of an instance that it runs.
 #[derive(Debug, Default)]
 pub(crate) struct Sender {
-    /// The epoch for which the node has set `need`.
     pub(crate) epoch: Epoch,
-    /// The boards that fsyncs wait for.
-    pub(crate) need: FsyncNeed,
-    /// The targets.
-    pub(crate) streams: BTreeMap<NodeId, Stream>,
-    /// The last report to the node.
-    pub(crate) last_report: LogReport,
+    /// The run whose file server the ledger follows.
+    pub(crate) run: Option<u32>,
+    pub(crate) ledger: Ledger,
+    pub(crate) reported: Reported,
+    /// The targets for which a batch or its receipt is in transit.
+    pub(crate) busy: BTreeSet<NodeId>,
 }
 
-/// The log in transit to one target.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stream {
-    /// The last receipt, while the target follows the log.
-    pub(crate) receipt: Option<Point>,
-    /// Whether a batch of the log or its receipt is in transit.
-    pub(crate) is_busy: bool,
+fn for_node(position: Position) -> lineage::Position {
+    lineage::Position::new(checkpoint_id(position.state), position.offset)
 }
 
-/// The log that a target has synced. It survives a power cut.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Inbox {
-    /// For each state: the point that a replay of the log from that state reaches.
-    pub(crate) tails: BTreeMap<CheckpointId, Point>,
-    /// How often the inbox was sealed, which happens at each start of the service here. A batch that arrived before a
-    /// seal gets no receipt after the seal.
-    pub(crate) seals: u32,
-}
-
-impl Inbox {
-    /// The end of the log.
-    pub(crate) fn end(&self) -> Option<Position> {
-        self.tails.last_key_value().map(|(id, end)| Position::new(*id, end.writes))
-    }
+fn for_log(position: lineage::Position) -> Position {
+    let (state, offset) = position.parts();
+    Position { state: ckpt(state), offset }
 }

@@ -337,11 +337,11 @@ impl InstanceStore for Bytes {
 }
 
 /// The name of a state in the store.
-fn ckpt(id: CheckpointId) -> CkptId {
+pub(crate) fn ckpt(id: CheckpointId) -> CkptId {
     CkptId { epoch: id.epoch.0, seq: id.seq }
 }
 
 /// The name of a state in the node.
-fn checkpoint_id(ckpt: CkptId) -> CheckpointId {
+pub(crate) fn checkpoint_id(ckpt: CkptId) -> CheckpointId {
     CheckpointId { epoch: Epoch(ckpt.epoch), seq: ckpt.seq }
 }

@@ -142,7 +142,7 @@ impl World {
             let same = Capture { bytes: self.bytes_of(&instance), unchanged: true, stood_ms: 0 };
             return self.capture_ends(board, instance, id, Ok(same));
         }
-        self.cut_log(board, &instance, id);
+        self.cut_log(board, &instance, id, point);
         self.board(board).host.store.begin_capture(&instance, id, point);
         let takes = self.fsync_of_state(board);
         self.later(now + takes, Task::Captured(board, process, instance, id, point));
@@ -185,6 +185,7 @@ impl World {
                 let intact = self.boards[usize::from(board)].host.store.is_sound(&instance, id);
                 self.record_stored(board, &instance, id, intact.then_some(point));
                 self.board(board).host.captured.insert(instance.clone(), (id, point));
+                self.on_log_captured(board, &instance, id);
                 Ok(Capture { bytes: self.bytes_of(&instance), ..Capture::default() })
             }
             Err(error) => {
@@ -214,7 +215,7 @@ impl World {
         states: &List<CheckpointId, STATES_KEPT_MAX>,
     ) {
         if states.is_empty() {
-            self.board(board).host.inboxes.remove(instance);
+            self.board(board).host.replicas.remove(instance);
         }
         let store = &mut self.board(board).host.store;
         let before: Vec<CheckpointId> = store.ids(instance).collect();
@@ -347,8 +348,9 @@ impl World {
     fn send_part(&mut self, mut fetch: Fetch, transit: Nanos) {
         if self.now >= fetch.report_at {
             fetch.report_at = self.now + SECOND;
-            let input = Input::Sending(self.board(fetch.board).id);
-            self.wake(fetch.peer, Wake::Input(Box::new(input)));
+            let to = self.board(fetch.board).id;
+            self.on_log_sending(fetch.peer, to);
+            self.wake(fetch.peer, Wake::Input(Box::new(Input::Sending(to))));
         }
         let per_second = match self.plan.link {
             LinkModel::Wan => 1_000_000,
@@ -416,6 +418,7 @@ impl World {
             Ok(()) => {
                 let point = self.read_state(board, &instance, id).ok();
                 self.record_stored(board, &instance, id, point);
+                point.into_iter().for_each(|it| self.mirror_state(board, &instance, id, it));
                 Ok(Transferred { wire_bytes: state_bytes, state_bytes, full: true })
             }
             Err(Failure::Refused(why)) => Err(NotFetched { why, own_disk: false }),

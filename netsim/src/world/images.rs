@@ -10,6 +10,7 @@ use hedgerow_core::interface::journal;
 use hedgerow_core::interface::lineage::{LineageReport, Position};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::vfs::MemVfs;
 
 use super::World;
 use crate::board::Wake;
@@ -20,7 +21,6 @@ use crate::queue::BoardIndex;
 use crate::service::{Found, ServiceEvent};
 use crate::store::ImagedState;
 use crate::time::SECOND;
-use crate::write_log::Inbox;
 
 /// A start from an old image breaks these rules if the other board of the service does not answer.
 const BROKEN_WITHOUT_PEER: &[&str] = &["acknowledged-commits-are-kept", "answered-fsyncs-are-kept"];
@@ -32,7 +32,7 @@ pub(super) struct Card {
     journal: Vec<u8>,
     folders: BTreeMap<Instance, Folder>,
     states: Vec<ImagedState>,
-    inboxes: BTreeMap<Instance, Inbox>,
+    inboxes: BTreeMap<Instance, MemVfs>,
     notes: Vec<u8>,
 }
 
@@ -59,7 +59,7 @@ impl World {
             }
         }
         let states = host.store.image();
-        let (inboxes, notes) = (host.inboxes.clone(), host.notes.clone());
+        let (inboxes, notes) = (host.replicas.image(), host.notes.clone());
         Some(Card { id: state.id, journal, folders, states, inboxes, notes })
     }
 
@@ -69,7 +69,7 @@ impl World {
         let state = self.board(board);
         state.disk.put_back(card.journal.clone());
         state.host.folders.clone_from(&card.folders);
-        state.host.inboxes.clone_from(&card.inboxes);
+        state.host.replicas.put_back(&card.inboxes);
         state.host.notes.clone_from(&card.notes);
         self.see(board, SimEvent::SetBack);
         for state in &card.states {
@@ -116,13 +116,13 @@ impl World {
     /// Tells a starting agent what its card says about the logs.
     pub(super) fn report_card(&mut self, board: BoardIndex) {
         self.excuse_forgotten_votes(board);
-        let host = &self.boards[usize::from(board)].host;
+        let host = &mut self.board(board).host;
         let notes = (!host.notes.is_empty()).then(|| LineageReport::Notes(host.notes.clone()));
         let written =
             host.segments.iter().map(|(of, end)| LineageReport::WrittenExactly(of.clone(), *end));
-        let received = host.inboxes.iter().filter(|(of, _)| host.store.has_any(of));
-        let received = received
-            .filter_map(|(of, inbox)| Some(LineageReport::Received(of.clone(), inbox.end()?)));
+        let received = host.replicas.iter().filter_map(|(of, replica)| {
+            Some(LineageReport::Received(of.clone(), replica.end(host.store.ids(of).next_back()?)?))
+        });
         for report in Vec::from_iter(notes.into_iter().chain(written).chain(received)) {
             self.report_lineage(board, report);
         }

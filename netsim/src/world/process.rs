@@ -91,6 +91,7 @@ impl World {
         let secret = seed::bytes(seed, Purpose::Life, u64::from(board), u64::from(process));
         let local = state.clock.local(now);
         let held = self.open_stores(board);
+        self.open_mirrors(board);
         let state = &mut self.boards[usize::from(board)];
         match Node::recover(config, secret, durable, held.clone(), local) {
             Ok(node) => state.node = Some(Box::new(node)),
@@ -208,6 +209,7 @@ impl World {
         state.power_cuts += 1;
         state.disk.cut_power();
         state.host.store.cut_power();
+        state.host.replicas.cut_power();
         state.host.segments.clear();
         state.reset_clock(seed, now);
         self.net.changed(now, &mut self.queue);

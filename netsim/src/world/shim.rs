@@ -72,7 +72,7 @@ impl World {
             stopping: false,
             run: None,
         };
-        state.host.inboxes.entry(instance.clone()).or_default().seals += 1;
+        state.host.replicas.close(&instance);
         let mut takes = state.host.draws.between(2 * MILLI, 20 * MILLI);
         if matches!(start.begin, Begin::From(_)) {
             takes += state.host.draws.between(5 * MILLI, 200 * MILLI);
@@ -238,10 +238,7 @@ impl World {
         };
         let Origin::State(id) = origin else { return Some((origin, from)) };
         match self.read_state(board, instance, id) {
-            Ok(state) => {
-                let replayed = self.replay(board, instance, id);
-                Some((origin, replayed.max(Some(state))))
-            }
+            Ok(state) => Some((origin, Some(self.fold_to_start(board, instance, id, state)))),
             Err(why) => {
                 self.forget_unreadable(board, instance, id);
                 let exit = Exit::Failed { why };

@@ -2,12 +2,12 @@
 //! targets, and how it is replayed.
 //!
 //! One batch at a time is in transit to a target, with all that the service has written. The batch crosses the network
-//! and waits for the disk there. Then its receipt crosses the network back. Occasionally the log breaks (gets a gap),
-//! as it does on a full disk.
+//! and waits for the disk there. Then its receipt crosses the network back. A batch without records only asks for a
+//! receipt. Occasionally the log breaks (gets a gap), as it does on a full disk, or bulk data bypasses it.
 
-use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
-use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{FsyncNeed, Input};
 use hedgerow_core::interface::lineage::{LineageReport, Position};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::Fsync;
@@ -18,9 +18,9 @@ use super::task::Task;
 use crate::board::Wake;
 use crate::observe::SimEvent;
 use crate::queue::BoardIndex;
-use crate::service::{Point, ServiceEvent, WRITE_INTERVAL};
+use crate::service::{Point, ServiceEvent};
 use crate::time::{MILLI, Nanos};
-use crate::write_log::{Sender, Server};
+use crate::write_log::{Records, Sender, Server};
 
 /// A batch of the log in transit, and then its receipt.
 #[derive(Debug)]
@@ -32,18 +32,26 @@ pub(super) struct LogBatch {
     target: NodeId,
     instance: Instance,
     epoch: Epoch,
-    cuts: Vec<CheckpointId>,
-    end: Point,
+    run: u32,
+    records: Option<Records>,
     stage: Stage,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Arrives,
-    /// The disk has synced the batch. The value is `Inbox::seals` at the time when the batch arrived.
-    Synced(u32),
+    /// The disk has synced the batch, which the inbox has appended to the log after this state.
+    Synced(CheckpointId),
     /// The answer is back: a receipt, or a refusal.
-    Answered(bool),
+    Answered(Option<Position>),
+}
+
+/// The file server of a running service, and its agent's side of the log.
+struct Feed<'a> {
+    server: &'a mut Server,
+    sender: &'a mut Sender,
+    run: u32,
+    now: Time,
 }
 
 impl World {
@@ -59,7 +67,7 @@ impl World {
         if sender.epoch != epoch {
             *sender = Sender { epoch, ..Sender::default() };
         }
-        sender.need = need;
+        sender.ledger.need = need;
         self.answer_fsyncs(board, instance);
     }
 
@@ -75,32 +83,37 @@ impl World {
         let run = host.shim(instance, serial).and_then(|shim| shim.run.as_mut());
         let Some(run) = run else { return };
         let writes = run.point(now).writes;
-        if let Some(log) = run.log.as_mut().filter(|log| log.waiting.len() < FSYNCS_MAX)
+        if let Some(log) = run.log.as_mut().filter(|log| log.waiting() < FSYNCS_MAX)
             && !run.frozen
             && !hangs
         {
             if fails {
                 // The service gets its error at once. The file server withdraws the ticket, so nothing waits.
-                log.cuts.clear();
+                log.abandon();
             } else {
-                log.waiting.push((writes, now));
+                log.on_fsync(writes);
                 run.safe = run.safe.max(writes);
             }
         }
         self.later(now + gap, Task::Fsync(board, instance.clone(), serial));
         self.push_log(board, instance);
         self.answer_fsyncs(board, instance);
+        if self.feed(board, instance).is_some_and(|it| it.sender.ledger.is_bypassed()) {
+            self.report_log(board, instance);
+        }
     }
 
     /// The agent sends what is new, and reports the status of the log to its node.
     pub(super) fn advance_log(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         let host = &mut self.board(board).host;
-        let breaks = host.draws.below(BREAKS_EVERY) == 0;
+        let draw = host.draws.below(BREAKS_EVERY);
         if host.shim(instance, serial).is_none() {
             return;
         }
-        if let Some(log) = self.server(board, instance).filter(|_| breaks) {
-            log.cuts.clear();
+        match (draw, self.server(board, instance)) {
+            (0, Some(log)) => log.abandon(),
+            (1, Some(log)) => log.bypass(),
+            _ => {}
         }
         self.later(self.now + REPORT_INTERVAL, Task::Log(board, instance.clone(), serial));
         self.push_log(board, instance);
@@ -108,65 +121,135 @@ impl World {
         self.report_log(board, instance);
     }
 
-    /// A capture starts a new section of the log, and so repairs a broken log.
-    pub(super) fn cut_log(&mut self, board: BoardIndex, instance: &Instance, id: CheckpointId) {
-        if let Some(log) = self.server(board, instance) {
-            log.cuts.drain(..log.cuts.len().saturating_sub(CUTS_MAX));
-            log.cuts.push(id);
-        }
-    }
-
-    /// The point that a start from the state `id` reaches by replaying the log.
-    pub(super) fn replay(
-        &self,
+    /// A capture starts a new segment of the log, and so repairs a broken log.
+    pub(super) fn cut_log(
+        &mut self,
         board: BoardIndex,
         of: &Instance,
         id: CheckpointId,
-    ) -> Option<Point> {
-        let host = &self.boards[usize::from(board)].host;
-        host.shims.get(of).filter(|shim| shim.replays)?;
-        host.inboxes.get(of)?.tails.get(&id).copied()
+        at: Point,
+    ) {
+        if let Some(log) = self.server(board, of) {
+            log.cut(id, at);
+        }
+        self.feed(board, of);
+    }
+
+    /// A captured state can be fetched.
+    pub(super) fn on_log_captured(&mut self, board: BoardIndex, of: &Instance, id: CheckpointId) {
+        if let Some(Feed { sender, now, .. }) = self.feed(board, of) {
+            sender.ledger.on_capture(Some(id), now);
+        }
+    }
+
+    /// The transfer of a state to a target has advanced.
+    pub(super) fn on_log_sending(&mut self, board: BoardIndex, to: NodeId) {
+        let state = &mut self.boards[usize::from(board)];
+        let now = state.clock.local(self.now);
+        state.host.senders.values_mut().for_each(|sender| sender.ledger.on_sending(to, now));
+    }
+
+    /// A state has arrived in the store of a board.
+    pub(super) fn mirror_state(
+        &mut self,
+        board: BoardIndex,
+        of: &Instance,
+        id: CheckpointId,
+        state: Point,
+    ) {
+        if self.has_log(of)
+            && let Err(error) = self.board(board).host.replicas.of(of).mirror.on_state(id, state)
+        {
+            self.report_violation(FOLDS, Some(board), format!("folds a state of {of}: {error}"));
+        }
+    }
+
+    /// A starting agent opens its volumes.
+    pub(super) fn open_mirrors(&mut self, board: BoardIndex) {
+        let replicas = self.board(board).host.replicas.iter();
+        let failed = replicas.filter_map(|(of, it)| Some((of.clone(), it.mirror.check().err()?)));
+        for (of, error) in Vec::from_iter(failed) {
+            self.report_violation(FOLDS, Some(board), format!("opens the volume of {of}: {error}"));
+        }
+    }
+
+    /// The content of the folder at a start from the stored state `id`. A takeover replays the log after it.
+    pub(super) fn fold_to_start(
+        &mut self,
+        board: BoardIndex,
+        of: &Instance,
+        id: CheckpointId,
+        state: Point,
+    ) -> Point {
+        if !self.has_log(of) {
+            return state;
+        }
+        let host = &mut self.board(board).host;
+        let replays = host.shims.get(of).is_some_and(|shim| shim.replays);
+        host.replicas.of(of).mirror.start(id, state, replays).unwrap_or_else(|error| {
+            let text = format!("prepares the folder of {of}: {error}");
+            self.report_violation("answered-fsyncs-are-kept", Some(board), text);
+            state
+        })
+    }
+
+    fn has_log(&self, instance: &Instance) -> bool {
+        self.plan.service_of(&instance.service).is_some_and(|it| it.stateful && it.fsync.is_some())
     }
 
     fn server(&mut self, board: BoardIndex, instance: &Instance) -> Option<&mut Server> {
         self.board(board).host.shims.get_mut(instance)?.run.as_mut()?.log.as_mut()
     }
 
-    /// The present end of the log, and its epoch, if the service runs and its agent runs without a pause.
-    fn log_end(&self, board: BoardIndex, instance: &Instance) -> Option<(Epoch, Point)> {
-        let state = &self.boards[usize::from(board)];
-        let shim = state.host.shims.get(instance)?;
-        let run = shim.run.as_ref().filter(|run| run.log.is_some())?;
-        let is_running = state.node.is_some() && !self.net.paused[usize::from(board)];
-        is_running.then(|| (shim.epoch, run.point(self.now)))
+    /// Tells the ledger the progress of the file server, if the service runs and its agent runs without a pause.
+    fn feed(&mut self, board: BoardIndex, instance: &Instance) -> Option<Feed<'_>> {
+        let state = &mut self.boards[usize::from(board)];
+        if state.node.is_none() || self.net.paused[usize::from(board)] {
+            return None;
+        }
+        let shim = state.host.shims.get_mut(instance)?;
+        let (epoch, run) = (shim.epoch, shim.run.as_mut()?);
+        let (point, now) = (run.point(self.now), state.clock.local(self.now));
+        let server = run.log.as_mut()?;
+        let sender = state.host.senders.entry(instance.clone()).or_default();
+        if sender.epoch < epoch {
+            *sender = Sender { epoch, ..Sender::default() };
+        }
+        if sender.run.replace(point.run) != Some(point.run) {
+            sender.ledger.on_server_end();
+        }
+        sender.ledger.on_progress(&server.flush(point), now);
+        (sender.epoch == epoch).then_some(Feed { server, sender, run: point.run, now })
     }
 
     fn push_log(&mut self, board: BoardIndex, instance: &Instance) {
-        let Some((epoch, end)) = self.log_end(board, instance) else { return };
-        let cuts = self.server(board, instance).map(|log| log.cuts.clone()).unwrap_or_default();
         let state = self.board(board);
         let from = (board, state.process);
         let targets = state.host.serves.get(instance).cloned().unwrap_or_default();
-        let sender = state.host.senders.get_mut(instance).filter(|it| it.epoch == epoch);
-        let Some(sender) = sender else { return };
-        sender.streams.retain(|node, _| targets.contains(node));
+        let Some(Feed { server, sender, run, now }) = self.feed(board, instance) else { return };
+        let Sender { epoch, ref mut ledger, ref mut busy, .. } = *sender;
+        let former = ledger.receipts.keys().copied().filter(|it| !targets.contains(it));
+        Vec::from_iter(former).into_iter().for_each(|it| ledger.on_receipt(it, None, now));
+        busy.retain(|it| targets.contains(it));
+        let Some((end, sendable)) = ledger.end().zip(ledger.sendable_end()) else { return };
         let mut due = Vec::new();
         for target in targets {
-            let stream = sender.streams.entry(target).or_default();
-            stream.receipt = stream.receipt.filter(|it| it.run == end.run && !cuts.is_empty());
-            if !stream.is_busy && !cuts.is_empty() && stream.receipt != Some(end) {
-                stream.is_busy = true;
-                due.push(target);
+            let receipt = ledger.receipts.get(&target).copied();
+            if receipt != Some(end) && busy.insert(target) {
+                let lacks = receipt.filter(|it| *it < sendable);
+                let records = lacks.and_then(|from| server.read(from, sendable));
+                ledger.set_stuck(target, lacks.filter(|_| records.is_none()));
+                due.push((target, records));
             }
         }
-        if let Some(cut) = cuts.last().filter(|_| !due.is_empty()) {
-            self.record_written(board, instance, Position::new(*cut, end.writes));
+        if !due.is_empty() {
+            self.record_written(board, instance, end);
         }
-        for target in due {
+        for (target, records) in due {
             let Some(peer) = self.directory.get(&target).copied() else { continue };
             let to = (peer, self.board(peer).process);
-            let (instance, cuts, stage) = (instance.clone(), cuts.clone(), Stage::Arrives);
-            let batch = LogBatch { from, to, target, instance, epoch, cuts, end, stage };
+            let (instance, stage) = (instance.clone(), Stage::Arrives);
+            let batch = LogBatch { from, to, target, instance, epoch, run, records, stage };
             let takes = self.transit(board, peer);
             self.later(self.now + takes, Task::LogBatch(Box::new(batch)));
         }
@@ -191,131 +274,107 @@ impl World {
         }
         let (stage, takes) = match batch.stage {
             _ if waits => return,
-            Stage::Arrives => match self.seals_if_taken(&batch) {
-                Some(seals) => (Stage::Synced(seals), self.fsync_of_state(peer)),
-                None => (Stage::Answered(false), self.transit(peer, board)),
+            Stage::Arrives => match self.append_batch(&batch) {
+                Some(held) => (Stage::Synced(held), self.fsync_of_state(peer)),
+                None => (Stage::Answered(None), self.transit(peer, board)),
             },
-            Stage::Synced(seals) => {
-                (Stage::Answered(self.store_batch(&batch, seals)), self.transit(peer, board))
+            Stage::Synced(held) => {
+                (Stage::Answered(self.sync_batch(&batch, held)), self.transit(peer, board))
             }
-            Stage::Answered(is_kept) => return self.batch_answered(&batch, is_kept),
+            Stage::Answered(receipt) => return self.batch_answered(&batch, receipt),
         };
         self.later(self.now + takes, Task::LogBatch(Box::new(LogBatch { stage, ..batch })));
     }
 
-    /// The value of `Inbox::seals`, if the node of the target accepts this log.
-    fn seals_if_taken(&mut self, batch: &LogBatch) -> Option<u32> {
-        let sender = self.board(batch.from.0).id;
-        let state = self.board(batch.to.0);
-        let node = state.node.as_ref().filter(|node| node.id() == batch.target)?;
-        let accepts = node.takes_log(&batch.instance, batch.epoch, sender);
-        accepts.then(|| state.host.inboxes.entry(batch.instance.clone()).or_default().seals)
+    /// Writes a batch into the inbox, if the target accepts this log. Returns the newest state of the target.
+    fn append_batch(&mut self, batch: &LogBatch) -> Option<CheckpointId> {
+        let ((peer, process), instance) = (batch.to, &batch.instance);
+        let (sender, same_agent) = (self.board(batch.from.0).id, self.is_same_agent(peer, process));
+        let state = self.board(peer);
+        let node = state.node.as_ref().filter(|node| same_agent && node.id() == batch.target)?;
+        let accepts = node.takes_log(instance, batch.epoch, sender);
+        let newest = state.host.store.ids(instance).next_back();
+        let held = newest.filter(|id| accepts && id.epoch == batch.epoch)?;
+        if self.write_error(peer).is_some() {
+            return None;
+        }
+        self.board(peer).host.replicas.of(instance).append(held, batch.records.as_ref());
+        Some(held)
     }
 
-    /// Puts a batch into the inbox. Returns whether the board can now replay up to the end of the batch.
-    fn store_batch(&mut self, batch: &LogBatch, seals: u32) -> bool {
+    /// Makes the inbox durable, and returns the receipt.
+    fn sync_batch(&mut self, batch: &LogBatch, held: CheckpointId) -> Option<Position> {
         let ((peer, process), instance) = (batch.to, &batch.instance);
-        if self.write_error(peer).is_some() {
-            return false;
+        if self.write_error(peer).is_some() || !self.is_same_agent(peer, process) {
+            return None;
         }
-        let same_agent = self.is_same_agent(peer, process);
-        let host = &mut self.board(peer).host;
-        let held: Vec<CheckpointId> = host.store.ids(instance).collect();
-        let inbox = host.inboxes.get_mut(instance).filter(|it| same_agent && it.seals == seals);
-        let first = batch.cuts.iter().position(|id| held.contains(id));
-        let (Some(inbox), Some(first)) = (inbox, first) else { return false };
-        inbox.tails.retain(|id, _| held.first().is_some_and(|oldest| id >= oldest));
-        // A batch from a previous process of the agent may arrive after a batch from the current process.
-        for id in &batch.cuts[first..] {
-            let tail = inbox.tails.entry(*id).or_insert(batch.end);
-            *tail = batch.end.max(*tail);
-        }
-        if let Some(end) = inbox.end() {
-            self.report_lineage(peer, LineageReport::Received(instance.clone(), end));
-        }
-        for id in batch.cuts.iter().filter(|id| held.contains(id)) {
-            let logged =
-                ServiceEvent::Logged { instance: instance.clone(), id: *id, point: batch.end };
+        let synced = self.board(peer).host.replicas.of(instance).sync(held)?;
+        self.report_lineage(peer, LineageReport::Received(instance.clone(), synced));
+        if let Some(records) = batch.records.as_ref().filter(|it| it.end == synced) {
+            let point = Point { run: batch.run, writes: records.writes };
+            let logged = ServiceEvent::Logged { instance: instance.clone(), id: held, point };
             self.see(peer, SimEvent::Service(&logged));
         }
-        true
+        Some(synced)
     }
 
-    fn batch_answered(&mut self, batch: &LogBatch, is_kept: bool) {
+    fn batch_answered(&mut self, batch: &LogBatch, receipt: Option<Position>) {
         let ((board, process), instance) = (batch.from, &batch.instance);
         if !self.is_same_agent(board, process) {
             return;
         }
-        let sender = self.board(board).host.senders.get_mut(instance);
-        let sender = sender.filter(|sender| sender.epoch == batch.epoch);
-        let Some(stream) = sender.and_then(|it| it.streams.get_mut(&batch.target)) else { return };
-        (stream.is_busy, stream.receipt) = (false, is_kept.then_some(batch.end));
-        if let Some(cut) = batch.cuts.last().filter(|_| is_kept) {
-            let at = Position::new(*cut, batch.end.writes);
-            self.report_lineage(
-                board,
-                LineageReport::Confirmed(instance.clone(), batch.target, at),
-            );
+        let state = &mut self.boards[usize::from(board)];
+        let sender = state.host.senders.get_mut(instance).filter(|it| it.epoch == batch.epoch);
+        let Some(Sender { ledger, busy, .. }) = sender else { return };
+        if !busy.remove(&batch.target) {
+            return;
+        }
+        let has_advanced = receipt.as_ref() > ledger.receipts.get(&batch.target);
+        ledger.on_receipt(batch.target, receipt, state.clock.local(self.now));
+        if let Some(at) = receipt {
+            let confirmed = LineageReport::Confirmed(instance.clone(), batch.target, at);
+            self.report_lineage(board, confirmed);
         }
         self.answer_fsyncs(board, instance);
-        if is_kept && self.server(board, instance).is_some_and(|log| !log.waiting.is_empty()) {
+        if has_advanced && self.server(board, instance).is_some_and(|log| log.waiting() > 0) {
             self.push_log(board, instance);
         }
     }
 
-    /// Answers the fsyncs that have all receipts.
+    /// Answers the fsyncs that the ledger releases.
     fn answer_fsyncs(&mut self, board: BoardIndex, instance: &Instance) {
-        let Some((epoch, end)) = self.log_end(board, instance) else { return };
-        let host = &mut self.board(board).host;
-        let Some(sender) = host.senders.get(instance).filter(|it| it.epoch == epoch) else {
+        let Some(Feed { server, sender, run, .. }) = self.feed(board, instance) else { return };
+        let Some(writes) = sender.ledger.take_answer().and_then(|it| server.answer(it)) else {
             return;
         };
-        let receipt = |node: &NodeId| sender.streams.get(node)?.receipt;
-        let upto = match &sender.need {
-            FsyncNeed::Wait => None,
-            FsyncNeed::Nobody => Some(end),
-            FsyncNeed::Boards(boards) => boards.iter().map(receipt).min().flatten(),
-        };
-        let Some(upto) = upto.filter(|upto| upto.run == end.run) else { return };
-        let is_local = host.shims.get(instance).is_some_and(|it| it.fsync == Some(Fsync::Local));
-        let Some(log) = self.server(board, instance) else { return };
-        let answered = log.waiting.extract_if(.., |(writes, _)| *writes <= upto.writes).last();
-        if let Some((writes, _)) =
-            answered.filter(|_| !is_local && self.condition(board).can_write())
-        {
-            let point = Point { writes, ..end };
-            self.see(
-                board,
-                SimEvent::Service(&ServiceEvent::Synced { instance: instance.clone(), point }),
-            );
+        let shim = self.board(board).host.shims.get(instance);
+        let is_local = shim.is_some_and(|it| it.fsync == Some(Fsync::Local));
+        if !is_local && self.condition(board).can_write() {
+            let (instance, point) = (instance.clone(), Point { run, writes });
+            self.see(board, SimEvent::Service(&ServiceEvent::Synced { instance, point }));
         }
     }
 
     fn report_log(&mut self, board: BoardIndex, instance: &Instance) {
-        let now = self.now;
-        let Some((epoch, end)) = self.log_end(board, instance) else { return };
-        let Some(log) = self.server(board, instance) else { return };
-        let ms = |time: Nanos| u32::try_from(time.div_ceil(MILLI)).unwrap_or(u32::MAX);
-        let waits_ms = log.waiting.first().map_or(0, |(_, since)| ms(now - since));
-        let wants_state = log.cuts.is_empty();
-        let sender = self.board(board).host.senders.entry(instance.clone()).or_default();
-        let behind = sender.streams.iter().filter_map(|(node, stream)| {
-            Some((*node, ms(end.writes.saturating_sub(stream.receipt?.writes) * WRITE_INTERVAL)))
-        });
-        let report = LogReport { wants_state, waits_ms, behind: List::capped(behind), off: false };
-        if std::mem::replace(&mut sender.last_report, report.clone()) != report || waits_ms > 0 {
+        let Some(Feed { sender, now, .. }) = self.feed(board, instance) else { return };
+        let Sender { epoch, ref ledger, ref mut reported, .. } = *sender;
+        for mut report in reported.advance(ledger.report(now), ledger.due_bypass(now)) {
+            let state = self.board(board);
+            if let (Some(node), Some(sender)) = (&state.node, state.host.senders.get(instance)) {
+                sender.ledger.adjust_lags(instance, &mut report, node, now);
+            }
             let input = Input::Log { instance: instance.clone(), epoch, report };
             self.wake(board, Wake::Input(Box::new(input)));
         }
     }
 }
 
+/// The rule that a wrong byte in a volume breaks.
+const FOLDS: &str = "a-store-never-gives-a-wrong-byte";
 /// The time between two reports to the node.
 const REPORT_INTERVAL: Nanos = 250 * MILLI;
-/// The mean number of report intervals between two breaks of the log.
+/// The mean number of report intervals between two breaks of the log, and between two bypasses.
 const BREAKS_EVERY: u64 = 400;
-/// The number of earlier states from which the log can be replayed.
-const CUTS_MAX: usize = 16;
 /// The time between two fsyncs of a service.
 const FSYNC_GAP_MIN: Nanos = 30 * MILLI;
 const FSYNC_GAP_MAX: Nanos = 500 * MILLI;
