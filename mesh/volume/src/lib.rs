@@ -5,6 +5,7 @@
 mod error;
 mod fold;
 pub mod follow;
+pub mod frame;
 pub mod fs;
 pub mod guard;
 pub mod manifest;
