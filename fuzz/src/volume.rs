@@ -1,5 +1,6 @@
-//! Fuzzes what a peer or a disk can give to a volume: pages, rows, the index file, and [`streams`].
+//! Fuzzes what a peer or a disk can give to a volume: pages, rows, the index file, [`frames`] and [`streams`].
 
+mod frames;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -20,10 +21,10 @@ use crate::Seed;
 use crate::bytes::{Bytes, put_piece};
 
 /// Takes the bytes as the pages of a peer, as changes of a state's rows, as damage to an index or to the parts of a
-/// state, as the file of a guard, or as a write log.
+/// state, as the file of a guard, as a write log, as a frame of a transfer, or as the requests of a receiver.
 pub fn volume(data: &[u8]) {
     let mut input = Bytes(data);
-    match input.below(6) {
+    match input.below(8) {
         0 => assert!(matches!(pages(input), Ok(()) | Err(Error::BadPeer(_)))),
         1 => changed_rows(input).expect("a checked state can be used"),
         2 => assert!(matches!(damaged_index(input), Ok(()) | Err(Error::Damaged(_)))),
@@ -32,7 +33,12 @@ pub fn volume(data: &[u8]) {
             Ok(()) | Err(Error::Invalid(_) | Error::BadPeer(_))
         )),
         4 => streams::guard(input).expect("a damaged record only ends its file"),
-        _ => streams::tails(input).expect("an accepted log can be used"),
+        5 => streams::tails(input).expect("an accepted log can be used"),
+        6 => assert!(matches!(
+            frames::rows(input),
+            Ok(()) | Err(Error::Invalid(_) | Error::BadPeer(_))
+        )),
+        _ => frames::pulls(input).expect("no request makes a sender doubt its volume"),
     }
 }
 
@@ -204,6 +210,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
         put_piece(&mut pages, page);
     }
     vec![
+        ("frame".to_owned(), frames::rows_seed()),
+        ("pulls".to_owned(), frames::pulls_seed()),
         ("pages".to_owned(), pages),
         ("other-owner".to_owned(), vec![1, 0, 1, 7, 9]),
         ("copied-values".to_owned(), vec![1, 4, 20, 20, 0, 4, 40, 40, 0]),

@@ -89,7 +89,7 @@ pub(super) fn tails(mut input: Bytes<'_>) -> Result<()> {
     assert_holds(&mut volume, &base)
 }
 
-fn empty_volume() -> Result<Volume> {
+pub(super) fn empty_volume() -> Result<Volume> {
     let mut volume = Volume::open(Arc::new(MemVfs::new(0)), Arc::new(MemFs::new(0)))?;
     volume.rescan(&Scan::default())?;
     Ok(volume)
