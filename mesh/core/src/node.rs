@@ -207,8 +207,7 @@ impl Node {
                 copies.on_corrupt(&mut ctx, &instance, &states);
             }
             Input::Emptied { instance, state } => {
-                let (_, mut ctx) = self.ctx(now, out);
-                Copies::pin(&mut ctx, &instance, state);
+                Copies::pin(&mut self.ctx(now, out).1, &instance, state);
             }
             Input::Dated { instance, states } => {
                 states.iter().for_each(|(id, unix)| self.holdings.date(&instance, *id, *unix));
@@ -217,8 +216,7 @@ impl Node {
             Input::Shrunk(instance) => self.copies.capture_soon(&instance),
             Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
             Input::HistoryTooLarge { instance, excess_percent } => {
-                let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
-                copies.trim_default_history(&mut ctx, &instance, excess_percent);
+                self.on_history_too_large(now, &instance, excess_percent, out);
             }
             Input::DataElsewhere { instance, is_elsewhere } => {
                 self.on_data_elsewhere(now, &instance, is_elsewhere, out);

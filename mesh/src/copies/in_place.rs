@@ -71,8 +71,8 @@ pub(super) struct InPlace {
     pub(super) state: Option<String>,
     /// Whether the placement table is known to forbid this board to take over.
     pub(super) is_not_ready: bool,
-    /// Since when fetches fail for lack of space.
-    pub(super) lacks_space_since: Option<Instant>,
+    /// The first and the last of the fetches in a row that have failed for lack of space.
+    pub(super) lacks_space: Option<(Instant, Instant)>,
     /// The states that a fold has dropped, until the node has learned of the state that replaces them.
     pub(super) replaced: Vec<CkptId>,
     /// The number of the entry at which the check of a private folder continues.

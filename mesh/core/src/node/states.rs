@@ -92,6 +92,17 @@ impl Node {
         parts.failover.check_abilities_soon(now);
     }
 
+    pub(super) fn on_history_too_large(
+        &mut self,
+        now: Time,
+        instance: &Instance,
+        excess_percent: u8,
+        out: &mut Effects,
+    ) {
+        let (parts, mut ctx) = self.ctx(now, out);
+        parts.copies.trim_default_history(&mut ctx, instance, excess_percent);
+    }
+
     pub(super) fn on_data_elsewhere(
         &mut self,
         now: Time,

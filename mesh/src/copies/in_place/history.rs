@@ -60,6 +60,19 @@ impl StoreWorker {
         Ok(())
     }
 
+    /// Asks the node to drop all of the default history. Returns whether there may be any.
+    pub(in crate::copies) fn drop_default_history(&mut self) -> Result<bool, StoreWorkerError> {
+        let has_any =
+            self.in_place.history == History::Unasked && self.stored_states()?.len() > NEWEST_KEPT;
+        if has_any {
+            self.report(Input::HistoryTooLarge {
+                instance: self.instance.clone(),
+                excess_percent: 100,
+            });
+        }
+        Ok(has_any)
+    }
+
     fn excess_percent(&mut self) -> Result<u8, StoreWorkerError> {
         let all = self.stored_states()?;
         let Some(newest) = all.last().filter(|_| all.len() > NEWEST_KEPT) else { return Ok(0) };

@@ -3,28 +3,41 @@
 use hedgerow_replication::CkptId;
 
 use super::{STAGE_RESERVE_BYTES, changes};
-use crate::Result;
 use crate::state::{CHUNK, Editor, View as _};
 use crate::tree::Root;
 use crate::volume::{Chunk, Volume};
+use crate::{Error, Result};
 
 impl Volume {
-    /// Whether the disk has space for what the kept states need of the content that a fold to `target` replaces.
+    /// Whether the disk has space for a fold to the staged `target` that saves what the kept states need.
     pub fn undo_fits(&self, target: &Root) -> Result<bool> {
         let mut spare = self.fs.free_bytes()?.saturating_sub(2 * STAGE_RESERVE_BYTES);
-        if spare >= self.head().totals()?.chunks * CHUNK {
+        if spare >= (self.head().totals()?.chunks + target.totals()?.chunks) * CHUNK {
             return Ok(true);
         }
+        let mut has_undo = false;
         for change in changes(self.head(), target, 0) {
             let change = change?;
-            let Some(node) = change.new_file().and(change.old_file()) else { continue };
+            let Some((old, new)) = change.old_file().zip(change.new_file()) else { continue };
             for chunk in change.chunks(0) {
-                let (index, Some(id), _) = chunk? else { continue };
-                let chunk = Chunk::new(change.number, node, index, id);
-                if !self.packs.has(&id)? && self.is_kept(&chunk)? {
-                    let Some(left) = spare.checked_sub(chunk.len as u64) else { return Ok(false) };
-                    spare = left;
+                let (index, old_id, new_id) = chunk?;
+                let mut bytes = 0;
+                if let Some(undo) = old_id.map(|id| Chunk::new(change.number, old, index, id))
+                    && !self.packs.has(&undo.id)?
+                    && self.is_kept(&undo)?
+                {
+                    (has_undo, bytes) = (true, undo.len);
                 }
+                // The fold asks for the space of its redo, too.
+                if let Some(redo) = new_id.map(|id| Chunk::new(change.number, new, index, id))
+                    && !self.stage.is_in_place(&redo)?
+                {
+                    bytes += redo.len;
+                }
+                if has_undo && spare < bytes as u64 {
+                    return Ok(false);
+                }
+                spare = spare.saturating_sub(bytes as u64);
             }
         }
         Ok(true)
@@ -39,7 +52,10 @@ impl Volume {
         intent.keep(id, target.clone())?;
         self.commit(intent)?;
         self.finish_fold()?;
-        self.collect()
+        match self.collect() {
+            Err(Error::Full(_)) if !self.must_reopen() => Ok(()),
+            result => result,
+        }
     }
 
     /// Drops all states and the stage, and cuts content off the files until the chunks that `target` lacks can be

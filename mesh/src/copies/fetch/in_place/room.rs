@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hedgerow_replication::CkptId;
 use hedgerow_volume::Demand;
 use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
@@ -13,12 +14,39 @@ use crate::copies::store_worker::{StoreWorker, lacks_space};
 /// So long, the node may drop older states, and the mesh may find a standby with more space. A row that has just
 /// become ready is known by then, too.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 20 });
+/// An earlier failure belongs to another copy. One attempt can take this long on a slow link.
+const FORGET_AFTER: Duration = Duration::from_secs(6 * 3600);
 /// For the index and the log.
 const RESERVE_BYTES: u64 = 32 << 20;
 
 /// A fetch has failed for lack of space.
 pub(super) fn note_lack(worker: &mut StoreWorker) {
-    worker.in_place.lacks_space_since.get_or_insert_with(Instant::now);
+    let since = lacks_since(worker).unwrap_or_else(Instant::now);
+    worker.in_place.lacks_space = Some((since, Instant::now()));
+}
+
+fn lacks_since(worker: &StoreWorker) -> Option<Instant> {
+    let (since, last) = worker.in_place.lacks_space?;
+    (last.elapsed() < FORGET_AFTER).then_some(since)
+}
+
+/// Folds and keeps a state whose undo does not fit. The default history goes first, because checkpoints may then stay.
+pub(super) fn fold_without_undo(
+    worker: &mut StoreWorker,
+    target: &Root,
+    id: CkptId,
+) -> Result<(), FetchError> {
+    if lacks_since(worker).is_none() && worker.drop_default_history()? {
+        note_lack(worker);
+        return Err(FetchError::Repaired("older states here give up their space".to_owned()));
+    }
+    let mut older = worker.kept_ids()?;
+    let folded = worker.volume()?.fold_and_keep_only(target, id);
+    // An error may come after the commit.
+    let left = worker.kept_ids()?;
+    older.retain(|it| !left.contains(it));
+    worker.in_place.replaced.extend(older);
+    Ok(folded?)
 }
 
 /// Whether the outdated copy here must go, because `target` fits only in its place.
@@ -27,8 +55,7 @@ pub(super) fn must_give_up(
     target: &Root,
     demand: Demand,
 ) -> Result<bool, FetchError> {
-    let has_waited =
-        worker.in_place.lacks_space_since.is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
+    let has_waited = lacks_since(worker).is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
     if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
         return Ok(false);
     }
@@ -47,7 +74,7 @@ pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), Fet
     if !fits(worker, demand) {
         worker.volume()?.make_room_for(target, true)?;
     }
-    worker.in_place.lacks_space_since = None;
+    worker.in_place.lacks_space = None;
     Ok(())
 }
 

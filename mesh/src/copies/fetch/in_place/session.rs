@@ -198,11 +198,9 @@ impl Session {
         if volume.undo_fits(&self.target)? {
             volume.fold_and_keep(&self.target, id)?;
         } else {
-            let older = Vec::from_iter(volume.kept().keys().copied());
-            volume.fold_and_keep_only(&self.target, id)?;
-            worker.in_place.replaced.extend(older);
+            room::fold_without_undo(worker, &self.target, id)?;
         }
-        worker.in_place.lacks_space_since = None;
+        worker.in_place.lacks_space = None;
         Ok(())
     }
 }

@@ -208,11 +208,13 @@ fn a_fold_whose_undo_does_not_fit_replaces_the_older_states_in_one_step() {
         board.write("gone", "g");
         board.write("log", "abcd");
         board.volume.keep(id(0)).unwrap();
-        let target = board.with_file(&board.without("gone"), "log", "a");
-        for spare in [2, 3] {
+        let target = board.with_file(&board.without("gone"), "log", "ax");
+        board.volume.fetch(&target, &board.source, &|| false).unwrap();
+        // Three chunks of undo, and one of redo.
+        for spare in [3, 4] {
             let free = 2 * STAGE_RESERVE_BYTES + spare * CHUNK;
             board.disk.set_capacity_bytes(board.disk.used_bytes() + free);
-            assert_eq!(board.volume.undo_fits(&target).unwrap(), spare == 3);
+            assert_eq!(board.volume.undo_fits(&target).unwrap(), spare == 4);
         }
         board.disk.fail_step(board.disk.counts().steps + step);
         if board.volume.fold_and_keep_only(&target, id(1)).is_ok() {
