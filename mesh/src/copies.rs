@@ -328,7 +328,15 @@ impl Copies {
         from: NodeId,
     ) -> impl Future<Output = Result<Transferred, String>> + use<> {
         let fetcher = self.fetcher.clone();
+        let queue = self.store_workers.of(&instance);
         Box::pin(async move {
+            // Such a state may be in place, and a rollback may start a release that knows no volumes.
+            let waits = |it: &mut StoreWorker| it.is_program_on_trial() && !it.has_volume();
+            if let Ok(queue) = queue
+                && queue.run(waits).await.is_ok_and(|it| it)
+            {
+                return Err("a new version of the program is on trial here".to_owned());
+            }
             fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|it| it.why())
         })
     }

@@ -54,10 +54,19 @@ impl Orders {
 
     /// Older boards cannot read the refusal of a default history, and keep none. Nor does a service without the log.
     pub(super) async fn drop_needless_refusal(&self, spec: &mut ServiceSpec) -> Result<()> {
-        if spec.later.extensions.get(NO_HISTORY).is_some()
-            && (spec.later.log.is_none() || self.board.status().await?.wire < WIRE_IN_PLACE)
+        let has_log = spec.later.log.is_some();
+        if spec.later.extensions.get(NO_HISTORY).is_none()
+            || has_log && self.board.status().await?.wire >= WIRE_IN_PLACE
         {
-            spec.later.extensions.set(NO_HISTORY, None).expect("the list gets shorter");
+            return Ok(());
+        }
+        spec.later.extensions.set(NO_HISTORY, None).expect("the list gets shorter");
+        if has_log {
+            self.report(Progress::Warning(&format!(
+                "A board has an older release. When all boards are updated, run this file again: otherwise {} keeps hourly and \
+                 daily states from then on.",
+                spec.name
+            )));
         }
         Ok(())
     }
