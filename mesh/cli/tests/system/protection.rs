@@ -8,11 +8,15 @@ use crate::harness::program::HEDGEROW;
 
 /// A mesh of one board, which runs `script` once as the service `a`.
 fn founder_with(script: &str) -> Board {
+    founder_with_keys(script, "")
+}
+
+fn founder_with_keys(script: &str, keys: &str) -> Board {
     let founder = Board::founder(HEDGEROW);
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     let command = format!("['sh', '-c', '{script}; echo written; exec sleep 1000']");
-    fs::write(&file, format!("name = 'a'\ncommand = {command}\nstate = 'state'\n")).unwrap();
+    fs::write(&file, format!("name = 'a'\ncommand = {command}\nstate = 'state'\n{keys}")).unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
     until("it has written", || founder.text(&["logs", "a"]).out.contains("written"));
     founder
@@ -32,8 +36,7 @@ fn until_protected_by(board: &Board, standby: &str) {
 #[test]
 fn a_standby_without_space_to_start_is_reported_and_replaced() {
     let Some(disk) = SmallDisk::ext4(16) else { return };
-    // The store keeps equal chunks once, so the copy is small.
-    let founder = founder_with("yes | head -c 20000000 >state/data");
+    let founder = founder_with_keys("yes | head -c 20000000 >state/data", IN_STORE);
     let mut small = disk.board(HEDGEROW);
     small.init_or_join(Some(&founder));
     small.up("small");
@@ -87,7 +90,7 @@ fn data_beside_an_empty_state_is_not_protected() {
 #[test]
 fn drain_names_a_service_that_cannot_move() {
     let Some(disk) = SmallDisk::ext4(16) else { return };
-    let founder = founder_with("yes | head -c 20000000 >state/data");
+    let founder = founder_with_keys("yes | head -c 20000000 >state/data", IN_STORE);
     let mut small = disk.board(HEDGEROW);
     small.init_or_join(Some(&founder));
     small.up("small");
@@ -96,3 +99,6 @@ fn drain_names_a_service_that_cannot_move() {
     let said = format!("{}{}", drained.out, drained.err);
     assert!(drained.code == Some(0) && said.contains("a may stay there"), "{said}");
 }
+
+/// The store keeps equal chunks once, so a copy can fit where its files do not.
+const IN_STORE: &str = "replicate.engine = 'folder'";

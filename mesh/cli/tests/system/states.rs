@@ -98,7 +98,7 @@ fn an_export_has_the_last_write_on_any_board_also_without_a_standby_and_after_a_
 fn a_state_stays_while_it_is_read_and_the_standby_gives_one_when_the_active_dies() {
     let founder = Board::founder(HEDGEROW);
     let mut guest = Board::joined(&founder, "guest");
-    run(&founder, NOTES, &[]);
+    run(&founder, &format!("{NOTES}keep_states.hourly = 0"), &[]);
     let notes = || founder.ps()[0].clone();
     until("it is protected", || notes()["ready"] == true);
     if notes()["active"] == "founder" {

@@ -51,7 +51,7 @@ fn a_standby_that_has_lost_its_newest_state_protects_nothing() {
 fn each_board_repairs_the_other_and_damage_is_reported() {
     let founder = Board::founder(HEDGEROW);
     let guest = Board::joined(&founder, "guest");
-    run(&founder, NOTES, &["--drill", "off"]);
+    run(&founder, &NOTES.replace("every", "engine = 'folder', every"), &["--drill", "off"]);
     until("it is protected", || founder.ps()[0]["ready"] == true);
     let active = if founder.ps()[0]["active"] == "founder" { &founder } else { &guest };
     let data = random_bytes(1, 64 << 10);
