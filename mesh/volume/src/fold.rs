@@ -16,7 +16,7 @@ mod duplicates;
 mod edits;
 mod plan;
 mod prepare;
-mod room;
+mod space;
 mod stage;
 #[cfg(test)]
 pub(crate) mod tests;

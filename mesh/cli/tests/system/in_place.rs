@@ -160,7 +160,7 @@ fn a_standby_follows_although_old_and_new_content_do_not_fit_together() {
     write(&cluster, active, &format!("rm monday; {}", record("data")));
     cluster.up(standby);
     let live = live_folder(&cluster, active);
-    until_within("the copy has made room", 3 * TIMEOUT, || {
+    until_within("the outdated copy is gone", 3 * TIMEOUT, || {
         !cluster.boards[standby].home.join(PRIVATE).join("monday").exists()
     });
     until_both_have(&cluster, &content(&live));

@@ -3,8 +3,8 @@
 //! Staged chunks stay if the stream breaks, also for a newer state. Only the fold is one long job of the store.
 
 mod link;
-mod room;
 mod session;
+mod space;
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;

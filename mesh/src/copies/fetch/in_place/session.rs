@@ -10,7 +10,7 @@ use hedgerow_volume::tree::{Root, Trees};
 use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, Error};
 
-use super::room;
+use super::space;
 use crate::copies::fetch::FetchError;
 use crate::copies::in_place::{FOLDER, home};
 use crate::copies::messages::SLOTS_MAX;
@@ -85,9 +85,9 @@ impl Session {
             )));
         }
         let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
-        if folds && room::must_give_up(worker, &target, demand)? {
+        if folds && space::must_give_up(worker, &target, demand)? {
             worker.make_private(self.id, &target)?;
-            room::give_up(worker, &target)?;
+            space::give_up(worker, &target)?;
             return Err(FetchError::Repaired(
                 "the outdated copy here has given up its space".to_owned(),
             ));
@@ -198,7 +198,7 @@ impl Session {
         if volume.undo_fits(&self.target)? {
             volume.fold_and_keep(&self.target, id)?;
         } else {
-            room::fold_without_undo(worker, &self.target, id)?;
+            space::fold_without_undo(worker, &self.target, id)?;
         }
         worker.in_place.lacks_space = None;
         Ok(())
@@ -221,7 +221,7 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
-    room::note_lack(worker);
+    space::note_lack(worker);
     worker.report_lack_of_space();
     Err(FetchError::DoesNotFit(lack))
 }
@@ -232,7 +232,7 @@ pub(super) fn free_space(worker: &mut StoreWorker) -> Result<(), FetchError> {
     if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
         return Ok(worker.remove_volume()?);
     }
-    room::note_lack(worker);
+    space::note_lack(worker);
     let volume = worker.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
     worker.report_lack_of_space();

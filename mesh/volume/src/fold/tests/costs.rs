@@ -230,7 +230,7 @@ fn a_fold_whose_undo_does_not_fit_replaces_the_older_states_in_one_step() {
 }
 
 #[test]
-fn making_room_removes_only_what_the_target_lacks() {
+fn freeing_space_removes_only_what_the_target_lacks() {
     for (cuts_changed, left, cost) in [(false, 6, [4, 4, 1]), (true, 4, [5, 5, 0])] {
         let mut board = Board::new(0, None);
         board.write("same", "st");
@@ -240,7 +240,7 @@ fn making_room_removes_only_what_the_target_lacks() {
         let target = board.with_file(&board.head(), "tuesday", "uvw");
         let target = board.edited(&target, |it| it.remove(&it.locate(b"monday")?));
         let target = board.with_file(&target, "db", "abxd");
-        board.volume.make_room_for(&target, cuts_changed).unwrap();
+        board.volume.free_space_for(&target, cuts_changed).unwrap();
         assert!(board.volume.kept().is_empty());
         assert_eq!(board.disk.used_bytes(), left * CHUNK);
         assert_eq!(board.cost(&target), cost);

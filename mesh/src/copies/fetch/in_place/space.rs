@@ -1,4 +1,4 @@
-//! Makes room for a state on a standby whose disk cannot hold both the old and the new content.
+//! Frees space for a state on a standby whose disk cannot hold both the old and the new content.
 
 use std::time::{Duration, Instant};
 
@@ -69,10 +69,10 @@ pub(super) fn must_give_up(
 pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), FetchError> {
     let all = worker.kept_ids()?;
     worker.report_given_up(all);
-    worker.volume()?.make_room_for(target, false)?;
+    worker.volume()?.free_space_for(target, false)?;
     let demand = Demand::between(worker.volume()?.head(), target)?;
     if !fits(worker, demand) {
-        worker.volume()?.make_room_for(target, true)?;
+        worker.volume()?.free_space_for(target, true)?;
     }
     worker.in_place.lacks_space = None;
     Ok(())

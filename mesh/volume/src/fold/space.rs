@@ -63,7 +63,7 @@ impl Volume {
     ///
     /// The files that `target` lacks are emptied. Only with `cuts_changed`, the others lose all from their first
     /// changed chunk on, because that must be fetched again.
-    pub fn make_room_for(&mut self, target: &Root, cuts_changed: bool) -> Result<()> {
+    pub fn free_space_for(&mut self, target: &Root, cuts_changed: bool) -> Result<()> {
         self.drop_states(&Vec::from_iter(self.kept().keys().copied()))?;
         self.abort()?;
         self.collect()?;
