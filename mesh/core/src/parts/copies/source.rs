@@ -626,8 +626,10 @@ impl Copies {
     ) {
         let (corrupt, unpinned) = ctx.holdings.take(instance, states);
         let Some(last) = corrupt.last() else { return };
-        let why =
-            format!("its state {}/{} here cannot be read: check the disk", last.epoch.0, last.seq);
+        let why = format!(
+            "its state {}/{} here cannot be read: the disk was full or is damaged, or another program has changed the files",
+            last.epoch.0, last.seq
+        );
         ctx.event(Event::CopyFailed { instance: instance.to_string(), why });
         if unpinned {
             Self::record_pins(ctx, instance);
