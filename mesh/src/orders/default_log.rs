@@ -3,7 +3,7 @@
 //! The order contains this decision, because all boards of a service must agree. Such an order has the log and the
 //! engine `Auto`. A file that asks for the log gives the engine `Folder`.
 
-use hedgerow_core::service::spec::{Fsync, NO_HISTORY, ServiceSpec};
+use hedgerow_core::service::spec::{Commit, Fsync, NO_HISTORY, ServiceSpec};
 use hedgerow_core::wire::WIRE_LOG;
 
 use super::revisions::History;
@@ -48,7 +48,9 @@ impl Orders {
                 None => self.all_know_log(spec).await?,
             },
         };
-        spec.later.log = has_log.then_some(Fsync::Standby);
+        // Commits protect the data themselves. The log saves each of them from reading whole files.
+        let commits = spec.replicate.commit == Commit::Standby;
+        spec.later.log = has_log.then_some(if commits { Fsync::Local } else { Fsync::Standby });
         Ok(())
     }
 
@@ -89,7 +91,7 @@ mod tests {
     use crate::orders::ServiceFile;
 
     #[test]
-    fn only_services_whose_fsyncs_a_standby_can_keep_get_the_log() {
+    fn only_services_with_data_and_a_fenced_standby_get_the_log() {
         let gains = |keys: &str| {
             let file = ServiceFile::of_text(String::new(), &format!("name = 'a'\n{keys}"));
             file.unwrap().spec.gains_from_log()
@@ -97,6 +99,7 @@ mod tests {
         let (process, container) =
             ("command = ['a']\nstate = 's'", "image = 'a'\nvolumes = ['v:/v']");
         assert!(gains(process) && gains(container));
+        assert!(gains(&format!("{process}\nreplicate.commit = 'standby'")));
         assert!(!gains("command = ['a']") && !gains("image = 'a'\nreplicas = 2"));
         assert!(gains("image = 'a'"), "its image may name a volume");
         assert!(!gains(&format!("{container}\nkeep = 'disk'")));
@@ -104,7 +107,6 @@ mod tests {
             "replicate.engine = 'folder'",
             "replicate.engine = 'snapshots'",
             "replicate.fsync = 'local'",
-            "replicate.commit = 'standby'",
             "on_isolation = 'keep-running'",
             "spare = 0",
         ] {

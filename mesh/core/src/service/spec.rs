@@ -451,19 +451,17 @@ impl ServiceSpec {
         self.later.engine == Engine::Auto && self.later.log.is_none()
     }
 
-    /// Whether the file chooses no engine, and a standby could keep the fsyncs of this service, if it has data.
+    /// Whether the file chooses no engine, and a standby could get the log of this service, if it has data.
     #[doc(hidden)]
     pub fn gains_from_log(&self) -> bool {
         let keeps_more = self.containers().is_some_and(|all| all.memory || all.disk);
         let can_wait =
             self.on_isolation == OnIsolation::Fence && self.later.placement.spare != Some(0);
-        // A program that uses commits already has this guarantee.
-        let commits = self.is_hosted() || self.replicate.commit == Commit::Standby;
         let placement = &self.later.placement;
         let has_replicas =
             !placement.is_sharded && (placement.instances() > 1 || self.later.scaling.is_some());
         let may_have_data = !self.may_lack_data() || self.state.is_some() && !has_replicas;
-        self.leaves_engine_open() && can_wait && may_have_data && !keeps_more && !commits
+        self.leaves_engine_open() && can_wait && may_have_data && !keeps_more && !self.is_hosted()
     }
 
     /// Whether boards keep hourly and daily states unasked, as far as their free space allows.
