@@ -32,6 +32,7 @@ use self::convert::{
 use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
 use crate::tree::{New, NewAttributes, Status, Tree};
+use crate::truncation::Truncation;
 use crate::{cache, syncs};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
@@ -104,6 +105,7 @@ impl Filesystem for Requests {
         let caller = caller(request);
         let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
         let reply = convert::status(id.0, reply);
+        let _saved = size.and_then(|size| Truncation::prepare(&self.0, id.0, size));
         self.0.change(&[], move |tree, _| tree.set_attributes(id.0, &new), reply);
     }
 
@@ -222,7 +224,7 @@ impl Filesystem for Requests {
         };
         let server = self.0.clone();
         self.0.change(&[], remove, move |removed| match removed {
-            Ok(ticket) => server.syncs.synced(ticket, reply),
+            Ok(ticket) => server.syncs.when_answered(ticket, parent.0, || reply.ok()),
             Err(error) => reply.error(errno(error)),
         });
     }
@@ -252,8 +254,8 @@ impl Filesystem for Requests {
     fn open(&self, request: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let access_mode = access_mode(flags);
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
-        let is_flusher = self.0.pages.is_flusher(request.pid());
-        let flags = if is_flusher { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
+        let is_flush = self.0.pages.is_flush(request.pid());
+        let flags = if is_flush { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
         match self.0.with_tree(|tree| tree.open(id.0, access_mode)) {
             Ok(()) => reply.opened(handle(&self.0, access_mode), flags),
             Err(error) => reply.error(errno(error)),
@@ -315,18 +317,22 @@ impl Filesystem for Requests {
         let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
         // For the pages of a mapping, the kernel would treat a short write as complete.
         let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        self.0.change(
-            bytes,
-            move |tree, bytes| match tree.check_range(caller, id.0, offset, bytes.len() as u64) {
+        let (server, is_paced) = (self.0.clone(), self.0.syncs.waits());
+        let write = move |tree: &mut Tree, bytes: &[u8]| {
+            let (written, result) = match tree.check_range(caller, id.0, offset, bytes.len() as u64)
+            {
                 // The pages of a mapping have no caller, and a refusal would lose them.
                 Err(error) if !is_writeback => (0, Err(error)),
                 _ => tree.write(id.0, offset, bytes, unprivileged),
-            },
-            move |(written, result)| match result {
-                Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
-                _ => reply.written(written as u32),
-            },
-        );
+            };
+            (written, result, if is_paced { tree.journal.pace(written as u64) } else { 0 })
+        };
+        self.0.change(bytes, write, move |(written, result, ticket)| match result {
+            Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
+            // A capture waits for the pages of a mapping, so they must not wait for its state.
+            _ if is_writeback => reply.written(written as u32),
+            _ => server.syncs.when_answered(ticket, id.0, move || reply.written(written as u32)),
+        });
         self.0.pages.arm();
     }
 

@@ -2,6 +2,7 @@
 //! the tree guards the journal.
 
 mod bulk;
+mod pace;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -16,6 +17,7 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown};
 
 use self::bulk::Appends;
+use self::pace::Pace;
 use crate::server::Server;
 use crate::wire::{self, Progress};
 
@@ -23,6 +25,7 @@ pub(crate) struct Journal {
     writer: Writer,
     may_bypass: bool,
     appends: Appends,
+    pace: Pace,
     tickets: Arc<Tickets>,
     changes: u64,
     follower: Option<Arc<OwnedFd>>,
@@ -52,6 +55,7 @@ impl Journal {
             writer,
             may_bypass: false,
             appends: Appends::default(),
+            pace: Pace::new(Instant::now()),
             tickets: Arc::default(),
             changes: 0,
             follower: None,
@@ -132,6 +136,20 @@ impl Journal {
     /// Returns the next sequence number for an fsync, and reports it to the follower.
     pub(crate) fn ticket(&mut self) -> u64 {
         self.appends.on_fsync();
+        self.issue_ticket()
+    }
+
+    /// Call this after the records of a write. Returns the ticket that its reply waits for. 0: none.
+    pub(crate) fn pace(&mut self, bytes: u64) -> u64 {
+        let now = Instant::now();
+        if self.pace.add(bytes, now) {
+            let ticket = self.issue_ticket();
+            self.pace.end_step(ticket, now);
+        }
+        self.pace.awaited(bytes)
+    }
+
+    fn issue_ticket(&mut self) -> u64 {
         self.tickets.issued.fetch_add(1, Ordering::SeqCst);
         self.publish().ticket
     }

@@ -30,6 +30,7 @@ mod server;
 mod syncs;
 mod tree;
 mod trim;
+mod truncation;
 pub mod wire;
 mod writeback;
 

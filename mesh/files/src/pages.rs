@@ -3,7 +3,8 @@
 //! The server sees neither a mapping nor a write to it. But only a file that is open for reading and writing can have
 //! such a mapping. While such a file exists, the flusher thread calls `syncfs` on the mount, which starts the
 //! writeback. To wait for the pages, the thread opens and closes each of these files through the mount. On older
-//! kernels that can block until an fsync of the file returns, so each wait for this thread has a timeout.
+//! kernels that close blocks while an fsync or a write of the file waits for the agent. So the thread skips such a file,
+//! and each wait for this thread has a timeout.
 //!
 //! Only this thread may use the mount, so it also drops appended pages from the [cache] of the mount.
 
@@ -28,7 +29,8 @@ use crate::{cache, lock};
 pub(crate) struct Pages {
     rounds: Mutex<Rounds>,
     changed: Condvar,
-    thread: AtomicU32,
+    /// The id of the flusher thread while it waits for pages.
+    flushing: AtomicU32,
 }
 
 #[derive(Default)]
@@ -56,9 +58,9 @@ impl Pages {
         drop(self.changed.wait_timeout_while(rounds, FLUSH_WAIT, |rounds| rounds.done < round));
     }
 
-    /// Whether a request with this `pid` comes from the flusher thread.
-    pub(crate) fn is_flusher(&self, pid: u32) -> bool {
-        self.thread.load(Ordering::Relaxed) == pid
+    /// Whether the flusher thread has this `pid`, and opens a file to wait for its pages.
+    pub(crate) fn is_flush(&self, pid: u32) -> bool {
+        pid != 0 && self.flushing.load(Ordering::SeqCst) == pid
     }
 }
 
@@ -94,7 +96,6 @@ impl Flusher {
 
 fn run(server: &Server, root: &Path, interval: Duration) -> ! {
     let pages = &server.pages;
-    pages.thread.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::Relaxed);
     let mut began = Instant::now();
     loop {
         let mut rounds = lock(&pages.rounds);
@@ -133,9 +134,12 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
     if !waits {
         return Ok(());
     }
-    for id in server.opened.mappable() {
+    let flushing = &server.pages.flushing;
+    flushing.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::SeqCst);
+    for id in server.opened.mappable().into_iter().filter(|id| !server.syncs.is_waiting(*id)) {
         drop(open(server, &root, id));
     }
+    flushing.store(0, Ordering::SeqCst);
     Ok(())
 }
 

@@ -75,6 +75,12 @@ impl Server {
         act(&mut lock(&self.ordered).tree)
     }
 
+    /// For work of the guard, which a capture must not see during its hold.
+    pub(crate) fn outside_hold<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
+        let released = self.released.wait_while(lock(&self.ordered), |it| it.holds > 0);
+        act(&mut released.expect("a panic ends the process").tree)
+    }
+
     /// Applies a change now, or after the hold. `bytes` is the content of the change, and is copied only if the change
     /// is queued.
     pub(crate) fn change<T>(

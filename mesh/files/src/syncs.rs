@@ -15,16 +15,22 @@ use crate::journal::Tickets;
 use crate::lock;
 use crate::server::Server;
 
-/// The pending fsyncs. Both lists are bounded, because the kernel sends one fsync at a time for each open file or
-/// folder.
+/// The pending fsyncs, and the writes that wait like them. Both lists are bounded, because the kernel sends one such
+/// request at a time for each open file or folder.
 pub(crate) struct Syncs {
     waits: bool,
     tickets: Arc<Tickets>,
     disk: Mutex<Disk>,
-    /// The fsyncs that are done locally but not acknowledged, by sequence number (`ticket`).
-    unanswered: Mutex<BTreeMap<u64, ReplyEmpty>>,
+    /// The requests that are done locally but not acknowledged, by sequence number (`ticket`).
+    unanswered: Mutex<BTreeMap<u64, Vec<Waiter>>>,
     /// The fsyncs that have failed while an earlier one was pending.
     failed: Mutex<BTreeSet<u64>>,
+}
+
+struct Waiter {
+    /// The node that the kernel keeps locked meanwhile.
+    id: u64,
+    reply: Box<dyn FnOnce() + Send>,
 }
 
 #[derive(Default)]
@@ -69,7 +75,7 @@ pub(crate) fn fsync(
             server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
         }
         match server.opened.record_sync(id, result) {
-            Ok(()) => syncs.synced(ticket, reply),
+            Ok(()) => syncs.when_answered(ticket, id, || reply.ok()),
             Err(error) => reply.error(errno(error)),
         }
         disk = lock(&syncs.disk);
@@ -96,7 +102,7 @@ impl Syncs {
         let later = unanswered.split_off(&(ticket + 1));
         let answered = std::mem::replace(&mut *unanswered, later);
         drop(unanswered);
-        answered.into_values().for_each(ReplyEmpty::ok);
+        answered.into_values().flatten().for_each(|waiter| (waiter.reply)());
     }
 
     /// Counts a failed fsync as answered, so that the agent does not wait for other boards on its behalf. That must not
@@ -115,15 +121,30 @@ impl Syncs {
         self.tickets.answered.fetch_max(answered, Ordering::SeqCst);
     }
 
-    /// Replies as soon as the agent has acknowledged the fsync with this sequence number.
-    pub(crate) fn synced(&self, ticket: u64, reply: ReplyEmpty) {
+    /// Whether the service waits for acknowledgements at all.
+    pub(crate) fn waits(&self) -> bool {
+        self.waits
+    }
+
+    /// Replies to a request on the node `id` as soon as the agent has acknowledged this sequence number.
+    pub(crate) fn when_answered(
+        &self,
+        ticket: u64,
+        id: u64,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
         let mut unanswered = lock(&self.unanswered);
         if self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst) {
-            unanswered.insert(ticket, reply);
+            unanswered.entry(ticket).or_default().push(Waiter { id, reply: Box::new(reply) });
             return;
         }
         drop(unanswered);
-        reply.ok();
+        reply();
+    }
+
+    /// Whether a request on this node waits for an acknowledgement.
+    pub(crate) fn is_waiting(&self, id: u64) -> bool {
+        lock(&self.unanswered).values().flatten().any(|waiter| waiter.id == id)
     }
 }
 

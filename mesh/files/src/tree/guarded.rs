@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use hedgerow_replication::CkptId;
 use rustix::io::Result;
 
 use super::{Status, Tree};
 use crate::nodes::{Name, NodeKind};
+use crate::truncation::SLICE_BYTES;
 
 impl Tree {
     /// Begins the segment of a state, whose bytes the guard protects from now on.
@@ -17,7 +19,21 @@ impl Tree {
         self.journal.cut(id);
     }
 
-    pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
+    /// The file, and the range that the guard should save in slices before a truncation to `size`.
+    pub(crate) fn begin_truncation(
+        &mut self,
+        id: u64,
+        size: u64,
+    ) -> Option<(Arc<OwnedFd>, Range<u64>)> {
+        let cut = size..self.status(id).ok()?.size;
+        if cut.end.saturating_sub(size) <= SLICE_BYTES {
+            return None;
+        }
+        let (file, _) = self.open_file(id, false).ok()?;
+        Some((file, self.guard.begin_truncation(self.inode_map.swap(id), cut)?))
+    }
+
+    pub(crate) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
         self.guard.before_change(fd, self.inode_map.swap(id), size, range);
     }
 

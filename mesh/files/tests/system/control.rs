@@ -47,6 +47,23 @@ fn each_kind_of_fsync_waits_for_its_own_answer() {
 }
 
 #[test]
+fn a_fast_writer_waits_for_the_standby_but_a_short_write_and_a_capture_do_not() {
+    let Some(served) = Served::new() else { return };
+    let (follower, path) = (served.follow(), served.path("video"));
+    let upload = [thread::spawn(move || open(path).unwrap().write_all(&vec![7; 20 << 20]))];
+    follower.until(|progress| progress.ticket == 2);
+    assert_blocked(&upload);
+    assert_eq!(served.backing().read("video", 20 << 20).unwrap().len() >> 20, 8);
+    fs::write(served.path("log"), "a line").unwrap();
+    assert_eq!(served.control.flush().unwrap().ticket, 2);
+    eventually(|| {
+        follower.answer(u64::MAX);
+        upload[0].is_finished()
+    });
+    served.assert_replays();
+}
+
+#[test]
 fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_continue() {
     let Some(served) = Served::new() else { return };
     let files = (0..200).map(|number| open(served.path(&number.to_string())).unwrap());

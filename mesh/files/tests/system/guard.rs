@@ -41,6 +41,9 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     let names =
         ["written", "mapped", "cut", "hole", "removed", "replaced", "moved", "linked", "shared"];
     names.iter().for_each(|name| fs::write(served.path(name), name.repeat(9999)).unwrap());
+    // The guard saves the end of this file in several slices.
+    let long: Vec<u8> = (0..5_000_000_u32).map(|it| (it / 999) as u8).collect();
+    fs::write(served.path("long"), &long).unwrap();
     let outside = top.join("outside");
     rustix::fs::linkat(served.backing(), "shared", CWD, &outside, AtFlags::empty()).unwrap();
     capture(&mut volume, 2);
@@ -49,6 +52,7 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     file("written").write_all_at(b"!", 7).unwrap();
     map(&file("mapped"))[7] = b'!';
     fs::write(served.path("cut"), "!").unwrap();
+    file("long").set_len(70_000).unwrap();
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     rustix::fs::fallocate(file("hole"), hole, 0, 8192).unwrap();
     let removed = ["removed", "replaced", "linked"].map(file);
@@ -63,10 +67,11 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     }
     assert_eq!(capture(&mut volume, 3), []);
     let state = &volume.kept()[&id(2)];
-    for name in names {
+    let small = names.map(|name| (name, name.repeat(9999).into_bytes()));
+    for (name, bytes) in small.into_iter().chain([("long", long)]) {
         let number = state.resolve(name.as_bytes()).unwrap().unwrap();
-        let chunks = (0..6).flat_map(|index| volume.read(state, Slot::new(number, index)).unwrap());
-        assert!(chunks.eq(name.repeat(9999).into_bytes()), "{name}");
+        let read = |index| volume.read(state, Slot::new(number, index)).unwrap();
+        assert!((0..bytes.len().div_ceil(16 << 10) as u64).flat_map(read).eq(bytes), "{name}");
     }
 
     fs::write(top.join("filler"), vec![1; 32 << 20]).unwrap_err();

@@ -31,6 +31,8 @@ pub struct Guard {
     old_sizes: BTreeMap<u64, u64>,
     /// Whether the folder may have saved bytes or links.
     takes_space: bool,
+    /// How many truncations are being prepared. No extent cools down meanwhile, or it would be saved twice.
+    truncations: u32,
 }
 
 /// The generation that takes new records.
@@ -59,6 +61,7 @@ impl Guard {
             cut_at: now(),
             old_sizes,
             takes_space: is_on,
+            truncations: 0,
         };
         if is_on {
             guard.begin();
@@ -112,6 +115,22 @@ impl Guard {
         {
             self.leave_gap();
         }
+    }
+
+    /// The part of the end of a file that [`Guard::before_change`] would save. The caller may pass it in slices, and then
+    /// calls [`Guard::end_truncation`]. `None` if there is none, or if it does not fit.
+    pub fn begin_truncation(&mut self, inode: u64, cut: Range<u64>) -> Option<Range<u64>> {
+        let old = cut.start..self.old_size(inode, cut.end).min(cut.end);
+        let count = old.end.saturating_sub(old.start).div_ceil(EXTENT);
+        let fits = count + self.hot.len() as u64 <= EXTENTS_MAX as u64
+            && self.open.as_ref()?.has_space(&self.folder, count);
+        self.truncations += u32::from(fits && count > 0);
+        (fits && count > 0).then_some(old)
+    }
+
+    /// See [`Guard::begin_truncation`].
+    pub fn end_truncation(&mut self) {
+        self.truncations -= 1;
     }
 
     /// Call this before a plain file loses its last name. Returns whether the guard has linked it.
@@ -180,9 +199,7 @@ impl Guard {
             // No state has this file.
             return Ok(());
         }
-        // The saved bytes are of use only if their copy in the packs fits too.
-        if free_bytes(&self.folder).saturating_sub(open.end + 2 * SERVICE_BYTES) / 2 < cold * EXTENT
-        {
+        if !open.has_space(&self.folder, cold) {
             return Err(ErrorKind::QuotaExceeded.into());
         }
         self.takes_space = true;
@@ -209,6 +226,9 @@ impl Guard {
 
     /// A hot extent has a second copy in the packs, so only recent ones stay hot. Returns whether any has left.
     fn cool_down(&mut self) -> bool {
+        if self.truncations > 0 {
+            return false;
+        }
         let count_max = HOT_BYTES_MAX.min(free_bytes(&self.folder) / 4) / EXTENT;
         let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
         let count = recent.len();
@@ -280,6 +300,11 @@ impl Open {
         // A repeated extent pads the list to a sector.
         Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
         Ok(open)
+    }
+
+    /// The saved bytes are of use only if their copy in the packs fits too.
+    fn has_space(&self, folder: &Path, extents: u64) -> bool {
+        free_bytes(folder).saturating_sub(self.end + 2 * SERVICE_BYTES) / 2 >= extents * EXTENT
     }
 
     fn append(&mut self, extent: Extent, bytes: &[u8]) -> io::Result<()> {

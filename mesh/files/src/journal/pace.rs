@@ -1,0 +1,105 @@
+//! Keeps a fast writer at most a second ahead of its standby. That bounds the loss of writes without an fsync.
+//!
+//! Writes are counted in *steps*. The end of a step takes a ticket, as an fsync does, and the next writes wait for the
+//! ticket of the step before. So two steps are on their way: the standby gets one while the active captures the other.
+
+use std::time::{Duration, Instant};
+
+pub(super) struct Pace {
+    open: Step,
+    /// The two steps before the open one, oldest first.
+    closed: [Step; 2],
+    step_bytes: u64,
+}
+
+#[derive(Clone, Copy)]
+struct Step {
+    began: Instant,
+    bytes: u64,
+    /// 0 while the step is open.
+    ticket: u64,
+}
+
+impl Pace {
+    pub(super) fn new(now: Instant) -> Self {
+        let empty = Step { began: now, bytes: 0, ticket: 0 };
+        Self { open: empty, closed: [empty; 2], step_bytes: STEP_BYTES_MIN }
+    }
+
+    /// Counts a write. Returns whether it fills the open step.
+    pub(super) fn add(&mut self, bytes: u64, now: Instant) -> bool {
+        if self.open.bytes == 0 {
+            self.open.began = now;
+        }
+        self.open.bytes += bytes;
+        // After a pause, the speed of the link is unknown.
+        let is_old = now - self.closed[1].began > LAG_GOAL;
+        self.open.bytes >= if is_old { STEP_BYTES_MIN } else { self.step_bytes }
+    }
+
+    pub(super) fn end_step(&mut self, ticket: u64, now: Instant) {
+        // The writes of the open step have waited for this one, so it took at most that long.
+        let [confirmed, last] = self.closed;
+        let lag_us = (now - confirmed.began).as_micros().max(1) as u64;
+        let bytes = confirmed.bytes.saturating_mul(LAG_GOAL.as_micros() as u64) / lag_us;
+        self.step_bytes = bytes.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        self.closed = [last, Step { ticket, ..self.open }];
+        self.open.bytes = 0;
+    }
+
+    /// The ticket that a write of this length waits for. 0: none.
+    pub(super) fn awaited(&self, bytes: u64) -> u64 {
+        if bytes < DELAYED_BYTES_MIN { 0 } else { self.closed[0].ticket }
+    }
+}
+
+const LAG_GOAL: Duration = Duration::from_secs(1);
+/// With smaller steps, an SD card would spend most of its time on the syncs of each state.
+const STEP_BYTES_MIN: u64 = 4 << 20;
+/// A second of gigabit Ethernet is two such steps. Without a ready standby, steps grow to this size.
+const STEP_BYTES_MAX: u64 = 64 << 20;
+/// A line in a log file does not wait for an upload.
+const DELAYED_BYTES_MIN: u64 = 1 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes 1 GB at 500 MB/s. A standby confirms one step after the other, each with a fixed cost. Returns the longest
+    /// time that a byte was unconfirmed, and the bytes per second.
+    fn upload(link_bytes_per_s: f64, fixed_s: f64) -> (f64, f64) {
+        const WRITE_BYTES: u64 = 128 << 10;
+        let origin = Instant::now();
+        let at = |seconds: f64| origin + Duration::from_secs_f64(seconds);
+        let (mut pace, mut confirmed_at) = (Pace::new(origin), vec![0.0_f64]);
+        let (mut now, mut first, mut bytes, mut lag) = (0.0, None, 0, 0.0_f64);
+        for _ in 0..(1 << 30) / WRITE_BYTES {
+            now += WRITE_BYTES as f64 / 500e6;
+            bytes += WRITE_BYTES;
+            let began = *first.get_or_insert(now);
+            if pace.add(WRITE_BYTES, at(now)) {
+                pace.end_step(confirmed_at.len() as u64, at(now));
+                let sent = confirmed_at[confirmed_at.len() - 1].max(now);
+                confirmed_at.push(sent + fixed_s + bytes as f64 / link_bytes_per_s);
+                lag = lag.max(confirmed_at[confirmed_at.len() - 1] - began);
+                (first, bytes) = (None, 0);
+            }
+            now = now.max(confirmed_at[pace.awaited(WRITE_BYTES) as usize]);
+        }
+        (lag, f64::from(1 << 30) / now)
+    }
+
+    #[test]
+    fn an_upload_stays_within_a_second_and_uses_most_of_the_link() {
+        for (link, fixed_s) in [(11e6, 0.03), (30e6, 0.05), (115e6, 0.03)] {
+            let (lag, speed) = upload(link, fixed_s);
+            assert!(lag <= 1.0 && speed >= 0.8 * link, "{link}: {lag} s, {speed} bytes per second");
+        }
+    }
+
+    #[test]
+    fn a_slow_link_is_two_short_steps_behind() {
+        let (lag, _) = upload(1e6, 0.0);
+        assert!(lag <= 2.01 * STEP_BYTES_MIN as f64 / 1e6, "{lag} s");
+    }
+}
