@@ -21,10 +21,7 @@ mod stage;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::io;
-
 use hedgerow_replication::CkptId;
-use hedgerow_replication::chunk::ChunkSource;
 
 pub use self::demand::Demand;
 pub(crate) use self::plan::{Change, changes};
@@ -35,28 +32,6 @@ use crate::volume::{LABEL_BYTES_MAX, Slot, Volume};
 use crate::{Error, Result};
 
 impl Volume {
-    /// Stages what `target` lacks from `source`, and folds. Returns false if it was cancelled.
-    ///
-    /// The stage is saved also after a cancellation or an error. The next call uses it, whatever its target is.
-    pub fn fold_from(
-        &mut self,
-        target: &Root,
-        label: &[u8],
-        source: &dyn ChunkSource,
-        cancelled: &dyn Fn() -> bool,
-    ) -> Result<bool> {
-        self.aim(target)?;
-        let result = match self.fetch(target, source, cancelled) {
-            Ok(true) => self.fold(target, label).map(|()| true),
-            unfinished => unfinished.and(self.save()).map(|()| false),
-        };
-        if matches!(result, Err(Error::Full(_))) && !self.must_reopen() {
-            // Garbage must not block the next try.
-            self.collect()?;
-        }
-        result
-    }
-
     /// Makes `target` the head, and empties the stage. Each new chunk must be staged, or be found in the volume.
     ///
     /// After an error, [`Volume::head`] tells what the folder holds, unless [`Volume::must_reopen`].
@@ -83,30 +58,6 @@ impl Volume {
         self.finish_fold()?;
         self.collect_if_due()
     }
-
-    fn fetch(
-        &mut self,
-        target: &Root,
-        source: &dyn ChunkSource,
-        cancelled: &dyn Fn() -> bool,
-    ) -> Result<bool> {
-        let mut next = Some(Slot::default());
-        while let Some(from) = next {
-            if cancelled() {
-                return Ok(false);
-            }
-            let lacking;
-            (lacking, next) = self.lacking(target, from, BATCH_CHUNKS)?;
-            for chunk in lacking {
-                let bytes = source.read_chunk(&chunk.id).map_err(io::Error::other)?;
-                self.put_checked(&chunk, &bytes)?;
-            }
-            if self.unsaved_bytes() >= SAVE_BYTES {
-                self.save()?;
-            }
-        }
-        Ok(true)
-    }
 }
 
 fn was_cut(at: &Spot) -> Error {
@@ -116,8 +67,3 @@ fn was_cut(at: &Spot) -> Error {
 fn misfit(Slot { number, index }: Slot) -> Error {
     Error::bad_peer(format!("chunk {index} of file {number} has the wrong length or content"))
 }
-
-/// The work between two checks for a cancellation.
-const BATCH_CHUNKS: usize = if cfg!(test) { 4 } else { 128 };
-/// The most progress that a power cut loses.
-const SAVE_BYTES: u64 = 256 << 20;

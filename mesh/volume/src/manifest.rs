@@ -1,6 +1,4 @@
 //! Converts between states and the manifests of the released format.
-//!
-//! A manifest is in memory as a whole, so an import may use memory for each of its entries, too.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -11,38 +9,8 @@ use hedgerow_replication::manifest::{self, Entry, Extent, FileBody, Meta};
 use hedgerow_replication::path::{Blob, RelPath};
 use hedgerow_replication::{ChunkId, SealedManifest};
 
-use crate::state::{CHUNK, Kind, Link, Number, ROOT, Rebuild, View, count, join, refusal};
-use crate::tree::{Hash, Root, Trees};
+use crate::state::{CHUNK, Kind, Link, Number, ROOT, View, count, join, refusal};
 use crate::{Error, Result};
-
-/// The state that a manifest describes. Entries keep their numbers from `previous`, so that a fold has little to do.
-pub fn import(trees: &Trees, previous: &Root, manifest: &SealedManifest) -> Result<Root> {
-    check_chunk_size(manifest)?;
-    let entries = &manifest.entries;
-    let mut rebuild = Rebuild::new(trees, previous)?;
-    let mut numbers = kept_numbers(&mut rebuild, previous, entries)?;
-    rebuild.editor.set_meta(ROOT, &copied(&manifest.root))?;
-    unlink_others(&mut rebuild, ROOT, b"", entries)?;
-    for (at, entry) in entries.iter().enumerate() {
-        let (path, kind) = (entry.path.as_bytes(), kind_of(entry)?);
-        let link = link_of(path, entries, &numbers).expect("parents come first, and have a number");
-        if let manifest::Kind::HardLink(first) = &entry.kind {
-            let kept = position(entries, first.as_bytes()).and_then(|at| numbers[at]);
-            rebuild.place(&link, &kind, kept)?;
-            continue;
-        }
-        let number = rebuild.place(&link, &kind, numbers[at])?;
-        numbers[at] = Some(number);
-        rebuild.editor.set_meta(number, &copied(&entry.meta))?;
-        if let manifest::Kind::File(body) = &entry.kind {
-            rebuild.editor.resize(number, body.size)?;
-            rebuild.editor.set_chunks(number, 0..body.size.div_ceil(CHUNK), chunks_of(body))?;
-        } else if kind == Kind::Folder {
-            unlink_others(&mut rebuild, number, path, entries)?;
-        }
-    }
-    rebuild.finish(|_| Ok(()))
-}
 
 pub(crate) fn check_chunk_size(manifest: &SealedManifest) -> Result<()> {
     if manifest.chunk_bytes != CHUNK_BYTES {
@@ -52,74 +20,6 @@ pub(crate) fn check_chunk_size(manifest: &SealedManifest) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-/// The old number of each entry. The best match has the same path and content. Then the content decides, then the path.
-fn kept_numbers(
-    rebuild: &mut Rebuild,
-    previous: &Root,
-    entries: &[Entry],
-) -> Result<Vec<Option<Number>>> {
-    let (mut by_path, mut kept) = (Vec::new(), vec![None; entries.len()]);
-    let mut keep = |rebuild: &mut Rebuild, at: usize, number| -> Result<bool> {
-        if kept[at].is_none() && rebuild.is_available(number, &kind_of(&entries[at])?)? {
-            rebuild.claim(number)?;
-            kept[at] = Some(number);
-        }
-        Ok(kept[at].is_some())
-    };
-    let old_content = |number| fingerprint(previous.chunks(number, 0..u64::MAX));
-    let mut wanted = BTreeMap::<Hash, Vec<usize>>::new();
-    for (at, entry) in entries.iter().enumerate() {
-        let link = link_of(entry.path.as_bytes(), entries, &by_path);
-        by_path.push(link.map_or(Ok(None), |it| previous.child(it.parent, &it.name))?);
-        let manifest::Kind::File(body) = &entry.kind else { continue };
-        let content = fingerprint(chunks_of(body))?;
-        match by_path[at] {
-            Some(number) if old_content(number)? == content && keep(rebuild, at, number)? => {}
-            _ if chunks_of(body).next().is_some() => wanted.entry(content).or_default().push(at),
-            _ => {}
-        }
-    }
-    let mut last = ROOT;
-    while let Some((number, _)) = previous.next_node(last + 1)?.filter(|_| !wanted.is_empty()) {
-        last = number;
-        if rebuild.is_available(number, &Kind::File)?
-            && let Some(at) = wanted.get_mut(&old_content(number)?).and_then(Vec::pop)
-        {
-            keep(rebuild, at, number)?;
-        }
-    }
-    for (at, number) in by_path.into_iter().enumerate() {
-        if let Some(number) = number
-            && !matches!(entries[at].kind, manifest::Kind::HardLink(_))
-        {
-            keep(rebuild, at, number)?;
-        }
-    }
-    Ok(kept)
-}
-
-/// Removes the names in a folder that the manifest lacks.
-fn unlink_others(from: &mut Rebuild, parent: Number, path: &[u8], entries: &[Entry]) -> Result<()> {
-    for child in from.editor.children(parent) {
-        let (name, _) = child?;
-        if position(entries, &join(path, &name)).is_none() {
-            from.unlink(&Link { parent, name })?;
-        }
-    }
-    Ok(())
-}
-
-fn position(entries: &[Entry], path: &[u8]) -> Option<usize> {
-    entries.binary_search_by(|entry| entry.path.as_bytes().cmp(path)).ok()
-}
-
-/// `None` if the parent has no number.
-fn link_of(path: &[u8], entries: &[Entry], numbers: &[Option<Number>]) -> Option<Link> {
-    let mut parts = path.rsplitn(2, |byte| *byte == b'/');
-    let name = parts.next()?;
-    Some(Link::new(parts.next().map_or(Some(ROOT), |it| numbers[position(entries, it)?])?, name))
 }
 
 pub(crate) fn kind_of(entry: &Entry) -> Result<Kind> {
@@ -141,15 +41,6 @@ pub(crate) fn copied(meta: &Meta) -> Meta {
 
 pub(crate) fn chunks_of(body: &FileBody) -> impl Iterator<Item = Result<(u64, ChunkId)>> {
     body.chunks(CHUNK_BYTES).map(|chunk| Ok((chunk.index, chunk.id)))
-}
-
-fn fingerprint(chunks: impl Iterator<Item = Result<(u64, ChunkId)>>) -> Result<Hash> {
-    let mut hasher = blake3::Hasher::new();
-    for chunk in chunks {
-        let (index, id) = chunk?;
-        hasher.update(&index.to_be_bytes()).update(&id.0);
-    }
-    Ok(hasher.finalize().into())
 }
 
 /// The entries of a state, exactly as a capture of its folder lists them. Each holds all hashes of its file, which are

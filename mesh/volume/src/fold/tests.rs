@@ -22,6 +22,54 @@ use crate::tree::{Keys, Root, Trees};
 use crate::volume::{Slot, Volume};
 use crate::{Error, Result};
 
+/// The work between two checks for a cancellation.
+const BATCH_CHUNKS: usize = 4;
+
+impl Volume {
+    /// Stages what `target` lacks from `source`, and folds. Returns false if it was cancelled.
+    ///
+    /// The stage is saved also after a cancellation or an error. The next call uses it, whatever its target is.
+    fn fold_from(
+        &mut self,
+        target: &Root,
+        label: &[u8],
+        source: &dyn ChunkSource,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<bool> {
+        self.aim(target)?;
+        let result = match self.fetch(target, source, cancelled) {
+            Ok(true) => self.fold(target, label).map(|()| true),
+            unfinished => unfinished.and(self.save()).map(|()| false),
+        };
+        if matches!(result, Err(Error::Full(_))) && !self.must_reopen() {
+            // Garbage must not block the next try.
+            self.collect()?;
+        }
+        result
+    }
+
+    fn fetch(
+        &mut self,
+        target: &Root,
+        source: &dyn ChunkSource,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<bool> {
+        let mut next = Some(Slot::default());
+        while let Some(from) = next {
+            if cancelled() {
+                return Ok(false);
+            }
+            let lacking;
+            (lacking, next) = self.lacking(target, from, BATCH_CHUNKS)?;
+            for chunk in lacking {
+                let bytes = source.read_chunk(&chunk.id).map_err(std::io::Error::other)?;
+                self.put_checked(&chunk, &bytes)?;
+            }
+        }
+        Ok(true)
+    }
+}
+
 struct Board {
     volume: Volume,
     vfs: MemVfs,

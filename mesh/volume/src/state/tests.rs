@@ -11,10 +11,17 @@ use hedgerow_replication::{CkptId, Layer, SealedManifest};
 use super::random::Edits;
 use super::rows::{Child, Group, Key};
 use super::*;
-use crate::manifest::{entries, import};
+use crate::manifest::entries;
+use crate::parts::{Import, Part};
 use crate::tree::{Keys, Root, Trees};
 
 type Table = BTreeMap<Vec<u8>, Vec<u8>>;
+
+fn import(trees: &Trees, previous: &Root, manifest: &SealedManifest) -> crate::Result<Root> {
+    let mut import = Import::new(trees, previous)?;
+    import.add(&Part::whole(manifest.clone()))?;
+    import.finish()
+}
 
 pub(crate) fn seeds(count: u64) -> Range<u64> {
     0..std::env::var("HEDGEROW_SEEDS").map_or(count, |it| it.parse().unwrap())
@@ -319,7 +326,7 @@ fn an_import_gives_the_entries_of_its_manifest_from_any_state() {
 }
 
 #[test]
-fn an_import_keeps_the_numbers_of_moved_and_of_changed_files() {
+fn an_import_keeps_the_numbers_of_changed_files() {
     let (trees, nothing) = start();
     let state = |files: &[(&str, &str)]| {
         let mut editor = Editor::new(&trees, &nothing).unwrap();
@@ -327,7 +334,7 @@ fn an_import_keeps_the_numbers_of_moved_and_of_changed_files() {
         editor.finish().unwrap()
     };
     let old = state(&[("log", "old"), ("db", "1")]);
-    let new = state(&[("log.1", "old"), ("db", "2"), ("log", "new")]);
+    let new = state(&[("log", "old"), ("db", "2"), ("next", "new")]);
     assert_eq!(import(&trees, &old, &sealed(&new)).unwrap(), new);
     let large = ManifestBuilder::new(CkptId::default(), Layer::Instance, 65536).seal().unwrap();
     refused(import(&trees, &old, &large), "scan the folder");

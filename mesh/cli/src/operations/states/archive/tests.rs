@@ -8,8 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_replication::{CaptureOptions, CkptId, Layer, SealedManifest, capture};
-use hedgerow_volume::manifest::import;
-use hedgerow_volume::parts::{Kept, Parts, Whole};
+use hedgerow_volume::parts::{Import, Kept, Part, Parts, Whole};
 use hedgerow_volume::state::{View as _, empty};
 use hedgerow_volume::tree::Trees;
 use hedgerow_volume::volume::Slot;
@@ -91,7 +90,9 @@ fn gnu_tar_unpacks_exactly_the_state() {
     assert_eq!(captured(&to, &mut chunks).hash(), state.hash());
 
     let trees = Trees::open(Arc::new(MemVfs::new(0))).unwrap();
-    let root = import(&trees, &empty(&trees).unwrap(), &state).unwrap();
+    let mut import = Import::new(&trees, &empty(&trees).unwrap()).unwrap();
+    import.add(&Part::whole(state.clone())).unwrap();
+    let root = import.finish().unwrap();
     let read =
         |at: Slot| Ok(chunks.read_chunk(&root.chunk(at.number, at.index)?.unwrap()).unwrap());
     for memory in [1, 1000] {
