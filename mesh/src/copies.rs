@@ -21,6 +21,7 @@ pub(crate) mod emptied;
 pub(crate) mod folder;
 pub(crate) mod in_place;
 pub(crate) mod last_images;
+pub(crate) mod legacy;
 pub(crate) mod limit;
 pub(crate) mod log;
 pub(crate) mod pinned;
@@ -28,7 +29,6 @@ pub(crate) mod previous;
 pub(crate) mod progress;
 pub(crate) mod removed;
 pub(crate) mod scrub;
-pub(crate) mod snapshots;
 pub(crate) mod space;
 pub(crate) mod state;
 pub(crate) mod store_worker;
@@ -48,7 +48,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -71,8 +70,6 @@ use self::messages::WireError;
 use self::serve::Server;
 use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
 
-/// After this time, the processes of a service that was removed have ended.
-const ENDED_AFTER: Duration = Duration::from_secs(10);
 /// Results that wait for the driver.
 const INPUTS_MAX: usize = 256;
 /// The first wire version whose boards can hold states in place.
@@ -252,12 +249,6 @@ impl Copies {
         if states.is_empty() {
             self.inboxes.close(instance);
             self.feeds.forget(instance);
-            let queue = queue.clone();
-            self.tasks.spawn(async move {
-                tokio::time::sleep(ENDED_AFTER).await;
-                // An error means that the store's thread is gone.
-                let _ = queue.run(StoreWorker::unmount_unless_begun).await;
-            });
         }
         let kept = queue.put(move |worker| {
             if let Err(error) = worker.keep(&states) {

@@ -54,9 +54,7 @@ def start(boards: Testbed, engine: str) -> None:
     """Runs the load as a service that is named like its engine."""
     boards.run_service(engine, [PYTHON, log_load.__file__, engine], {"engine": engine})
     do(engine, "clear")
-    active = boards.protected(engine, engine)["active"]
-    if engine == "snapshots" and "as snapshots" not in boards.order(active, "why", engine):
-        raise Failure(f"{active} makes no snapshots: ask `hedgerow doctor`")
+    boards.protected(engine, engine)
 
 
 def settle(boards: Testbed, engine: str, quiet_s: float = 2) -> None:

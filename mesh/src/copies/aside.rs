@@ -447,7 +447,7 @@ fn path_of(folder: &Folder) -> io::Result<PathBuf> {
 }
 
 /// Copies these names with all their attributes, durably. No program may change them meanwhile.
-fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Result<()> {
+pub(super) fn copy(from: &Folder, names: &[OsString], into: &Folder) -> io::Result<()> {
     const NAMES_AT_ONCE: usize = 256;
     let (source, target) = (path_of(from)?, path_of(into)?);
     for names in names.chunks(NAMES_AT_ONCE) {

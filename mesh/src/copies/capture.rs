@@ -10,7 +10,6 @@
 
 pub(super) mod logged;
 mod priority;
-mod snapshot;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +20,6 @@ use hedgerow_containers::memory::freeze;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::btrfs::{BtrfsError, SnapshotError};
 use hedgerow_replication::capture::{CaptureError, CaptureReport, OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::log::Position;
 use hedgerow_replication::manifest::ManifestError;
@@ -36,7 +34,6 @@ use self::priority::PriorityGuard;
 use super::emptied::StateSize;
 use super::folder::{EpochMarker, FolderError, in_use, links};
 use super::progress::{Meter, Phase};
-use super::snapshots::{NoSnapshot, is_in_snapshot_folder};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use crate::hosted::Fault;
 
@@ -136,15 +133,6 @@ pub(crate) enum CaptureFailure {
     /// The files could not be read.
     #[error(transparent)]
     Capture(#[from] CaptureError),
-    /// btrfs refused.
-    #[error(transparent)]
-    Btrfs(#[from] BtrfsError),
-    /// The snapshot could not be read.
-    #[error(transparent)]
-    Snapshot(#[from] SnapshotError),
-    /// The snapshots could not be mounted.
-    #[error(transparent)]
-    NoSnapshot(#[from] NoSnapshot),
     /// The folder cannot be represented as a state.
     #[error("the folder does not fit a state: {0}")]
     Manifest(#[from] ManifestError),
@@ -207,9 +195,6 @@ fn by_any_engine(
     let root = in_use(service, &mark)?;
     if worker.choose_in_place(&mark.state, None, freezer)? {
         return worker.capture_in_place(None, (id, skip_if), None);
-    }
-    if is_in_snapshot_folder(&root) && worker.snapshots()?.is_some() {
-        return by_snapshot(worker, (id, skip_if), last, freezer);
     }
     by_reading(worker, &root, (id, skip_if), last, freezer)
 }
@@ -334,31 +319,6 @@ fn mark_of(service: &Path, epoch: Epoch) -> Result<EpochMarker, CaptureFailure> 
         Some(mark) if mark.epoch == epoch => Ok(mark),
         other => Err(CaptureFailure::OtherEpoch(other.map(|mark| mark.epoch))),
     }
-}
-
-fn by_snapshot(
-    worker: &mut StoreWorker,
-    (id, skip_if): (CheckpointId, Option<CheckpointId>),
-    last: bool,
-    freezer: &dyn Freezer,
-) -> Result<Capture, CaptureFailure> {
-    let began = Instant::now();
-    // After a panic, the snapshots are looked for again.
-    let Some(mut snapshots) = worker.snapshots.take() else {
-        return Err(CaptureFailure::Changed("its snapshots are gone".to_owned()));
-    };
-    let captured = snapshot::capture(worker.store()?, &mut snapshots, (id, skip_if), last, freezer);
-    worker.snapshots = Some(snapshots);
-    // The agent may have found the service running.
-    worker.has_begun = true;
-    let (capture, size) = captured?;
-    let Capture { bytes, stood_ms, unchanged } = capture;
-    let (epoch, seq, all_us) = (id.epoch.0, id.seq, began.elapsed().as_micros());
-    tracing::debug!(epoch, seq, bytes, stood_ms, all_us, unchanged, "captured by a snapshot");
-    if let Some(size) = size {
-        worker.check_for_loss(id, size);
-    }
-    Ok(capture)
 }
 
 pub(super) fn page_bytes() -> u32 {

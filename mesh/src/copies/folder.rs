@@ -27,17 +27,18 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Begin;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::log::LogError;
+use hedgerow_replication::place::{Place, mount_below};
 use hedgerow_replication::restore::{RestoreError, RestoreOptions, restore, settle};
 use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_sys::clock;
 use hedgerow_volume::Error;
 
-pub(crate) use self::diagnosis::{can_hold, fault};
+pub(crate) use self::diagnosis::{can_hold, describe, fault};
 pub(crate) use self::identity::forget_disk;
 use self::identity::{FolderMatch, StateFolder, is_empty};
 use super::in_place::Selection;
+use super::legacy::is_own_link;
 use super::log;
-use super::snapshots::{NoSnapshot, is_own_link, plain_place};
 use super::state::State;
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError};
 
@@ -104,9 +105,6 @@ pub(crate) enum FolderError {
     /// The state is not in the store, or cannot be read.
     #[error(transparent)]
     StoreWorker(#[from] StoreWorkerError),
-    /// A snapshot could not be replaced.
-    #[error(transparent)]
-    Snapshot(#[from] NoSnapshot),
     /// The state could not be put in place.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -136,7 +134,7 @@ pub(crate) fn begin(
     if let Some(moved) = mark.as_ref().filter(|mark| mark.state != state) {
         preserve::change_folder(worker, service, &moved.state)?;
         if begun.is_some() {
-            make_empty(worker, service, state)?;
+            make_empty(service, state)?;
             return finish(service, state, epoch);
         }
     }
@@ -167,7 +165,7 @@ pub(crate) fn begin(
         }
         (Begin::GoOn { .. }, true, true) if lost_power => {}
         (Begin::GoOn { .. } | Begin::From(_), true, true) => {
-            StateFolder::find(service, state)?.keep()?;
+            remember_disk(service, state)?;
             return Ok(Begun::Ready);
         }
         (Begin::GoOn { .. }, _, _) | (Begin::From(_), true, false) => return Ok(Begun::Lost),
@@ -191,7 +189,7 @@ pub(crate) fn begin(
                 let why = preserve::why_removed(service, mark, "the files of a removed service");
                 preserve::set_aside(worker, (service, state), why, None)?;
             }
-            make_empty(worker, service, state)?;
+            make_empty(service, state)?;
             worker.since = Some(epoch);
         }
     }
@@ -228,12 +226,34 @@ pub(crate) fn adopt_after_reboot(worker: &mut StoreWorker, epoch: Epoch) {
 
 /// Marks a folder that is ready for `epoch`.
 fn finish(service: &Path, state: &str, epoch: Epoch) -> Result<Begun, FolderError> {
-    StateFolder::find(service, state)?.keep()?;
+    remember_disk(service, state)?;
     EpochMarker { epoch, state: state.to_owned(), boot: boot() }.write(service)?;
     Ok(Begun::Ready)
 }
 
-/// Checks the links in the path to the state folder, and mounts its snapshots. Returns why the service must wait.
+/// Records that the service runs in the present folder `state` from now on.
+pub(super) fn remember_disk(service: &Path, state: &str) -> Result<(), FolderError> {
+    StateFolder::find(service, state)?.keep()
+}
+
+/// Whether the state folder `link` is one that this board has made. A user's disk or link stays what it is.
+pub(crate) fn is_own_folder(service: &Path, link: &Path) -> bool {
+    let parents = link.parent().and_then(|parent| parent.strip_prefix(service).ok());
+    let [service, parent] = [Some(service), link.parent()]
+        .map(|path| path.and_then(|path| Some(Resolution::of(path).ok()?.real)));
+    let is_inside = match (service, parent, parents) {
+        (Some(service), Some(parent), Some(relative)) => parent == service.join(relative),
+        // The folder does not exist yet.
+        _ => true,
+    };
+    let is_link = Folder::open(link.parent().unwrap_or(link))
+        .and_then(|parent| parent.status(link.file_name().unwrap_or_default()))
+        .is_ok_and(|it| it.is_link());
+    let is_plain = !is_link && Place::find(link).is_ok_and(|place| !place.is_fixed());
+    is_inside && (is_own_link(link) || is_plain) && mount_below(link).is_none()
+}
+
+/// Checks the links in the path to the state folder, and mounts a btrfs image of an earlier release. Returns why the service must wait.
 fn make_reachable(
     worker: &mut StoreWorker,
     service: &Path,
@@ -247,13 +267,13 @@ fn make_reachable(
         }
         resolved => drop(resolved?),
     }
-    let Err(error) = worker.snapshots() else { return Ok(None) };
+    let Err(error) = worker.mount_image() else { return Ok(None) };
     let link = service.join(state);
     if is_own_link(&link) && (has_begun || matches!(begin, Begin::GoOn { .. })) {
         return Ok(Some(format!("its state folder cannot be mounted: {error}")));
     }
-    tracing::error!(%error, "the snapshots of a service cannot be used: it begins without them");
-    worker.abandon_snapshots(&link)?;
+    tracing::error!(%error, "the btrfs image of a service cannot be used: it begins without it");
+    worker.abandon_image(&link)?;
     Ok(None)
 }
 
@@ -287,15 +307,12 @@ fn had_files(worker: &mut StoreWorker) -> Result<bool, FolderError> {
 }
 
 /// Makes an empty state folder, unless there is one.
-fn make_empty(worker: &mut StoreWorker, service: &Path, state: &str) -> Result<(), FolderError> {
+fn make_empty(service: &Path, state: &str) -> Result<(), FolderError> {
     let link = service.join(state);
     if let Some(parent) = link.parent().filter(|_| Folder::open(&link).is_err()) {
         make(service, parent)?;
     }
-    match worker.begin_empty_with_snapshots(&link) {
-        true => Ok(()),
-        false => make(service, StateFolder::find(service, state)?.path()),
-    }
+    make(service, StateFolder::find(service, state)?.path())
 }
 
 /// Replaces the state folder with a state from the store. `folder` is its path without links.
@@ -309,7 +326,6 @@ fn put_in_place(
     worker.previous = None;
     let (link, root) = (&service.join(state), worker.kept_root(id)?);
     if let Some(root) = root.as_ref().filter(|_| worker.can_be_live(state)) {
-        worker.free_snapshots();
         return match worker.begin_from_volume((id, root), state) {
             Err(StoreWorkerError::Volume(error)) => Err(on_failed_fold(worker, id, error)),
             begun => Ok(begun?),
@@ -318,9 +334,7 @@ fn put_in_place(
     if worker.is_live() && worker.state(id).is_ok() {
         worker.leave_live_folder()?;
     }
-    if root.is_some() || !worker.begin_from_snapshot(id, link) {
-        restore_in_place(worker, id, link, folder)?;
-    }
+    restore_in_place(worker, id, link, folder)?;
     if worker.replays_log {
         let real = Resolution::of(link)
             .map_err(|source| FolderError::Io { path: link.to_owned(), source })?
@@ -350,17 +364,8 @@ fn restore_in_place(
     folder: &Path,
 ) -> Result<(), FolderError> {
     let placed = match is_own_link(link) {
-        // What the service has written here stays until the state is complete.
-        true => {
-            let plain = plain_place(link)?;
-            worker
-                .write_state(id, &plain)
-                .and_then(|()| Ok(worker.replace_snapshots(link, &plain)?))
-        }
-        false => {
-            worker.free_snapshots();
-            worker.write_state(id, folder)
-        }
+        true => worker.replace_link(link, |worker, plain| worker.write_state(id, plain)),
+        false => worker.write_state(id, folder),
     };
     if placed.as_ref().is_err_and(FolderError::is_loss) {
         worker.discard_damaged(id)?;

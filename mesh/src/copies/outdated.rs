@@ -6,10 +6,12 @@ use std::io;
 use std::path::Path;
 use std::thread::JoinHandle;
 
+use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::state::{ROOT, View as _};
 
-use super::snapshots::{is_own_folder, is_own_link};
+use super::folder::is_own_folder;
+use super::legacy::is_own_link;
 use super::store_worker::StoreWorker;
 
 /// In the folder of the store, which skips names that begin with a dot. It stays, because readers of the store list it.
@@ -32,7 +34,15 @@ impl StoreWorker {
         }
     }
 
-    /// A state has arrived on this standby. If it is in place, the files of an earlier run in `state` have no use.
+    /// A state has arrived on this standby.
+    pub(super) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
+        if let Some(state) = spec.state.as_ref().filter(|_| spec.later.log.is_some()) {
+            self.on_standby(state);
+            self.discard_outdated_folder(state);
+        }
+    }
+
+    /// If the newest state is in place, the files of an earlier run in `state` have no use.
     pub(super) fn discard_outdated_folder(&mut self, state: &str) {
         let mut is_outdated = || {
             let id = self.stored_states().ok()?.pop()?;

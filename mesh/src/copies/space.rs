@@ -70,15 +70,14 @@ impl Disk {
 }
 
 impl StoreWorker {
-    /// What a takeover would still write: the newest state, unless plain files or a snapshot have it, and the log after it.
+    /// What a takeover would still write: the newest state, unless plain files have it, and the log after it.
     pub(crate) fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
         let root = self.kept_root(id).ok().flatten();
         let is_renamed = root.is_some()
             && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
-        let is_written = is_renamed || self.snapshot_state().is_some();
-        let written = if is_written { all } else { Space::default() };
+        let written = if is_renamed { all } else { Space::default() };
         let inbox = self.log_folder().inbox();
         let log = segments(&inbox).unwrap_or_default();
         let log: u64 = log.iter().filter(|(base, _)| *base >= ckpt(id)).map(|(_, len)| len).sum();

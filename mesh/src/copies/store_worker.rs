@@ -16,7 +16,6 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::spec::Engine;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
@@ -35,11 +34,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::capture::Tracked;
 use super::emptied::StateSize;
 use super::in_place::{self, InPlace};
+use super::legacy::Resizer;
 use super::log::LogFolder;
 use super::outdated::Deletion;
 use super::pinned::Pins;
 use super::scrub::Note;
-use super::snapshots::{SnapshotJob, StateSnapshots};
 use crate::board::health::{is_disk_fault, probe};
 use crate::board::home::{COPIES, SERVICES};
 use crate::hosted;
@@ -129,10 +128,6 @@ pub(crate) struct StoreWorker {
     pub(super) in_place: InPlace,
     /// The folder of the service.
     pub(super) service: PathBuf,
-    /// How the state of the service is to be held.
-    pub(crate) engine: Engine,
-    /// Whether the service has begun here since it last left this board.
-    pub(crate) has_begun: bool,
     /// Whether the next start from a stored state continues with the write log behind that state.
     pub(crate) replays_log: bool,
     /// Locked while the write log that this board receives is written or replayed.
@@ -147,13 +142,11 @@ pub(crate) struct StoreWorker {
     pub(crate) has_checkpoints: bool,
     /// The state for whose transfer the live folder was scanned, if nothing has used the folder since.
     pub(super) receiving: Option<CheckpointId>,
-    pub(super) snapshots: Option<StateSnapshots>,
+    /// Lets a service that still runs in a btrfs image use the free space of the disk.
+    pub(super) resizer: Option<Resizer>,
     pub(super) deletion: Option<Deletion>,
     /// An epoch on another board that continues the service, if the node needs nothing of the state folder here.
     pub(crate) continued_by: Option<Epoch>,
-    pub(super) snapshot_job: Option<SnapshotJob>,
-    /// When the next snapshot of an arriving state is due.
-    pub(super) refresh_at: Option<Instant>,
     /// What the last capture has learned about the state folder.
     pub(super) previous: Option<Tracked>,
     /// Finds moved content for the deltas that this board sends.
@@ -211,12 +204,10 @@ impl StoreWorkers {
                 Err(error) => tracing::error!(%instance, %error, "a store cannot be used"),
             }
             let queue = store_workers.start(&mut store_workers.all(), worker)?;
-            // After a reboot, their image must be mounted before anybody looks for the state folder.
+            // After a reboot, a btrfs image must be mounted before anybody looks for the state folder.
             queue.put(|worker| {
                 worker.resume_deletion();
-                if let Err(error) = worker.snapshots() {
-                    tracing::error!(instance = %worker.instance, %error, "its snapshots cannot be used");
-                }
+                worker.clean_image();
             });
         }
         Ok((store_workers, held))
@@ -271,8 +262,6 @@ impl StoreWorkers {
             store: None,
             in_place: InPlace::default(),
             service: self.service_folder(instance),
-            engine: Engine::Auto,
-            has_begun: false,
             replays_log: false,
             inbox_lock: Arc::default(),
             since: None,
@@ -280,11 +269,9 @@ impl StoreWorkers {
             must_stay: false,
             has_checkpoints: false,
             receiving: None,
-            snapshots: None,
+            resizer: None,
             deletion: None,
             continued_by: None,
-            snapshot_job: None,
-            refresh_at: None,
             previous: None,
             index: Index::default(),
             size: None,
@@ -317,7 +304,7 @@ impl StoreWorkers {
                 if catch_unwind(AssertUnwindSafe(run)).is_err() {
                     // The panic hook has already printed the panic. The data in memory may be wrong, so the store is opened
                     // again from the disk.
-                    (worker.store, worker.previous, worker.snapshots) = (None, None, None);
+                    (worker.store, worker.previous) = (None, None);
                     worker.close_volume();
                 }
             }
@@ -439,8 +426,8 @@ impl StoreWorker {
     /// Tells the node if the disk is nearly full, so that the node removes the least needed states. Reports are spaced
     /// out, so that the node has time to react.
     pub(super) fn check_free_space(&mut self) {
-        // A takeover without a snapshot or a volume writes the whole state once more.
-        let next = self.size.filter(|_| self.snapshots.is_none() && !self.has_volume());
+        // A takeover without a volume writes the whole state once more.
+        let next = self.size.filter(|_| !self.has_volume());
         let next = next.map_or(0, |(_, size)| size.space.bytes);
         if is_nearly_full(&self.folder) || lacks_space(&self.folder, next) {
             self.report_lack_of_space();
@@ -469,8 +456,7 @@ impl StoreWorker {
     /// Removes all states but these, and those that the store keeps anyway.
     pub(super) fn keep(&mut self, states: &[CheckpointId]) -> Result<(), StoreWorkerError> {
         if !states.is_empty() {
-            let kept = states.iter().copied().chain(self.full_state()).chain(self.snapshot_state());
-            let kept = kept.chain(self.undo_ids()?);
+            let kept = states.iter().copied().chain(self.full_state()).chain(self.undo_ids()?);
             let pinned: Vec<CkptId> = kept.chain(self.pins.states()).map(ckpt).collect();
             let full = is_nearly_full(&self.folder);
             self.store()?.save_space(full);
@@ -484,12 +470,8 @@ impl StoreWorker {
             }
             return trimmed;
         }
-        (self.previous, self.size, self.has_begun) = (None, None, false);
-        self.deletion = None;
-        self.empty_image();
-        if let Err(error) = self.remove_snapshots() {
-            tracing::warn!(instance = %self.instance, %error, "cannot remove the snapshots of a service");
-        }
+        (self.previous, self.size, self.deletion) = (None, None, None);
+        self.retire_image();
         if std::mem::take(&mut self.must_stay) {
             return Ok(());
         }

@@ -7,12 +7,12 @@ mod deltas;
 mod folders;
 mod given;
 mod in_place;
+mod legacy;
 mod older;
 mod outdated;
 mod places;
 mod removals;
 mod scrub;
-mod snapshots;
 mod transfer;
 mod undo;
 

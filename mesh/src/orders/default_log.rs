@@ -1,9 +1,10 @@
 //! Which services get the write log although their file does not ask for it.
 //!
 //! The order contains this decision, because all boards of a service must agree. Such an order has the log and the
-//! engine `Auto`. A file that asks for the log gives the engine `Folder`.
+//! engine `Auto`. A file that asks for the log gives the engine `Folder`. An order with the engine `Snapshots` gets a log
+//! whose fsyncs wait for no standby.
 
-use hedgerow_core::service::spec::{Commit, Fsync, NO_HISTORY, ServiceSpec};
+use hedgerow_core::service::spec::{Commit, Engine, Fsync, NO_HISTORY, ServiceSpec};
 use hedgerow_core::wire::WIRE_LOG;
 
 use super::revisions::History;
@@ -19,6 +20,16 @@ impl Orders {
         history: &History,
     ) -> Result<()> {
         let had_log = history.current().is_some_and(|it| it.spec.later.log.is_some());
+        if spec.later.engine == Engine::Snapshots {
+            // An older board makes snapshots for an order without the log, so its order stays the same.
+            if can_have_log(spec)
+                && self.has_data(spec).await.unwrap_or(had_log)
+                && (had_log || self.board.status().await?.wire >= WIRE_IN_PLACE)
+            {
+                spec.later.log = Some(Fsync::Local);
+            }
+            return Ok(());
+        }
         // An image that only other boards have changes nothing.
         if !(spec.gains_from_log() && self.has_data(spec).await.unwrap_or(had_log)) {
             let is_lost = had_log && spec.leaves_engine_open();
@@ -84,6 +95,11 @@ impl Orders {
         }
         Ok(knows)
     }
+}
+
+fn can_have_log(spec: &ServiceSpec) -> bool {
+    let keeps_more = spec.containers().is_some_and(|all| all.memory || all.disk);
+    spec.state.is_some() && !spec.is_hosted() && !keeps_more
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use hedgerow_volume::volume::Offline;
 use crate::board::home::{Home, LIVE, RUN, SERVICES};
 use crate::copies::log::LogFolder;
 use crate::copies::store_worker::STATES;
-use crate::copies::{emptied, folder, in_place, snapshots};
+use crate::copies::{emptied, folder, in_place, legacy};
 
 impl Home {
     /// When the newest state of a service came into this board's store.
@@ -76,7 +76,7 @@ impl Home {
 
     /// How this board holds the state of a service, for its operator.
     pub fn engine_of_state(&self, service: &str) -> Option<String> {
-        snapshots::describe(&self.path().join(SERVICES).join(service))
+        folder::describe(&self.path().join(SERVICES).join(service)).map(str::to_owned)
     }
 
     /// Releases what this board holds outside of this folder, so that the folder can be removed: mounted state folders,
@@ -87,7 +87,7 @@ impl Home {
         if run_folder::is_used(&run) || run_folder::is_used(&run.join(LIVE)) {
             return false;
         }
-        snapshots::unmount_all(&self.path().join(SERVICES));
+        legacy::unmount_all(&self.path().join(SERVICES));
         run_folder::remove(&run.join(LIVE));
         #[cfg(feature = "containers")]
         super::firewall::remove(self.path());

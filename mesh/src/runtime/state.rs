@@ -10,7 +10,6 @@ use super::ownership;
 use super::worker::Thread;
 use crate::copies::folder::{Begun, links};
 use crate::copies::progress::Phase;
-use crate::copies::snapshots::engine_of;
 use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
 use crate::copies::undo::{self, NextVersion};
 
@@ -85,14 +84,18 @@ impl State {
         let Self::Chosen { epoch, begin, replays_log, version, .. } = self else {
             return Ok(ownership::hand_over(&folder, &state, owner.as_ref())?);
         };
-        let (engine, has_log) = (engine_of(&job.spec), job.spec.later.log.is_some());
+        let has_log = job.spec.later.log.is_some();
         let is_guarded = super::write_log::is_on(job);
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
             let _meter = worker.meter(Phase::Prepare);
-            (worker.engine, worker.has_begun, worker.replays_log) = (engine, true, replays_log);
+            worker.replays_log = replays_log;
             let begun = undo::begin(worker, (&folder, &state), (epoch, begin), version);
             worker.replays_log = false;
+            let begun = begun.and_then(|begun| match begun {
+                Begun::Ready => worker.leave_image(&state).map(|()| begun),
+                _ => Ok(begun),
+            });
             then();
             match begun? {
                 Begun::Ready => {

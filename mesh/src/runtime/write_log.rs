@@ -5,8 +5,7 @@ use hedgerow_shim::file_server::WriteLog;
 
 use super::backend::{Job, Run};
 use super::error::StartError;
-use crate::copies::folder::links;
-use crate::copies::snapshots::is_own_folder;
+use crate::copies::folder::{is_own_folder, links};
 
 const ON_OWN_DISK: &str =
     "its state folder is a link or has a mounted disk: set `replicate.engine` to \"log\"";

@@ -27,11 +27,10 @@ use crate::base::{settings, text};
 type Check = fn(&Board) -> Vec<Finding>;
 
 /// All checks, in the order of the output. The name is printed before each result.
-const CHECKS: [(&str, Check); 13] = [
+const CHECKS: [(&str, Check); 12] = [
     ("board", board::agent),
     ("clock", board::clock),
     ("disk", disk::folder),
-    ("snapshots", disk::snapshots),
     ("write-log", disk::write_log),
     ("containment", services::containment),
     ("limits", services::limits),

@@ -4,9 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use hedgerow_testkit::{Board, finish_within, skip};
-
-use crate::harness::program::HEDGEROW;
+use hedgerow_testkit::{finish_within, skip};
 
 /// Whether `tests/databases/run` can run here. Skips the test if not.
 fn can_run() -> bool {
@@ -49,17 +47,5 @@ fn with_the_write_log_they_need_no_commit() {
         skip(&why);
     } else if can_run() {
         survives("log", &["sqlite-wal", "sqlite-rollback"]);
-    }
-}
-
-#[test]
-fn they_survive_on_boards_with_snapshots_too() {
-    let found = Board::new(HEDGEROW).json(&["doctor"]);
-    let found = found.as_array().unwrap().iter().find(|found| found["check"] == "snapshots");
-    let text = found.unwrap()["text"].as_str().unwrap();
-    if !text.contains("this board can") {
-        skip(text);
-    } else if can_run() {
-        survives("snapshots", &["mmap"]);
     }
 }

@@ -75,7 +75,6 @@ mod scheduled_backup;
 mod secrets;
 mod set_aside;
 mod sick_cards;
-mod snapshots;
 mod stacks;
 mod states;
 mod telemetry;

@@ -6,7 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use hedgerow_testkit::{Board, skip, until};
+use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::UnshareFlags;
 
 use crate::harness::program::HEDGEROW;
 use crate::harness::writers::Writers;
@@ -115,6 +117,52 @@ fn three_boards_of_0_3_1_with_the_write_log_are_updated_one_by_one_and_no_acknow
     update_one_by_one(&mut boards);
     has_log(&boards);
     // Removing the service unmounts its state folder.
+    boards[0].json(&["rm", "kv"]);
+}
+
+#[test]
+fn a_service_in_a_btrfs_image_of_0_3_1_keeps_running_and_leaves_it_at_its_next_start() {
+    let Some(released) = released(RELEASE_0_3_1) else { return };
+    let btrfs = hedgerow_replication::btrfs::support(&std::env::temp_dir());
+    if let Err(why) = btrfs.map_err(|it| it.to_string()).and_then(|_| hedgerow_files::check()) {
+        return skip(&why);
+    }
+    // Only this test and its boards see the images, so no failure leaves a mount.
+    hedgerow_shim::contain::unshare(UnshareFlags::NEWNS).unwrap();
+    mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC).unwrap();
+    let text = KV.replace("every = \"1s\"", "engine = \"snapshots\"");
+    let mut boards = mesh([&released; 3], &text);
+    let has_image = |board: &Board| board.home.join("services/kv/.hedgerow-snapshots").exists();
+    let writers = Writers::start(boards.iter().map(|board| board.home.clone()).collect());
+    writers.until_progress();
+    let ((active, epoch), started) = (wait_until_protected(&boards), writers.service_started());
+    until("active and standby have images", || {
+        boards.iter().filter(|it| has_image(it)).count() == 2
+    });
+
+    for at in [active, (active + 1) % 3, (active + 2) % 3] {
+        install(&boards[at], current_program());
+        restart(&mut boards, at);
+        assert_eq!(wait_until_protected(&boards), (active, epoch));
+        // Each of these writes waits for a state on the standby.
+        writers.until_progress();
+    }
+    assert_eq!(writers.service_started(), started);
+    assert!((0..3).all(|at| has_image(&boards[at]) == (at == active)));
+
+    let board = &boards[active];
+    until("all boards are known as updated", || board.status().unwrap()["wire"] == 5);
+    board.json(&["run", &file(board, &text)]);
+    until("its data is in place", || board.home.join("copies/kv.0/.in-place").exists());
+    assert!(!has_image(board) && !board.home.join("services/kv/.hedgerow-image").exists());
+    assert_eq!(board.ps()[0]["fsync"], "local");
+    writers.until_progress();
+    wait_until_protected(&boards);
+    crash(&mut boards[active]);
+    writers.until_progress();
+    start(&mut boards[active], active);
+    wait_until_protected(&boards);
+    writers.audit();
     boards[0].json(&["rm", "kv"]);
 }
 
@@ -350,7 +398,7 @@ fn wait_until_protected(boards: &[Board]) -> (usize, u64) {
             && status["master"]["voters_up"] == 3
             && kv["state"] == "running"
             && kv["ready"] == true
-            && (kv["fsync"].is_null() || kv["fsync"] == "protected")
+            && (kv["fsync"].is_null() || kv["fsync"] == "protected" || kv["fsync"] == "local")
             && kv["fill"].is_null();
         let active = (0..3).find(|at| kv["active"] == name(*at))?;
         is_protected.then_some((active, kv["epoch"].as_u64()?))

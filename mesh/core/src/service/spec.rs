@@ -173,12 +173,13 @@ pub struct KeepStates {
 /// How a board holds and reads the state of a service. Boards that do it in different ways work together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Engine {
-    /// Snapshots for a large state, if the board can make them; else a folder.
+    /// The file names no engine. Releases up to 0.3.1 make btrfs snapshots of a large state without the write log.
     #[default]
     Auto,
     /// An ordinary folder.
     Folder,
-    /// Snapshots, if the board can make them.
+    /// An ordinary folder, too. A new order with this engine gets the write log with [`Fsync::Local`], if possible.
+    /// Releases up to 0.3.1 make btrfs snapshots of a state without the log.
     Snapshots,
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn unreadable(protection: Protection<'_>, row: &Row, node: &NodeId) -
 impl Explain for ServiceReason {
     #[expect(clippy::too_many_lines, reason = "one sentence for each")]
     fn explain(&self, f: &mut fmt::Formatter<'_>, terms: &Terms) -> fmt::Result {
-        let Terms { hedgerow, status, undrain, failover, why_of, start_again, .. } = terms;
+        let Terms { hedgerow, status, undrain, why_of, start_again, .. } = terms;
         match self {
             Self::Removing(active) => write!(
                 f,
@@ -153,8 +153,7 @@ impl Explain for ServiceReason {
             Self::CopiedSeldom(seconds) => write!(
                 f,
                 "its state is copied only every {seconds} s, because it is paused while its \
-                 large files are read. To avoid that, use the write log, or {failover} to a board \
-                 with snapshots"
+                 large files are read. To avoid that, use the write log"
             ),
             Self::StandbyAway => f.write_str(
                 "unprotected: its standby is not up; another board replaces it if it stays away",

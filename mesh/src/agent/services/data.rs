@@ -11,6 +11,7 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
+use hedgerow_replication::btrfs::BtrfsError;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -23,7 +24,7 @@ use crate::agent::error::Gone;
 use crate::board::home::{IMAGES, SERVICES};
 use crate::copies::aside::{self, Entry};
 use crate::copies::folder::EpochMarker;
-use crate::copies::snapshots;
+use crate::copies::legacy;
 use crate::copies::store_worker::StoreWorker;
 use crate::runtime::data::{Leftover, NotPruned, ServiceData};
 
@@ -165,10 +166,10 @@ pub(super) async fn query_through<T: Send + 'static>(
     answered.await.map_err(|_| Gone)
 }
 
-/// The snapshots and btrfs images of removed services, unless they hold data that is listed by itself.
+/// The btrfs subvolumes and images of removed services, unless they hold data that is listed by itself.
 fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
     let left = removed(sweep).filter_map(|instance| {
-        let (path, bytes) = snapshots::place_and_bytes(&sweep.folder(&instance))?;
+        let (path, bytes) = legacy::place_and_bytes(&sweep.folder(&instance))?;
         let name = instance.to_string();
         let about = ("mount", "the btrfs image and the mount of a removed service");
         (!image_has_data(entries, &name))
@@ -179,9 +180,7 @@ fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
 
 /// Whether one of these entries is in the image of a service.
 fn image_has_data(entries: &[Entry], service: &str) -> bool {
-    entries
-        .iter()
-        .any(|it| it.note.service == service && snapshots::is_in_snapshot_folder(&it.path()))
+    entries.iter().any(|it| it.note.service == service && legacy::is_in_image(&it.path()))
 }
 
 /// The removed services whose folders have no state.
@@ -195,13 +194,13 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
     let mut failed = NotPruned::new();
     let mut chosen = aside::entries(home);
     chosen.retain(|entry| ids.contains(&entry.id));
-    let on_store = |service: &str, job: fn(&mut StoreWorker) -> Option<String>| {
+    let on_store = |service: &str, job: fn(&mut StoreWorker) -> Result<(), BtrfsError>| {
         let instance = sweep?.owner(service)?;
         let done = sweep?.stores.of(&instance).and_then(|queue| queue.wait(job));
-        done.unwrap_or_else(|error| Some(error.to_string()))
+        done.map_or_else(|error| Some(error.to_string()), |it| it.err().map(|it| it.to_string()))
     };
     for entry in &chosen {
-        let fault = snapshots::is_in_snapshot_folder(&entry.path())
+        let fault = legacy::is_in_image(&entry.path())
             .then(|| on_store(&entry.note.service, StoreWorker::mount_image));
         let fault = fault.flatten().or_else(|| {
             let (error, path) = (entry.remove().err()?, entry.path());

@@ -16,7 +16,7 @@ use super::states::survives_reboot;
 use crate::agent::Client;
 use crate::board::home::{COPIES, Home, SERVICES};
 use crate::copies::folder::{adopt_after_reboot, links};
-use crate::copies::snapshots::is_in_snapshot_folder;
+use crate::copies::legacy::is_in_image;
 
 /// The time between two inspections. A fault counts when both have seen it: a service that starts may write other
 /// files before its data.
@@ -71,8 +71,8 @@ pub(in crate::agent) fn folders_with_states(home: &Path) -> Vec<PathBuf> {
     };
     let states = entries(SERVICES).filter_map(|service| {
         let state = links::prepared_in(&service)?;
-        // An image with snapshots grows on demand, so the disk around it counts.
-        state.ancestors().find(|it| !is_in_snapshot_folder(it)).map(Path::to_owned)
+        // A btrfs image grows on demand, so the disk around it counts.
+        state.ancestors().find(|it| !is_in_image(it)).map(Path::to_owned)
     });
     entries(COPIES).filter_map(|store| fs::canonicalize(store).ok()).chain(states).collect()
 }

@@ -8,8 +8,8 @@ use hedgerow_sys::beneath::Folder;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
 use super::{EpochMarker, FolderError, MARK, links};
+use crate::copies::legacy::{is_in_image, is_own_link};
 use crate::copies::log::LogFolder;
-use crate::copies::snapshots::is_in_snapshot_folder;
 
 /// How many files are named in a message.
 const NAMED_MAX: usize = 3;
@@ -23,8 +23,8 @@ const SERVER_WAIT: Duration = Duration::from_millis(100);
 pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
     let found = StateFolder::find(service, state)?;
     match found.identify() {
-        // An image that is missing or broken is made again.
-        FolderMatch::Missing(_) if is_in_snapshot_folder(found.path()) => Ok(()),
+        // A plain folder replaces a btrfs image that is missing or broken.
+        FolderMatch::Missing(_) if is_in_image(found.path()) => Ok(()),
         FolderMatch::Missing(why) => Err(FolderError::Unreachable(why)),
         FolderMatch::Same | FolderMatch::Empty(_) | FolderMatch::New(_) => {
             let folder = found.path();
@@ -36,6 +36,21 @@ pub(crate) fn can_hold(service: &Path, state: &str) -> Result<(), FolderError> {
             Err(FolderError::BrokenLink(folder.to_owned()))
         }
     }
+}
+
+/// How this board holds the state of the service in the folder `service`, for its operator. None if it holds none.
+pub(crate) fn describe(service: &Path) -> Option<&'static str> {
+    if links::is_served(service) {
+        return Some("this board logs each write to its state");
+    }
+    let link = service.join(EpochMarker::read(service).ok()??.state);
+    if is_own_link(&link) {
+        return Some(
+            "this board still holds its state in btrfs; its next start here moves it to an ordinary folder, if the \
+             disk has space for a copy",
+        );
+    }
+    Folder::open(link).is_ok().then_some("this board holds its state in an ordinary folder")
 }
 
 /// What is wrong with the state folder of the service in the folder `service`. None if all seems well, or if the

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EpochMarker, FolderError, notes};
 use crate::board::home::FOLDERS;
-use crate::copies::snapshots::live_in;
+use crate::copies::legacy::live_in;
 
 /// The folder of the marks, beside the folders of the services. No service has a name that begins with a dot.
 const MARKS: &str = ".marks";

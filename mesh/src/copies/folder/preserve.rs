@@ -31,10 +31,10 @@ use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options};
 use crate::board::home::COPIES;
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 use crate::copies::in_place::Selection;
+use crate::copies::legacy::{self, is_own_link};
 use crate::copies::log;
 use crate::copies::progress::Phase;
 use crate::copies::removed::{Origin, STORE_REASON};
-use crate::copies::snapshots::{self, is_own_link};
 use crate::copies::state::State;
 use crate::copies::store_worker::{StoreWorker, ckpt, lacks_space};
 use crate::copies::trial::is_unpassed;
@@ -242,7 +242,7 @@ impl StoreWorker {
                 return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
             }
             // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
-            let _ = self.snapshots();
+            let _ = self.mount_image();
             set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None)?;
         }
         Ok(())
@@ -293,8 +293,8 @@ impl StoreWorker {
         let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch <= last) else {
             return Ok(());
         };
-        if self.snapshots().is_err() {
-            self.abandon_snapshots(&service.join(&mark.state))?;
+        if self.mount_image().is_err() {
+            self.abandon_image(&service.join(&mark.state))?;
         }
         let about = format!(
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
@@ -327,7 +327,7 @@ impl StoreWorker {
         {
             forget(&service, file)?;
         }
-        self.free_snapshots();
+        self.retire_image();
         Ok(())
     }
 
@@ -456,20 +456,6 @@ impl StoreWorker {
         };
         let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
         Ok(self.stored_states()?.pop().filter(|id| Some(id.epoch) > last_run.max(self.retired)))
-    }
-
-    /// Copies what is set aside in the btrfs image of the service out of it, since the image is about to be unmounted.
-    pub(crate) fn empty_image(&mut self) {
-        if !self.snapshots().is_ok_and(|found| found.is_some()) {
-            return;
-        }
-        let aside = Aside::of(&self.service);
-        let moved = snapshots::open_image(&self.service).map_or(Ok(()), |image| {
-            aside.adopt(&image, "").and_then(|()| aside.move_out_of(&image))
-        });
-        if let Err(error) = moved {
-            tracing::warn!(instance = %self.instance, %error, "data that is set aside stays in its image");
-        }
     }
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
@@ -735,7 +721,7 @@ pub(crate) fn adopt_earlier(service: &Path) {
         let name = found.path().file_name().unwrap_or_default();
         (open_parent(found.path()), format!("{}~", name.display()))
     });
-    let image = snapshots::open_image(service).map(|image| (Ok(image), String::new()));
+    let image = legacy::open_image(service).map(|image| (Ok(image), String::new()));
     let all = [Some((Folder::open(service), String::new())), beside, image];
     for (holder, start) in all.into_iter().flatten() {
         if let Ok(Err(error)) = holder.map(|holder| aside.adopt(&holder, &start)) {

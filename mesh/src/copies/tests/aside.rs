@@ -6,12 +6,12 @@ use hedgerow_sys::beneath::Folder;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::folders::{Disk, with_newer_folder};
-use super::snapshots::{standby, with_mounts};
+use super::legacy::with_mounts;
 use super::*;
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why, entries};
 
 /// What a board does when the service was removed.
-async fn removed(queue: &Queue) {
+pub(super) async fn removed(queue: &Queue) {
     on(queue, move |worker| {
         worker.retire(Epoch(100)).unwrap();
         worker.retire_store(false).unwrap();
@@ -171,20 +171,6 @@ async fn data_on_the_disk_of_an_operator_is_set_aside_on_that_disk() {
     }
     assert!(linked.state().is_symlink());
     unmount(mounted.state(), UnmountFlags::DETACH).unwrap();
-}
-
-#[tokio::test]
-async fn a_removed_service_leaves_plain_files_and_no_image() {
-    let Some(home) = with_mounts() else { return };
-    let (_stores, queue) = standby(&home).await;
-    assert_eq!(begin(&queue, &home.service(), 4, Begin::From(id(3, 1))).await, Begun::Ready);
-    fs::write(home.state().join("orders"), "newer").unwrap();
-    on(&queue, |worker| worker.before_restore(Epoch(5), id(3, 1))).await.unwrap();
-    assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
-    removed(&queue).await;
-    assert!(!home.service().join(".hedgerow-snapshots").exists());
-    assert_eq!([set_aside(&home, "restored"), set_aside(&home, "removed")], [["newer"], ["old"]]);
-    prune(&home);
 }
 
 #[test]

@@ -242,7 +242,6 @@ fn lasting_failures_have_the_texts_that_the_node_knows() {
     for (failure, start) in [
         (CaptureFailure::Manifest(too_large()), "the folder does not fit"),
         (CaptureFailure::Capture(too_large().into()), "the folder does not fit"),
-        (CaptureFailure::Snapshot(too_large().into()), "manifest "),
         (CaptureFailure::Store(StoreError::DiskFull { path: String::new() }), "disk full"),
         (CaptureFailure::Store(StoreError::Stopped), "the store stopped writing"),
     ] {

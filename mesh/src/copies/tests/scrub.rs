@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 
-use hedgerow_core::service::spec::Engine;
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::log::{Change, Writer};
 use hedgerow_replication::store::SliceStart;
@@ -19,7 +18,6 @@ use crate::runtime::DrillOrigin;
 async fn a_lost_state_stays_lost_after_a_restart() {
     let home = Home::new();
     let (workers, queue) = stores(&home);
-    on(&queue, |worker| worker.engine = Engine::Folder).await;
     begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), random_bytes(1, 4096)).unwrap();
     captured(&queue, &home.service(), id(3, 1)).await.unwrap();

@@ -21,7 +21,6 @@ use super::{NextVersion, NotUndoable, RESERVE_BYTES, state_folder};
 use crate::copies::aside::walk;
 use crate::copies::capture::{page_bytes, wall_ns};
 use crate::copies::folder::{EpochMarker, links};
-use crate::copies::snapshots::is_own_link;
 use crate::copies::space::Disk;
 use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacks_space};
 
@@ -67,14 +66,12 @@ struct Saved {
 impl Saved {
     fn of(worker: &mut StoreWorker, next: NextVersion, is_tried: bool) -> Option<Self> {
         let mark = EpochMarker::read(&worker.service).ok()??;
-        // A snapshot shares its blocks with the folder.
-        let is_unpacked = is_tried && !is_own_link(&worker.service.join(&mark.state));
         let (root, store) = (state_folder(worker).ok()?, worker.folder().to_owned());
-        if !is_unpacked && !next.needs_undo_state(worker) {
+        if !is_tried && !next.needs_undo_state(worker) {
             return None;
         }
         let in_place_bytes = prepare_in_place(worker, (&mark.state, &root), next, is_tried);
-        Some(Self { root, store, is_unpacked, in_place_bytes })
+        Some(Self { root, store, is_unpacked: is_tried, in_place_bytes })
     }
 }
 

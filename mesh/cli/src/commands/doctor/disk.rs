@@ -5,8 +5,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use hedgerow::net::faults::{self, as_root};
-use hedgerow_replication::btrfs::{Unsupported, support};
+use hedgerow::net::faults;
 use rustix::fs::{Mode, OFlags};
 
 use super::{Board, Finding};
@@ -55,18 +54,6 @@ pub(super) fn folder(board: &Board) -> Vec<Finding> {
         (None, None) => Finding::ok(format!("the free space in {shown} is unknown")),
     });
     found
-}
-
-/// Whether large states can be held as snapshots.
-pub(super) fn snapshots(board: &Board) -> Vec<Finding> {
-    let without = "without snapshots, a service with a large state is paused longer for each copy";
-    vec![match support(&board.nearest_folder()) {
-        Ok(_) => Finding::ok("this board can hold large states as snapshots"),
-        // Snapshots cause more writes, so the operator decides.
-        Err(Unsupported::NoMkfs) => Finding::ok(format!("{without}: btrfs-progs is not installed"))
-            .with_fix(as_root("apt install btrfs-progs")),
-        Err(why) => Finding::ok(format!("{without}: {why}")),
-    }]
 }
 
 /// Whether services with the write log get their file server here.

@@ -90,10 +90,10 @@ pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
             format!("\"sh\", \"-c\", {create_file:?}, \"sh\", ")
         }
     };
-    // The demo measures what a failure loses without the write log.
+    // The demo measures what a failure loses if no fsync waits for the standby.
     let engine = match (commit, session.size) {
         ("async", ..64) => ", engine = \"folder\"",
-        ("async", _) => ", engine = \"snapshots\"",
+        ("async", _) => ", fsync = \"local\"",
         _ => "",
     };
     let text = format!(

@@ -1,4 +1,4 @@
-//! The data folders of release 0.3.0 after a power cut, with secrets, snapshots, a container and a signed release.
+//! The data folders of release 0.3.0 after a power cut, with secrets, a btrfs image, a container and a signed release.
 
 use std::fs;
 
@@ -33,7 +33,9 @@ fn the_folders_of_0_3_open_whole() {
     });
     keeps_counting(&release, "counter", 22);
     let active = keeps_counting(&release, "snap", 20);
-    assert!(active.json(&["why", "snap"]).to_string().contains("as snapshots"));
+    assert!(active.json(&["why", "snap"]).to_string().contains("in an ordinary folder"));
+    let has_image = |board: &Board| board.home.join("services/snap/.hedgerow-image").exists();
+    until("no board has an image", || !release.boards.iter().any(has_image));
     returns_to_its_checkpoint(&release);
     serves_its_volume(&release, &network);
     takes_the_next_release(&release);

@@ -41,7 +41,7 @@ const QUERY_INTERVAL: Duration = Duration::from_secs(30);
 const REPORT_AFTER_FAILURES: u32 = 3;
 /// How the driver's reason begins if the next capture will fail too. Other failures also happen to a healthy service: it
 /// starts or ends, its freeze is slow, or a file changes.
-const LASTING_FAILURES: [&str; 2] = ["the folder does not fit", "manifest "];
+const LASTING_FAILURES: [&str; 1] = ["the folder does not fit"];
 /// The lasting failures that another board would not have.
 const STORE_FAILURES: [&str; 2] = ["disk full", "the store stopped writing"];
 /// How long the next capture waits until the successor of a ready standby holds the last state.

@@ -61,7 +61,7 @@ pub(super) async fn takeover(session: &mut Session, runs: u32, summary: &mut Sum
     audit(session, summary).await
 }
 
-/// Waits until the standby has its first snapshot, and all writes are flushed. The boards of a trial share one disk,
+/// Waits until the standby has written the state, and all writes are flushed. The boards of a trial share one disk,
 /// whose load would otherwise distort the measurement.
 async fn settle() {
     sleep(SETTLING).await;

@@ -14,7 +14,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The thread has ended when this is dropped, so the image can be unmounted.
 #[derive(Debug)]
-pub(super) struct Resizer {
+pub(in crate::copies) struct Resizer {
     stop: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
 }
