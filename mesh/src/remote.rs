@@ -21,6 +21,8 @@ pub(crate) mod blobs;
 mod channel;
 #[cfg(feature = "net")]
 pub(crate) mod confirm;
+#[cfg(feature = "containers")]
+pub(crate) mod imports;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;
 #[cfg(feature = "control")]

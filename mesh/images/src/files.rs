@@ -17,7 +17,7 @@ use crate::free_space::FreeSpace;
 use crate::store::Folder;
 use crate::{ImageError, digest};
 
-/// The limits of a state that is copied to a standby.
+/// The limits of a blob. They are those of a manifest.
 pub(crate) const ENTRIES_MAX: usize = 1 << 19;
 pub(crate) const GIGABYTES_MAX: u64 = 16;
 
@@ -105,14 +105,7 @@ struct FileList<'a> {
 
 impl<'a> FileList<'a> {
     fn of(path: &'a Path, store: &Path) -> Result<Self, ImageError> {
-        #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
-        let [top, store] = [path, store].map(fs::canonicalize);
-        let top = top.map_err(ImageError::disk("read", path))?;
-        if store.is_ok_and(|store| store.starts_with(&top)) {
-            return Err(ImageError::HoldsTheStore(top));
-        }
-        // A program may swap anything below `top` meanwhile, so no further link is followed.
-        let root = beneath::Folder::open("/").map_err(ImageError::disk("read", path))?;
+        let (root, top) = open(path, store)?;
         Ok(Self { path, entries: list(&root, &top)?, top, root })
     }
 
@@ -138,6 +131,19 @@ impl<'a> FileList<'a> {
         appended?;
         archive.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(write_error())
     }
+}
+
+/// The root folder, and `path` without links. It must not contain `store`.
+pub(crate) fn open(path: &Path, store: &Path) -> Result<(beneath::Folder, PathBuf), ImageError> {
+    #[expect(clippy::disallowed_methods, reason = "the operator has chosen these paths")]
+    let [top, store] = [path, store].map(fs::canonicalize);
+    let top = top.map_err(ImageError::disk("read", path))?;
+    if store.is_ok_and(|store| store.starts_with(&top)) {
+        return Err(ImageError::HoldsTheStore(top));
+    }
+    // A program may swap anything below `top` meanwhile, so no further link is followed.
+    let root = beneath::Folder::open("/").map_err(ImageError::disk("read", path))?;
+    Ok((root, top))
 }
 
 /// `top` and all files, folders and links below it. Sockets, pipes and devices hold no data.
@@ -227,12 +233,12 @@ fn header_of(meta: &Status) -> io::Result<Header> {
     Ok(header)
 }
 
-fn has_changed(root: &beneath::Folder, path: &Path, listed: &Status) -> bool {
+pub(crate) fn has_changed(root: &beneath::Folder, path: &Path, listed: &Status) -> bool {
     let stamp = |meta: &Status| (meta.inode, meta.len, meta.changed);
     !root.status(relative(path)).is_ok_and(|now| stamp(&now) == stamp(listed))
 }
 
 /// An absolute path as a path relative to `/`.
-fn relative(path: &Path) -> &Path {
+pub(crate) fn relative(path: &Path) -> &Path {
     path.strip_prefix("/").unwrap_or(path)
 }

@@ -4,7 +4,7 @@
 //! share as their read-only root. Its compressed blobs stay, too, so that other boards can get them from here, until the space is
 //! needed.
 //!
-//! The initial files of a volume are also transferred between boards as a blob.
+//! The initial files of a volume are also transferred between boards as a blob, or as a stream if they are large.
 //!
 //! Unpacking needs Linux 5.6 or later. Only root can keep owners and devices.
 
@@ -28,6 +28,7 @@ mod tree;
 mod unpack;
 mod variant;
 mod volume_archive;
+mod volume_files;
 
 pub use archive::{ARCHIVE_FILES_MAX, Imported};
 pub use blobs::Blobs;
@@ -46,6 +47,7 @@ pub use registry::{
 pub use store::{Image, Removed, Store};
 pub use unpack::{ENTRIES_MAX, UNPACKED_BYTES_MAX};
 pub use volume_archive::VolumeArchive;
+pub use volume_files::{VolumeFiles, VolumeSize};
 
 // Old name, kept for compatibility with released versions.
 #[doc(hidden)]

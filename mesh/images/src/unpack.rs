@@ -23,8 +23,8 @@ use crate::tree::{self, Removal, Tree};
 pub const ENTRIES_MAX: u64 = 2_000_000;
 /// The maximum number of bytes that the files of one image have together.
 pub const UNPACKED_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
-/// The maximum uncompressed size of all layers of one image, including headers and skipped entries.
-const ARCHIVE_BYTES_MAX: u64 = UNPACKED_BYTES_MAX + ENTRIES_MAX * 2048;
+/// What the layers may have for each entry beyond the content of files: headers and skipped entries.
+const OVERHEAD_BYTES: u64 = 2048;
 /// The maximum number of folders with pending modification times, and the maximum total size of their paths.
 const TIMES_MAX: usize = 10_000;
 const TIMES_BYTES_MAX: usize = 2 << 20;
@@ -46,7 +46,9 @@ pub(crate) struct Unpacker {
     whiteouts: bool,
     entries: u64,
     bytes: u64,
-    /// What remains of `ARCHIVE_BYTES_MAX`.
+    entries_max: u64,
+    bytes_max: u64,
+    /// How much the remaining layers may have, uncompressed.
     archive_left: u64,
 }
 
@@ -80,8 +82,16 @@ impl Unpacker {
             whiteouts: true,
             entries: 0,
             bytes: 0,
-            archive_left: ARCHIVE_BYTES_MAX,
+            entries_max: ENTRIES_MAX,
+            bytes_max: UNPACKED_BYTES_MAX,
+            archive_left: UNPACKED_BYTES_MAX + ENTRIES_MAX * OVERHEAD_BYTES,
         })
+    }
+
+    /// Replaces the limits of an image.
+    pub(crate) fn with_limits(self, (entries_max, bytes_max): (u64, u64)) -> Unpacker {
+        let archive_left = bytes_max.saturating_add(entries_max.saturating_mul(OVERHEAD_BYTES));
+        Unpacker { entries_max, bytes_max, archive_left, ..self }
     }
 
     /// For an archive that is not a layer: whiteout names are ordinary files.
@@ -100,7 +110,7 @@ impl Unpacker {
         let applied = self.apply(what, &mut archive);
         self.archive_left = archive.limit();
         if self.archive_left == 0 {
-            Err(too_large(format!("{UNPACKED_BYTES_MAX} bytes")))
+            Err(too_large(format!("{} bytes", self.bytes_max)))
         } else {
             applied
         }
@@ -111,11 +121,11 @@ impl Unpacker {
         let mut layer = Layer::default();
         while let Some(entry) = entries.next().map_err(ImageError::damaged(what))? {
             self.entries += 1;
-            if self.entries > ENTRIES_MAX {
-                return Err(too_large(format!("{ENTRIES_MAX} files")));
+            if self.entries > self.entries_max {
+                return Err(too_large(format!("{} files", self.entries_max)));
             }
-            if self.bytes.saturating_add(entry.size) > UNPACKED_BYTES_MAX {
-                return Err(too_large(format!("{UNPACKED_BYTES_MAX} bytes")));
+            if self.bytes.saturating_add(entry.size) > self.bytes_max {
+                return Err(too_large(format!("{} bytes", self.bytes_max)));
             }
             self.entry(what, &mut layer, &entry, &mut entries)?;
         }
@@ -156,8 +166,10 @@ impl Unpacker {
         let folder = self.tree.make_folder(&parent).map_err(self.failed(&path))?;
         let file = self.create(kind, entry, &folder, &name).map_err(self.failed(&path))?;
         let Some(file) = file else { return Ok(()) };
-        let inode = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
-        layer.names.insert(layer.hash(inode, &name));
+        if self.whiteouts {
+            let inode = rustix::fs::fstat(&folder).map_err(self.failed(&path))?.st_ino;
+            layer.names.insert(layer.hash(inode, &name));
+        }
         if let Created::File(mut file) = file {
             self.bytes += self.free_space.copy(what, content, &mut file)?;
         }

@@ -2,6 +2,7 @@
 //!
 //! The result is a blob like that of [`files`](crate::files). Nothing is unpacked here, so owners need no privilege.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
@@ -11,8 +12,8 @@ use std::path::{Component, Path, PathBuf};
 use tar::{Builder, EntryType, Header};
 
 use crate::entries::{BLOCK, Entries, Entry};
-use crate::files::{ENTRIES_MAX, GIGABYTES_MAX, too_large};
-use crate::{ImageError, Packed, compression};
+use crate::files::too_large;
+use crate::{ImageError, Packed, VolumeSize, compression};
 
 /// The maximum number of folders that are remembered as candidates, and named in an error.
 const CANDIDATES_MAX: usize = 256;
@@ -23,11 +24,12 @@ const OWN_NAME: &[u8] = b".hedgerow";
 const OWN_ATTRIBUTE: &[u8] = b"user.hedgerow";
 
 /// The folder of one volume in an archive.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VolumeArchive {
     path: PathBuf,
     /// Empty: the whole archive.
     folder: PathBuf,
+    pub(crate) size: VolumeSize,
 }
 
 /// The top-level structure of an archive.
@@ -42,6 +44,8 @@ struct Outline {
     folders: Vec<PathBuf>,
     /// Whether the archive contains the folder that the user has named.
     has_named: bool,
+    /// The sizes of the whole archive, of `folders` and of the named folder.
+    sizes: BTreeMap<PathBuf, VolumeSize>,
 }
 
 type Archive = Entries<Box<dyn Read>>;
@@ -81,7 +85,9 @@ impl VolumeArchive {
             volume: folder.unwrap_or(volume).to_owned(),
             folders: outline.folders.iter().map(|it| it.display().to_string()).collect(),
         };
-        found.map(|folder| Some(Self { path: path.to_owned(), folder })).ok_or_else(not_found)
+        let folder = found.ok_or_else(not_found)?;
+        let size = outline.sizes.get(&folder).copied().unwrap_or_default();
+        Ok(Some(Self { path: path.to_owned(), folder, size }))
     }
 
     /// The folder of the volume in the archive. Empty: the whole archive.
@@ -104,18 +110,32 @@ impl VolumeArchive {
     /// The archive is damaged, or too large for a volume.
     pub fn write(&self, to: impl Write) -> Result<(), ImageError> {
         let damaged = || ImageError::damaged_file(&self.path);
-        let mut output = Builder::new(zstd::Encoder::new(to, 1).map_err(damaged())?);
-        let (mut archive, mut count, mut bytes) = (open(&self.path)?, 0, 0_u64);
+        if !self.size.fits_blob() {
+            return Err(too_large(&self.path));
+        }
+        let mut output = zstd::Encoder::new(to, 1).map_err(damaged())?;
+        self.write_tar(&mut output)?;
+        output.finish().map(drop).map_err(damaged())
+    }
+
+    /// Writes the files of the volume as a plain archive.
+    pub(crate) fn write_tar(&self, to: impl Write) -> Result<(), ImageError> {
+        let damaged = || ImageError::damaged_file(&self.path);
+        let (mut output, mut archive) = (Builder::new(to), open(&self.path)?);
+        let mut size = VolumeSize::default();
         while let Some(entry) = archive.next().map_err(damaged())? {
             let Some(name) = self.inside(&entry.name).map_err(damaged())? else { continue };
-            count += 1;
-            bytes = bytes.saturating_add(entry.sparse_size.unwrap_or(entry.size));
-            if count > ENTRIES_MAX || bytes > GIGABYTES_MAX * 1_000_000_000 {
+            size.add(entry.sparse_size.unwrap_or(entry.size));
+            // An archive may list files before their folder, so the first pass may have counted less.
+            if self.size.fits_blob() && !size.fits_blob() {
                 return Err(too_large(&self.path));
             }
             self.append(&mut output, &name, &entry, &mut archive).map_err(damaged())?;
         }
-        output.into_inner().and_then(zstd::Encoder::finish).map(drop).map_err(damaged())
+        if size.entries < self.size.entries {
+            return Err(ImageError::Changing(self.path.clone()));
+        }
+        output.into_inner().map(drop).map_err(damaged())
     }
 
     /// The path of an entry relative to the volume. None: the entry is outside of the volume.
@@ -171,7 +191,9 @@ impl VolumeArchive {
 impl Outline {
     fn read(first: Entry, mut archive: Archive, named: Option<&Path>) -> io::Result<Self> {
         let has_root = relative(&first.name)?.as_os_str().is_empty();
-        let mut outline = Self { has_root, ..Self::default() };
+        let sizes =
+            named.into_iter().chain([Path::new("")]).map(|it| (it.into(), VolumeSize::default()));
+        let mut outline = Self { has_root, sizes: sizes.collect(), ..Self::default() };
         // `hedgerow export` writes `./` as the first entry, and omits the `./` in later names. Other programs do not.
         let (is_export, mut next) = (first.name == b"./", Some(first));
         while let Some(entry) = next {
@@ -183,8 +205,16 @@ impl Outline {
             let is_known = outline.folders.iter().rev().any(|folder| name.starts_with(folder));
             if !is_own && !is_known && !name.as_os_str().is_empty() {
                 match is_folder && outline.folders.len() < CANDIDATES_MAX {
-                    true => outline.folders.push(name),
+                    true => {
+                        outline.sizes.entry(name.clone()).or_default();
+                        outline.folders.push(name.clone());
+                    }
                     false => outline.has_files = true,
+                }
+            }
+            for folder in name.ancestors() {
+                if let Some(size) = outline.sizes.get_mut(folder) {
+                    size.add(entry.sparse_size.unwrap_or(entry.size));
                 }
             }
             next = archive.next()?;

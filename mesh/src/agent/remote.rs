@@ -8,6 +8,8 @@ mod describe;
 #[cfg(feature = "control")]
 pub(crate) mod gateway;
 #[cfg(feature = "containers")]
+mod imports;
+#[cfg(feature = "containers")]
 mod inside;
 #[cfg(feature = "net")]
 #[doc(hidden)]

@@ -21,7 +21,7 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{ChunkId, CkptId, SealedManifest, Store, StoreConfig};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::files::sync_folder;
-use rustix::fs::statvfs;
+use rustix::fs::{FlockOperation, flock, statvfs};
 
 use super::aside::walk;
 use super::progress::Phase;
@@ -71,6 +71,10 @@ pub(crate) struct Uploads(PathBuf);
 /// The folder of an upload that is not complete. Dropping it removes the folder.
 #[derive(Debug)]
 pub(crate) struct NewUpload(Option<PathBuf>);
+
+/// While this exists, an upload is not old, however long it takes.
+#[derive(Debug)]
+struct InProgress(#[expect(dead_code, reason = "it holds the lock")] fs::File);
 
 /// A complete upload.
 #[derive(Debug)]
@@ -203,7 +207,8 @@ impl Uploads {
             let (instance, number) = name.split_once('~')?;
             // The clock may have been set back.
             let age = entry.metadata().ok()?.modified().ok()?.elapsed();
-            let is_old = age.unwrap_or_else(|ahead| ahead.duration()) > KEPT_FOR;
+            let is_old = age.unwrap_or_else(|ahead| ahead.duration()) > KEPT_FOR
+                && InProgress::mark(&entry.path()).is_ok();
             let id = CheckpointId::given(number.parse().ok()?);
             Some(Upload { instance: instance.to_owned(), id, is_old })
         });
@@ -216,6 +221,15 @@ impl Uploads {
 
     fn path(&self, instance: &str, id: CheckpointId) -> PathBuf {
         self.0.join(folder_name(instance, id))
+    }
+}
+
+impl InProgress {
+    /// Fails if the upload has this mark already.
+    fn mark(upload: &Path) -> io::Result<Self> {
+        let folder = fs::File::open(upload)?;
+        flock(&folder, FlockOperation::NonBlockingLockExclusive)?;
+        Ok(Self(folder))
     }
 }
 
@@ -300,6 +314,22 @@ mod tests {
     use hedgerow_replication::path::RelPath;
 
     use super::*;
+
+    #[test]
+    #[cfg(feature = "containers")]
+    fn an_upload_is_not_old_while_it_is_written() {
+        let home = hedgerow_testkit::temp_dir();
+        let uploads = Uploads::at(home.path());
+        let import = uploads.begin_import("web", (0, 0), None).unwrap();
+        let is_old_later = || {
+            let folder = fs::File::open(uploads.path("web", uploads.list()[0].id)).unwrap();
+            folder.set_modified(std::time::SystemTime::now() - 2 * KEPT_FOR).unwrap();
+            uploads.list()[0].is_old
+        };
+        assert!(!is_old_later());
+        import.finish().unwrap();
+        hedgerow_testkit::until("no child process has the lock", is_old_later);
+    }
 
     #[test]
     fn only_a_whole_state_that_fits_its_name_is_kept() {

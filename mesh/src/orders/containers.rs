@@ -90,7 +90,8 @@ pub(super) async fn from_compose(
     images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new("")))
         .await?;
     if run.pasted().is_none() {
-        imports::add(orders, &mut containers, &compose.imports, &run.imports).await?;
+        let large = (!run.is_release && !is_everywhere).then_some(&mut written.large);
+        imports::add(orders, &mut containers, &compose.imports, &run.imports, large).await?;
         if !run.is_release {
             imports::docker::warn(orders, &compose.name, &containers).await?;
         }
@@ -148,7 +149,7 @@ async fn with_settings(orders: &Orders, file: &Compose, run: &Run) -> Result<(Se
 pub(super) async fn from_image(
     orders: &Orders,
     args: &ImageService,
-    import_args: &[String],
+    (import_args, written): (&[String], &mut Written),
     memory: bool,
 ) -> Result<ServiceSpec> {
     let image = args.image.clone();
@@ -182,7 +183,7 @@ pub(super) async fn from_image(
     let mut containers =
         Containers { containers: vec![container], memory, ..Containers::default() };
     images::find(orders, Some(&name), &mut containers, Path::new("")).await?;
-    imports::add(orders, &mut containers, &[], import_args).await?;
+    imports::add(orders, &mut containers, &[], import_args, Some(&mut written.large)).await?;
     specification(&name, &containers, &numbers)
 }
 
@@ -194,7 +195,7 @@ pub(super) async fn with_images(
     orders: &Orders,
     mut spec: ServiceSpec,
     file: &Path,
-    import_args: &[String],
+    (import_args, written): (&[String], &mut Written),
 ) -> Result<ServiceSpec> {
     if spec.later.containers.is_empty() {
         let message = "--import fills a volume of a container, and this file has no `image`";
@@ -207,7 +208,7 @@ pub(super) async fn with_images(
     let mut containers = Containers::parse(&spec.later.containers)?;
     images::find(orders, Some(&spec.name), &mut containers, file.parent().unwrap_or(Path::new("")))
         .await?;
-    imports::add(orders, &mut containers, &[], import_args).await?;
+    imports::add(orders, &mut containers, &[], import_args, Some(&mut written.large)).await?;
     spec.later.containers = Text::capped(&containers.to_json()?);
     Ok(spec)
 }

@@ -33,7 +33,15 @@ impl Orders {
             Source::Compose(files) => {
                 containers::from_compose(self, files, &run, &mut Written::default()).await?.0
             }
-            _ => containers::with_images(self, ServiceFile::read(file)?.spec, file, &[]).await?,
+            _ => {
+                containers::with_images(
+                    self,
+                    ServiceFile::read(file)?.spec,
+                    file,
+                    (&[], &mut Written::default()),
+                )
+                .await?
+            }
         };
         let spec = self.replace_socket(spec, &[]).await?;
         refuse_conflicts(self, &spec, true).await?;

@@ -1,11 +1,12 @@
 //! Brings the files beside a compose file into the volumes of its service.
 //!
 //! This board packs each mounted file or folder, and the board that starts the service fetches the archive. Small texts are also a
-//! part of the order, so that a changed configuration file reaches a volume that exists.
+//! part of the order, so that a changed configuration file reaches a volume that exists. [Large](large) imports need no archive.
 
 mod archives;
 pub(super) mod docker;
 pub(super) mod edits;
+pub(super) mod large;
 pub(super) mod listing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +17,11 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Compose, Import, Kept};
 use hedgerow_core::service::containers::{Containers, Seed};
-use hedgerow_images::Packed;
+use hedgerow_images::{Packed, VolumeArchive};
 use hedgerow_sys::beneath::{Folder, Resolution};
 use tokio::task::spawn_blocking;
 
+use self::large::Large;
 use super::{Error, Orders, Progress, Result, images};
 use crate::board::home::{IMAGES, ORIGINS};
 
@@ -28,7 +30,8 @@ const TEXTS_BYTES_MAX: usize = 12 * 1024;
 /// The folder in [`ORIGINS`] with a marker file for each copy of the files of a service. No service has this name.
 const COPIES: &str = ".copies";
 
-/// Packs the `imports`, and the folders and archives of `--import VOLUME=PATH`.
+/// Packs the `imports`, and the folders and archives of `--import VOLUME=PATH`. If there is a list for the large ones, it
+/// leaves them to [`large::choose`].
 ///
 /// # Errors
 /// Files cannot be read, or a program writes into them.
@@ -37,6 +40,7 @@ pub(super) async fn add(
     containers: &mut Containers,
     imports: &[Import],
     explicit: &[String],
+    mut large: Option<&mut Vec<Large>>,
 ) -> Result<()> {
     let explicit =
         explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
@@ -48,13 +52,20 @@ pub(super) async fn add(
         let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
         orders.previews(|preview| drop(preview.imports.insert(volume.clone(), path.clone())));
         // A file that the compose file names stays a file.
-        let unpacked = match explicit.contains(import) {
-            true => archives::seed(orders, containers, import).await.transpose(),
-            false => None,
+        let archive = match explicit.contains(import) {
+            true => archives::find(orders, containers, import).await,
+            false => Ok(None),
         };
-        let seed = match unpacked {
-            Some(seed) => seed,
-            None => pack(orders, path).await,
+        if let (Some(all), Ok(archive)) = (&mut large, &archive)
+            && let Some(found) = Large::of(orders, import, archive.clone()).await
+        {
+            containers.seeds.insert(volume.clone(), large::seed());
+            all.push(found);
+            continue;
+        }
+        let seed = match archive {
+            Ok(archive) => pack(orders, path, archive).await,
+            Err(error) => Err(error),
         };
         match seed {
             Ok(seed) => drop(containers.seeds.insert(volume.clone(), seed)),
@@ -81,7 +92,10 @@ pub(super) fn explain_results(orders: &Orders, compose: &Compose) {
 }
 
 /// A preview only finds out what the board would pack.
-async fn pack(orders: &Orders, path: &Path) -> Result<Seed> {
+async fn pack(orders: &Orders, path: &Path, archive: Option<VolumeArchive>) -> Result<Seed> {
+    if let Some(archive) = archive {
+        return archives::seed(orders, archive).await;
+    }
     let path = images::absolute_path(path)?;
     if !orders.is_preview() {
         return orders.board.import_files(path).await;

@@ -13,6 +13,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 
 use super::follow::Goal;
 use super::imports::edits;
+use super::imports::large::{self, Large};
 use super::jobs::JobKeys;
 use super::resume::{Resume, Resumed};
 use super::revisions::Draft;
@@ -107,7 +108,7 @@ pub enum Started {
 /// A specification that is ready for its order.
 pub(super) enum Prepared {
     Everywhere(ServiceSpec),
-    Placed { spec: ServiceSpec, encrypted: Box<ServiceSpec>, resumed: Resumed },
+    Placed { spec: ServiceSpec, encrypted: Box<ServiceSpec>, resumed: Resumed, large: Vec<Large> },
 }
 
 impl Run {
@@ -147,8 +148,9 @@ impl Orders {
                 memory_limits::warn(self, &spec, true).await;
                 everywhere::run(self, spec, draft).await
             }
-            (Prepared::Placed { spec, encrypted, resumed }, draft) => {
+            (Prepared::Placed { spec, encrypted, resumed, large }, draft) => {
                 let orders = self.resuming(&spec, &resumed).await?;
+                let orders = orders.importing(&spec.name, &large).await?;
                 let checked = self.check_data(&spec, run).await?;
                 let trial = trial::choose(self, run, &spec, &draft).await?;
                 let record = self.record(draft, (&spec, encrypted.digest()), false);
@@ -184,6 +186,8 @@ impl Orders {
             self.add_default_log(&mut spec, &history).await?;
         }
         self.drop_needless_refusal(&mut spec).await?;
+        let large = std::mem::take(&mut written.large);
+        let large = large::choose(self, &mut spec, large, (history.current(), &resumed)).await?;
         match &run.source {
             Source::Revision(_) => {}
             Source::Pasted(pasted) => {
@@ -231,7 +235,7 @@ impl Orders {
         };
         draft.adds_trial |= spec.later.update_by_move && !wants_trial;
         self.require_wire(encrypted.wire_version(), "read this file").await?;
-        Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted), resumed }, draft))
+        Ok((Prepared::Placed { spec, encrypted: Box::new(encrypted), resumed, large }, draft))
     }
 
     /// The specification of a description, whether the service runs everywhere, and the sources.
@@ -248,7 +252,8 @@ impl Orders {
                 let (schedule, time_zone) = (image.schedule.as_deref(), image.time_zone.as_deref());
                 let keys = JobKeys { schedule, time_zone, timeout: image.timeout, reads: None };
                 let job = keys.job().map_err(|why| Error::Usage(why.to_string()))?;
-                let mut spec = containers::from_image(self, image, imports, memory).await?;
+                let mut spec =
+                    containers::from_image(self, image, (imports, &mut written), memory).await?;
                 spec.later.job = job;
                 (spec, false)
             }
@@ -292,7 +297,7 @@ impl Orders {
         if read.is_everywhere {
             choices.refuse_for_everywhere(imports, &run.placing)?;
         }
-        let mut spec = containers::with_images(self, read.spec, path, imports).await?;
+        let mut spec = containers::with_images(self, read.spec, path, (imports, written)).await?;
         let name = path.file_name().filter(|name| *name != "-");
         let name = name.map_or_else(|| format!("{}.toml", spec.name).into(), PathBuf::from);
         written.add_file(&name, FileKind::Service, read.text);

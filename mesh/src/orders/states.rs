@@ -34,16 +34,16 @@ pub enum StateAt {
 }
 
 /// The boards that are up.
-struct Boards {
+pub(super) struct Boards {
     /// The boards that are active or standby for the instances. The active of the first instance comes first.
     own: Vec<NodeView>,
     /// The others, with the board behind the API first.
-    others: Vec<NodeView>,
+    pub(super) others: Vec<NodeView>,
 }
 
 /// The first failure that says more than "not here".
 #[derive(Default)]
-struct Failures(Option<ReplyError>);
+pub(super) struct Failures(Option<ReplyError>);
 
 impl Orders {
     /// Opens a state of an instance such as `web` or `web.2`. It comes from the active, else from the standby or another board.
@@ -185,7 +185,7 @@ impl Orders {
         }
     }
 
-    async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
+    pub(super) async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
         let mut up = self.board.status().await?.nodes;
         up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
         let rank = |board: &NodeView| {
@@ -221,13 +221,13 @@ impl StateAt {
 }
 
 impl Failures {
-    fn add(&mut self, board: &NodeView, error: ReplyError) {
+    pub(super) fn add(&mut self, board: &NodeView, error: ReplyError) {
         if ![NO_STATE, NO_PART].contains(&&*error.code) {
             self.0.get_or_insert_with(|| of_board(board, error));
         }
     }
 
-    fn or(self, code: &str, missing: String) -> Error {
+    pub(super) fn or(self, code: &str, missing: String) -> Error {
         self.0.map_or_else(|| refused(code, missing), Error::Refused)
     }
 }
@@ -252,7 +252,7 @@ async fn copy_part(
     (found == digest).then_some(bytes).ok_or_else(|| pipe::failed(format!("{digest} is damaged")))
 }
 
-fn of_board(board: &NodeView, ReplyError { code, message }: ReplyError) -> ReplyError {
+pub(super) fn of_board(board: &NodeView, ReplyError { code, message }: ReplyError) -> ReplyError {
     ReplyError { code, message: format!("{}: {message}", board.name) }
 }
 

@@ -4,7 +4,7 @@
 //! | verb | the target |
 //! |---|---|
 //! | `GetState` | sends a [`Head`], and [offers](chunks) a state of its store |
-//! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an upload. For a state in parts, it sends the name |
+//! | `PutState` | asks for all chunks of the state that the command offers, and keeps it as an upload. For a state in parts, it sends the name. With details, it takes large imports instead |
 //! | `FindRemoved` | lists the data of a removed service that it has set aside |
 //! | `UploadRemoved` | copies such data into an upload, and sends the name of that state |
 //! | `GetProgress` | sends how far its work on the data of the instance is |

@@ -42,6 +42,10 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
             Ok(client.confirm(&task.service, details(&task)?, pipe).await.map(|()| 0)?)
         }
         Verb::GetState => super::states::get(&task, client, pipe).await,
+        #[cfg(feature = "containers")]
+        Verb::PutState if task.details.starts_with('{') => {
+            super::imports::put(&task.service, details(&task)?, client, pipe).await
+        }
         Verb::PutState => super::states::put(&task, client, pipe).await,
         Verb::FindRemoved => super::states::find_removed(&task, client, pipe).await,
         Verb::UploadRemoved => super::states::upload_removed(&task, client, pipe).await,

@@ -20,7 +20,9 @@ use hedgerow_volume::parts::{Kept, Part, Parts, Source};
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::volume::Volume;
 
-use super::{NewUpload, SPACE_PERCENT, UploadError, Uploads, id_of, random_id, require_space};
+use super::{
+    InProgress, NewUpload, SPACE_PERCENT, UploadError, Uploads, id_of, random_id, require_space,
+};
 use crate::copies::aside::{link_tree, walk};
 use crate::copies::folder::restore_options;
 use crate::copies::in_place::{FOLDER, INDEX, LIMBO, SHARED, home};
@@ -58,8 +60,60 @@ pub(crate) fn is_salted(first: &Part) -> bool {
 
 /// The disk space of the state with this first part.
 pub(in crate::copies) fn space_of(first: &Part) -> u64 {
-    let content = first.bytes.saturating_add(first.bytes / CONTENT_PER_INDEX_BYTE);
-    content.saturating_add(first.entries.saturating_mul(ENTRY_BYTES))
+    space_for(first.entries, first.bytes)
+}
+
+fn space_for(entries: u64, bytes: u64) -> u64 {
+    let content = bytes.saturating_add(bytes / CONTENT_PER_INDEX_BYTE);
+    content.saturating_add(entries.saturating_mul(ENTRY_BYTES))
+}
+
+/// An upload whose files the caller writes. Dropping it removes them.
+#[cfg(feature = "containers")]
+pub(crate) struct NewImport {
+    uploads: Uploads,
+    instance: String,
+    new: NewUpload,
+    _mark: InProgress,
+}
+
+#[cfg(feature = "containers")]
+impl Uploads {
+    /// Begins an upload of so many entries and bytes. `in_use` is as for [`Uploads::begin`].
+    pub(crate) fn begin_import(
+        &self,
+        instance: &str,
+        (entries, bytes): (u64, u64),
+        in_use: Option<CheckpointId>,
+    ) -> Result<NewImport, UploadError> {
+        let new = self.make(instance, random_id(), in_use)?;
+        let reserve = hedgerow_images::RESERVED_BYTES;
+        require_space(&self.0, space_for(entries, bytes).saturating_add(reserve))?;
+        let begin = || {
+            let top = Folder::open(new.path())?;
+            let home = top.make_folders(home(Path::new("")), 0o700)?;
+            home.create_folder(FOLDER, 0o755)?;
+            home.set_mode(FOLDER, 0o755)?;
+            InProgress::mark(new.path())
+        };
+        let _mark = begin().map_err(Error::from)?;
+        Ok(NewImport { uploads: self.clone(), instance: instance.to_owned(), new, _mark })
+    }
+}
+
+#[cfg(feature = "containers")]
+impl NewImport {
+    /// The folder that becomes the state folder.
+    pub(crate) fn folder(&self) -> PathBuf {
+        home(self.new.path()).join(FOLDER)
+    }
+
+    /// Reads all files for the index, and returns the id of the upload. The files must be durable.
+    pub(crate) fn finish(self) -> Result<CheckpointId, Error> {
+        let volume = create(self.new.path())?;
+        write_durably(&self.new.path().join(UNSHARED), &[])?;
+        self.uploads.finish(&self.instance, self.new, volume)
+    }
 }
 
 impl Uploads {
@@ -72,6 +126,7 @@ impl Uploads {
         in_use: Option<CheckpointId>,
     ) -> Result<CheckpointId, UploadError> {
         let new = self.make(instance, random_id(), in_use)?;
+        let _mark = InProgress::mark(new.path()).map_err(Error::from)?;
         // An instance without a volume takes this one. Any other one needs a copy of what differs.
         let percent = if home(store).exists() { SPACE_PERCENT } else { 100 };
         let mut volume = create(new.path())?;

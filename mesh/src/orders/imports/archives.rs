@@ -16,15 +16,15 @@ use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
 /// The task that takes a blob needs the name of a service, and the blob belongs to none yet.
 const NO_SERVICE: &str = "import";
 
-/// The initial files of a volume. None: the path is a folder, or a file that must not be unpacked.
+/// The archive with the initial files of a volume. None: the path is a folder, or a file that must not be unpacked.
 ///
 /// # Errors
-/// The archive is damaged or lacks the volume, or the board does not take the files.
-pub(super) async fn seed(
+/// The archive is damaged or lacks the volume.
+pub(super) async fn find(
     orders: &Orders,
     containers: &Containers,
     Import { volume, path }: &Import,
-) -> Result<Option<Seed>> {
+) -> Result<Option<VolumeArchive>> {
     let (path, folder) = split(path);
     let mounts = containers.containers.iter().flat_map(|container| &container.mounts);
     let mounts: Vec<_> = mounts.filter(|it| it.source.volume() == Some(volume)).collect();
@@ -37,17 +37,27 @@ pub(super) async fn seed(
     let (file, name) = (path.clone(), volume.clone());
     let found = spawn_blocking(move || {
         let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
-        let found = VolumeArchive::find(&file, &name, &targets, folder.as_deref())?;
-        found.map(|archive| Ok((archive.packed()?, archive))).transpose()
+        VolumeArchive::find(&file, &name, &targets, folder.as_deref())
     });
     let found = found.await.map_err(|error| Error::Failed(error.to_string()))?;
-    let Some((packed, archive)) = found.map_err(Error::Image)? else { return Ok(None) };
+    let Some(archive) = found.map_err(Error::Image)? else { return Ok(None) };
     if ![Path::new(""), Path::new(volume)].contains(&archive.folder()) {
         let (folder, path) = (archive.folder().display(), path.display());
         orders.report(Progress::Note(&format!(
             "The volume {volume} is the folder {folder} of {path}."
         )));
     }
+    Ok(Some(archive))
+}
+
+/// Sends the files of an archive to the board.
+///
+/// # Errors
+/// The archive is damaged or too large, or the board does not take the files.
+pub(super) async fn seed(orders: &Orders, archive: VolumeArchive) -> Result<Seed> {
+    let of = archive.clone();
+    let packed = spawn_blocking(move || of.packed()).await;
+    let packed = packed.map_err(|error| Error::Failed(error.to_string()))?.map_err(Error::Image)?;
     let board = orders.board.status().await?.nodes.into_iter().find(|it| it.me);
     let board = board.ok_or_else(|| Error::Failed("the board does not list itself".to_owned()))?;
     if !orders.is_preview() {
@@ -55,7 +65,7 @@ pub(super) async fn seed(
         let part = Part::new(packed.digest.clone(), packed.bytes);
         orders.put_part(&board, NO_SERVICE, &part, &opener(archive)).await?;
     }
-    Ok(Some(Seed { digest: packed.digest, bytes: packed.bytes, packer: Some(board.node) }))
+    Ok(Seed { digest: packed.digest, bytes: packed.bytes, packer: Some(board.node) })
 }
 
 /// Splits `FILE:FOLDER`, unless a file has that whole name.

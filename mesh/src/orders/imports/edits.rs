@@ -17,6 +17,7 @@ use super::origin;
 use crate::orders::left_behind::volumes_of;
 use crate::orders::resume::Resumed;
 use crate::orders::{Orders, Progress, Result, Revision, Run, Written};
+use crate::remote::imports::is_streamed;
 
 /// Maximum size of the text files that a first order includes from folders with data, with their names, bytes.
 const INITIAL_BYTES_MAX: usize = 16 * 1024;
@@ -104,7 +105,7 @@ pub(in crate::orders) async fn add(
         if !was_kept && !texts_of(&edits.all, &volume).is_empty() {
             continue;
         }
-        listing.is_kept = was_kept || edits.all.can_write(&volume) && listing != Listing::default();
+        listing.is_kept = was_kept || edits.keeps_data(&volume) && listing != Listing::default();
         if listing.is_kept {
             edits.used += before.texts.iter().map(|(name, text)| size(name, text)).sum::<usize>();
         }
@@ -129,6 +130,10 @@ pub(in crate::orders) async fn add(
 }
 
 impl Edits<'_> {
+    fn keeps_data(&self, volume: &str) -> bool {
+        self.all.can_write(volume) || self.all.seeds.get(volume).is_some_and(is_streamed)
+    }
+
     fn before(&self, volume: &str) -> Before {
         let Some(current) = self.current else {
             return Before { is_new: !self.exists, ..Before::default() };
@@ -183,7 +188,7 @@ impl Edits<'_> {
     fn warn_of_import(&self, volume: &str, path: &Path) {
         let path = path.display();
         let note = match self.before(volume).is_new {
-            _ if !self.all.can_write(volume) => return,
+            _ if !self.keeps_data(volume) => return,
             true if self.resumed.volumes().contains(volume) => format!(
                 "The volume {volume} keeps its data. Of {path}, it gets only your edits of small configuration files."
             ),

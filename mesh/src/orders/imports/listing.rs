@@ -3,6 +3,7 @@
 #![warn(clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
@@ -61,29 +62,34 @@ impl Tree {
     /// Names at most `files_max` files.
     pub(super) fn list(&self, files_max: usize) -> Listing {
         let (mut listing, mut rest) = (Listing::default(), blake3::Hasher::new());
-        let mut waiting = VecDeque::from([PathBuf::from(self.file.clone().unwrap_or_default())]);
-        while let Some(name) = waiting.pop_front() {
-            let path = self.path(&name);
-            let Ok(found) = self.parent_folder.status(&path) else { continue };
-            if found.is_folder() {
-                let names = self.parent_folder.folder(&path).and_then(|it| it.list());
-                if names.is_err() {
-                    rest.update(by_time(&found).as_bytes());
-                }
-                let mut names: Vec<_> = names.into_iter().flatten().flatten().collect();
-                names.sort();
-                waiting.extend(names.into_iter().map(|it| name.join(it)));
-            } else if found.is_file() {
-                if let Some(name) = name.to_str().filter(|_| listing.files.len() < files_max) {
-                    let content = self.parent_folder.read(&path, READ_BYTES_MAX);
-                    let fingerprint =
-                        content.map_or_else(|_| by_time(&found), |it| fingerprint(&it));
-                    listing.files.insert(name.to_owned(), fingerprint);
-                } else {
-                    rest.update(name.as_os_str().as_encoded_bytes());
-                    rest.update(by_time(&found).as_bytes());
+        // Only folders wait, so a large tree needs memory for the names of one folder.
+        let (mut waiting, mut folder) = (VecDeque::new(), PathBuf::new());
+        let mut names = vec![OsString::from(self.file.clone().unwrap_or_default())];
+        loop {
+            for name in names.into_iter().map(|it| folder.join(it)) {
+                let path = self.path(&name);
+                let Ok(found) = self.parent_folder.status(&path) else { continue };
+                if found.is_folder() {
+                    waiting.push_back((name, by_time(&found)));
+                } else if found.is_file() {
+                    if let Some(name) = name.to_str().filter(|_| listing.files.len() < files_max) {
+                        let content = self.parent_folder.read(&path, READ_BYTES_MAX);
+                        let fingerprint =
+                            content.map_or_else(|_| by_time(&found), |it| fingerprint(&it));
+                        listing.files.insert(name.to_owned(), fingerprint);
+                    } else {
+                        rest.update(name.as_os_str().as_encoded_bytes());
+                        rest.update(by_time(&found).as_bytes());
+                    }
                 }
             }
+            let Some((next, time)) = waiting.pop_front() else { break };
+            let listed = self.parent_folder.folder(self.path(&next)).and_then(|it| it.list());
+            if listed.is_err() {
+                rest.update(time.as_bytes());
+            }
+            (names, folder) = (listed.into_iter().flatten().flatten().collect(), next);
+            names.sort();
         }
         if rest.count() > 0 {
             listing.rest = fingerprint(rest.finalize().as_bytes());

@@ -16,6 +16,7 @@ use tempfile::TempDir;
 
 use super::{Error, Orders, Result, Revision};
 use crate::orders::StateAt;
+use crate::remote::imports::is_streamed;
 
 /// A larger writable folder is data, and no configuration.
 const DATA_BYTES_MAX: u64 = 64 << 20;
@@ -50,7 +51,8 @@ impl Orders {
         };
         let is_alone =
             !has_source(volume.to_owned()) && has_source(format!("{volume}/{}", name.display()));
-        let is_kept = all.can_write(volume) && !is_alone;
+        let is_kept =
+            all.can_write(volume) && !is_alone || all.seeds.get(volume).is_some_and(is_streamed);
         let missing = |why: &dyn Display| {
             let (service, number) = (&revision.service, revision.number);
             let message = format!(
@@ -125,6 +127,9 @@ impl Orders {
             return Ok(doubt);
         }
         if let Some(seed) = revision.spec.containers().unwrap_or_default().seeds.get(volume) {
+            if is_streamed(seed) {
+                return Err(Error::Failed("it is large, so use `export`".to_owned()));
+            }
             check_size(seed.bytes)?;
             self.unpack(&revision.service, seed, scratch, into).await?;
         }

@@ -35,6 +35,9 @@ pub struct Written {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<PathBuf>,
     pub(in crate::orders) computer: Computer,
+    /// The large imports, until `run` has chosen their way.
+    #[serde(skip)]
+    pub(in crate::orders) large: Vec<crate::orders::imports::large::Large>,
 }
 
 /// Where a compose project was read. With this, an edit finds the same paths.

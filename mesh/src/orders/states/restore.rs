@@ -26,6 +26,7 @@ use super::super::follow::Goal;
 use super::super::{Error, Orders, Progress, Result, Revision, Run, Source, Started};
 use super::upload::Origin;
 use super::{NO_STATE, Part, StateAt, is_active_of, refused};
+use crate::remote::imports::is_streamed;
 
 /// How often an order is given that conflicts with a move.
 const TRIES_MAX: usize = 3;
@@ -303,7 +304,7 @@ fn drop_missing_archives(spec: &mut ServiceSpec, with: &Restored) -> Result<()> 
     let mut seeds = all.seeds.clone();
     seeds.retain(|volume, seed| {
         let is_in_states = if all.can_write(volume) { has_state(0) } else { each_has_state };
-        !is_in_states || parts.iter().any(|it| it.digest == seed.digest)
+        !is_in_states || is_streamed(seed) || parts.iter().any(|it| it.digest == seed.digest)
     });
     if seeds != all.seeds {
         all.seeds = seeds;

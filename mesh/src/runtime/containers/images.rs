@@ -34,6 +34,7 @@ use crate::board::home::IMAGES;
 use crate::board::registries;
 use crate::copies::messages::WireError;
 use crate::copies::store_worker::Queue;
+use crate::remote::imports::is_streamed;
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::OciError;
 
@@ -318,7 +319,9 @@ impl Images {
         swarm: &Swarm,
     ) -> Result<(), OciError> {
         let is_due = |name: &str| old.is_none_or(|old| !old.can_write(name));
-        for (name, seed) in containers.seeds.iter().filter(|(name, _)| is_due(name)) {
+        for (name, seed) in
+            containers.seeds.iter().filter(|(name, seed)| is_due(name) && !is_streamed(seed))
+        {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
             let fetched =
                 self.store()?.fetch_files(&packed, &Peers(&self.fetcher, swarm, seed.packer));

@@ -24,6 +24,7 @@ use crate::copies::folder::preserve::OpenState;
 use crate::copies::folder::{EpochMarker, FolderError};
 use crate::copies::last_images;
 use crate::copies::store_worker::{Queue, StoreWorker};
+use crate::remote::imports::is_streamed;
 use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
@@ -126,7 +127,7 @@ impl Volumes {
         }
         self.change_volumes(all, plan)?;
         let mut new = Vec::new();
-        for (name, seed) in &all.seeds {
+        for (name, seed) in all.seeds.iter().filter(|(_, seed)| !is_streamed(seed)) {
             let recorded = self.marker(name);
             let wanted = if all.can_write(name) { WRITABLE } else { &seed.digest };
             let is_replaced = recorded.as_ref().is_some_and(|it| it != WRITABLE && it != wanted);
@@ -209,7 +210,7 @@ impl Volumes {
         let _ = self.mark_named(all);
         for name in mounted
             .difference(&names)
-            .filter(|name| all.can_write(name) || !all.seeds.contains_key(*name))
+            .filter(|name| all.can_write(name) || all.seeds.get(*name).is_none_or(is_streamed))
         {
             if let Some(entry) = self.entry_of(&order, name)
                 && let Err(error) = entry.put_back(&self.state.folder, name)

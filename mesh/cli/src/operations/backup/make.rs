@@ -514,7 +514,8 @@ impl Maker<'_> {
             }
         }
         let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
-        for (volume, seed) in &all.seeds {
+        // A large import has no archive. Its files are in the state.
+        for (volume, seed) in all.seeds.iter().filter(|(_, seed)| seed.bytes > 0) {
             match self.parts(service, &[Part::new(seed.digest.clone(), seed.bytes)]).await {
                 // Boards do not keep this archive: it was only the initial content of a writable volume.
                 Err(SaveError::Service(_)) if has_state && all.can_write(volume) => {}

@@ -1,12 +1,13 @@
-//! `run --import` unpacks what `export` wrote, here for a real PostgreSQL.
+//! `run --import` unpacks what `export` wrote, here for a real PostgreSQL, and brings large data without an archive.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use hedgerow_testkit::{finish, skip, until};
+use hedgerow_testkit::{Board, TIMEOUT, finish, finish_within, skip, until, until_within};
 
-use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with};
+use crate::harness::loopback::{FIRST, mesh_of, own_network, save_image_with, up};
 
 const START: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/proxy/start-postgres");
 /// The container runs the PostgreSQL programs of this computer.
@@ -67,4 +68,105 @@ fn postgres_runs_on_with_the_volume_out_of_an_exported_state() {
     assert_eq!(sql("SELECT word FROM words"), "blackthorn\n");
     assert!(board.text(&["logs", "new"]).out.contains("regular file"));
     board.json(&["rm", "new"]);
+}
+
+/// The container counts its files at each start.
+const LIBRARY: &str = r#"
+name: library
+volumes: { albums: {} }
+services:
+  web:
+    image: ./image.tar
+    stop_grace_period: 0s
+    volumes: [./photos:/photos, albums:/albums:ro, ./small:/small]
+x-hedgerow: { drill: "off", place: { constraints: ["node.hostname == pi-1"] } }
+"#;
+const COUNT: &str = "echo $(busybox find /photos /albums /small -type f | busybox wc -l) >> /small/starts; exec busybox sleep 600";
+/// More than an import needs to be large.
+const PHOTOS: usize = 15_100;
+
+#[test]
+fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
+    let Some(_network) = own_network() else { return };
+    if let Err(why) = hedgerow_files::check() {
+        return skip(&why);
+    }
+    let mut boards = mesh_of(2);
+    let folder = boards[0].home.parent().unwrap().join("project");
+    let photos = folder.join("photos");
+    [&photos, &folder.join("small")].iter().for_each(|it| fs::create_dir_all(it).unwrap());
+    (0..PHOTOS).for_each(|it| fs::write(photos.join(it.to_string()), it.to_string()).unwrap());
+    chown(photos.join("7"), Some(70), Some(71)).unwrap();
+    fs::hard_link(photos.join("7"), photos.join("twin")).unwrap();
+    symlink("7", photos.join("link")).unwrap();
+    fs::write(folder.join("small/starts"), "").unwrap();
+    save_image_with(&folder, &folder.join("image.tar"), COUNT);
+    let mut tar = Command::new("tar");
+    assert!(
+        tar.args(["-czf", "albums.tgz", "photos"]).current_dir(&folder).status().unwrap().success()
+    );
+    let command = |board: &Board, text: &str| {
+        fs::write(folder.join("compose.yaml"), text).unwrap();
+        let mut run = board.command(&["run", "compose.yaml", "-o", "json"]);
+        run.current_dir(&folder);
+        run
+    };
+    let uploads = |board: &Board| {
+        let all = fs::read_dir(board.home.join(".hedgerow-uploads")).into_iter().flatten();
+        Vec::from_iter(all.flatten().map(|it| it.path()))
+    };
+    // The files of a read-only volume travel as an archive, up to its limit.
+    let library = LIBRARY.replace("albums:ro", "albums");
+    let run = |board: &Board| {
+        let mut run = command(board, &library);
+        run.args(["--import", "albums=albums.tgz"]);
+        run
+    };
+
+    for cuts_power in [false, true] {
+        let mut child =
+            run(&boards[0]).stderr(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+        until_within("the files arrive", 3 * TIMEOUT, || {
+            uploads(&boards[0]).iter().any(|it| it.join(".in-place/folder/photos").exists())
+        });
+        match cuts_power {
+            true => boards[0].kill(),
+            false => child.kill().unwrap(),
+        }
+        assert!(!child.wait().unwrap().success());
+        match cuts_power {
+            true => up(&mut boards[0], 0),
+            false => until("the half upload is gone", || uploads(&boards[0]).is_empty()),
+        }
+        assert!(boards[0].ps().as_array().unwrap().is_empty());
+    }
+
+    // The second run finds the service as it is.
+    let epochs =
+        [(); 2].map(|()| finish_within(run(&boards[0]), "", 10 * TIMEOUT).json()["epoch"].clone());
+    assert_eq!(epochs[0], epochs[1]);
+    let volumes = boards[1].home.join("services/library/volumes");
+    let starts =
+        || boards[0].text(&["exec", "library", "--", "busybox", "cat", "/small/starts"]).out;
+    until("it has started once, with all files", || starts() == format!("{}\n", 2 * PHOTOS + 3));
+    for volume in ["photos", "albums"].map(|it| volumes.join(it)) {
+        let found = fs::metadata(volume.join("twin")).unwrap();
+        assert_eq!((found.uid(), found.gid(), found.nlink()), (70, 71, 2));
+        assert_eq!(fs::read_to_string(volume.join("link")).unwrap(), "7");
+    }
+    until("no board has an upload", || boards.iter().all(|it| uploads(it).is_empty()));
+
+    // A volume with such files keeps them when it becomes read-only.
+    let mut changed = command(&boards[0], LIBRARY);
+    changed.args(["--import", "albums=albums.tgz"]);
+    finish_within(changed, "", 10 * TIMEOUT).json();
+    until("it has started again", || starts() == format!("{}\n", 2 * PHOTOS + 3).repeat(2));
+
+    // A service that exists gets a new volume only as an archive.
+    fs::File::create(folder.join("film")).unwrap().set_len(17_000_000_000).unwrap();
+    let mut refused = command(&boards[0], &LIBRARY.replace("./small:", "./film:/film, ./small:"));
+    refused.args(["--import", "albums=albums.tgz"]);
+    let message = finish_within(refused, "", 3 * TIMEOUT).failure(1, "too-large");
+    assert!(message.contains("cp -a"), "{message}");
+    boards[0].json(&["rm", "library"]);
 }

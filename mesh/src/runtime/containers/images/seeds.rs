@@ -14,6 +14,7 @@ use hedgerow_core::service::containers::Containers;
 use hedgerow_images::{Blobs, Packed, Store};
 use hedgerow_sys::beneath::Folder;
 
+use crate::remote::imports::is_streamed;
 use crate::runtime::error::OciError;
 
 /// The folder of the markers, beside the volumes. No volume has a name that begins with a dot.
@@ -34,6 +35,10 @@ pub(super) fn populate<B: Blobs>(
     source: impl Fn(Option<NodeId>) -> B,
 ) -> Result<(), OciError> {
     for (name, seed) in &containers.seeds {
+        if is_streamed(seed) {
+            adopt(volumes, name).map_err(|source| OciError::Seed { name: name.clone(), source })?;
+            continue;
+        }
         let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
         let wanted = if containers.can_write(name) { WRITABLE } else { &seed.digest };
         let packer = source(seed.packer);
@@ -54,6 +59,19 @@ pub(super) fn populate<B: Blobs>(
             let written = markers.replace(&name, WRITABLE.as_bytes(), 0o600);
             written.map_err(|source| OciError::Write { path, source })?;
         }
+    }
+    Ok(())
+}
+
+/// Marks a volume that has come with the first state. It keeps its data, also if it is read-only.
+fn adopt(volumes: &Path, name: &str) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let state = Folder::open(volumes)?;
+    if if_there(state.folder(name))?.is_none() {
+        return Err("its files came with the first `run`, and this instance lacks them. Remove the service, and run its file again".into());
+    }
+    let markers = state.make_folders(MARKERS, 0o700)?;
+    if if_there(markers.read_to_string(name, MARKER_BYTES_MAX))?.as_deref() != Some(WRITABLE) {
+        markers.replace(name, WRITABLE.as_bytes(), 0o600)?;
     }
     Ok(())
 }
@@ -120,6 +138,12 @@ mod tests {
         assert_eq!(after("data", "digest", "second"), "first", "it was writable once");
         fs::remove_dir_all(volumes.join(MARKERS)).unwrap();
         assert_eq!(after("data", "digest", "second"), "first", "it began without an import");
+
+        assert!(adopt(&volumes, "photos").is_err(), "it would begin without its files");
+        fs::create_dir(volumes.join("photos")).unwrap();
+        fs::write(volumes.join("photos/file"), "streamed").unwrap();
+        adopt(&volumes, "photos").unwrap();
+        assert_eq!(after("photos", "digest", "second"), "streamed");
 
         assert_eq!(after("pages", "one", "first"), "first");
         assert_eq!(after("pages", "one", "not needed"), "first");

@@ -1,0 +1,244 @@
+//! Brings large imports into a new service, as [its first state](crate::remote::imports).
+//!
+//! ```text
+//! the files ─▶ an upload on one board ─▶ the order names that upload ─▶ the active takes it
+//! ```
+//!
+//! No order exists before the upload is complete. The instance starts from it, or not at all (rule
+//! `given-state-or-no-start`).
+
+use std::io::{self, BufWriter, Read as _};
+use std::path::PathBuf;
+
+use hedgerow_compose::Import;
+use hedgerow_core::base::bounded::Text;
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::service::containers::{Containers, Seed};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_images::{VolumeArchive, VolumeFiles, VolumeSize};
+use hedgerow_volume::state::{CHUNK, CHUNKS_MAX, ENTRIES_MAX};
+
+use super::super::resume::Resumed;
+use super::super::states::{Failures, of_board};
+use super::super::{Error, Orders, Progress, Result, Revision};
+use crate::copies::WIRE_IN_PLACE;
+use crate::remote::blobs::PIECE_BYTES;
+use crate::remote::imports::{self, is_streamed};
+use crate::remote::pipe::Pipe;
+use crate::remote::states::on_thread;
+
+/// An import is large above one of these sizes. A smaller one travels as an archive, which two boards keep.
+const SMALL_ENTRIES_MAX: u64 = 15_000;
+const SMALL_BYTES_MAX: u64 = 1_000_000_000;
+/// What an entry takes in the stream beyond its content, roughly.
+const HEADER_BYTES: u64 = 768;
+/// The digest of no bytes.
+const NO_ARCHIVE: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
+/// A large import.
+#[derive(Clone, PartialEq, Eq)]
+pub(in crate::orders) struct Large {
+    volume: String,
+    path: PathBuf,
+    archive: Option<VolumeArchive>,
+    files: VolumeFiles,
+}
+
+impl Large {
+    /// None: the import is small, or only the board may be able to read it.
+    pub(super) async fn of(
+        orders: &Orders,
+        Import { volume, path }: &Import,
+        archive: Option<VolumeArchive>,
+    ) -> Option<Self> {
+        let (of, home) = (path.clone(), orders.home.clone());
+        let files = match archive.clone() {
+            Some(archive) => VolumeFiles::in_archive(archive),
+            None => on_thread(move || VolumeFiles::at(&of, &home)).await.ok()?.ok()?,
+        };
+        let VolumeSize { entries, bytes, .. } = files.size();
+        (entries > SMALL_ENTRIES_MAX || bytes > SMALL_BYTES_MAX).then(|| Self {
+            volume: volume.clone(),
+            path: path.clone(),
+            archive,
+            files,
+        })
+    }
+}
+
+/// What an order says about a volume whose files come in a stream. It never changes, so the same command again does not
+/// restart the service.
+pub(super) fn seed() -> Seed {
+    Seed { digest: NO_ARCHIVE.to_owned(), bytes: 0, packer: None }
+}
+
+/// Returns the imports that must be uploaded before the order. It packs those that cannot be in the first state.
+///
+/// # Errors
+/// An import is too large for both ways.
+pub(in crate::orders) async fn choose(
+    orders: &Orders,
+    spec: &mut ServiceSpec,
+    imports: Vec<Large>,
+    (current, resumed): (Option<&Revision>, &Resumed),
+) -> Result<Vec<Large>> {
+    let Some(mut all) = spec.containers().filter(|_| !imports.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let mut found = orders.find(&spec.name).await?.map(|it| it.service_state());
+    if found == Some(ServiceState::Removing) && !orders.is_preview() {
+        orders.await_surplus(&spec.name, 0).await?;
+        found = None;
+    }
+    let old = current.filter(|_| found.is_some()).and_then(|it| it.spec.containers());
+    let (old, wire) = (old.unwrap_or_default(), orders.board.status().await?.wire);
+    let mut uploaded = Vec::new();
+    for import in imports {
+        let (volume, fits_blob) = (&import.volume, import.files.size().fits_blob());
+        let is_filled = |it: &&Seed| is_streamed(it) || !fits_blob && old.can_write(volume);
+        if let Some(seed) = old.seeds.get(volume).filter(is_filled) {
+            all.seeds.insert(volume.clone(), seed.clone());
+            continue;
+        }
+        let obstacle = match found.is_some() || !resumed.is_empty() {
+            _ if wire < WIRE_IN_PLACE => Some("update all boards first".to_owned()),
+            _ if resumed.volumes().contains(volume) => continue,
+            true => Some(format!(
+                "only a new service can begin with so much. Import nothing into this volume, and copy the files with `{} cp -a`",
+                orders.program
+            )),
+            false => obstacle(spec, &all, volume).map(str::to_owned),
+        };
+        // An archive of a read-only volume also serves further instances, and the next `run` can replace it.
+        if fits_blob && (obstacle.is_some() || !all.can_write(volume)) {
+            let _step = orders.step(Progress::Began(&format!("packing {}", import.path.display())));
+            let seed = super::pack(orders, &import.path, import.archive).await;
+            seed.map(|it| drop(all.seeds.insert(import.volume, it)))
+                .or_else(|it| orders.refuse(it))?;
+        } else if let Some(why) = obstacle {
+            let code = if wire < WIRE_IN_PLACE { "update-first" } else { "too-large" };
+            let path = import.path.display();
+            let why = format!("{path} has more than 16 GB or 524,288 files: {why}");
+            orders.refuse(Error::refused(code, why))?;
+        } else {
+            uploaded.push(import);
+        }
+    }
+    let imports::Import { entries, bytes, .. } = describe(&uploaded);
+    if entries > ENTRIES_MAX || bytes > CHUNKS_MAX * CHUNK {
+        let why = format!(
+            "a service holds at most {} TiB and {ENTRIES_MAX} files, and its imports have {} GB and {entries} files. Keep some on \
+             each board, and name them with `--local`",
+            (CHUNKS_MAX * CHUNK) >> 40,
+            bytes / 1_000_000_000
+        );
+        orders.refuse(Error::refused("too-large", why))?;
+    }
+    spec.later.containers = Text::capped(&all.to_json()?);
+    Ok(uploaded)
+}
+
+/// Why a new service cannot get this volume with its first state.
+fn obstacle(spec: &ServiceSpec, all: &Containers, volume: &str) -> Option<&'static str> {
+    let has_further = spec.later.placement.instances() > 1 || spec.later.scaling.is_some();
+    if spec.later.log.is_none() {
+        Some(
+            "only a service with the write log holds so much. Set `replicate.engine` to \"log\", or keep the files on each board, and name them with `--local`",
+        )
+    } else if has_further && !all.can_write(volume) {
+        Some(
+            "only one instance can get so much. Keep the files on each board, and name them with `--local`",
+        )
+    } else {
+        None
+    }
+}
+
+fn describe(all: &[Large]) -> imports::Import {
+    let sizes = || all.iter().map(|it| it.files.size());
+    imports::Import {
+        volumes: all.iter().map(|it| it.volume.clone()).collect(),
+        entries: sizes().map(|it| it.entries).sum(),
+        bytes: sizes().map(|it| it.bytes).fold(0, u64::saturating_add),
+    }
+}
+
+impl Orders {
+    /// Uploads the imports of a new service to the first board that has the space. Returns orders that name the upload.
+    pub(in crate::orders) async fn importing(mut self, name: &str, all: &[Large]) -> Result<Self> {
+        if all.is_empty() {
+            return Ok(self);
+        }
+        let (import, mut failures) = (describe(all), Failures::default());
+        for board in self.boards_for(&[]).await?.others {
+            let begun = match self.task_for(board.node, name, Verb::PutState, &import).await? {
+                Ok(it) => Pipe::of_asker(&it).expect_json::<bool>().await.map(|_| it),
+                Err(error) => Err(error),
+            };
+            let sent = match &begun {
+                Ok(channel) => self.send(Pipe::of_asker(channel), (board.node, name), all).await,
+                Err(error) => {
+                    failures.add(&board, error.clone());
+                    continue;
+                }
+            };
+            let state = sent.map_err(|error| match error {
+                Error::Refused(error) => Error::Refused(of_board(&board, error)),
+                error => error,
+            })?;
+            // The order would replace the data of an instance that exists.
+            if self.find(name).await?.is_some() {
+                return Err(Error::Conflict(format!(
+                    "another command has run {name} meanwhile, so this one has changed nothing"
+                )));
+            }
+            self.initial_states.push((0, state));
+            self.restored_bytes = import.bytes;
+            return Ok(self);
+        }
+        Err(failures.or("unreachable", "no board is up".to_owned()))
+    }
+
+    async fn send(
+        &self,
+        pipe: Pipe<'_>,
+        (board, name): (NodeId, &str),
+        all: &[Large],
+    ) -> Result<CheckpointId> {
+        let pipe = pipe.without_work_limit();
+        for import in all {
+            self.send_volume(pipe, import).await?;
+        }
+        let _step = self.step(Progress::Began(&format!("the board reads the files of {name}")));
+        self.showing_progress(board, name, pipe.expect_json()).await.map_err(Error::Refused)
+    }
+
+    async fn send_volume(&self, pipe: Pipe<'_>, Large { path, files, .. }: &Large) -> Result<()> {
+        let _step = self.step(Progress::Downloading(&path.display().to_string()));
+        let unreadable = |error| Error::file("read", path, error);
+        let ((mut from, to), size) = (io::pipe().map_err(unreadable)?, files.size());
+        let (mut bytes, of, files) = (0, size.bytes + size.entries * HEADER_BYTES, files.clone());
+        let written = on_thread(move || files.write(BufWriter::with_capacity(PIECE_BYTES, to)));
+        loop {
+            let read = crate::remote::states::chunks::blocking(move || {
+                let mut piece = Vec::with_capacity(PIECE_BYTES);
+                (&mut from).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+                io::Result::Ok((from, piece.len() as u64, zstd::bulk::compress(&piece, 1)?))
+            });
+            let read = pipe.keep_alive(read).await.flatten().map_err(Error::Refused)?;
+            let (count, packed);
+            (from, count, packed) = read.map_err(unreadable)?;
+            if count == 0 {
+                break;
+            }
+            pipe.send(&packed).await.map_err(Error::Refused)?;
+            bytes += count;
+            self.report(Progress::Bytes { bytes: bytes.min(of), of });
+        }
+        written.await.map_err(Error::Refused)?.map_err(Error::Image)?;
+        pipe.send(&[]).await.map_err(Error::Refused)
+    }
+}
