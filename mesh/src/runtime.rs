@@ -70,6 +70,7 @@ pub(crate) use self::containers::images::Images;
 use self::drills::Drills;
 #[cfg(test)]
 pub(crate) use self::drills::Origin as DrillOrigin;
+pub(crate) use self::drills::fork;
 use self::error::StartError;
 use self::everywhere::Everywhere;
 use self::hosts::Hosts;

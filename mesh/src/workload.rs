@@ -34,5 +34,9 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     if args.first().is_some_and(|it| it == hedgerow_shim::enter::INSIDE) {
         return Some(crate::runtime::inside::helper::main());
     }
+    #[cfg(feature = "net")]
+    if args.first().is_some_and(|it| it == crate::runtime::fork::SERVES_FORK) {
+        return Some(crate::runtime::fork::helper::main());
+    }
     hedgerow_shim::dispatch(args.into_iter())
 }

@@ -1,6 +1,7 @@
 //! Decides when a standby runs a [drill](hedgerow_core::service::drill). A board runs one at a time, and ends it when a
 //! real service starts.
 
+pub(crate) mod fork;
 mod in_place;
 mod run;
 mod sandbox;

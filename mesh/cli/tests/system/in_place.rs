@@ -174,6 +174,67 @@ fn a_standby_follows_although_old_and_new_content_do_not_fit_together() {
     assert_eq!(protected(&cluster), (active, standby));
 }
 
+/// In a drill, it reads all its data and changes it in many ways. If `greedy` exists, it also fills the disk.
+const DRILLED: &str = r#"
+name = "notes"
+command = ["sh", "-ec", """
+cd state
+if printenv HEDGEROW_EPOCH | grep -qx 0 && [ -e sums ]; then
+  md5sum -c sums
+  [ ! -e greedy ] || cat data > copy
+  printf new | dd of=data bs=1 seek=100000001 conv=notrunc,fsync
+  mv data many/moved; ln many/moved twin; mkfifo pipe; ln -s twin link
+  [ $(ls many | wc -l) = 701 ]; exec 3< link; rm -r many twin
+  tail -c +100000002 <&3 | head -c 3 | grep new
+  echo drilled >> OUTSIDE/drills
+fi
+exec sleep 1000
+"""]
+state = "state"
+replicate = { every = "1s" }
+place.constraints = ["node.hostname != 0"]
+drill = "1s"
+"#;
+
+#[test]
+fn a_drill_needs_no_second_copy_and_leaves_the_standby_as_it_is() {
+    let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(300)) else { return };
+    let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
+    let (Some(cluster), outside) = (Cluster::of(boards, DEFAULT), temp_dir()) else { return };
+    let text = DRILLED.replace("OUTSIDE", outside.path().to_str().unwrap());
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    let (active, standby) = protected(&cluster);
+    let fill = "dd if=/dev/urandom of=data bs=1M count=170 iflag=fullblock conv=fsync; mkdir many";
+    write(
+        &cluster,
+        active,
+        &format!("{fill}; (cd many; seq 700 | xargs touch); md5sum data > new"),
+    );
+    write(&cluster, active, "mv new sums; sync .");
+    let until_fault = |is_wanted: &dyn Fn(&str) -> bool| {
+        until_within("a drill has that result", 4 * TIMEOUT, || {
+            service(&cluster.boards[active])["drill"]["fault"].as_str().is_some_and(is_wanted)
+        });
+    };
+    until_within("two drills have changed the data", 4 * TIMEOUT, || {
+        fs::read_to_string(outside.path().join("drills")).is_ok_and(|it| it.lines().count() > 1)
+    });
+    until_fault(&str::is_empty);
+    let private = cluster.boards[standby].home.join(PRIVATE);
+    assert!(content(&private) == content(&live_folder(&cluster, active)));
+
+    write(&cluster, active, "touch greedy; sync .");
+    until_fault(&|it| it.starts_with("a drill needs more free disk for what"));
+    assert_eq!(protected(&cluster), (active, standby));
+    write(&cluster, active, "rm greedy; sync .");
+    until_fault(&str::is_empty);
+
+    flip_bit(&private.join("data"), 150_000_000);
+    until_within("a drill finds the damage", 4 * TIMEOUT, || {
+        cluster.boards[standby].log().contains("in a drill: ./data is damaged")
+    });
+}
+
 #[test]
 fn a_large_removal_frees_its_space_with_the_next_state() {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };

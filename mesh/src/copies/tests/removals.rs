@@ -97,6 +97,8 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
     ("src/runtime/containers/fallback.rs", 1, "a marker"),
     ("src/runtime/containers/images/seeds.rs", 1, "after `Volumes::set_aside`"),
     ("src/runtime/containers/preserve.rs", 1, "after `Aside::write`"),
+    ("src/runtime/drills/fork/files.rs", 3, "the fork of a drill"),
+    ("src/runtime/drills/fork/fuse.rs", 2, "the fork of a drill"),
 ];
 
 #[test]

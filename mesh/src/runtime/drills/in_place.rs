@@ -1,7 +1,4 @@
-//! Copies a state in place for a drill, beside the store's thread.
-//!
-//! An overlay on the standby's folder would save the copy. But its lower folder must not change, so folds and their
-//! receipts would wait for the drill. And the writable layer of a container cannot be on an overlay.
+//! Gives a drill a state in place, beside the store's thread: as a copy if it is small, and otherwise as a [fork](super::fork).
 
 use std::cell::Cell;
 use std::error::Error;
@@ -9,20 +6,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hedgerow_replication::CkptId;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::vfs::OsVfs;
+use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::parts::{self, Kept, Parts};
-use hedgerow_volume::state::{CHUNK, View as _};
+use hedgerow_volume::state::{CHUNK, Totals, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{Offline, Slot};
-use rustix::fs::syncfs;
+use rustix::fs::{fstatvfs, syncfs};
 
+use super::fork::{Fork, Task};
 use super::sandbox::{RESERVE_BYTES, check_space};
 use crate::copies::in_place::{self, open_offline};
 use crate::copies::log::LogFolder;
-use crate::copies::store_worker::{Queue, StoreWorker};
+use crate::copies::pinned::Pin;
+use crate::copies::store_worker::{Queue, StoreWorker, to_checkpoint_id};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -30,6 +29,16 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const ENTRY_BYTES: u64 = 4096;
 /// The copy is synced after so many chunks, at most 8 MiB. So the sync for a receipt never waits for more.
 const SYNC_CHUNKS: u64 = 512;
+/// A larger state is not copied, even if the copy fits. A copy verifies all chunks, but wears the disk.
+const COPY_BYTES_MAX: u64 = 1 << 30;
+/// What the rows of a fork take for an entry and for a chunk, roughly.
+const ENTRY_ROW_BYTES: u64 = 256;
+const CHUNK_ROW_BYTES: u64 = 40;
+/// A fork leaves at most this part of a small disk free.
+const RESERVE_PART: u64 = 10;
+/// Because of the first words, `Drill::has_failed` does not count this.
+pub(super) const GAVE_WAY: &str =
+    "a drill needs more free disk: the standby has dropped the tested state for a newer one";
 
 /// Where a drill finds the states of its instance.
 pub(crate) struct Origin<'a> {
@@ -42,22 +51,46 @@ pub(crate) struct Origin<'a> {
 }
 
 impl Origin<'_> {
-    /// Writes the newest state and the log after it to `to`, and checks each chunk. False: that state is not in place.
-    /// `scratch` is a folder on the same disk.
-    pub(crate) fn copy_newest(self, scratch: &Path, to: &Path) -> Result<bool> {
-        if Folder::open(in_place::home(self.store)).is_err() {
-            return Ok(false);
+    /// The newest state and the log after it as a fork, which `program` serves. None: that state is not in place, a copy
+    /// is better, or this board cannot serve files.
+    pub(super) fn fork_newest(&self, scratch: &Path, program: &Path) -> Result<Option<Fork>> {
+        let Some((id, pin, volume)) = self.newest()? else { return Ok(None) };
+        let (totals, disk) = (volume.kept()[&id].totals()?, Folder::open(scratch)?);
+        drop(volume);
+        let copy = copy_bytes(&totals);
+        if copy <= COPY_BYTES_MAX && check_space(&disk, copy + RESERVE_BYTES).is_ok()
+            || hedgerow_files::check().is_err()
+        {
+            return Ok(None);
         }
-        let Some((id, _pin)) = self.queue.wait(StoreWorker::pin_newest_root)?? else {
-            return Ok(false);
+        let size = fstatvfs(&disk).map(|it| it.f_blocks.saturating_mul(it.f_frsize))?;
+        let reserve = RESERVE_BYTES.min(size / RESERVE_PART);
+        let rows = totals.entries * ENTRY_ROW_BYTES + totals.chunks * CHUNK_ROW_BYTES;
+        check_space(&disk, rows + reserve)?;
+        let [store, service, scratch] = [self.store, self.service, scratch].map(Path::to_owned);
+        let task = Task { store, service, scratch, state: (id.epoch, id.seq), reserve };
+        Fork::open(program, &task, (self.queue.clone(), pin), self.cancelled)
+    }
+
+    fn newest(&self) -> Result<Option<(CkptId, Pin, Offline)>> {
+        if Folder::open(in_place::home(self.store)).is_err() {
+            return Ok(None);
+        }
+        let Some((id, pin)) = self.queue.wait(StoreWorker::pin_newest_root)?? else {
+            return Ok(None);
         };
         let volume =
             open_offline(self.store, self.service)?.filter(|it| it.kept().contains_key(&id));
-        let mut volume = volume.ok_or("its newest state is lost")?;
+        Ok(Some((id, pin, volume.ok_or("its newest state is lost")?)))
+    }
+
+    /// Writes the newest state and the log after it to `to`, and checks each chunk. False: that state is not in place.
+    /// `scratch` is a folder on the same disk.
+    pub(crate) fn copy_newest(self, scratch: &Path, to: &Path) -> Result<bool> {
+        let Some((id, _pin, mut volume)) = self.newest()? else { return Ok(false) };
         let (totals, disk) = (volume.kept()[&id].totals()?, Folder::open(scratch)?);
         // A takeover renames the folder, so it needs no space for the state.
-        let needed =
-            totals.bytes.min(totals.chunks * CHUNK) + totals.entries * ENTRY_BYTES + RESERVE_BYTES;
+        let needed = copy_bytes(&totals) + RESERVE_BYTES;
         let too_full = |why| {
             format!("{why} for a second copy of the data. Scrubs still verify the standby's copy")
         };
@@ -76,7 +109,7 @@ impl Origin<'_> {
                     .or_else(|_| check_space(&disk, needed))
                     .map_err(too_full)?;
             }
-            let bytes = self.read(&mut volume, &root, slot)?;
+            let bytes = self.read(&mut volume, (id, &root), slot)?;
             self.written.set(self.written.get() + ENTRY_BYTES.max(bytes.len() as u64));
             Ok(bytes)
         };
@@ -102,26 +135,51 @@ impl Origin<'_> {
             Ok(root) => return Ok(root),
             Err(error) => error,
         };
-        if matches!(error, hedgerow_volume::Error::Damaged(_)) {
-            self.queue.put(|worker| worker.suspect(Slot::default()));
-        }
-        match self.queue.wait(StoreWorker::pin_newest_root)?? {
-            // A newer state has replaced the log while it was read.
-            Some((newest, _)) if newest > id => Ok(volume.kept()[&id].clone()),
-            _ => Err(error.into()),
+        let is_damaged = matches!(error, hedgerow_volume::Error::Damaged(_));
+        match is_outdated(&self.queue, id, is_damaged)? {
+            true => Ok(volume.kept()[&id].clone()),
+            false => Err(error.into()),
         }
     }
 
-    /// Only the store's thread can tell damage from a fold. It then asks for a repair.
-    fn read(&self, volume: &mut Offline, root: &Root, slot: Slot) -> Result<Vec<u8>> {
+    fn read(
+        &self,
+        volume: &mut Offline,
+        (state, root): (CkptId, &Root),
+        slot: Slot,
+    ) -> Result<Vec<u8>> {
         if let Ok(bytes) = volume.read(root, slot) {
             return Ok(bytes);
         }
         let id = root.chunk(slot.number, slot.index)?.ok_or("its index cannot be read")?;
         let path = root.path(slot.number)?.unwrap_or_default();
-        let found = self.queue.wait(move |worker| worker.find_chunk(slot, id))??;
-        found.ok_or_else(|| {
-            format!("./{} is damaged: check the disk", String::from_utf8_lossy(&path)).into()
-        })
+        find_chunk(&self.queue, state, (slot, id), &String::from_utf8_lossy(&path))
     }
+}
+
+fn copy_bytes(totals: &Totals) -> u64 {
+    totals.bytes.min(totals.chunks * CHUNK) + totals.entries * ENTRY_BYTES
+}
+
+/// For a log that cannot be read: whether a newer state has replaced it meanwhile.
+pub(super) fn is_outdated(queue: &Queue, state: CkptId, is_damaged: bool) -> Result<bool> {
+    if is_damaged {
+        queue.put(|worker| worker.suspect(Slot::default()));
+    }
+    Ok(queue.wait(StoreWorker::pin_newest_root)??.is_some_and(|(newest, _)| newest > state))
+}
+
+/// For a chunk that cannot be read. Only the store's thread can tell damage from a fold. It then asks for a repair.
+pub(super) fn find_chunk(
+    queue: &Queue,
+    state: CkptId,
+    (slot, id): (Slot, ChunkId),
+    path: &str,
+) -> Result<Vec<u8>> {
+    if let Some(bytes) = queue.wait(move |worker| worker.find_chunk(slot, id))?? {
+        return Ok(bytes);
+    }
+    let (_pin, is_kept) = queue.wait(move |worker| worker.pin_root(to_checkpoint_id(state)))??;
+    Err(if is_kept { format!("./{path} is damaged: check the disk") } else { GAVE_WAY.to_owned() }
+        .into())
 }

@@ -104,8 +104,9 @@ pub(super) fn drill(
     cancelled: &AtomicBool,
     written: &Cell<u64>,
 ) -> Result<Outcome, DrillError> {
-    let Some(_sandbox) =
-        Sandbox::enter(home, job, store, cancelled, written).map_err(DrillError::Sandbox)?
+    let Some(sandbox) =
+        Sandbox::enter((home, backends.shims.launcher.program()), job, store, cancelled, written)
+            .map_err(DrillError::Sandbox)?
     else {
         return Ok(Outcome::NoCopy);
     };
@@ -138,6 +139,10 @@ pub(super) fn drill(
     tasks.block_on(async {
         let watched = drill.watch(cancelled).await;
         let _ = timeout(LEASE, drill.kill()).await;
+        if let Some(fork) = &sandbox.fork {
+            written.set(fork.written());
+            fork.fault().map_or(Ok(()), |why| Err(DrillError::Sandbox(why.into())))?;
+        }
         watched.map(Outcome::Works)
     })
 }

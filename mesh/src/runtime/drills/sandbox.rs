@@ -18,6 +18,7 @@ use rustix::fs::{XattrFlags, fsetxattr, fstatvfs};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::UnshareFlags;
 
+use super::fork::Fork;
 use super::in_place::Origin;
 use crate::board::home::{Home, RUN};
 use crate::copies::in_place::store_root;
@@ -31,14 +32,19 @@ const SCRATCH: &str = "drill-state";
 pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Everything that the service has written is removed when this is dropped.
-pub(super) struct Sandbox(PathBuf);
+pub(super) struct Sandbox {
+    scratch: PathBuf,
+    /// None: the service has a copy of its state.
+    pub(super) fork: Option<Fork>,
+}
 
 impl Sandbox {
     /// Moves this thread permanently into a sandbox with the newest copy of the service. None: there is no copy yet.
+    /// `program` has the hidden subcommands.
     ///
     /// An error that begins with "a drill needs" does not count against the copy, see `Drill::has_failed`.
     pub(super) fn enter(
-        home: &Path,
+        (home, program): (&Path, &Path),
         job: &Job,
         queue: Option<Queue>,
         cancelled: &AtomicBool,
@@ -48,9 +54,9 @@ impl Sandbox {
             .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
         mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
         netlink::loopback_up()?;
-        let sandbox = Self(scratch(home));
-        remove(&sandbox.0);
-        let [upper, work] = ["upper", "work"].map(|name| sandbox.0.join(name));
+        let mut sandbox = Self { scratch: scratch(home), fork: None };
+        remove(&sandbox.scratch);
+        let [upper, work] = ["upper", "work"].map(|name| sandbox.scratch.join(name));
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
             let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
@@ -62,7 +68,14 @@ impl Sandbox {
                 cancelled,
                 written,
             });
-            let is_in_place = origin.map_or(Ok(false), |it| it.copy_newest(&sandbox.0, &to))?;
+            // The writable layer of a container cannot be on a fork. A service that keeps it has no write log.
+            let fork = origin
+                .as_ref()
+                .filter(|_| job.spec.later.log.is_some())
+                .map(|it| it.fork_newest(&sandbox.scratch, program));
+            sandbox.fork = fork.transpose()?.flatten();
+            let is_in_place = sandbox.fork.is_some()
+                || origin.map_or(Ok(false), |it| it.copy_newest(&sandbox.scratch, &to))?;
             if !is_in_place && !copy_newest(&store, &folder, &to)? {
                 return Ok(None);
             }
@@ -76,13 +89,17 @@ impl Sandbox {
             // The writable layer of a container cannot be on an overlay.
             false => mount_bind(&upper, &job.folder)?,
         }
+        if let Some((fork, state)) = sandbox.fork.as_mut().zip(job.spec.state.as_ref()) {
+            fork.mount(&job.folder.join(&**state), cancelled)?;
+        }
         Ok(Some(sandbox))
     }
 }
 
 impl Drop for Sandbox {
     fn drop(&mut self) {
-        remove(&self.0);
+        self.fork = None;
+        remove(&self.scratch);
     }
 }
 

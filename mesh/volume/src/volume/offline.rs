@@ -91,13 +91,30 @@ impl Offline {
 
     /// The state at the end of the log behind the kept state `id`. The empty `scratch` gets its rows and changed chunks.
     pub fn with_tail(&mut self, id: CkptId, log: &Path, scratch: Arc<dyn Vfs>) -> Result<Root> {
+        let (trees, base) = self.copy_rows(id, scratch.clone())?;
+        self.add_tail((&trees, &base), id, log, scratch)
+    }
+
+    /// The first half of [`Offline::with_tail`]: the kept state `id` in a new index, where it can be edited.
+    pub fn copy_rows(&self, id: CkptId, scratch: Arc<dyn Vfs>) -> Result<(Trees, Root)> {
         let base =
             self.kept().get(&id).ok_or_else(|| Error::invalid(format!("{id} is not kept")))?;
-        let trees = Trees::open(scratch.clone())?;
+        let trees = Trees::open(scratch)?;
         let rows = base.range(Keys::all()).map(|row| row.map(|(key, value)| (key, Some(value))));
         let base = trees.apply(&Root::default(), rows)?;
+        Ok((trees, base))
+    }
+
+    /// The second half of [`Offline::with_tail`].
+    pub fn add_tail(
+        &mut self,
+        (trees, base): (&Trees, &Root),
+        id: CkptId,
+        log: &Path,
+        scratch: Arc<dyn Vfs>,
+    ) -> Result<Root> {
         let mut packs = Packs::open(scratch, trees.edit(&Root::default()))?;
-        let tail = Tail::read(&trees, &base, log, id, None)?;
+        let tail = Tail::read(trees, base, log, id, None)?;
         let state = tail.into_packs(&mut |state, slot| self.read(state, slot), &mut packs)?;
         self.logged = Some(packs);
         Ok(state)
