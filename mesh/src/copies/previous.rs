@@ -18,7 +18,9 @@ use hedgerow_replication::{CaptureOptions, ChunkId, CkptId, Layer, SealedManifes
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::parts::{self, Part, Source};
 
+use super::aside::walk;
 use super::capture::{page_bytes, wall_ns};
+use super::uploads::require_space;
 
 /// What a folder holds. All methods block.
 #[derive(Debug)]
@@ -37,6 +39,10 @@ struct Layered<'a>(LocalCopy, &'a mut dyn Source);
 
 /// Replaces a folder with a state, in one step. `source` gives only the chunks that the folder lacks. Blocks.
 pub(crate) fn replace(folder: &Path, source: &mut dyn Source) -> io::Result<()> {
+    // Both copies exist for a while. An attempt that cannot succeed must not fill the disk.
+    if let Ok(old) = Folder::open(folder) {
+        require_space(folder, walk::bytes(&old, Path::new(""))).map_err(io::Error::other)?;
+    }
     let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
     parts::restore(&mut Layered(LocalCopy::empty(folder), source), folder, options)
 }

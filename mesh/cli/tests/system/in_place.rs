@@ -256,6 +256,25 @@ fn a_large_removal_frees_its_space_with_the_next_state() {
     });
 }
 
+#[test]
+fn a_job_needs_space_for_one_copy_of_what_it_reads() {
+    let Some(disk) = SmallDisk::ext4(300) else { return };
+    let boards = [disk.board(HEDGEROW), Board::new(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let board = &cluster.boards[0];
+    board.json(&["run", &file(board, NOTES), "--drill", "off"]);
+    let fill = "dd if=/dev/urandom of=data bs=1M count=170 iflag=fullblock conv=fsync";
+    write(&cluster, protected(&cluster).0, &format!("{fill}; md5sum data > sums; sync sums"));
+    let job = r#"
+name = "audit"
+command = ["env", "-C", "reads/notes", "md5sum", "-c", "sums"]
+schedule = "once"
+reads = { notes = "notes" }
+place.constraints = ["node.hostname == 0"]
+"#;
+    finish_within(board.command(&["run", &file(board, job), "-o", "json"]), "", 4 * TIMEOUT).json();
+}
+
 /// The files `data` and `word`. They are too long to print.
 type Content = [Option<Vec<u8>>; 2];
 
