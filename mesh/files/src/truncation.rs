@@ -17,7 +17,7 @@ impl<'a> Truncation<'a> {
             let end = rest.end.min(rest.start + SLICE_BYTES);
             let took = server.outside_hold(|tree| {
                 let began = Instant::now();
-                tree.before_change(id, &file, rest.end, rest.start..end);
+                tree.save_slice(id, &file, rest.start..end);
                 began.elapsed()
             });
             rest.start = end;

@@ -33,7 +33,14 @@ impl Tree {
         Some((file, self.guard.begin_truncation(self.inode_map.swap(id), cut)?))
     }
 
-    pub(crate) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
+    /// A cut may have come since the last slice, so the guard needs the present size.
+    pub(crate) fn save_slice(&mut self, id: u64, file: &OwnedFd, slice: Range<u64>) {
+        if let Ok(status) = Status::of(file) {
+            self.before_change(id, file, status.size, slice);
+        }
+    }
+
+    pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
         self.guard.before_change(fd, self.inode_map.swap(id), size, range);
     }
 

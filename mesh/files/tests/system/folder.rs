@@ -233,7 +233,7 @@ fn a_user_cannot_fill_the_reserve_of_root() {
     let made = Command::new("sh").args(["-ec", script]).current_dir(&fixture.folder).status();
     assert!(made.unwrap().success());
     let disk = fixture.settings.state.with_file_name("disk");
-    fixture.settings.state = disk.join("state");
+    (fixture.settings.state, fixture.settings.waits) = (disk.join("state"), false);
     let served = fixture.serve();
     let (film, block) = (served.path("film"), vec![7; 1 << 20]);
     as_user(1000, || {

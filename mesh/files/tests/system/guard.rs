@@ -1,8 +1,8 @@
 //! A kept state of the backing folder stays readable, whatever the service does.
 
-use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
+use std::{fs, thread};
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::restore::RestoreOptions;
@@ -14,14 +14,15 @@ use hedgerow_volume::volume::{Slot, Volume};
 use rustix::fs::{AtFlags, CWD, FallocateFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::harness::{Fixture, map, open};
+use crate::harness::{Fixture, assert_blocked, eventually, map, open};
 
 #[test]
 fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     let Some(mut fixture) = Fixture::new() else { return };
     let top = fixture.folder.path().canonicalize().unwrap();
-    rustix::mount::mount("tmpfs", &top, "tmpfs", MountFlags::empty(), c"size=32m").unwrap();
+    rustix::mount::mount("tmpfs", &top, "tmpfs", MountFlags::empty(), c"size=64m").unwrap();
     fixture.settings.log = top.join(".log/segments");
+    fixture.settings.waits = false;
     ["state", ".log"].iter().for_each(|name| fs::create_dir(top.join(name)).unwrap());
     let (served, guard) = (fixture.serve(), top.join(hedgerow_volume::guard::FOLDER));
     let (control, file) = (&served.control, |name| open(served.path(name)).unwrap());
@@ -74,10 +75,26 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
         assert!((0..bytes.len().div_ceil(16 << 10) as u64).flat_map(read).eq(bytes), "{name}");
     }
 
-    fs::write(top.join("filler"), vec![1; 32 << 20]).unwrap_err();
+    // A cut comes between the beginning of a truncation and its first slice. The file has grown since the cut before.
     volume.drop_states(&[id(2)]).unwrap();
+    let grown: Vec<u8> = (0..4_000_000_u32).map(|it| (it / 777) as u8).collect();
+    file("long").write_all_at(&grown[..3_000_000], 0).unwrap();
+    capture(&mut volume, 4);
+    let long = file("long");
+    long.write_all_at(&grown[3_000_000..], 3_000_000).unwrap();
+    control.hold().unwrap();
+    let truncation = [thread::spawn(move || long.set_len(0).unwrap())];
+    assert_blocked(&truncation);
+    volume.track(&Scan::default(), Some(&guard)).unwrap();
+    served.cut(id(5));
+    volume.settle(&[], Some(id(5))).unwrap();
+    eventually(|| truncation[0].is_finished());
+    assert_eq!(capture(&mut volume, 6), []);
+    volume.drop_states(&[id(3), id(4), id(5)]).unwrap();
+
+    fs::write(top.join("filler"), vec![1; 64 << 20]).unwrap_err();
     file("replaced").write_all_at(b"!", 7).unwrap();
     assert_eq!(volume.hot_list(&guard).unwrap(), None);
-    assert_eq!(capture(&mut volume, 4), [id(3)]);
+    assert_eq!(capture(&mut volume, 7), [id(6)]);
     rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
 }
