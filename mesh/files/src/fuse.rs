@@ -317,7 +317,8 @@ impl Filesystem for Requests {
         let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
         // For the pages of a mapping, the kernel would treat a short write as complete.
         let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let (server, is_paced) = (self.0.clone(), self.0.syncs.waits());
+        // A capture waits for the pages of a mapping, so they must not wait for its state.
+        let (server, is_paced) = (self.0.clone(), self.0.syncs.waits() && !is_writeback);
         let write = move |tree: &mut Tree, bytes: &[u8]| {
             let (written, result) = match tree.check_range(caller, id.0, offset, bytes.len() as u64)
             {
@@ -329,8 +330,6 @@ impl Filesystem for Requests {
         };
         self.0.change(bytes, write, move |(written, result, ticket)| match result {
             Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
-            // A capture waits for the pages of a mapping, so they must not wait for its state.
-            _ if is_writeback => reply.written(written as u32),
             _ => server.syncs.when_answered(ticket, id.0, move || reply.written(written as u32)),
         });
         self.0.pages.arm();

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown};
 
 use self::bulk::Appends;
-use self::pace::Pace;
+use self::pace::{DELAYED_BYTES_MIN, Pace};
 use crate::server::Server;
 use crate::wire::{self, Progress};
 
@@ -142,11 +142,12 @@ impl Journal {
     /// Call this after the records of a write. Returns the ticket that its reply waits for. 0: none.
     pub(crate) fn pace(&mut self, bytes: u64) -> u64 {
         let now = Instant::now();
-        if self.pace.add(bytes, now) {
+        let ends_step = self.pace.add(bytes, now);
+        if ends_step {
             let ticket = self.issue_ticket();
             self.pace.end_step(ticket, now);
         }
-        self.pace.awaited(bytes)
+        if ends_step || bytes >= DELAYED_BYTES_MIN { self.pace.awaited() } else { 0 }
     }
 
     fn issue_ticket(&mut self) -> u64 {

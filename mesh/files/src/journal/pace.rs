@@ -47,9 +47,9 @@ impl Pace {
         self.open.bytes = 0;
     }
 
-    /// The ticket that a write of this length waits for. 0: none.
-    pub(super) fn awaited(&self, bytes: u64) -> u64 {
-        if bytes < DELAYED_BYTES_MIN { 0 } else { self.closed[0].ticket }
+    /// The ticket that writes wait for. 0: none.
+    pub(super) fn awaited(&self) -> u64 {
+        self.closed[0].ticket
     }
 }
 
@@ -58,8 +58,8 @@ const LAG_GOAL: Duration = Duration::from_secs(1);
 const STEP_BYTES_MIN: u64 = 4 << 20;
 /// A second of gigabit Ethernet is two such steps. Without a ready standby, steps grow to this size.
 const STEP_BYTES_MAX: u64 = 64 << 20;
-/// A line in a log file does not wait for an upload.
-const DELAYED_BYTES_MIN: u64 = 1 << 10;
+/// A shorter write waits only if it ends a step. So a line in a log file does not wait for an upload.
+pub(super) const DELAYED_BYTES_MIN: u64 = 1 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -84,7 +84,7 @@ mod tests {
                 lag = lag.max(confirmed_at[confirmed_at.len() - 1] - began);
                 (first, bytes) = (None, 0);
             }
-            now = now.max(confirmed_at[pace.awaited(WRITE_BYTES) as usize]);
+            now = now.max(confirmed_at[pace.awaited() as usize]);
         }
         (lag, f64::from(1 << 30) / now)
     }

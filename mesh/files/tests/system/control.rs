@@ -64,6 +64,18 @@ fn a_fast_writer_waits_for_the_standby_but_a_short_write_and_a_capture_do_not() 
 }
 
 #[test]
+fn many_short_writes_wait_for_the_standby_too() {
+    let Some(served) = Served::new() else { return };
+    let (follower, mut file) = (served.follow(), open(served.path("log")).unwrap());
+    let writer = [thread::spawn(move || (0..9000).try_for_each(|_| file.write_all(&[7; 1000])))];
+    follower.until(|progress| progress.ticket == 2);
+    assert_blocked(&writer);
+    assert_eq!(served.backing().status("log").unwrap().len / 100_000, 83);
+    follower.answer(1);
+    eventually(|| writer[0].is_finished());
+}
+
+#[test]
 fn hundreds_of_fsyncs_wait_without_a_follower_and_other_calls_continue() {
     let Some(served) = Served::new() else { return };
     let files = (0..200).map(|number| open(served.path(&number.to_string())).unwrap());

@@ -390,7 +390,7 @@ fn fsyncs(view: &InstanceView) -> Option<Remark> {
         _ if view.service_state() != ServiceState::Running => None,
         FsyncState::Waiting => Some(Remark::problem(
             "fsyncs-wait",
-            "its fsyncs wait for another board or for its disk",
+            "its fsyncs or writes wait for another board or for its disk",
         )),
         FsyncState::Off if runs_here => Some(Remark::notice(
             "no-write-log",
