@@ -142,7 +142,10 @@ impl StoreWorker {
     /// The service has left this board. Removes its image, unless that still has the state folder or data that is set aside.
     pub(super) fn retire_image(&mut self) {
         self.empty_image();
-        if let Err(error) = self.remove_subvolumes(self.is_image_unused()) {
+        // A start that has failed may have removed the marker, and left the link.
+        let names = Folder::open(&self.service).and_then(|it| it.list()).into_iter().flatten();
+        let is_linked = names.flatten().any(|name| is_own_link(&self.service.join(name)));
+        if let Err(error) = self.remove_subvolumes(self.is_image_unused() && !is_linked) {
             tracing::warn!(instance = %self.instance, %error, "its btrfs subvolumes stay for now");
         }
     }

@@ -47,7 +47,7 @@ pub(super) fn is_on(job: &Job) -> bool {
 /// Only a file that asks for the log puts a file server over a user's link or disk.
 fn may_serve_folder(job: &Job) -> bool {
     let link = job.folder.join(job.spec.state.as_deref().unwrap_or_default());
-    job.spec.later.engine != Engine::Auto || is_own_folder(&job.folder, &link)
+    job.spec.later.engine == Engine::Folder || is_own_folder(&job.folder, &link)
 }
 
 /// Why a service on this board has no file server, and what to do.
