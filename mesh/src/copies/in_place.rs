@@ -25,7 +25,7 @@ use hedgerow_replication::{CkptId, Store};
 use hedgerow_sys::beneath::Folder;
 
 pub(super) use self::choice::board_suits;
-#[cfg(test)]
+#[cfg(any(test, feature = "containers"))]
 pub(super) use self::choice::can_hold_volume;
 pub(crate) use self::history::History;
 pub(crate) use self::losses::recent_losses;

@@ -54,6 +54,9 @@ pub(crate) enum UploadError {
         "{0}. It cannot be moved instead while its files have other hard links, as in its older states. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
     )]
     Shared(Box<Self>),
+    #[cfg(feature = "containers")]
+    #[error("a large import needs an agent that runs as root, on a file system such as ext4")]
+    Unsuitable,
     #[error("{}: {source}; check the disk", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -149,7 +152,9 @@ impl Uploads {
         in_use: Option<CheckpointId>,
     ) -> Result<NewUpload, UploadError> {
         let earlier = self.list().into_iter().filter(|it| it.instance == instance);
-        earlier.filter(|it| Some(it.id) != in_use).for_each(|it| self.remove(&it));
+        // Its writer would continue with a part of the files.
+        let is_idle = |it: &Upload| InProgress::mark(&self.path(instance, it.id)).is_ok();
+        earlier.filter(|it| Some(it.id) != in_use && is_idle(it)).for_each(|it| self.remove(&it));
         let path = self.path(instance, id);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         let made = made.and_then(|()| sync_folder(&self.0)).and_then(|()| sync_folder(&path));

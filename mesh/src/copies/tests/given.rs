@@ -182,3 +182,17 @@ async fn data_whose_copy_does_not_fit_is_moved_only_by_the_start() {
         assert_eq!(set_aside(&home, "removed"), vec!["old"; usize::from(!starts)]);
     }
 }
+
+#[cfg(feature = "containers")]
+#[test]
+fn a_second_import_leaves_one_in_progress_alone() {
+    let home = hedgerow_testkit::temp_dir();
+    let begin = || Uploads::at(home.path()).begin_import("photos", (1, 1), None);
+    let first = match begin() {
+        Err(UploadError::Unsuitable) => return hedgerow_testkit::skip("an import needs root"),
+        first => first.unwrap(),
+    };
+    fs::write(first.folder().join("photo"), "sent").unwrap();
+    let _second = begin().unwrap();
+    assert!(first.folder().join("photo").exists());
+}

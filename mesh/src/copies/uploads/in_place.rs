@@ -87,6 +87,12 @@ impl Uploads {
         in_use: Option<CheckpointId>,
     ) -> Result<NewImport, UploadError> {
         let new = self.make(instance, random_id(), in_use)?;
+        // Only root can keep the owners of the files.
+        if !(rustix::process::geteuid().is_root()
+            && crate::copies::in_place::can_hold_volume(&self.0))
+        {
+            return Err(UploadError::Unsuitable);
+        }
         let reserve = hedgerow_images::RESERVED_BYTES;
         require_space(&self.0, space_for(entries, bytes).saturating_add(reserve))?;
         let begin = || {

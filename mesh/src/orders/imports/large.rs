@@ -35,6 +35,8 @@ const SMALL_ENTRIES_MAX: u64 = 15_000;
 const SMALL_BYTES_MAX: u64 = 1_000_000_000;
 /// What an entry takes in the stream beyond its content, roughly.
 const HEADER_BYTES: u64 = 768;
+const ONE_INSTANCE: &str =
+    "only one instance can get so much. Keep the files on each board, and name them with `--local`";
 /// The digest of no bytes.
 const NO_ARCHIVE: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
@@ -100,12 +102,18 @@ pub(in crate::orders) async fn choose(
         let (volume, fits_blob) = (&import.volume, import.files.size().fits_blob());
         let is_filled = |it: &&Seed| is_streamed(it) || !fits_blob && old.can_write(volume);
         if let Some(seed) = old.seeds.get(volume).filter(is_filled) {
+            if has_further(spec) && !all.can_write(volume) {
+                let why = format!("{} is a large import: {ONE_INSTANCE}", import.path.display());
+                orders.refuse(Error::refused("too-large", why))?;
+            }
             all.seeds.insert(volume.clone(), seed.clone());
             continue;
         }
         let obstacle = match found.is_some() || !resumed.is_empty() {
             _ if wire < WIRE_IN_PLACE => Some("update all boards first".to_owned()),
-            _ if resumed.volumes().contains(volume) => continue,
+            _ if resumed.volumes().contains(volume) && (all.can_write(volume) || !fits_blob) => {
+                continue;
+            }
             true => Some(format!(
                 "only a new service can begin with so much. Import nothing into this volume, and copy the files with `{} cp -a`",
                 orders.program
@@ -143,18 +151,19 @@ pub(in crate::orders) async fn choose(
 
 /// Why a new service cannot get this volume with its first state.
 fn obstacle(spec: &ServiceSpec, all: &Containers, volume: &str) -> Option<&'static str> {
-    let has_further = spec.later.placement.instances() > 1 || spec.later.scaling.is_some();
     if spec.later.log.is_none() {
         Some(
             "only a service with the write log holds so much. Set `replicate.engine` to \"log\", or keep the files on each board, and name them with `--local`",
         )
-    } else if has_further && !all.can_write(volume) {
-        Some(
-            "only one instance can get so much. Keep the files on each board, and name them with `--local`",
-        )
+    } else if has_further(spec) && !all.can_write(volume) {
+        Some(ONE_INSTANCE)
     } else {
         None
     }
+}
+
+fn has_further(spec: &ServiceSpec) -> bool {
+    spec.later.placement.instances() > 1 || spec.later.scaling.is_some()
 }
 
 fn describe(all: &[Large]) -> imports::Import {

@@ -162,6 +162,12 @@ fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
     finish_within(changed, "", 10 * TIMEOUT).json();
     until("it has started again", || starts() == format!("{}\n", 2 * PHOTOS + 3).repeat(2));
 
+    // A second instance could never start without these files.
+    let mut second = command(&boards[0], &LIBRARY.replace("{ drill:", "{ shards: 2, drill:"));
+    second.args(["--import", "albums=albums.tgz"]);
+    let message = finish_within(second, "", 3 * TIMEOUT).failure(1, "too-large");
+    assert!(message.contains("only one instance"), "{message}");
+
     // A service that exists gets a new volume only as an archive.
     fs::File::create(folder.join("film")).unwrap().set_len(17_000_000_000).unwrap();
     let mut refused = command(&boards[0], &LIBRARY.replace("./small:", "./film:/film, ./small:"));
