@@ -11,7 +11,7 @@ use hedgerow_core::interface::views::{FsyncState, ServiceState};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
-use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::members::MEMBERS_MAX;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::Explain as _;
@@ -328,7 +328,8 @@ fn image_volumes_without_log(node: &Node) -> BTreeSet<String> {
 
 /// `without_data` is what the active reports. For a job, it knows that only after a run.
 fn lacks_log(spec: &ServiceSpec, without_data: bool) -> bool {
-    !without_data && spec.later.job.is_none() && spec.may_lack_data() && spec.gains_from_log()
+    let relies_on_fsync = spec.later.job.is_none() && spec.replicate.commit == Commit::Async;
+    !without_data && relies_on_fsync && spec.may_lack_data() && spec.gains_from_log()
 }
 
 /// The paths of the board in which these containers can leave data.
