@@ -3,48 +3,44 @@
 //! Writes are counted in *steps*. The end of a step takes a ticket, as an fsync does, and the next writes wait for the
 //! ticket of the step before. So two steps are on their way: the standby gets one while the active captures the other.
 
+use std::mem::take;
 use std::time::{Duration, Instant};
 
 pub(super) struct Pace {
-    open: Step,
+    open_bytes: u64,
     /// The two steps before the open one, oldest first.
     closed: [Step; 2],
+    /// When the last step has ended.
+    ended: Instant,
     step_bytes: u64,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Step {
-    began: Instant,
     bytes: u64,
-    /// 0 while the step is open.
     ticket: u64,
 }
 
 impl Pace {
     pub(super) fn new(now: Instant) -> Self {
-        let empty = Step { began: now, bytes: 0, ticket: 0 };
-        Self { open: empty, closed: [empty; 2], step_bytes: STEP_BYTES_MIN }
+        Self { open_bytes: 0, closed: Default::default(), ended: now, step_bytes: STEP_BYTES_MIN }
     }
 
     /// Counts a write. Returns whether it fills the open step.
     pub(super) fn add(&mut self, bytes: u64, now: Instant) -> bool {
-        if self.open.bytes == 0 {
-            self.open.began = now;
-        }
-        self.open.bytes += bytes;
+        self.open_bytes += bytes;
         // After a pause, the speed of the link is unknown.
-        let is_old = now - self.closed[1].began > LAG_GOAL;
-        self.open.bytes >= if is_old { STEP_BYTES_MIN } else { self.step_bytes }
+        let is_old = now - self.ended > 2 * STEP_TIME;
+        self.open_bytes >= if is_old { STEP_BYTES_MIN } else { self.step_bytes }
     }
 
     pub(super) fn end_step(&mut self, ticket: u64, now: Instant) {
-        // The writes of the open step have waited for this one, so it took at most that long.
+        // Since the last end, the standby has confirmed one step, and the service has written one. The slower one counts.
         let [confirmed, last] = self.closed;
-        let lag_us = (now - confirmed.began).as_micros().max(1) as u64;
-        let bytes = confirmed.bytes.saturating_mul(LAG_GOAL.as_micros() as u64) / lag_us;
-        self.step_bytes = bytes.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        self.closed = [last, Step { ticket, ..self.open }];
-        self.open.bytes = 0;
+        let (bytes, took_us) = (take(&mut self.open_bytes), (now - self.ended).as_micros() as u64);
+        let fitting = confirmed.bytes.min(bytes) * STEP_TIME.as_micros() as u64 / took_us.max(1);
+        self.step_bytes = fitting.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        (self.closed, self.ended) = ([last, Step { bytes, ticket }], now);
     }
 
     /// The ticket that writes wait for. 0: none.
@@ -53,7 +49,8 @@ impl Pace {
     }
 }
 
-const LAG_GOAL: Duration = Duration::from_secs(1);
+/// Two steps take less than a second.
+const STEP_TIME: Duration = Duration::from_millis(450);
 /// With smaller steps, an SD card would spend most of its time on the syncs of each state.
 const STEP_BYTES_MIN: u64 = 4 << 20;
 /// A second of gigabit Ethernet is two such steps. Without a ready standby, steps grow to this size.
