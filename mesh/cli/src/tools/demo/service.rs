@@ -90,9 +90,10 @@ pub(super) async fn run(session: &mut Session) -> Outcome<bool> {
             format!("\"sh\", \"-c\", {create_file:?}, \"sh\", ")
         }
     };
-    // The demo measures what a failure loses if no fsync waits for the standby.
+    // The demo measures what a failure loses if no fsync waits for the standby. A small state needs no file server,
+    // whose mount would outlast a killed demo.
     let engine = match (commit, session.size) {
-        ("async", ..64) => ", engine = \"folder\"",
+        (_, ..64) => ", engine = \"folder\"",
         ("async", _) => ", fsync = \"local\"",
         _ => "",
     };
