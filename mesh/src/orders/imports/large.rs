@@ -237,7 +237,7 @@ impl Orders {
                 (&mut from).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
                 io::Result::Ok((from, piece.len() as u64, zstd::bulk::compress(&piece, 1)?))
             });
-            let read = pipe.keep_alive(read).await.flatten().map_err(Error::Refused)?;
+            let read = pipe.keep_alive(read).await.and_then(|it| it).map_err(Error::Refused)?;
             let (count, packed);
             (from, count, packed) = read.map_err(unreadable)?;
             if count == 0 {
