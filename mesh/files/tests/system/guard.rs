@@ -1,6 +1,8 @@
 //! A kept state of the backing folder stays readable, whatever the service does.
 
+use std::ffi::CStr;
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, thread};
 
@@ -14,37 +16,17 @@ use hedgerow_volume::volume::{Slot, Volume};
 use rustix::fs::{AtFlags, CWD, FallocateFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::harness::{Fixture, assert_blocked, eventually, map, open};
+use crate::harness::{Fixture, Served, assert_blocked, eventually, map, open};
 
 #[test]
 fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
-    let Some(mut fixture) = Fixture::new() else { return };
-    let top = fixture.folder.path().canonicalize().unwrap();
-    rustix::mount::mount("tmpfs", &top, "tmpfs", MountFlags::empty(), c"size=64m").unwrap();
-    fixture.settings.log = top.join(".log/segments");
-    fixture.settings.waits = false;
-    ["state", ".log"].iter().for_each(|name| fs::create_dir(top.join(name)).unwrap());
-    let (served, guard) = (fixture.serve(), top.join(hedgerow_volume::guard::FOLDER));
+    let Some((served, mut volume, top)) = on_small_disk(c"size=32m") else { return };
     let (control, file) = (&served.control, |name| open(served.path(name)).unwrap());
-    assert!(control.can_guard().unwrap() && !control.is_guarding().unwrap());
-    fs::create_dir_all(&guard).unwrap();
-    let disk = OsFs::beneath(served.backing(), &top, RestoreOptions::default()).unwrap();
-    let index = OsVfs::new(top.join("index")).unwrap();
-    let mut volume = Volume::open(Arc::new(index), Arc::new(disk)).unwrap();
-    let id = |seq| CkptId { epoch: 1, seq };
-    let capture = |volume: &mut Volume, seq| {
-        control.flush().unwrap();
-        control.hold().unwrap();
-        volume.track(&Scan::default(), Some(&guard)).unwrap();
-        served.cut(id(seq));
-        volume.settle(&[], Some(id(seq))).unwrap()
-    };
+    let guard = top.join(hedgerow_volume::guard::FOLDER);
+    let capture = |volume: &mut Volume, seq| capture(&served, &guard, volume, seq);
     let names =
         ["written", "mapped", "cut", "hole", "removed", "replaced", "moved", "linked", "shared"];
     names.iter().for_each(|name| fs::write(served.path(name), name.repeat(9999)).unwrap());
-    // The guard saves the end of this file in several slices.
-    let long: Vec<u8> = (0..5_000_000_u32).map(|it| (it / 999) as u8).collect();
-    fs::write(served.path("long"), &long).unwrap();
     let outside = top.join("outside");
     rustix::fs::linkat(served.backing(), "shared", CWD, &outside, AtFlags::empty()).unwrap();
     capture(&mut volume, 2);
@@ -53,7 +35,6 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     file("written").write_all_at(b"!", 7).unwrap();
     map(&file("mapped"))[7] = b'!';
     fs::write(served.path("cut"), "!").unwrap();
-    file("long").set_len(70_000).unwrap();
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     rustix::fs::fallocate(file("hole"), hole, 0, 8192).unwrap();
     let removed = ["removed", "replaced", "linked"].map(file);
@@ -68,33 +49,71 @@ fn a_kept_state_survives_each_change_and_gives_way_on_a_full_disk() {
     }
     assert_eq!(capture(&mut volume, 3), []);
     let state = &volume.kept()[&id(2)];
-    let small = names.map(|name| (name, name.repeat(9999).into_bytes()));
-    for (name, bytes) in small.into_iter().chain([("long", long)]) {
+    for name in names {
         let number = state.resolve(name.as_bytes()).unwrap().unwrap();
-        let read = |index| volume.read(state, Slot::new(number, index)).unwrap();
-        assert!((0..bytes.len().div_ceil(16 << 10) as u64).flat_map(read).eq(bytes), "{name}");
+        let chunks = (0..6).flat_map(|index| volume.read(state, Slot::new(number, index)).unwrap());
+        assert!(chunks.eq(name.repeat(9999).into_bytes()), "{name}");
     }
 
-    // A cut comes between the beginning of a truncation and its first slice. The file has grown since the cut before.
+    fs::write(top.join("filler"), vec![1; 32 << 20]).unwrap_err();
     volume.drop_states(&[id(2)]).unwrap();
-    let grown: Vec<u8> = (0..4_000_000_u32).map(|it| (it / 777) as u8).collect();
-    file("long").write_all_at(&grown[..3_000_000], 0).unwrap();
-    capture(&mut volume, 4);
-    let long = file("long");
-    long.write_all_at(&grown[3_000_000..], 3_000_000).unwrap();
-    control.hold().unwrap();
-    let truncation = [thread::spawn(move || long.set_len(0).unwrap())];
-    assert_blocked(&truncation);
-    volume.track(&Scan::default(), Some(&guard)).unwrap();
-    served.cut(id(5));
-    volume.settle(&[], Some(id(5))).unwrap();
-    eventually(|| truncation[0].is_finished());
-    assert_eq!(capture(&mut volume, 6), []);
-    volume.drop_states(&[id(3), id(4), id(5)]).unwrap();
-
-    fs::write(top.join("filler"), vec![1; 64 << 20]).unwrap_err();
     file("replaced").write_all_at(b"!", 7).unwrap();
     assert_eq!(volume.hot_list(&guard).unwrap(), None);
-    assert_eq!(capture(&mut volume, 7), [id(6)]);
+    assert_eq!(capture(&mut volume, 4), [id(3)]);
     rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
+}
+
+#[test]
+fn a_state_that_is_cut_during_a_long_truncation_keeps_the_whole_file() {
+    let Some((served, mut volume, top)) = on_small_disk(c"size=64m") else { return };
+    let (file, guard) =
+        (open(served.path("log")).unwrap(), top.join(hedgerow_volume::guard::FOLDER));
+    let bytes: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
+    file.write_all_at(&bytes[..3_000_000], 0).unwrap();
+    capture(&served, &guard, &mut volume, 2);
+    file.write_all_at(&bytes[3_000_000..], 3_000_000).unwrap();
+
+    // The first slice waits for the hold, and so comes after the cut.
+    served.control.hold().unwrap();
+    let truncation = [thread::spawn(move || file.set_len(0).unwrap())];
+    assert_blocked(&truncation);
+    volume.track(&Scan::default(), Some(&guard)).unwrap();
+    served.cut(id(3));
+    volume.settle(&[], Some(id(3))).unwrap();
+    eventually(|| truncation[0].is_finished());
+
+    assert_eq!(capture(&served, &guard, &mut volume, 4), []);
+    let state = &volume.kept()[&id(3)];
+    let number = state.resolve(b"log").unwrap().unwrap();
+    let read = |index| volume.read(state, Slot::new(number, index)).unwrap();
+    assert!((0..bytes.len().div_ceil(16 << 10) as u64).flat_map(read).eq(bytes));
+    rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
+}
+
+/// A server and its volume on a new disk in memory. Also returns the top folder of that disk.
+fn on_small_disk(options: &CStr) -> Option<(Served, Volume, PathBuf)> {
+    let mut fixture = Fixture::new()?;
+    let top = fixture.folder.path().canonicalize().unwrap();
+    rustix::mount::mount("tmpfs", &top, "tmpfs", MountFlags::empty(), options).unwrap();
+    fixture.settings.log = top.join(".log/segments");
+    ["state", ".log"].iter().for_each(|name| fs::create_dir(top.join(name)).unwrap());
+    let served = fixture.serve();
+    assert!(served.control.can_guard().unwrap() && !served.control.is_guarding().unwrap());
+    fs::create_dir_all(top.join(hedgerow_volume::guard::FOLDER)).unwrap();
+    let disk = OsFs::beneath(served.backing(), &top, RestoreOptions::default()).unwrap();
+    let index = OsVfs::new(top.join("index")).unwrap();
+    Some((served, Volume::open(Arc::new(index), Arc::new(disk)).unwrap(), top))
+}
+
+fn id(seq: u64) -> CkptId {
+    CkptId { epoch: 1, seq }
+}
+
+/// Returns the states that are lost.
+fn capture(served: &Served, guard: &Path, volume: &mut Volume, seq: u64) -> Vec<CkptId> {
+    served.control.flush().unwrap();
+    served.control.hold().unwrap();
+    volume.track(&Scan::default(), Some(guard)).unwrap();
+    served.cut(id(seq));
+    volume.settle(&[], Some(id(seq))).unwrap()
 }
