@@ -85,6 +85,22 @@ const COUNT: &str = "echo $(busybox find /photos /albums /small -type f | busybo
 /// More than an import needs to be large.
 const PHOTOS: usize = 15_100;
 
+/// Writes the photos, their archive and the image of [`LIBRARY`].
+fn make_library(folder: &Path) {
+    let photos = folder.join("photos");
+    [&photos, &folder.join("small")].iter().for_each(|it| fs::create_dir_all(it).unwrap());
+    (0..PHOTOS).for_each(|it| fs::write(photos.join(it.to_string()), it.to_string()).unwrap());
+    chown(photos.join("7"), Some(70), Some(71)).unwrap();
+    fs::hard_link(photos.join("7"), photos.join("twin")).unwrap();
+    symlink("7", photos.join("link")).unwrap();
+    fs::write(folder.join("small/starts"), "").unwrap();
+    save_image_with(folder, &folder.join("image.tar"), COUNT);
+    let mut tar = Command::new("tar");
+    assert!(
+        tar.args(["-czf", "albums.tgz", "photos"]).current_dir(folder).status().unwrap().success()
+    );
+}
+
 #[test]
 fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
     let Some(_network) = own_network() else { return };
@@ -93,18 +109,7 @@ fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
     }
     let mut boards = mesh_of(2);
     let folder = boards[0].home.parent().unwrap().join("project");
-    let photos = folder.join("photos");
-    [&photos, &folder.join("small")].iter().for_each(|it| fs::create_dir_all(it).unwrap());
-    (0..PHOTOS).for_each(|it| fs::write(photos.join(it.to_string()), it.to_string()).unwrap());
-    chown(photos.join("7"), Some(70), Some(71)).unwrap();
-    fs::hard_link(photos.join("7"), photos.join("twin")).unwrap();
-    symlink("7", photos.join("link")).unwrap();
-    fs::write(folder.join("small/starts"), "").unwrap();
-    save_image_with(&folder, &folder.join("image.tar"), COUNT);
-    let mut tar = Command::new("tar");
-    assert!(
-        tar.args(["-czf", "albums.tgz", "photos"]).current_dir(&folder).status().unwrap().success()
-    );
+    make_library(&folder);
     let command = |board: &Board, text: &str| {
         fs::write(folder.join("compose.yaml"), text).unwrap();
         let mut run = board.command(&["run", "compose.yaml", "-o", "json"]);
