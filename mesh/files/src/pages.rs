@@ -3,7 +3,7 @@
 //! The server sees neither a mapping nor a write to it. But only a file that is open for reading and writing can have
 //! such a mapping. While such a file exists, the flusher thread calls `syncfs` on the mount, which starts the
 //! writeback. To wait for the pages, the thread opens and closes each of these files through the mount. On older
-//! kernels that close blocks while an fsync or a write of the file waits for the agent. So the thread skips such a file,
+//! kernels, the close blocks while an fsync or a write of the file waits for the agent. So the thread skips such a file,
 //! and each wait for this thread has a timeout.
 //!
 //! Only this thread may use the mount, so it also drops appended pages from the [cache] of the mount.

@@ -1,4 +1,4 @@
-//! Keeps a fast writer at most a second ahead of its standby. That bounds the loss of writes without an fsync.
+//! Keeps a fast writer about a second ahead of its standby. That bounds the loss of writes without an fsync.
 //!
 //! Writes are counted in *steps*. The end of a step takes a ticket, as an fsync does, and the next writes wait for the
 //! ticket of the step before. So two steps are on their way: the standby gets one while the active captures the other.
