@@ -98,6 +98,8 @@ pub struct Source {
     is_fault_announced: bool,
     /// The capture interval, if it was raised above that of the service file to limit the pauses of the service.
     stretched: Option<Duration>,
+    /// Whether a further state is wanted when all targets hold the newest one.
+    wants_follow_up: bool,
     logged: Logged,
 }
 
@@ -146,6 +148,7 @@ impl Source {
             failed: 0,
             is_fault_announced: false,
             stretched: None,
+            wants_follow_up: false,
             logged: Logged::default(),
         }
     }
@@ -210,6 +213,7 @@ impl Source {
         // After a power cut, a service that commits continues from the newest state.
         let at = match self.is_awaited() || self.replicate.commit == Commit::Standby {
             true => self.next_at,
+            false if self.is_follow_up_due() => self.next_at,
             false => self.next_at.max(self.logged.timed_at(self.log())),
         };
         let paused = self.logged.paused_until(self.log()).filter(|_| self.failed == 0);
@@ -237,6 +241,12 @@ impl Source {
         let anyway = self.log().is_some_and(|log| log.captures_anyway);
         (self.hosting.runs || self.closing || anyway)
             && (worth_it || self.is_manual || self.closing)
+    }
+
+    /// A target that still fetches an older state would skip the newest one, and keep the older one as its second.
+    fn is_follow_up_due(&self) -> bool {
+        let is_confirmed = self.confirmed_at >= self.newest.map(|(_, at)| at);
+        self.wants_follow_up && is_confirmed && self.offered.is_empty()
     }
 
     fn has_new_reader(&self) -> bool {
@@ -465,10 +475,10 @@ impl Copies {
         self.proceed(ctx, instance);
     }
 
-    /// The next capture comes at the interval of the service, also if all targets follow the log.
+    /// Once all targets hold the newest state, one more comes at the interval of the service, also without a change.
     pub(crate) fn capture_soon(&mut self, instance: &Instance) {
         if let Some(source) = self.sources.get_mut(instance) {
-            source.logged.end_freshness();
+            source.wants_follow_up = true;
         }
     }
 
@@ -712,6 +722,8 @@ impl Copies {
             let last = source.closing;
             let is_manual = core::mem::take(&mut source.is_manual);
             let is_wanted = source.logged.on_capture(source.hosting.log.as_ref(), ctx.now);
+            let is_wanted = is_wanted || source.is_follow_up_due();
+            source.wants_follow_up &= !source.is_follow_up_due();
             let catch_up = source.logged.pending_catch_up(source.log());
             let unless = source
                 .newest

@@ -39,6 +39,26 @@ fn captures_are_rare_only_while_all_targets_follow_the_log() {
 }
 
 #[test]
+fn a_slow_standby_gets_both_states_after_a_large_removal() {
+    let mut board = TestBoard::new();
+    let (mut copies, hosting) = followed(&mut board);
+    let [large, small] = [1_000, 2_000].map(|ms| {
+        copies.capture_now(&mut board.ctx(ms), &kv());
+        let id = captures_and_offers(&mut board).0[0];
+        copies.on_captured(&mut board.ctx(ms), &kv(), id, Ok(Capture::default()));
+        id
+    });
+    copies.capture_soon(&kv());
+    for (ms, id) in [(5_000, large), (6_000, small)] {
+        copies.handle_timeout(&mut board.ctx(ms));
+        assert_eq!(captures_and_offers(&mut board).0, []);
+        copies.on_stored(&mut board.ctx(ms), hosting.targets[0], &Stored { instance: kv(), id });
+    }
+    copies.handle_timeout(&mut board.ctx(6_000));
+    assert!(board.effects().iter().any(|it| matches!(it, Effect::Capture { unless: None, .. })));
+}
+
+#[test]
 fn a_broken_log_gets_a_new_state_at_once_and_a_pause_after_a_failure() {
     let mut board = TestBoard::new();
     let (mut copies, hosting) = followed(&mut board);
