@@ -64,7 +64,8 @@ impl Server {
             let end = for_node(Position { state, offset: segment.len_bytes });
             if segment.is_bypassed { LogEnd::Bypassed(end) } else { LogEnd::Sendable(end) }
         });
-        Progress { end, ticket: self.answered + self.waiting.len() as u64, answered: self.answered }
+        let ticket = self.answered + self.waiting.len() as u64;
+        Progress { end, ticket, answered: self.answered, ..Progress::default() }
     }
 
     /// Begins the segment of a state that is captured at this point. That repairs a broken log.

@@ -3,6 +3,7 @@
 //! The agent and the simulator each keep one ledger for each log that they send. It is no part of the node, because no
 //! fsync may wait for the node's queue. See `docs/design/fsync.md`.
 
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +19,9 @@ use crate::state::table::CheckpointId;
 
 /// A longer segment triggers a new capture. That bounds the disk space of the log, and the replay at a takeover.
 const SEGMENT_BYTES: u64 = 32 << 20;
+/// So does a segment with more changes: about 16,000 new files. A capture holds their names in memory, and a takeover
+/// must create them.
+const SEGMENT_CHANGES: u64 = 50_000;
 /// While a board still receives the log of a write burst, a state would take half of the bandwidth. So the capture
 /// waits until the segment is this long.
 const BURST_BYTES_MAX: u64 = 768 << 20;
@@ -70,6 +74,8 @@ pub struct Progress {
     pub ticket: u64,
     /// All fsyncs up to this sequence number are answered, or have failed.
     pub answered: u64,
+    /// How many changes the file server has made.
+    pub changes: u64,
 }
 
 /// The end of a log, and whether it can be sent.
@@ -99,6 +105,8 @@ struct Server {
     end: Option<Position>,
     /// The newest state at which the log began a new segment (a "cut").
     cut: CheckpointId,
+    /// The server's count of changes, at that cut and now.
+    changes: Range<u64>,
     /// The newest segment that cannot be sent to its end, because it is too long.
     full: Option<CheckpointId>,
     /// The newest bypass.
@@ -145,7 +153,9 @@ impl Ledger {
             }
         };
         if let Some(end) = end {
-            server.cut = end.state;
+            let is_new = core::mem::replace(&mut server.cut, end.state) != end.state;
+            let at_cut = if is_new { progress.changes } else { server.changes.start };
+            server.changes = at_cut..progress.changes;
             let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
             unlogged.for_each(|it| it.at = Some(Position::new(end.state, 0)));
             if server.end != Some(end) {
@@ -306,6 +316,7 @@ impl Ledger {
         });
         LogReport {
             wants_state: server.end.is_none_or(|end| self.is_long(end))
+                || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
                 || self.due_bypass(now).is_some()
                 || self.receipts.values().any(is_ahead),
             waits_ms: server.waiting.front().map_or(0, |it| age_ms(self.stalled_since(it, now))),
@@ -431,15 +442,19 @@ mod tests {
     }
 
     fn progress(ticket: u64, end: Option<Position>) -> Progress {
-        Progress { ticket, end: end.map_or(LogEnd::Broken, LogEnd::Sendable), answered: 0 }
+        Progress {
+            ticket,
+            end: end.map_or(LogEnd::Broken, LogEnd::Sendable),
+            ..Progress::default()
+        }
     }
 
     fn bypassed(ticket: u64, end: Option<Position>) -> Progress {
-        Progress { ticket, end: LogEnd::Bypassed(end.unwrap()), answered: 0 }
+        Progress { ticket, end: LogEnd::Bypassed(end.unwrap()), ..Progress::default() }
     }
 
     fn unsendable(ticket: u64, segment: CheckpointId) -> Progress {
-        Progress { ticket, end: LogEnd::Unsendable(segment), answered: 0 }
+        Progress { ticket, end: LogEnd::Unsendable(segment), ..Progress::default() }
     }
 
     fn needing(boards: &[u8]) -> Ledger {
@@ -609,5 +624,16 @@ mod tests {
         assert_eq!(*ledger.report(now).behind, [(board(1), 2000)]);
         ledger.on_receipt(board(1), at(1, 300), Time(0));
         assert_eq!(*ledger.report(now).behind, [(board(1), 0)]);
+    }
+
+    #[test]
+    fn many_small_changes_ask_for_a_state() {
+        let mut ledger = Ledger::default();
+        let wanted = [(1, 9), (1, 50_009), (1, 50_010), (2, 50_020)].map(|(seq, changes)| {
+            let end = LogEnd::Sendable(Position::new(state(seq), changes));
+            ledger.on_progress(&Progress { end, changes, ..Progress::default() }, Time(0));
+            ledger.report(Time(0)).wants_state
+        });
+        assert_eq!(wanted, [false, false, true, false]);
     }
 }

@@ -397,7 +397,8 @@ fn for_ledger(progress: &Progress) -> ledger::Progress {
         Some(end) if bypassed.is_some() => LogEnd::Bypassed(for_node(end)),
         Some(end) => LogEnd::Sendable(for_node(end)),
     };
-    ledger::Progress { end, ticket: progress.ticket, answered: progress.answered }
+    let Progress { ticket, answered, changes, .. } = *progress;
+    ledger::Progress { end, ticket, answered, changes }
 }
 
 /// Removes the segments before `needed`, and the oldest ones if there are too many. The segment `open` always stays.
