@@ -219,6 +219,7 @@ impl Session {
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
         let (mut inbox, mut known) = (None::<Inbox>, None);
+        let mut decompressor = zstd::bulk::Decompressor::new()?;
         loop {
             let is_idle =
                 |it: &mut Mailbox| !it.is_closed && it.held == known && it.records.is_empty();
@@ -254,7 +255,7 @@ impl Session {
             }
             for (Records { at, is_packed, .. }, bytes) in arrived {
                 match is_packed {
-                    true => inbox.append(at, &zstd::bulk::decompress(&bytes, BATCH_BYTES_MAX)?)?,
+                    true => inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?,
                     false => inbox.append(at, &bytes)?,
                 }
             }

@@ -1,5 +1,6 @@
 //! Turns the segments of the active into messages for one target.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::path::{Path, PathBuf};
@@ -9,12 +10,15 @@ use hedgerow_replication::log::{self, Position};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::task::spawn_blocking;
+use zstd::zstd_safe::{CCtx, compress_bound, get_error_name};
 
 use super::messages::{BATCH_BYTES, Records};
 use crate::copies::messages::{WireError, framed};
 
-/// Fewer bytes are not compressed: an fsync waits for them.
-const PACKED_BYTES_MIN: usize = 16 << 10;
+/// Fewer bytes are not compressed: that would save one packet at most.
+const PACKED_BYTES_MIN: usize = 2 << 10;
+/// More bytes are read and compressed on another thread, so that they delay no lease.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Reader {
     segments: PathBuf,
@@ -56,7 +60,7 @@ impl Reader {
     fn cached(&self, from: Position, to: Position) -> Option<Vec<u8>> {
         let (_, file) = self.open.as_ref().filter(|(id, _)| [from.state, to.state] == [*id; 2])?;
         let length = usize::try_from(to.offset - from.offset).ok()?;
-        let mut records = (length < PACKED_BYTES_MIN).then(|| vec![0; length])?;
+        let mut records = (length <= INLINE_BYTES_MAX).then(|| vec![0; length])?;
         let into = &mut [IoSliceMut::new(&mut records)];
         (preadv2(file, into, from.offset, ReadWriteFlags::NOWAIT) == Ok(length)).then_some(records)
     }
@@ -69,11 +73,21 @@ fn open(segments: &Path, id: CkptId) -> Option<File> {
 }
 
 fn pack(at: Position, records: Vec<u8>) -> Result<Vec<u8>, WireError> {
-    let packed = (records.len() >= PACKED_BYTES_MIN).then(|| zstd::bulk::compress(&records, 1));
+    let packed = (records.len() >= PACKED_BYTES_MIN).then(|| compress(&records));
     let packed = packed.transpose()?.filter(|packed| packed.len() < records.len());
     let (is_packed, body) = (packed.is_some(), packed.unwrap_or(records));
     let bytes = u32::try_from(body.len()).map_err(io::Error::other)?;
     let mut message = framed(&Records { at, bytes, is_packed })?;
     message.extend(body);
     Ok(message)
+}
+
+fn compress(records: &[u8]) -> io::Result<Vec<u8>> {
+    thread_local! {
+        /// A new context costs more time than the compression of a commit.
+        static CONTEXT: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    }
+    let mut packed = Vec::with_capacity(compress_bound(records.len()));
+    let done = CONTEXT.with_borrow_mut(|context| context.compress(&mut packed, records, 1));
+    done.map(|_| packed).map_err(|code| io::Error::other(get_error_name(code)))
 }
