@@ -109,12 +109,29 @@ impl Guard {
         }
         // Growth changes the hash of a short last chunk, and can tear its last sector.
         let start = range.start.min(size) / CHUNK * CHUNK;
-        let end = range.end.min(size).min(self.old_size(inode, size));
-        if start < end
-            && self.save(file.as_fd(), inode, start / EXTENT..end.div_ceil(EXTENT)).is_err()
-        {
+        let old_end = size.min(self.old_size(inode, size));
+        let end = range.end.min(old_end);
+        if start >= end {
+            return;
+        }
+        let mut indexes = start / EXTENT..end.div_ceil(EXTENT);
+        indexes.end =
+            old_end.div_ceil(EXTENT).min(indexes.end + self.extents_ahead(inode, &indexes));
+        if self.save(file.as_fd(), inode, indexes).is_err() {
             self.leave_gap();
         }
+    }
+
+    /// How many further extents share the sync of these. A database overwrites its recycled log from front to back.
+    fn extents_ahead(&self, inode: u64, indexes: &Range<u64>) -> u64 {
+        let (last, changed) = (indexes.end - 1, |index| self.hot.get(&Extent { inode, index }));
+        let count = indexes.end - indexes.start + AHEAD;
+        let is_worthwhile = changed(last).is_none()
+            && last >= AHEAD
+            && (last - AHEAD..last).all(|index| changed(index) == Some(&self.cuts))
+            && self.hot.len() as u64 + count <= EXTENTS_MAX as u64
+            && self.open.as_ref().is_some_and(|open| open.has_space(&self.folder, count));
+        if is_worthwhile { AHEAD } else { 0 }
     }
 
     /// The part of the end of a file that [`Guard::before_change`] would save. The caller may pass it in slices, and then
@@ -325,6 +342,8 @@ fn free_bytes(folder: &Path) -> u64 {
     rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
+/// After a change of so many extents in a row, as many are saved in advance.
+const AHEAD: u64 = 3;
 /// The free space that the guard leaves to the service.
 const SERVICE_BYTES: u64 = 4 << 20;
 /// An eviction frees so much more than is lacking, so that the guard and the next capture can work.
