@@ -16,7 +16,7 @@ mod reserve;
 mod scrub;
 mod secure;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hedgerow_replication::vfs::Vfs;
@@ -32,6 +32,7 @@ use self::reserve::Reserve;
 pub use self::scrub::{CheckedSlice, ScrubCursor, Verdict};
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};
+use crate::guard::Extent;
 use crate::packs::Packs;
 use crate::state::{CHUNK, Kind, Node, Number, View};
 use crate::tree::{Root, Trees};
@@ -47,13 +48,17 @@ pub struct Volume {
     pub(crate) record: Record,
     /// Whether the next commit must sync `fs` first.
     pub(crate) unsynced: bool,
-    commit_failed: bool,
+    pub(crate) commit_failed: bool,
     /// The size of the packs after the last collection.
     collected_bytes: u64,
     /// An estimate of what has become needless in the packs since then.
     garbage_bytes: u64,
     reserve: Reserve,
     now_unix_s: u64,
+    /// The extents whose old bytes have come from the guard into the packs since the last settle.
+    saved_extents: BTreeSet<Extent>,
+    /// See [`Volume::overwritten_damage`].
+    overwritten_damage: Option<Number>,
 }
 
 /// The position of a chunk in a state.
@@ -112,6 +117,8 @@ impl Volume {
             collected_bytes: 0,
             garbage_bytes: 0,
             now_unix_s: 0,
+            saved_extents: BTreeSet::new(),
+            overwritten_damage: None,
         })
     }
 

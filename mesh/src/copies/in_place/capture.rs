@@ -248,6 +248,9 @@ impl StoreWorker {
         let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         self.report_dropped_for(lost, was_full);
+        if end.is_some() && !was_full {
+            self.report_overwritten_damage()?;
+        }
         self.end_doubt()
     }
 

@@ -250,6 +250,17 @@ impl StoreWorker {
         Ok(())
     }
 
+    /// Reports damage beside a write of the service. No scrub finds it: the new state has the hash of the damaged chunk.
+    pub(super) fn report_overwritten_damage(&mut self) -> Result<()> {
+        let volume = self.volume()?;
+        if let Some(file) = volume.overwritten_damage().map(|it| shown_path(volume.head(), it)) {
+            self.record_damage_in_use(&format!(
+                "{file} did not match its checksum when the service wrote to it, and new states may have that damage"
+            ));
+        }
+        Ok(())
+    }
+
     /// An intact copy for the repair of another board. None: this board has none.
     pub(crate) fn find_chunk(&mut self, slot: Slot, id: ChunkId) -> Result<Option<Vec<u8>>> {
         for state in self.kept_ids()?.into_iter().rev() {

@@ -63,6 +63,35 @@ fn a_hot_extent_is_saved_once_and_a_gap_is_noticed() {
 }
 
 #[test]
+fn only_a_sequential_overwrite_is_saved_in_advance() {
+    for (order, hot) in [([0, 1, 2, 3], 7), ([0, 2, 3, 1], 4)] {
+        let mut run = Run::new(0);
+        run.write("a", 0..9 * EXTENT);
+        run.capture();
+        order.into_iter().for_each(|index| run.write("a", index * EXTENT..index * EXTENT + 9));
+        assert_eq!(run.volume.hot_list(&run.at("guard")).unwrap().unwrap().len(), hot);
+        run.write("a", 4 * EXTENT..9 * EXTENT);
+        assert_eq!(run.capture(), []);
+        run.check();
+    }
+}
+
+#[test]
+fn only_damage_in_what_the_guard_has_saved_counts_as_overwritten() {
+    for (damaged, counts) in [(None, false), (Some(99), true), (Some(2 * EXTENT), false)] {
+        let mut run = Run::new(0);
+        run.write("a", 0..3 * EXTENT);
+        run.capture();
+        damaged.into_iter().for_each(|at| run.open("a").write_all_at(b"damage", at).unwrap());
+        run.write("a", 0..9);
+        // Without the log, the whole file is read.
+        run.scanned = None;
+        assert_eq!(run.capture().is_empty(), damaged.is_none());
+        assert_eq!(run.volume.overwritten_damage().is_some(), counts, "{damaged:?}");
+    }
+}
+
+#[test]
 fn a_change_of_any_size_is_saved_and_cools_down_in_a_pause() {
     let mut run = Run::new(0);
     for _ in 0..3 {

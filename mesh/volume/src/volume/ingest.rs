@@ -34,10 +34,17 @@ impl Volume {
                     hot.put(&extent.key(), &[])?;
                 }
                 // Also chunks that no state has yet: the next one may, and they are not saved again.
-                for bytes in generation.read(place)?.chunks(CHUNK as usize) {
+                let saved = generation.read(place)?;
+                for bytes in saved.chunks(CHUNK as usize) {
                     if let Some(id) = chunk_id(bytes) {
                         pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
                     }
+                }
+                if !saved.is_empty()
+                    && self.saved_extents.len() < HOT_LIST_MAX
+                    && self.fs.free_bytes()? >= STAGE_RESERVE_BYTES
+                {
+                    self.saved_extents.insert(extent);
                 }
             }
             ingested.insert(number, generation.offset);
