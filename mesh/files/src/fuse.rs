@@ -33,7 +33,7 @@ use crate::opened::{AccessMode, read_at};
 use crate::server::Server;
 use crate::tree::{New, NewAttributes, Status, Tree};
 use crate::truncation::Truncation;
-use crate::{cache, syncs};
+use crate::{cache, syncs, writeback};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
 
@@ -328,6 +328,7 @@ impl Filesystem for Requests {
             };
             (written, result, if is_paced { tree.journal.pace(written as u64) } else { 0 })
         };
+        writeback::before_write(&self.0, id.0, offset, bytes.len() as u64);
         self.0.change(bytes, write, move |(written, result, ticket)| match result {
             Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
             _ => server.syncs.when_answered(ticket, id.0, move || reply.written(written as u32)),

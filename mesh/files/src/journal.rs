@@ -102,6 +102,10 @@ impl Journal {
         }
     }
 
+    pub(crate) fn is_bypassed(&self) -> bool {
+        self.writer.omits_bytes()
+    }
+
     /// Marks the log as broken: a replay no longer reproduces the backing folder.
     pub(crate) fn abandon(&mut self) {
         self.writer.abandon();

@@ -223,8 +223,8 @@ impl Drop for Listener {
     }
 }
 
-/// Two workers are left for other requests, however slow the disk syncs.
-const WORKERS: usize = syncs::PARALLEL_MAX + 2;
+/// Two workers are left for other requests, however slowly the disk takes fsyncs and bulk data.
+const WORKERS: usize = syncs::PARALLEL_MAX + 3;
 const DESCRIPTORS: u64 = 1 << 20;
 const BACKLOG: i32 = 16;
 const EVERY_MS_MIN: u32 = 4;

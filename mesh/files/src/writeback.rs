@@ -4,7 +4,7 @@
 //! service takes for durable. It syncs them after a short delay, where the kernel would wait half a minute.
 //!
 //! The content of an open file waits for its last close. A sync for each write of a database or a log would wear out an
-//! SD card, and the early writeback of an upload delays the commits of other services.
+//! SD card. Only bulk data is written while it arrives, because the next state syncs it in any case.
 //!
 //! Files are synced one by one, because `syncfs` also writes the log and the data of other services.
 
@@ -13,6 +13,7 @@ use std::sync::{Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hedgerow_volume::fs::WriteBehind;
 use rustix::io::{Errno, Result};
 
 use crate::lock;
@@ -21,8 +22,9 @@ use crate::server::Server;
 
 #[derive(Default)]
 pub(crate) struct Writeback {
-    /// Held during a round. Only this lock is taken before that of the tree.
+    /// Held during a round, and while bulk data is written. Only this lock is taken before that of the tree.
     round: Mutex<()>,
+    bulk: WriteBehind,
     pending: Mutex<Pending>,
     marked: Condvar,
     errors: Mutex<Errors>,
@@ -170,9 +172,29 @@ pub(crate) fn round(server: &Server) {
 
 fn sync_node(server: &Server, id: u64) -> Result<()> {
     let Some(fd) = server.with_tree(|tree| tree.open_to_sync(id))? else { return Ok(()) };
+    write_back(server, id, || rustix::fs::fsync(&fd))
+}
+
+/// Call this before a write. If it continues bulk data, it waits until the disk has most of the earlier bytes.
+pub(crate) fn before_write(server: &Server, id: u64, offset: u64, length: u64) {
+    if let Ok((file, size)) = server.opened.file_and_size(id)
+        && size == offset
+        // So a slow disk blocks only one worker.
+        && let Ok(_alone) = server.writeback.round.try_lock()
+        && server.with_tree(|tree| tree.journal.is_bypassed())
+    {
+        let earlier = offset.saturating_sub(length)..offset;
+        // The service learns of an error from its next fsync.
+        let _ = write_back(server, id, || {
+            let written = server.writeback.bulk.after_append(&file, earlier);
+            written.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
+        });
+    }
+}
+
+fn write_back(server: &Server, id: u64, write: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut has_failed = false;
-    let sync = || rustix::fs::fsync(&fd).inspect_err(|_| has_failed = true);
-    let result = server.writeback.call(id, sync);
+    let result = server.writeback.call(id, || write().inspect_err(|_| has_failed = true));
     if has_failed {
         // The backing file may have lost writes that are in the log.
         server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));

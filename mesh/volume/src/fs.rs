@@ -7,6 +7,7 @@
 mod mem;
 mod noted;
 mod os;
+mod write_behind;
 
 use std::{fmt, io};
 
@@ -15,6 +16,7 @@ use hedgerow_replication::manifest::{Meta, Xattr};
 pub use self::mem::{Counts, MemFs};
 pub(crate) use self::noted::NOTED_MAX;
 pub use self::os::OsFs;
+pub use self::write_behind::WriteBehind;
 
 /// A file system. No operation follows a symbolic link, and the mode of an entry never stops its owner.
 pub trait Fs: Send + Sync + fmt::Debug {
@@ -75,6 +77,10 @@ pub trait File: Send {
     fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes all of `bytes`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// See [`WriteBehind::after_append`]. An error counts as a failed sync.
+    fn after_append(&self, _offset: u64, _len: u64) -> io::Result<()> {
+        Ok(())
+    }
     /// Cuts the file, or extends it by a hole.
     fn set_len(&self, size: u64) -> io::Result<()>;
     /// Makes a hole of a range inside the file.

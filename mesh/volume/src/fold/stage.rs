@@ -269,6 +269,8 @@ impl Volume {
         };
         file.write_at(slot.offset(), bytes)?;
         let len = bytes.len() as u64;
+        // Earlier chunks may be lost too, so their rows must never be committed.
+        file.after_append(slot.offset(), len).inspect_err(|_| self.commit_failed = true)?;
         if len < CHUNK && file.next_data(slot.offset() + len)?.is_some() {
             // Unsaved bytes of an earlier stage. Cutting them off later could tear this chunk.
             file.punch(slot.offset() + len, CHUNK - len)?;

@@ -70,6 +70,17 @@ impl Volume {
     }
 }
 
+#[test]
+fn a_failed_write_behind_discards_the_unsaved_stage() {
+    let (mut board, bytes) = (Board::new(1, None), [7; CHUNK as usize]);
+    board.volume.put(Slot::new(9, 0), &bytes).unwrap();
+    board.disk.fail_step(board.disk.counts().steps + 1);
+    board.volume.put(Slot::new(9, 1), &bytes).unwrap_err();
+    assert!(board.volume.save().is_err(), "the first chunk may be lost, too");
+    board.reopen().unwrap();
+    assert_eq!(board.volume.stage.next_file(0).unwrap(), None);
+}
+
 struct Board {
     volume: Volume,
     vfs: MemVfs,

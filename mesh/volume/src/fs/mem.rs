@@ -394,6 +394,11 @@ impl File for MemFile {
         Ok(())
     }
 
+    #[cfg(test)]
+    fn after_append(&self, _: u64, _: u64) -> io::Result<()> {
+        self.fs.step().map(drop)
+    }
+
     fn set_len(&self, size: u64) -> io::Result<()> {
         self.fs.step()?.modify(self.inode).resize(size);
         Ok(())

@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use hedgerow_replication::capture::{LOST_AND_FOUND, is_copied_xattr, xattrs};
 use hedgerow_replication::manifest::{Meta, Xattr};
@@ -18,7 +19,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::noted::Noted;
-use super::{Area, File, Fs, Names, New, Spot, Status, Type};
+use super::{Area, File, Fs, Names, New, Spot, Status, Type, WriteBehind};
 
 /// A folder on a Linux file system with a journal, hard links and modes. exFAT is not one.
 ///
@@ -32,6 +33,7 @@ pub struct OsFs {
     device: u64,
     options: RestoreOptions,
     noted: Noted,
+    write_behind: Arc<WriteBehind>,
 }
 
 impl OsFs {
@@ -51,7 +53,14 @@ impl OsFs {
         }
         let roots =
             [live, private.make_folders("files", 0o700)?, private.make_folders("transit", 0o700)?];
-        Ok(Self { roots, limbo: private.open_itself()?, device, options, noted: Noted::default() })
+        Ok(Self {
+            roots,
+            limbo: private.open_itself()?,
+            device,
+            options,
+            noted: Noted::default(),
+            write_behind: Arc::default(),
+        })
     }
 
     /// A folder that is no volume: use only [`Area::Live`].
@@ -63,6 +72,7 @@ impl OsFs {
             device,
             options,
             noted: Noted::default(),
+            write_behind: Arc::default(),
         })
     }
 
@@ -107,7 +117,8 @@ impl OsFs {
         self.run("open", &[at], |root, path| {
             let entry = root.pin(path)?;
             let (file, inode) = (entry.open(access)?, entry.status().inode);
-            Ok(Box::new(OsFile { file, inode, noted: self.noted.clone() }) as Box<dyn File>)
+            let (noted, write_behind) = (self.noted.clone(), self.write_behind.clone());
+            Ok(Box::new(OsFile { file, inode, noted, write_behind }) as Box<dyn File>)
         })
     }
 
@@ -302,6 +313,7 @@ struct OsFile {
     file: std::fs::File,
     inode: u64,
     noted: Noted,
+    write_behind: Arc<WriteBehind>,
 }
 
 impl OsFile {
@@ -361,6 +373,10 @@ impl File for OsFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.to_change().write_all_at(bytes, offset)
+    }
+
+    fn after_append(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.write_behind.after_append(&self.file, offset..offset + len)
     }
 
     fn set_len(&self, size: u64) -> io::Result<()> {
