@@ -62,6 +62,19 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
 }
 
 #[test]
+fn damage_beside_a_write_is_reported_with_its_file() {
+    let Some(cluster) = with_notes(DEFAULT) else { return };
+    let (active, _) = protected(&cluster);
+    let problems = || cluster.boards[active].status().unwrap()["problems"].to_string();
+    write(&cluster, active, "dd if=/dev/urandom of=data bs=64k count=1 conv=fsync");
+    checkpoint(&cluster.boards[0]);
+    flip_bit(&live_folder(&cluster, active).join("data"), 9000);
+    write(&cluster, active, "printf new | dd of=data conv=notrunc,fsync");
+    exported(&cluster.boards[0], &[]);
+    until("status names the file", || problems().contains("./data did not match its checksum"));
+}
+
+#[test]
 fn sqlite_loses_no_commit_in_blackouts_with_torn_writes() {
     let writer = include_str!("power_cuts/sqlite_writer.py");
     let Some(mut test) = Setup::with(writer, DEFAULT) else { return };
@@ -247,8 +260,9 @@ fn a_large_removal_frees_its_space_with_the_next_state() {
         active,
         "for it in data film; do head -c 34000000 /dev/urandom > $it; done; sync data film",
     );
+    // A reader causes a state, as the next minute would. Until then, the end of the film may be only in the log.
+    exported(&cluster.boards[0], &[]);
     write(&cluster, active, "rm film; sync .");
-    // A reader causes a state, as the next minute would.
     exported(&cluster.boards[0], &[]);
     until("both boards have freed the film", || {
         let copies = [active, standby].map(|it| disk_kib(&cluster.boards[it].home.join(VOLUME)));
