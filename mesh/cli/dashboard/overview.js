@@ -50,6 +50,9 @@ export function overview(mesh) {
 export function verdict({ status, problems }) {
   if (store.broken) return { title: "No connection", tone: "off", sign: "unknown" };
   if (!status.problems) return { title: "This board does not check", tone: "off", sign: "unknown" };
+  if (problems.length === 0 && status.suspect > 0) {
+    return { title: "A board does not answer", tone: "off", sign: "unknown" };
+  }
   if (problems.length === 0) return { title: "All is well", tone: "good", sign: "good" };
   return { title: format.count(problems.length, "problem"), tone: "bad", sign: "bad" };
 }

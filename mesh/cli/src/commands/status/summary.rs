@@ -137,6 +137,9 @@ impl Screen<'_> {
 
 fn all_is_well(status: &Status) -> &'static str {
     match status.survives {
+        _ if status.suspect > 0 => {
+            "A board does not answer. It is not yet known whether it is down."
+        }
         Some(true) => "All is well, and the mesh survives the death of any one board.",
         _ => "All is well.",
     }
@@ -274,6 +277,13 @@ mod tests {
                 Screen { status: &status, program: "hedgerow --mesh home ".to_owned() }.text(false);
             assert!(text.contains(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn all_is_not_well_while_a_board_is_suspect() {
+        let mut status = status(&json!([]));
+        status.seen.suspect = 1;
+        assert!(!text(&status, false).contains("All is well"));
     }
 
     #[test]
