@@ -220,7 +220,7 @@ impl Orders {
                     && !it.failing;
                 if is_slow && std::mem::take(&mut explains) {
                     let note = format!(
-                        "{} gets and unpacks the images. That may take minutes.",
+                        "{} prepares the images and the data. That may take minutes.",
                         it.active
                     );
                     self.report(Progress::Note(&note));

@@ -85,7 +85,7 @@ fn to_text(report: &Report) -> String {
         lines.push(text::wrap(&format!("{instance} on {board}: {what}."), 2));
     }
     lines.push(
-        "Not checked: the write log, and live files that have a separate stored copy.".to_owned(),
+        "Not checked: the write log, and the live files of data that is not in place.".to_owned(),
     );
     lines.join("\n")
 }

@@ -32,7 +32,7 @@ pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
         };
         match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
             Some(space) => format!(
-                "{}\n\nStates take up to {space} on a board, besides the present files.\n",
+                "{}\n\nOn active or standby, states take up to {space} besides the present files.\n",
                 tables.trim_end()
             ),
             None => tables,

@@ -119,7 +119,9 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<O
     let done = Done { done: "asked".to_owned(), object: name.to_string() };
     if let Some(state) = made.checkpoint {
         let back = context.hint("; `{}` goes back to it", &format!("restore {name} --at {state}"));
-        let sentence = format!("The checkpoint {state} of {name} is made{back}.");
+        let sentence = format!(
+            "The checkpoint {state} of {name} is made, and only its active keeps it{back}."
+        );
         return Ok(OrderResult { value: done, sentence });
     }
     let sentence = format!(

@@ -11,7 +11,7 @@ use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Update;
 use hedgerow_core::state::scales::{Decision, ScaleAction, ScaleRecord};
-use hedgerow_core::state::table::Row;
+use hedgerow_core::state::table::{CheckpointId, Row};
 use hedgerow_core::words;
 
 use crate::agent::EventLine;
@@ -254,10 +254,17 @@ fn row_changes(name: &str, old: Option<&(Row, String)>, new: &(Row, String)) -> 
         events.push(EventLine::now(kind, text, &fields));
     }
     if row.epoch != old.epoch && is_restore {
-        let state = format!("{}.{}", row.base.epoch.0, row.base.seq);
-        events.push(event("restored", format!("{name} went back to its state {state}")));
+        events.push(event("restored", restored(name, row.base)));
     }
     events
+}
+
+/// A state from elsewhere gets a random name, which would tell the operator nothing.
+fn restored(name: &str, base: CheckpointId) -> String {
+    match base.is_given() {
+        true => format!("{name} went back to a state from a backup, an update or another board"),
+        false => format!("{name} went back to its state {}.{}", base.epoch.0, base.seq),
+    }
 }
 
 fn decided(service: &str, decision: &Decision) -> EventLine {
@@ -278,6 +285,12 @@ fn decided(service: &str, decision: &Decision) -> EventLine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restore_shows_no_random_name() {
+        let text = |epoch| restored("db", CheckpointId { epoch: Epoch(epoch), seq: 77 });
+        assert!(text(5).ends_with("5.77") && !text(0).contains("77"));
+    }
 
     #[test]
     fn a_recovery_that_is_no_longer_shown_is_not_reported_as_over() {
