@@ -5,6 +5,7 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::vfs::OsVfs;
@@ -27,8 +28,10 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// What an entry takes on the disk beyond its content, roughly.
 const ENTRY_BYTES: u64 = 4096;
-/// The copy is synced after so many chunks, at most 8 MiB. So the sync for a receipt never waits for more.
-const SYNC_CHUNKS: u64 = 512;
+/// The copy is synced after so many bytes. So the sync for a receipt never waits for more.
+const SYNC_BYTES: u64 = 2 << 20;
+/// The copy then leaves the disk to the services for twice as long as the sync took, and at most for this time.
+const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// A larger state is not copied, even if the copy fits. A copy verifies all chunks, but wears the disk.
 const COPY_BYTES_MAX: u64 = 1 << 30;
 /// What the rows of a fork take for an entry and for a chunk, roughly.
@@ -96,14 +99,16 @@ impl Origin<'_> {
         };
         check_space(&disk, needed).map_err(too_full)?;
         let root = self.with_tail(&mut volume, id, scratch)?;
-        let (mut count, mut failure) = (0_u64, None);
+        let (mut synced, mut failure) = (self.written.get(), None);
         let mut read = |slot| -> Result<_> {
             if self.cancelled.load(Ordering::Acquire) {
                 return Err("it was cancelled".into());
             }
-            count += 1;
-            if count.is_multiple_of(SYNC_CHUNKS) {
+            if self.written.get() - synced >= SYNC_BYTES {
+                let began = Instant::now();
                 syncfs(disk.open_itself()?)?;
+                std::thread::sleep(PAUSE_MAX.min(2 * began.elapsed()));
+                synced = self.written.get();
                 // The real copies grow meanwhile.
                 check_space(&disk, RESERVE_BYTES / 2)
                     .or_else(|_| check_space(&disk, needed))
