@@ -18,6 +18,7 @@ mod gateway;
 mod large;
 mod memory;
 mod peers;
+mod power_cuts;
 mod rolling;
 mod sick_cards;
 
@@ -25,7 +26,7 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 18] = [
+const MEASUREMENTS: [(&str, fn()); 19] = [
     ("backup", backup::versus_restic),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
@@ -34,6 +35,7 @@ const MEASUREMENTS: [(&str, fn()); 18] = [
     ("rolling", rolling::agents),
     ("sick-cards", sick_cards::faults),
     ("busy-cards", sick_cards::soak),
+    ("power-cuts", power_cuts::databases),
     ("client", gateway::commands),
     ("stacks-blog", large::blog),
     ("stacks-sensors", large::sensors),
