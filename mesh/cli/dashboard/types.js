@@ -6,6 +6,7 @@
  * @property {string} mesh_name
  * @property {string} view
  * @property {string} view_why
+ * @property {number} suspect
  * @property {{node: string, name: string, voters: string[], voters_up: number} | null} master
  * @property {boolean | null} survives
  * @property {string} survives_why
