@@ -144,7 +144,12 @@ impl History {
             for chunk in volume.lacking(&target, Slot::default(), usize::MAX)?.0 {
                 volume.put(chunk.slot, &this.edits.chunks[&chunk.id])?;
             }
-            if saves { volume.save() } else { Ok(()) }
+            if !saves {
+                return Ok(());
+            }
+            // The first call leaves duplicates to the fold, but the check of a saved stage reads them too.
+            volume.lacking(&target, Slot::default(), usize::MAX)?;
+            volume.save()
         })?;
         if saves && self.one_in(4) {
             return Err(Phase::Saved);
