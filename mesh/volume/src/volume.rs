@@ -9,6 +9,7 @@
 mod collect;
 mod ingest;
 mod offline;
+mod overwritten;
 mod read;
 mod record;
 mod rescan;
@@ -16,7 +17,7 @@ mod reserve;
 mod scrub;
 mod secure;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hedgerow_replication::vfs::Vfs;
@@ -32,7 +33,6 @@ use self::reserve::Reserve;
 pub use self::scrub::{CheckedSlice, ScrubCursor, Verdict};
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};
-use crate::guard::Extent;
 use crate::packs::Packs;
 use crate::state::{CHUNK, Kind, Node, Number, View};
 use crate::tree::{Root, Trees};
@@ -55,10 +55,6 @@ pub struct Volume {
     garbage_bytes: u64,
     reserve: Reserve,
     now_unix_s: u64,
-    /// The extents whose old bytes have come from the guard into the packs since the last settle.
-    saved_extents: BTreeSet<Extent>,
-    /// See [`Volume::overwritten_damage`].
-    overwritten_damage: Option<Number>,
 }
 
 /// The position of a chunk in a state.
@@ -117,8 +113,6 @@ impl Volume {
             collected_bytes: 0,
             garbage_bytes: 0,
             now_unix_s: 0,
-            saved_extents: BTreeSet::new(),
-            overwritten_damage: None,
         })
     }
 

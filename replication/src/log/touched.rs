@@ -25,6 +25,7 @@ pub struct Touched {
     ranges: usize,
     /// The inode of the last write. Its path is in `names`.
     written: Option<u64>,
+    is_exact: bool,
 }
 
 /// Paths, each as it was at the time of its change.
@@ -46,7 +47,17 @@ impl Touched {
     ///
     /// `None` if anything may have changed: the log between the two is broken, removed or damaged, or names too many files.
     pub fn between(folder: &Path, from: Position, to: Position) -> Option<Self> {
-        let names = Some(Names::default());
+        Self::read(folder, from, to, false)
+    }
+
+    /// As [`Touched::between`], without names, and with ranges that are not extended to whole chunks.
+    #[doc(hidden)]
+    pub fn exactly_between(folder: &Path, from: Position, to: Position) -> Option<Self> {
+        Self::read(folder, from, to, true)
+    }
+
+    fn read(folder: &Path, from: Position, to: Position, is_exact: bool) -> Option<Self> {
+        let names = (!is_exact).then(Names::default);
         let mut touched = Self {
             from,
             to,
@@ -55,6 +66,7 @@ impl Touched {
             names,
             ranges: 0,
             written: None,
+            is_exact,
         };
         let (disk, mut at) = (OsVfs::at(folder), from);
         while at < to {
@@ -108,6 +120,18 @@ impl Touched {
     pub fn ranges(&self, inode: u64) -> impl Iterator<Item = Range<u64>> {
         let written = self.files.get(&inode).into_iter().flat_map(Ranges::ranges);
         written.chain(self.is_created(inode).then_some(ENTIRE_FILE))
+    }
+
+    /// The parts of `bytes` that no change of a file covers, ascending.
+    #[doc(hidden)]
+    pub fn unchanged(&self, inode: u64, mut bytes: Range<u64>) -> Vec<Range<u64>> {
+        let (mut gaps, Range { start, end }) = (Vec::new(), bytes.clone());
+        let before_end = self.files.get(&inode).into_iter().flat_map(|it| it.0.range(..end).rev());
+        for (from, to) in before_end.take_while(|(_, to)| **to > start) {
+            gaps.push(*to..std::mem::replace(&mut bytes.end, *from));
+        }
+        gaps.push(bytes);
+        gaps.into_iter().rev().filter(|it| !it.is_empty() && !self.is_created(inode)).collect()
     }
 
     /// The paths that may have other metadata or content. The root and replaced paths may be missing. `None`: any path.
@@ -170,7 +194,11 @@ impl Touched {
         }
         let parts = self.files.entry(inode).or_default();
         self.ranges -= parts.0.len();
-        parts.add(range);
+        if self.is_exact {
+            parts.add_exactly(range)
+        } else {
+            parts.add(range)
+        }
         if self.ranges + parts.0.len() > RANGES_MAX {
             parts.add(ENTIRE_FILE);
         }
@@ -202,8 +230,11 @@ impl Ranges {
             return;
         }
         let chunk = u64::from(CHUNK_BYTES);
-        let mut start = range.start - range.start % chunk;
-        let mut end = range.end.checked_next_multiple_of(chunk).unwrap_or(u64::MAX);
+        let end = range.end.checked_next_multiple_of(chunk).unwrap_or(u64::MAX);
+        self.add_exactly(range.start - range.start % chunk..end);
+    }
+
+    fn add_exactly(&mut self, Range { mut start, mut end }: Range<u64>) {
         while let Some((&from, &to)) = self.0.range(..=end).next_back().filter(|it| *it.1 >= start)
         {
             self.0.remove(&from);

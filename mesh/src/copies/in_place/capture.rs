@@ -246,11 +246,11 @@ impl StoreWorker {
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
         let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
+        if let Some(end) = end.filter(|_| !was_full) {
+            self.report_overwritten_damage(end)?;
+        }
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         self.report_dropped_for(lost, was_full);
-        if end.is_some() && !was_full {
-            self.report_overwritten_damage()?;
-        }
         self.end_doubt()
     }
 

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hedgerow_replication::chunk::ChunkSource as _;
+use hedgerow_replication::log::{self, Touched};
 use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::Error;
@@ -20,6 +21,7 @@ use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Volume};
 use rustix::fs::{Advice, fadvise};
 
+use super::open::Doubt;
 use crate::copies::pinned::Pin;
 use crate::copies::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
@@ -250,10 +252,15 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Reports damage beside a write of the service. No scrub finds it: the new state has the hash of the damaged chunk.
-    pub(super) fn report_overwritten_damage(&mut self) -> Result<()> {
+    /// Reports damage beside a write of the service. The last scan has seen the log up to `end`.
+    pub(super) fn report_overwritten_damage(&mut self, end: log::Position) -> Result<()> {
+        // After a power cut, the log may lack writes that the files have.
+        let (segments, is_sure) = (self.log_folder().segments(), self.doubt()? == Doubt::Nothing);
         let volume = self.volume()?;
-        if let Some(file) = volume.overwritten_damage().map(|it| shown_path(volume.head(), it)) {
+        let from = serde_json::from_slice(volume.label()).ok().filter(|_| is_sure);
+        let damaged =
+            volume.overwritten_damage(|| Touched::exactly_between(&segments, from?, end))?;
+        if let Some(file) = damaged.map(|it| shown_path(volume.tracked(), it)) {
             self.record_damage_in_use(&format!(
                 "{file} did not match its checksum when the service wrote to it, and new states may have that damage"
             ));

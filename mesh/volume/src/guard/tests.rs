@@ -87,7 +87,26 @@ fn only_damage_in_what_the_guard_has_saved_counts_as_overwritten() {
         // Without the log, the whole file is read.
         run.scanned = None;
         assert_eq!(run.capture().is_empty(), damaged.is_none());
-        assert_eq!(run.volume.overwritten_damage().is_some(), counts, "{damaged:?}");
+        assert_eq!(run.has_found_damage, counts, "{damaged:?}");
+    }
+}
+
+#[test]
+fn damage_beside_a_write_is_found_also_in_an_extent_that_is_hot() {
+    for is_saved_damaged in [false, true] {
+        let mut run = Run::new(0);
+        let damage = |run: &mut Run| run.open("a").write_all_at(b"damage", CHUNK + 9).unwrap();
+        run.write("a", 0..EXTENT);
+        run.capture();
+        is_saved_damaged.then(|| damage(&mut run));
+        run.write("a", 0..9);
+        run.capture();
+        assert!(!run.has_found_damage);
+        damage(&mut run);
+        run.write("a", CHUNK..CHUNK + 9);
+        run.write("a", CHUNK + 15..2 * CHUNK);
+        assert_eq!(run.capture().is_empty(), !is_saved_damaged);
+        assert!(run.has_found_damage, "{is_saved_damaged}");
     }
 }
 
@@ -179,6 +198,9 @@ struct Run {
     guard: Guard,
     log: Writer,
     scanned: Option<Position>,
+    /// The position of the head in the log.
+    settled: Option<Position>,
+    has_found_damage: bool,
     cuts: u64,
     vfs: MemVfs,
     volume: Volume,
@@ -205,6 +227,8 @@ impl Run {
             guard,
             log,
             scanned: None,
+            settled: None,
+            has_found_damage: false,
             cuts: 0,
             vfs,
             volume,
@@ -230,16 +254,17 @@ impl Run {
             5 => self.restart(),
             6 | 7 => {
                 self.track(false);
-                assert_eq!(self.volume.settle(&[], None).unwrap(), []);
+                assert_eq!(self.settle(None), []);
                 self.check();
             }
             _ => {
                 let (id, content) = (self.cut(), self.content());
                 self.change();
-                assert_eq!(self.volume.settle(&[], Some(id)).unwrap(), []);
+                assert_eq!(self.settle(Some(id)), []);
                 self.kept.insert(id, content);
             }
         }
+        assert!(!self.has_found_damage);
         if self.kept.len() > 3 {
             let id = self.random.pick(&self.kept.keys().copied().collect::<Vec<_>>());
             self.kept.remove(&id);
@@ -370,7 +395,14 @@ impl Run {
     fn capture(&mut self) -> Vec<CkptId> {
         let id = self.cut();
         self.kept.insert(id, self.content());
-        self.volume.settle(&[], Some(id)).unwrap()
+        self.settle(Some(id))
+    }
+
+    fn settle(&mut self, keep: Option<CkptId>) -> Vec<CkptId> {
+        let from = std::mem::replace(&mut self.settled, self.scanned);
+        let written = || Touched::exactly_between(&self.at("log"), from?, self.scanned?);
+        self.has_found_damage |= self.volume.overwritten_damage(written).unwrap().is_some();
+        self.volume.settle(&[], keep).unwrap()
     }
 
     fn content(&self) -> BTreeMap<&'static str, Vec<u8>> {

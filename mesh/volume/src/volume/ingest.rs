@@ -30,26 +30,34 @@ impl Volume {
             let offset = self.record.live.ingested.get(&number).copied().unwrap_or(0);
             let Some(mut generation) = Generation::open(guard, number, offset)? else { continue };
             while let Some((extent, place)) = generation.next_record()? {
-                if hot.get(&extent.key())?.is_none() {
-                    hot.put(&extent.key(), &[])?;
-                }
                 // Also chunks that no state has yet: the next one may, and they are not saved again.
                 let saved = generation.read(place)?;
+                let mut is_complete = !saved.is_empty();
                 for bytes in saved.chunks(CHUNK as usize) {
                     if let Some(id) = chunk_id(bytes) {
-                        pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
+                        is_complete &= pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
                     }
                 }
-                if !saved.is_empty()
-                    && self.saved_extents.len() < HOT_LIST_MAX
-                    && self.fs.free_bytes()? >= STAGE_RESERVE_BYTES
-                {
-                    self.saved_extents.insert(extent);
+                if !saved.is_empty() || hot.get(&extent.key())?.is_none() {
+                    hot.put(&extent.key(), if is_complete { COMPLETE } else { &[] })?;
                 }
             }
             ingested.insert(number, generation.offset);
         }
         (self.record.live.hot, self.record.live.ingested) = (hot.root()?, ingested);
+        Ok(())
+    }
+
+    /// Notes that the packs may lack chunks of any hot extent.
+    pub(super) fn mark_incomplete(&mut self) -> Result<()> {
+        let mut hot = self.trees.edit(&self.record.live.hot);
+        for row in self.record.live.hot.range(Keys::all()) {
+            let (key, mark) = row?;
+            if mark == COMPLETE {
+                hot.put(&key, &[])?;
+            }
+        }
+        self.record.live.hot = hot.root()?;
         Ok(())
     }
 
@@ -79,6 +87,7 @@ impl Volume {
         if !evict::is_marked(guard)? {
             return Ok(());
         }
+        self.mark_incomplete()?;
         // The mark stays during the first check, in case of a crash. The second one finds what was evicted meanwhile.
         self.drop_incomplete(lost)?;
         evict::set_mark(guard, false)?;
@@ -136,8 +145,13 @@ impl Volume {
 }
 
 /// A full disk must not stop new states. A state that misses this chunk is found lost once the chunk is overwritten.
-pub(super) fn pack_hot(packs: &mut Packs, fs: &dyn Fs, id: &ChunkId, bytes: &[u8]) -> Result<()> {
-    if fs.free_bytes()? < STAGE_RESERVE_BYTES { Ok(()) } else { packs.put(id, bytes) }
+/// Returns whether the packs have the chunk.
+pub(super) fn pack_hot(packs: &mut Packs, fs: &dyn Fs, id: &ChunkId, bytes: &[u8]) -> Result<bool> {
+    if fs.free_bytes()? < STAGE_RESERVE_BYTES {
+        Ok(false)
+    } else {
+        packs.put(id, bytes).map(|()| true)
+    }
 }
 
 /// The first generation with a record behind `seen`.
@@ -168,5 +182,7 @@ fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
     Ok((!all.is_empty()).then_some((extents, has_gap)))
 }
 
+/// The row of a hot extent whose chunks have all gone into the packs.
+pub(super) const COMPLETE: &[u8] = &[1];
 const CHECK_CHUNKS: usize = 256;
 const HOT_LIST_MAX: usize = 1 << 17;

@@ -3,7 +3,7 @@
 //! While a service runs, the last scan needs a hold. A state that is kept also needs a cut within that hold, because
 //! the guard protects only the bytes of the last cut.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -70,9 +70,12 @@ impl Volume {
             None => (self.head_or_empty()?, self.record.inodes.clone()),
         };
         let (packs, fs, hot) = (RefCell::new(&mut self.packs), &*self.fs, &self.record.live.hot);
+        let has_skipped = Cell::new(false);
         let on_chunk = |inode, slot: Slot, id: &ChunkId, bytes: &[u8]| {
-            if hot.get(&Extent { inode, index: slot.offset() / EXTENT }.key())?.is_some() {
-                pack_hot(&mut packs.borrow_mut(), fs, id, bytes)?;
+            if hot.get(&Extent { inode, index: slot.offset() / EXTENT }.key())?.is_some()
+                && !pack_hot(&mut packs.borrow_mut(), fs, id, bytes)?
+            {
+                has_skipped.set(true);
             }
             (options.on_chunk)(inode, slot, id, bytes)
         };
@@ -83,6 +86,9 @@ impl Volume {
             &inodes,
             &Scan { on_chunk: &on_chunk, by_name, ..*options },
         )?;
+        if has_skipped.get() {
+            self.mark_incomplete()?;
+        }
         let live = &mut self.record.live;
         let end = live.ingested.last_key_value().map_or((0, 0), |(number, end)| (*number, *end));
         let (guard, is_open) = (guard.map(|it| (it.to_owned(), end)), options.is_open);
@@ -117,7 +123,6 @@ impl Volume {
             return Err(Error::invalid(why));
         }
         let mut lost = self.preserve(&old, &draft)?;
-        self.saved_extents.clear();
         let mut record = self.record.clone();
         record.kept.retain(|id, _| !lost.contains(id));
         record.samples = self.resample(&old, &draft.state)?;
@@ -153,12 +158,6 @@ impl Volume {
         Ok(lost.into_iter().collect())
     }
 
-    /// A file in which the last [`Volume::settle`] has found that the guard saved other bytes than the state before had.
-    /// Unless the guard has lacked space, they were damaged, and the head has what the service has not overwritten.
-    pub fn overwritten_damage(&self) -> Option<Number> {
-        self.overwritten_damage
-    }
-
     /// Secures all, and makes the empty state the head. The folder is no longer the volume's: give it an empty one.
     ///
     /// Returns the kept states that were dropped, because bytes of them were gone already.
@@ -179,7 +178,6 @@ impl Volume {
 
     /// Makes the invariant true for the new head. Returns the states for which that is not possible.
     fn preserve(&mut self, old: &Root, draft: &Draft) -> Result<BTreeSet<CkptId>> {
-        self.overwritten_damage = None;
         let mut end = 0;
         for state in self.kept().values() {
             end = end.max(state.totals()?.next);
@@ -193,7 +191,7 @@ impl Volume {
         for change in relevant() {
             let change = change?;
             let users = match (change.old_file(), change.new_file()) {
-                (Some(_), Some(_)) => self.preserve_changed(&change, draft),
+                (Some(_), Some(_)) => self.save_undo(&change, &draft.state),
                 (Some(node), None) => self.preserve_removed(&change, node, draft),
                 (None, Some(_)) if self.fs.status(&change.parked())?.is_some() => {
                     clashes = true;
@@ -220,33 +218,6 @@ impl Volume {
             }
         }
         Ok(lost)
-    }
-
-    fn preserve_changed(&mut self, change: &Change<'_>, draft: &Draft) -> Result<BTreeSet<CkptId>> {
-        let lost = self.save_undo(change, &draft.state)?;
-        if !lost.is_empty() && self.was_saved_damaged(change, draft)? {
-            self.overwritten_damage = Some(change.number);
-        }
-        Ok(lost)
-    }
-
-    /// Whether the packs lack a replaced chunk, although the guard has just saved its extent.
-    fn was_saved_damaged(&self, change: &Change<'_>, draft: &Draft) -> Result<bool> {
-        let (number, inodes) = (change.number, Inodes::new(&self.trees, &draft.inodes));
-        let Some((inode, node)) = inodes.inode(number)?.zip(change.old_file()) else {
-            return Ok(false);
-        };
-        for chunk in state::chunk_diff(self.head(), &draft.state, number, 0) {
-            let (index, Some(id), _) = chunk? else { continue };
-            let chunk = Chunk::new(number, node, index, id);
-            if self.saved_extents.contains(&Extent { inode, index: chunk.slot.offset() / EXTENT })
-                && !self.packs.has(&id)?
-                && self.is_kept(&chunk)?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     fn preserve_removed(

@@ -1,0 +1,87 @@
+//! Finds damage beside a write. No scrub can find it later: the next state has the hash of the damaged chunk.
+//!
+//! The guard saves an extent before its first change, and scans pack each later version. So the old content of a changed
+//! chunk must be in the packs, and must differ from the new content only where the log has a change.
+
+use std::cell::LazyCell;
+use std::ops::Range;
+
+use hedgerow_replication::ChunkId;
+use hedgerow_replication::log::Touched;
+
+use super::ingest::COMPLETE;
+use super::{Chunk, Volume};
+use crate::Result;
+use crate::fold::changes;
+use crate::guard::{EXTENT, Extent};
+use crate::scan::Inodes;
+use crate::state::{self, CHUNK, Number, View};
+
+impl Volume {
+    /// The first file in which [`Volume::tracked`] has changes that the service has not made. Call it after a closed
+    /// scan, if the guard has no gap. `written` gives the [exact](Touched::exactly_between) changes since the head.
+    pub fn overwritten_damage(
+        &self,
+        written: impl FnOnce() -> Option<Touched>,
+    ) -> Result<Option<Number>> {
+        let (head, live, written) = (self.head(), &self.record.live, LazyCell::new(written));
+        let Some(draft) = live.draft.as_ref().filter(|_| !head.is_empty()) else { return Ok(None) };
+        let tables = [&self.record.inodes, &draft.inodes].map(|it| Inodes::new(&self.trees, it));
+        let first_new = head.totals()?.next;
+        for change in changes(head, &draft.state, 0) {
+            let change = change?;
+            let number = change.number;
+            if number >= first_new {
+                break;
+            }
+            let (Some(node), Some(inode)) = (change.old_file(), tables[1].inode(number)?) else {
+                continue;
+            };
+            if tables[0].inode(number)? != Some(inode) {
+                continue;
+            }
+            for chunk in state::chunk_diff(head, &draft.state, number, 0) {
+                let (index, old, new) = chunk?;
+                let bytes = index * CHUNK..node.size.min((index + 1) * CHUNK);
+                if bytes.is_empty() {
+                    break;
+                }
+                let extent = Extent { inode, index: bytes.start / EXTENT };
+                let Some(mark) = live.hot.get(&extent.key())? else { continue };
+                let is_damaged = match old {
+                    Some(id) if !self.packs.has(&id)? => {
+                        mark == COMPLETE && self.is_kept(&Chunk::new(number, node, index, id))?
+                    }
+                    _ => {
+                        let gaps = written.as_ref().map(|it| it.unchanged(inode, bytes));
+                        self.differ_in(&gaps.unwrap_or_default(), old, new)?
+                    }
+                };
+                if is_damaged {
+                    return Ok(Some(number));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether two versions of a chunk are known to differ in these bytes of their file.
+    fn differ_in(
+        &self,
+        ranges: &[Range<u64>],
+        old: Option<ChunkId>,
+        new: Option<ChunkId>,
+    ) -> Result<bool> {
+        let Some(base) = ranges.first().map(|it| it.start / CHUNK * CHUNK) else {
+            return Ok(false);
+        };
+        let read = |id: Option<ChunkId>| match id {
+            Some(id) => self.packs.get(&id),
+            None => Ok(Some(vec![0; CHUNK as usize])),
+        };
+        let Some((old, new)) = read(old)?.zip(read(new)?) else { return Ok(false) };
+        let mut parts =
+            ranges.iter().map(|it| (it.start - base) as usize..(it.end - base) as usize);
+        Ok(parts.any(|it| old.get(it.clone()) != new.get(it)))
+    }
+}
