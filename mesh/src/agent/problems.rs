@@ -321,7 +321,10 @@ impl Facts<'_> {
             let entry = self.about_mesh("no-capacity", &self.status.survives_why);
             let next = "add a board, or stop a service".to_owned();
             diagnosis.add(!lacks_boards, entry.with_next(next));
-        } else if self.status.survives == Some(false) && self.status.up == 2 && !lacks_boards {
+        } else if self.status.survives == Some(false)
+            && (self.status.up, self.status.suspect) == (2, 0)
+            && !lacks_boards
+        {
             let text = "one of its two boards decides alone; with a third one, any board may die";
             diagnosis.add(false, MeshProblem::new("two-boards", &self.status.mesh_name, text));
         }

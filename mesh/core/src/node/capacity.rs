@@ -115,8 +115,11 @@ impl Node {
         if rows.is_empty() {
             return None;
         }
-        // A board that has announced a reboot still answers, but is about to go.
-        let works = |node: &NodeId| self.members.works(node) && !self.is_rebooting(node);
+        // A board that has announced a reboot still answers, but is about to go. A suspect one may be gone.
+        let is_doubtful = |node: &NodeId| {
+            self.is_rebooting(node) || self.membership.suspicions().get(node).is_some()
+        };
+        let works = |node: &NodeId| self.members.works(node) && !is_doubtful(node);
         let voters = &table.voters;
         let up: Vec<&NodeId> = voters.iter().filter(|voter| works(voter)).collect();
         let needs_all = up.len().saturating_sub(1) * 2 <= voters.len();
@@ -132,7 +135,7 @@ impl Node {
                 !need.is_sharded && placer.rows_of(&row.service).any(serves_elsewhere);
             let has_pair = self.is_protected(row)
                 && self.protection().is_available(row, &row.active)
-                && !row.standby.iter().chain([&row.active]).any(|it| self.is_rebooting(it));
+                && !row.standby.iter().chain([&row.active]).any(is_doubtful);
             need.spare != Some(0) && !has_pair && !has_replica
         };
         let at_risk = rows.iter().filter(is_at_risk);

@@ -56,6 +56,7 @@ mod tests {
     use crate::state::table::Table;
     use crate::state::table::samples::row;
     use crate::trust::power::PowerClaims;
+    use crate::wire::gossip::{Fact, Facts};
 
     #[test]
     fn a_reboot_that_lasts_or_was_announced_long_ago_is_a_failure() {
@@ -76,9 +77,17 @@ mod tests {
     }
 
     #[test]
-    fn the_survival_of_the_mesh_does_not_count_on_a_rebooting_voter() {
+    fn the_survival_of_the_mesh_does_not_count_on_a_rebooting_or_suspect_voter() {
+        let cases = [(false, false), (true, false), (false, true)];
+        assert_eq!(
+            cases.map(|(reboots, is_suspect)| needed_voters(reboots, is_suspect)),
+            [0, 2, 2]
+        );
+    }
+
+    fn needed_voters(reboots: bool, is_suspect: bool) -> usize {
         let ((mut node, _), mut peer, other) = (node(), board(2, |_| ()), board(3, |_| ()));
-        let reboot_began = Some(node.clock.shown(at(10)));
+        let reboot_began = reboots.then(|| node.clock.shown(at(10)));
         peer.set_power(&PowerClaims { reboot_began, ..PowerClaims::default() });
         for it in [&peer, &other] {
             connect(&mut node, it, 10);
@@ -89,6 +98,10 @@ mod tests {
         let mut table = Table { rows: vec![row("kv", master, None)], voters, ..Table::default() };
         table.version.number = 2;
         assert!(node.directory.put(Announcement { master, table }));
-        assert_eq!(node.survival().unwrap().needed_voters.len(), 2);
+        let (subject, incarnation) = (peer.id(), peer.record().incarnation);
+        let facts =
+            List::capped(is_suspect.then_some(Fact::Alert { subject, incarnation, by: master }));
+        receive(&mut node, 10, master, Facts { facts }.into());
+        node.survival().unwrap().needed_voters.len()
     }
 }
