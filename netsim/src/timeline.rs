@@ -170,6 +170,7 @@ impl Words {
                     format!("needs {} for the fsyncs of {instance}", names.join(" and "))
                 }
             },
+            Effect::Topics(_) => "tells its application".to_owned(),
             Effect::Switch(switch) => format!("switches {}: {:?}", switch.board, switch.how),
             Effect::Reply { reply: Reply::Error(error), .. } if self.all => {
                 format!("refuses a command: {error:?}")

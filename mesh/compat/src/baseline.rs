@@ -1729,20 +1729,21 @@ fn _Digest16_parse(a: &str) -> Option<Digest16> { <Digest16>::parse(a) }
 fn _Digest16_of(a: &[u8]) -> Digest16 { <Digest16>::of(a) }
 fn _Digest16_traits() where Digest16: Clone + Copy + Debug + DeserializeOwned + Display + Eq + Hash + Ord + PartialEq + PartialOrd + Send + Serialize + Sync + Unpin {}
 fn _Domain(it: &Domain) { match it {
-    Domain::Ticket => {}
-    Domain::Delegate => {}
-    Domain::BindNode => {}
-    Domain::BindOperator => {}
-    Domain::Record => {}
-    Domain::Admission => {}
-    Domain::Revocation => {}
-    Domain::Command => {}
-    Domain::Leave => {}
-    Domain::Serving => {}
-    Domain::Table => {}
-    Domain::Remote => {}
-    Domain::UpdateNote => {}
-    Domain::Revision => {} } }
+    Domain::Ticket { .. } => {}
+    Domain::Delegate { .. } => {}
+    Domain::BindNode { .. } => {}
+    Domain::BindOperator { .. } => {}
+    Domain::Record { .. } => {}
+    Domain::Admission { .. } => {}
+    Domain::Revocation { .. } => {}
+    Domain::Command { .. } => {}
+    Domain::Leave { .. } => {}
+    Domain::Serving { .. } => {}
+    Domain::Table { .. } => {}
+    Domain::Remote { .. } => {}
+    Domain::UpdateNote { .. } => {}
+    Domain::Revision { .. } => {}
+    _ => {} } }
 fn _Domain_traits() where Domain: Clone + Copy + Debug + Eq + PartialEq + Send + Sync + Unpin {}
 fn _Epoch(it: &Epoch) { match it { Epoch(_0) => (_0).is::<(&u64)>(), } }
 fn _Epoch_traits() where Epoch: Clone + Copy + Debug + Default + DeserializeOwned + Eq + Hash + Ord + PartialEq + PartialOrd + Send + Serialize + Sync + Unpin {}
@@ -1804,27 +1805,28 @@ fn _CommitOutcome(it: &CommitOutcome) { match it {
 fn _CommitOutcome_traits() where CommitOutcome: Clone + Copy + Debug + Eq + PartialEq + Send + Sync + Unpin {}
 fn _CommitOutcome_traits_() where Result<u64, CommitError>: From<CommitOutcome> {}
 fn _Effect(it: &Effect) { match it {
-    Effect::Connect { peer, addresses } => (peer, addresses).is::<(&NodeId, &List<Address, ADDRESSES_MAX>)>(),
-    Effect::Disconnect { peer } => (peer).is::<(&NodeId)>(),
-    Effect::Admit { peer } => (peer).is::<(&NodeId)>(),
-    Effect::Send { to, message } => (to, message).is::<(&NodeId, &Message)>(),
-    Effect::Persist { op, record } => (op, record).is::<(&OpId, &Record)>(),
-    Effect::Start { instance, epoch, until, kill_bound, spec, begin } => (instance, epoch, until, kill_bound, spec, begin).is::<(&Instance, &Epoch, &Time, &Duration, &Box<ServiceSpec>, &Begin)>(),
-    Effect::KeepAside { instance, epoch } => (instance, epoch).is::<(&Instance, &Epoch)>(),
-    Effect::Extend { instance, epoch, until } => (instance, epoch, until).is::<(&Instance, &Epoch, &Time)>(),
-    Effect::Check { instance, order, spec } => (instance, order, spec).is::<(&Instance, &SpecHash, &Box<ServiceSpec>)>(),
-    Effect::Stop { instance, kill } => (instance, kill).is::<(&Instance, &bool)>(),
-    Effect::Capture { instance, id, freeze, unless } => (instance, id, freeze, unless).is::<(&Instance, &CheckpointId, &bool, &Option<CheckpointId>)>(),
-    Effect::Thaw { instance } => (instance).is::<(&Instance)>(),
-    Effect::Serve { instance, to } => (instance, to).is::<(&Instance, &List<NodeId, COPIES_MAX>)>(),
-    Effect::Fetch { instance, id, from, spec } => (instance, id, from, spec).is::<(&Instance, &CheckpointId, &NodeId, &Option<Box<ServiceSpec>>)>(),
-    Effect::Keep { instance, states } => (instance, states).is::<(&Instance, &List<CheckpointId, STATES_KEPT_MAX>)>(),
-    Effect::Commit { instance, ticket, outcome } => (instance, ticket, outcome).is::<(&Instance, &u64, &CommitOutcome)>(),
-    Effect::Reply { op, reply } => (op, reply).is::<(&OpId, &Reply<Reason>)>(),
-    Effect::Event(_0) => (_0).is::<(&Event)>(),
-    Effect::Calendar { instance, question } => (instance, question).is::<(&Instance, &Question)>(),
-    Effect::Fsyncs { instance, epoch, need } => (instance, epoch, need).is::<(&Instance, &Epoch, &FsyncNeed)>(),
-    Effect::Switch(_0) => (_0).is::<(&Switch)>(), } }
+    Effect::Connect { peer, addresses, .. } => (peer, addresses).is::<(&NodeId, &List<Address, ADDRESSES_MAX>)>(),
+    Effect::Disconnect { peer, .. } => (peer).is::<(&NodeId)>(),
+    Effect::Admit { peer, .. } => (peer).is::<(&NodeId)>(),
+    Effect::Send { to, message, .. } => (to, message).is::<(&NodeId, &Message)>(),
+    Effect::Persist { op, record, .. } => (op, record).is::<(&OpId, &Record)>(),
+    Effect::Start { instance, epoch, until, kill_bound, spec, begin, .. } => (instance, epoch, until, kill_bound, spec, begin).is::<(&Instance, &Epoch, &Time, &Duration, &Box<ServiceSpec>, &Begin)>(),
+    Effect::KeepAside { instance, epoch, .. } => (instance, epoch).is::<(&Instance, &Epoch)>(),
+    Effect::Extend { instance, epoch, until, .. } => (instance, epoch, until).is::<(&Instance, &Epoch, &Time)>(),
+    Effect::Check { instance, order, spec, .. } => (instance, order, spec).is::<(&Instance, &SpecHash, &Box<ServiceSpec>)>(),
+    Effect::Stop { instance, kill, .. } => (instance, kill).is::<(&Instance, &bool)>(),
+    Effect::Capture { instance, id, freeze, unless, .. } => (instance, id, freeze, unless).is::<(&Instance, &CheckpointId, &bool, &Option<CheckpointId>)>(),
+    Effect::Thaw { instance, .. } => (instance).is::<(&Instance)>(),
+    Effect::Serve { instance, to, .. } => (instance, to).is::<(&Instance, &List<NodeId, COPIES_MAX>)>(),
+    Effect::Fetch { instance, id, from, spec, .. } => (instance, id, from, spec).is::<(&Instance, &CheckpointId, &NodeId, &Option<Box<ServiceSpec>>)>(),
+    Effect::Keep { instance, states, .. } => (instance, states).is::<(&Instance, &List<CheckpointId, STATES_KEPT_MAX>)>(),
+    Effect::Commit { instance, ticket, outcome, .. } => (instance, ticket, outcome).is::<(&Instance, &u64, &CommitOutcome)>(),
+    Effect::Reply { op, reply, .. } => (op, reply).is::<(&OpId, &Reply<Reason>)>(),
+    Effect::Event { 0: _0, .. } => (_0).is::<(&Event)>(),
+    Effect::Calendar { instance, question, .. } => (instance, question).is::<(&Instance, &Question)>(),
+    Effect::Fsyncs { instance, epoch, need, .. } => (instance, epoch, need).is::<(&Instance, &Epoch, &FsyncNeed)>(),
+    Effect::Switch { 0: _0, .. } => (_0).is::<(&Switch)>(),
+    _ => {} } }
 fn _Effect_traits() where Effect: Clone + Debug + Eq + PartialEq + Send + Sync + Unpin {}
 fn _Found(it: &Found) { match it { Found { epoch, spec, ports } => (epoch, spec, ports).is::<(&Epoch, &Option<Digest16>, &List<(Name, u16), PORTS_MAX>)>(), } }
 fn _Found_traits() where Found: Clone + Debug + DeserializeOwned + Eq + PartialEq + Send + Serialize + Sync + Unpin {}
@@ -3410,55 +3412,56 @@ fn _FrameError(it: &FrameError) { match it {
 fn _FrameError_traits() where FrameError: Clone + Debug + Display + Eq + Error_6 + PartialEq + Send + Sync + Unpin {}
 fn _MESSAGE_NAMES() { (&MESSAGE_NAMES).is::<&&[&str]>() }
 fn _Message(it: &Message) { match it {
-    Message::Hello(_0) => (_0).is::<(&Hello)>(),
-    Message::Refused(_0) => (_0).is::<(&Refused)>(),
-    Message::Welcome(_0) => (_0).is::<(&Welcome)>(),
-    Message::Probe(_0) => (_0).is::<(&Probe_2)>(),
-    Message::ProbeAck(_0) => (_0).is::<(&ProbeAck)>(),
-    Message::Ask(_0) => (_0).is::<(&Ask)>(),
-    Message::Answer(_0) => (_0).is::<(&Answer_2)>(),
-    Message::Facts(_0) => (_0).is::<(&Facts)>(),
-    Message::Summary(_0) => (_0).is::<(&Summary_2)>(),
-    Message::Entries(_0) => (_0).is::<(&Entries)>(),
-    Message::News(_0) => (_0).is::<(&News_2)>(),
-    Message::Publication(_0) => (_0).is::<(&Publication)>(),
-    Message::PreVote(_0) => (_0).is::<(&PreVote)>(),
-    Message::PreVoteOk(_0) => (_0).is::<(&PreVoteOk)>(),
-    Message::Vote(_0) => (_0).is::<(&Vote)>(),
-    Message::VoteOk(_0) => (_0).is::<(&VoteOk)>(),
-    Message::App(_0) => (_0).is::<(&App)>(),
-    Message::AppOk(_0) => (_0).is::<(&AppOk)>(),
-    Message::Depart(_0) => (_0).is::<(&Depart)>(),
-    Message::Departure(_0) => (_0).is::<(&Departure)>(),
-    Message::Signs(_0) => (_0).is::<(&Signs)>(),
-    Message::Submit(_0) => (_0).is::<(&Submit)>(),
-    Message::Submitted(_0) => (_0).is::<(&Submitted)>(),
-    Message::WantSpec(_0) => (_0).is::<(&WantSpec)>(),
-    Message::Spec(_0) => (_0).is::<(&Spec)>(),
-    Message::Pass(_0) => (_0).is::<(&Pass)>(),
-    Message::WantKey(_0) => (_0).is::<(&WantKey)>(),
-    Message::Key(_0) => (_0).is::<(&Key)>(),
-    Message::Working(_0) => (_0).is::<(&Working)>(),
-    Message::Prepare(_0) => (_0).is::<(&Prepare)>(),
-    Message::Shift(_0) => (_0).is::<(&Shift)>(),
-    Message::AskMoves(_0) => (_0).is::<(&AskMoves)>(),
-    Message::Moves(_0) => (_0).is::<(&Moves)>(),
-    Message::Renew(_0) => (_0).is::<(&Renew)>(),
-    Message::Grant(_0) => (_0).is::<(&Grant_2)>(),
-    Message::Claim(_0) => (_0).is::<(&Claim)>(),
-    Message::Drilled(_0) => (_0).is::<(&Drilled)>(),
-    Message::WantSupport(_0) => (_0).is::<(&WantSupport)>(),
-    Message::Support(_0) => (_0).is::<(&Support)>(),
-    Message::JobClaim(_0) => (_0).is::<(&JobClaim)>(),
-    Message::Offer(_0) => (_0).is::<(&Offer_2)>(),
-    Message::Stored(_0) => (_0).is::<(&Stored_2)>(),
-    Message::Unstorable(_0) => (_0).is::<(&Unstorable)>(),
-    Message::AskStates(_0) => (_0).is::<(&AskStates)>(),
-    Message::States(_0) => (_0).is::<(&States)>(),
-    Message::Handover(_0) => (_0).is::<(&Handover)>(),
-    Message::Withdraw(_0) => (_0).is::<(&Withdraw)>(),
-    Message::Withdrawal(_0) => (_0).is::<(&Withdrawal)>(),
-    Message::HookFailed(_0) => (_0).is::<(&HookFailed)>(), } }
+    Message::Hello { 0: _0, .. } => (_0).is::<(&Hello)>(),
+    Message::Refused { 0: _0, .. } => (_0).is::<(&Refused)>(),
+    Message::Welcome { 0: _0, .. } => (_0).is::<(&Welcome)>(),
+    Message::Probe { 0: _0, .. } => (_0).is::<(&Probe_2)>(),
+    Message::ProbeAck { 0: _0, .. } => (_0).is::<(&ProbeAck)>(),
+    Message::Ask { 0: _0, .. } => (_0).is::<(&Ask)>(),
+    Message::Answer { 0: _0, .. } => (_0).is::<(&Answer_2)>(),
+    Message::Facts { 0: _0, .. } => (_0).is::<(&Facts)>(),
+    Message::Summary { 0: _0, .. } => (_0).is::<(&Summary_2)>(),
+    Message::Entries { 0: _0, .. } => (_0).is::<(&Entries)>(),
+    Message::News { 0: _0, .. } => (_0).is::<(&News_2)>(),
+    Message::Publication { 0: _0, .. } => (_0).is::<(&Publication)>(),
+    Message::PreVote { 0: _0, .. } => (_0).is::<(&PreVote)>(),
+    Message::PreVoteOk { 0: _0, .. } => (_0).is::<(&PreVoteOk)>(),
+    Message::Vote { 0: _0, .. } => (_0).is::<(&Vote)>(),
+    Message::VoteOk { 0: _0, .. } => (_0).is::<(&VoteOk)>(),
+    Message::App { 0: _0, .. } => (_0).is::<(&App)>(),
+    Message::AppOk { 0: _0, .. } => (_0).is::<(&AppOk)>(),
+    Message::Depart { 0: _0, .. } => (_0).is::<(&Depart)>(),
+    Message::Departure { 0: _0, .. } => (_0).is::<(&Departure)>(),
+    Message::Signs { 0: _0, .. } => (_0).is::<(&Signs)>(),
+    Message::Submit { 0: _0, .. } => (_0).is::<(&Submit)>(),
+    Message::Submitted { 0: _0, .. } => (_0).is::<(&Submitted)>(),
+    Message::WantSpec { 0: _0, .. } => (_0).is::<(&WantSpec)>(),
+    Message::Spec { 0: _0, .. } => (_0).is::<(&Spec)>(),
+    Message::Pass { 0: _0, .. } => (_0).is::<(&Pass)>(),
+    Message::WantKey { 0: _0, .. } => (_0).is::<(&WantKey)>(),
+    Message::Key { 0: _0, .. } => (_0).is::<(&Key)>(),
+    Message::Working { 0: _0, .. } => (_0).is::<(&Working)>(),
+    Message::Prepare { 0: _0, .. } => (_0).is::<(&Prepare)>(),
+    Message::Shift { 0: _0, .. } => (_0).is::<(&Shift)>(),
+    Message::AskMoves { 0: _0, .. } => (_0).is::<(&AskMoves)>(),
+    Message::Moves { 0: _0, .. } => (_0).is::<(&Moves)>(),
+    Message::Renew { 0: _0, .. } => (_0).is::<(&Renew)>(),
+    Message::Grant { 0: _0, .. } => (_0).is::<(&Grant_2)>(),
+    Message::Claim { 0: _0, .. } => (_0).is::<(&Claim)>(),
+    Message::Drilled { 0: _0, .. } => (_0).is::<(&Drilled)>(),
+    Message::WantSupport { 0: _0, .. } => (_0).is::<(&WantSupport)>(),
+    Message::Support { 0: _0, .. } => (_0).is::<(&Support)>(),
+    Message::JobClaim { 0: _0, .. } => (_0).is::<(&JobClaim)>(),
+    Message::Offer { 0: _0, .. } => (_0).is::<(&Offer_2)>(),
+    Message::Stored { 0: _0, .. } => (_0).is::<(&Stored_2)>(),
+    Message::Unstorable { 0: _0, .. } => (_0).is::<(&Unstorable)>(),
+    Message::AskStates { 0: _0, .. } => (_0).is::<(&AskStates)>(),
+    Message::States { 0: _0, .. } => (_0).is::<(&States)>(),
+    Message::Handover { 0: _0, .. } => (_0).is::<(&Handover)>(),
+    Message::Withdraw { 0: _0, .. } => (_0).is::<(&Withdraw)>(),
+    Message::Withdrawal { 0: _0, .. } => (_0).is::<(&Withdrawal)>(),
+    Message::HookFailed { 0: _0, .. } => (_0).is::<(&HookFailed)>(),
+    _ => {} } }
 fn _Message_kind(a: &Message) -> u16 { <Message>::kind(a) }
 fn _Message_name(a: &Message) -> &'static str { <Message>::name(a) }
 fn _Message_traits() where Message: Clone + Debug + Eq + From<Answer_2> + From<App> + From<AppOk> + From<Ask> + From<AskMoves> + From<AskStates> + From<Claim> + From<Depart> + From<Departure> + From<Drilled> + From<Entries> + From<Facts> + From<Grant_2> + From<Handover> + From<Hello> + From<HookFailed> + From<JobClaim> + From<Key> + From<Moves> + From<News_2> + From<Offer_2> + From<Pass> + From<PreVote> + From<PreVoteOk> + From<Prepare> + From<ProbeAck> + From<Probe_2> + From<Publication> + From<Refused> + From<Renew> + From<Shift> + From<Signs> + From<Spec> + From<States> + From<Stored_2> + From<Submit> + From<Submitted> + From<Summary_2> + From<Support> + From<Unstorable> + From<Vote> + From<VoteOk> + From<WantKey> + From<WantSpec> + From<WantSupport> + From<Welcome> + From<Withdraw> + From<Withdrawal> + From<Working> + PartialEq + Send + Sync + Unpin {}

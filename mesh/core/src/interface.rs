@@ -17,5 +17,6 @@ pub mod recording;
 mod reply;
 pub mod report;
 pub mod scaling;
+pub mod topics;
 mod transfer;
 pub mod views;

@@ -30,6 +30,7 @@ mod services;
 mod specs;
 mod stalls;
 mod states;
+mod topics;
 mod view;
 mod withdrawal;
 
@@ -214,6 +215,7 @@ impl Node {
             }
             Input::Sending(to) => self.holdings.record_sending(&to, now),
             Input::Shrunk(instance) => self.copies.capture_soon(&instance),
+            Input::Topics(input) => self.on_topics(now, input, out),
             Input::DiskNearlyFull => self.on_disk_nearly_full(now, out),
             Input::HistoryTooLarge { instance, excess_percent } => {
                 self.on_history_too_large(now, &instance, excess_percent, out);
@@ -363,6 +365,7 @@ impl Node {
                 let parts = Timeout::earlier(parts, self.health_timeout());
                 let parts = Timeout::earlier(parts, self.clones_timeout());
                 let parts = Timeout::earlier(parts, self.lineage_timeout());
+                let parts = Timeout::earlier(parts, self.topics.poll_timeout());
                 Timeout::earlier(parts, Some(bootstrap))
             }
             Phase::Clone { report_at } => Some(Timeout { at: report_at, reason: "clone" }),
@@ -459,6 +462,10 @@ impl Node {
                 Some(Direct::Comparison(theirs)) => self.on_comparison(now, from, &theirs, out),
                 None => topics.on_publication(&mut ctx, from, publication),
             },
+            Message::TopicData(data) => topics.on_data(&mut ctx, from, data),
+            Message::TopicAck(ack) => topics.queues.on_ack(from, ack, now),
+            Message::WantProfiles(want) => topics.profiles.on_want(&mut ctx, from, want),
+            Message::ProfileData(data) => topics.profiles.on_data(&mut ctx, data),
             Message::PreVote(question) => authority.on_pre_vote(&mut ctx, from, question),
             Message::PreVoteOk(ok) => authority.on_pre_vote_ok(&mut ctx, from, ok),
             Message::Vote(request) => authority.on_vote(&mut ctx, from, request),
@@ -568,6 +575,7 @@ impl Node {
             let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
             failover.on_verdict(&mut ctx, id, verdict);
         }
+        self.advance_topics(now, out);
     }
 
     fn act_on_copies(&mut self, now: Time, out: &mut Effects) {

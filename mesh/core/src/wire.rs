@@ -17,6 +17,7 @@ pub mod failover;
 pub mod gossip;
 pub mod hello;
 pub mod power;
+pub mod topics;
 
 use self::authority::{
     App, AppOk, Depart, Departure, Handover, PreVote, PreVoteOk, Signs, Vote, VoteOk, Withdraw,
@@ -31,6 +32,7 @@ use self::failover::{
 use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publication, Summary};
 use self::hello::{Hello, Refused, Welcome};
 use self::power::HookFailed;
+use self::topics::{ProfileData, TopicAck, TopicData, WantProfiles};
 pub use crate::base::codec;
 use crate::base::codec::CodecError;
 
@@ -72,6 +74,8 @@ pub const WIRE_TRIES_IN_PLACE: u16 = 5;
 pub const WIRE_REPLACES: u16 = 5;
 /// From this version on, boards compare their copies to notice an old image.
 pub(crate) const WIRE_COMPARES: u16 = 5;
+/// The first wire version with subscriptions, metadata, and streams of applications.
+pub const WIRE_TOPICS: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 
@@ -170,7 +174,7 @@ messages! {
     22 Entries,
     /// Gossip updates.
     23 News,
-    /// A message on a topic.
+    /// A message on a topic, from or for a board below wire version 5.
     32 Publication,
     /// Asks whether the receiver would vote for the sender.
     48 PreVote,
@@ -246,6 +250,14 @@ messages! {
     103 Withdrawal,
     /// The sender could not switch a board as the table asks.
     112 HookFailed,
+    /// Messages on topics, for subscribers.
+    128 TopicData,
+    /// The answer to `TopicData`.
+    129 TopicAck,
+    /// Asks for the subscriptions and the metadata of members.
+    130 WantProfiles,
+    /// An answer to `WantProfiles`.
+    131 ProfileData,
 }
 
 /// Why a frame holds no message.

@@ -192,7 +192,7 @@ impl World {
         }
         self.see(board, SimEvent::Effect(&effect));
         match effect {
-            Effect::Send { .. } => {}
+            Effect::Send { .. } | Effect::Topics(_) => {}
             Effect::Connect { peer, addresses } => self.dial(board, peer, &addresses),
             Effect::Disconnect { peer } => self.hang_up(board, peer),
             Effect::Admit { peer } => self.admit(board, &peer),

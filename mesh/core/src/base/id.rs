@@ -136,6 +136,8 @@ pub enum Domain {
     UpdateNote,
     /// What an operator has ordered for a service, with its files, signed by the operator's key.
     Revision,
+    /// Messages on a topic, signed by their publisher.
+    Topic,
 }
 
 impl Domain {
@@ -154,6 +156,7 @@ impl Domain {
             Self::Remote => b"hedgerow/remote/1\0",
             Self::Leave => b"hedgerow/leave/1\0",
             Self::Serving => b"hedgerow/serving/1\0",
+            Self::Topic => b"hedgerow/topic/1\0",
             Self::Table => b"hedgerow/table/1\0",
         };
         [tag, message].concat()

@@ -201,6 +201,8 @@ pub enum Input {
     },
     /// The newest state of an instance is much smaller than the one before. Only a further state frees that space.
     Shrunk(Instance),
+    /// The application publishes, subscribes, or sets its metadata.
+    Topics(super::topics::TopicInput),
 }
 
 /// Something that the driver must do.
@@ -370,6 +372,8 @@ pub enum Effect {
     },
     /// Suspend this board, or switch the power of another board. A failure is answered by `Command::Power`.
     Switch(Switch),
+    /// Give messages or metadata to the application.
+    Topics(super::topics::TopicEffect),
 }
 
 /// The state that an instance starts with.

@@ -62,7 +62,7 @@ impl Node {
             }
             Command::Publish { topic, body } if self.phase == Phase::Running => {
                 let (parts, mut ctx) = self.ctx(now, out);
-                parts.topics.publish(&mut ctx, topic, body);
+                parts.topics.publish(&mut ctx, &topic, vec![body], true);
                 Reply::Done
             }
             Command::Revoke(signed) if self.phase == Phase::Running => {

@@ -21,7 +21,8 @@ impl Node {
         let rows = self.directory.newest().map(|newest| newest.table.rows_of(service));
         let others = rows.into_iter().flatten().skip(1).map(Row::instance);
         let candidates = [named.clone()].into_iter().chain(others);
-        let instances: Vec<ResolvedView> = candidates.filter_map(|it| self.place_of(&it)).collect();
+        let places = candidates.filter_map(|it| self.place_of(&it));
+        let instances: Vec<_> = places.filter(|it| !it.endpoints.is_empty()).collect();
         match instances.first().cloned() {
             Some(first) => {
                 Reply::Resolved(ResolvedView { service: service.to_string(), instances, ..first })
@@ -45,8 +46,14 @@ impl Node {
             || reported.is_some_and(|it| it.later.update == Some(Update::OnTrial))
     }
 
+    /// All instances that may get clients, also those without a port.
+    pub fn running_instances(&self) -> Vec<ResolvedView> {
+        let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
+        rows.filter_map(|row| self.place_of(&row.instance())).collect()
+    }
+
     fn place_of(&self, instance: &Instance) -> Option<ResolvedView> {
-        let serving = self.running(instance).filter(|it| !it.endpoints.is_empty())?;
+        let serving = self.running(instance)?;
         let endpoints = serving.endpoints.iter();
         Some(ResolvedView {
             service: instance.to_string(),

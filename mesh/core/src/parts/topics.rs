@@ -1,84 +1,147 @@
-//! Topics: messages to every member, best effort.
+//! Topics: messages to the boards that subscribe. `docs/design/topics.md` has the rules.
 //!
-//! A publication travels over all links, and each node passes it on once (rule `told-once`). Nothing is
-//! stored or repaired, so a board that is away misses it.
+//! ```text
+//! profiles ─▶ publisher ─▶ tree ─▶ queues ═▶ positions ─▶ application
+//!                            ▲──── forwarder ◀─┘
+//! ```
 
-use std::collections::{BTreeSet, VecDeque};
+mod flood;
+mod positions;
+mod profiles;
+mod publisher;
+mod queues;
+#[cfg(test)]
+mod tests;
+mod tree;
 
-use rand_chacha::rand_core::Rng;
+use core::time::Duration;
+use std::sync::Arc;
 
+use self::flood::Flood;
+use self::positions::Positions;
+use self::profiles::Profiles;
+use self::publisher::Publisher;
+use self::queues::{Queues, Sealed};
 use super::call_context::CallContext;
-use crate::base::bounded::{Blob, Text};
-use crate::base::id::NodeId;
-use crate::interface::io::Event;
-use crate::wire::gossip::{PUBLICATION_BYTES_MAX, Publication, TOPIC_BYTES_MAX};
+use crate::base::codec;
+use crate::base::id::{Domain, NodeId};
+use crate::base::machine::{Time, Timeout};
+use crate::interface::io::{Effect, Event};
+use crate::interface::topics::{Delivery, TopicEffect};
+use crate::wire::gossip::Publication;
+use crate::wire::topics::{Batch, Body, Envelope, TopicData, TopicName};
 
-/// Remembered publications: each is passed on only once.
+/// The most sequences of flooded messages that a board remembers.
 pub const SEEN_MAX: usize = 4096;
 
 /// The topics of one node.
 #[derive(Default, Debug)]
 pub struct Topics {
-    seen: BTreeSet<(NodeId, u64)>,
-    order: VecDeque<(NodeId, u64)>,
-    /// Starts at a random number, so that members do not take new messages after a restart for old ones.
-    next_seq: Option<u64>,
+    pub(crate) profiles: Profiles,
+    publisher: Publisher,
+    pub(crate) queues: Queues,
+    positions: Positions,
+    flood: Flood,
 }
 
 impl Topics {
+    /// `is_broadcast`: all members get the messages, as events.
     pub(crate) fn publish(
         &mut self,
         ctx: &mut CallContext<'_>,
-        topic: Text<TOPIC_BYTES_MAX>,
-        body: Blob<PUBLICATION_BYTES_MAX>,
+        topic: &TopicName,
+        bodies: Vec<Body>,
+        is_broadcast: bool,
     ) {
-        let seq = self.next_seq.unwrap_or_else(|| ctx.rng.next_u64());
-        self.next_seq = Some(seq.wrapping_add(1));
-        let publication = Publication { from: ctx.me.id(), seq, topic, body };
-        self.remember(&publication);
-        forward(ctx, &publication, None);
+        self.reroute(ctx);
+        self.flood.publish(ctx, topic, &bodies);
+        self.publisher.open(ctx, topic, &self.profiles);
+        self.publisher.publish(ctx, &mut self.queues, topic, bodies, is_broadcast);
+    }
+
+    pub(crate) fn can_publish(&self, topic: &TopicName, now: Time) -> bool {
+        self.queues.has_capacity(self.publisher.first_hops(topic), now)
     }
 
     pub(crate) fn on_publication(
         &mut self,
         ctx: &mut CallContext<'_>,
         from: NodeId,
-        publication: Publication,
+        it: Publication,
     ) {
-        if !ctx.members.is_welcome(&publication.from) || !self.remember(&publication) {
-            return;
+        if self.flood.receive(ctx, from, &it) {
+            deliver(ctx, Delivery::new(it.from, it.topic, ctx.now, vec![it.body]), true);
         }
-        forward(ctx, &publication, Some(from));
-        ctx.event(Event::Topic {
-            topic: publication.topic.to_string(),
-            from: publication.from,
-            body: publication.body,
-        });
     }
 
-    fn remember(&mut self, publication: &Publication) -> bool {
-        let key = (publication.from, publication.seq);
-        if !self.seen.insert(key) {
-            return false;
+    pub(crate) fn on_data(&mut self, ctx: &mut CallContext<'_>, from: NodeId, data: TopicData) {
+        ctx.links.keep_open(&from, ctx.now);
+        let mut next_hops = Vec::new();
+        for envelope in data.envelopes {
+            let Some(batch) = open(&envelope, from) else {
+                return ctx.misbehaved(from, "forged a message on a topic");
+            };
+            if !ctx.members.is_welcome(&batch.from) || batch.from == ctx.me.id() {
+                continue;
+            }
+            let Envelope { batch: bytes, signature, age_us, forward_to, is_detour } = envelope;
+            let published = ctx.now - Duration::from_micros(age_us);
+            if let Some(signature) = signature {
+                let sealed = Sealed { bytes, signature: signature.into(), published, own: None };
+                let (sealed, targets) = (Arc::new(sealed), forward_to.into_vec());
+                next_hops.extend(tree::send(ctx, &mut self.queues, &sealed, targets, !is_detour));
+            }
+            let is_event = batch.is_broadcast || self.profiles.own().wants_all;
+            if let Some(delivery) = self.positions.advance(batch, published) {
+                deliver(ctx, delivery, is_event);
+            }
         }
-        self.order.push_back(key);
-        if self.order.len() > SEEN_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.seen.remove(&oldest);
+        self.queues.acknowledge(ctx, from, data.number, next_hops);
+    }
+
+    /// Follows the members and the links, and does what is due. Call it after each input.
+    pub(crate) fn advance(&mut self, ctx: &mut CallContext<'_>) {
+        for node in self.profiles.advance(ctx) {
+            self.publisher.on_member(ctx, &mut self.queues, node, &self.profiles);
         }
-        true
+        self.reroute(ctx);
+        self.publisher.advance(ctx, &mut self.queues);
+        for dropped in self.queues.flush(ctx) {
+            self.publisher.doubt(&dropped, ctx.now);
+        }
+    }
+
+    fn reroute(&mut self, ctx: &CallContext<'_>) {
+        for it in self.queues.take_unreachable(ctx) {
+            self.publisher.doubt(&it.sealed, ctx.now);
+            tree::send(ctx, &mut self.queues, &it.sealed, it.forward_to, it.may_detour);
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Timeout> {
+        let all = [self.profiles.due(), self.publisher.due(), self.queues.due()];
+        all.into_iter().flatten().min().map(|at| Timeout { at, reason: "topics" })
     }
 }
 
-fn forward(ctx: &mut CallContext<'_>, publication: &Publication, from: Option<NodeId>) {
-    let links: Vec<NodeId> = ctx
-        .links
-        .usable()
-        .filter(|link| Some(**link) != from && **link != publication.from)
-        .copied()
-        .collect();
-    for link in links {
-        ctx.send(link, publication.clone());
+/// The batch, if its publisher has sent or signed it (rule `sender-is-proven`).
+fn open(envelope: &Envelope, sender: NodeId) -> Option<Batch> {
+    let batch: Batch = codec::decode(&envelope.batch).ok()?;
+    let is_proven = match &envelope.signature {
+        Some(signature) => batch.from.verify(Domain::Topic, &envelope.batch, signature),
+        None => batch.from == sender,
+    };
+    is_proven.then_some(batch)
+}
+
+fn deliver(ctx: &mut CallContext<'_>, delivery: Delivery, is_event: bool) {
+    for body in delivery.bodies.iter().filter(|_| is_event) {
+        let (topic, from) = (delivery.topic.to_string(), delivery.from);
+        ctx.event(Event::Topic { topic, from, body: body.clone() });
     }
+    ctx.out.push(Effect::Topics(TopicEffect::Delivery(delivery)));
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }

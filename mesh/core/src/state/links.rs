@@ -106,6 +106,11 @@ impl Links {
         self.peers.get(peer).is_some_and(|link| link.phase == Phase::Dialling)
     }
 
+    /// Whether the last dial of `peer` has failed.
+    pub(crate) fn is_unreachable(&self, peer: &NodeId) -> bool {
+        self.peers.get(peer).is_some_and(|link| link.phase != Phase::Admitted && link.failures > 0)
+    }
+
     /// The peers that have passed `hello`.
     pub fn usable(&self) -> impl Iterator<Item = &NodeId> {
         self.peers.iter().filter(|(_, link)| link.phase == Phase::Admitted).map(|(peer, _)| peer)

@@ -40,6 +40,8 @@ pub struct Member {
 /// All members that this node knows, itself included.
 #[derive(Clone, Default, Debug)]
 pub struct Members {
+    /// The members whose entry has changed since [`Members::take_changed`].
+    changed: BTreeSet<NodeId>,
     list: BTreeMap<NodeId, Member>,
     revoked: BTreeMap<Revoked, Signed<Revocation>>,
     /// The members that count as left because of an operator's order.
@@ -307,7 +309,13 @@ impl Members {
         self.buckets.0.iter().fold(mix(self.revocations), |hash, bucket| mix(hash ^ bucket))
     }
 
+    /// Only the topics call this.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<NodeId> {
+        core::mem::take(&mut self.changed)
+    }
+
     fn toggle(&mut self, entry: &Entry) {
+        self.changed.insert(entry.node);
         if self.is_revoked(&Revoked::Node(entry.node)) {
             return;
         }

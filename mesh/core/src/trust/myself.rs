@@ -8,12 +8,12 @@ use super::health::Health;
 use super::memory_limits::MemoryLimitFault;
 use super::power::PowerClaims;
 use super::record::{
-    Admission, Board, Leave, MEMORY_LIMIT_FAULT, Name, NodeRecord, POWER, Reachability,
+    Admission, Board, Leave, MEMORY_LIMIT_FAULT, Name, NodeRecord, POWER, PROFILE, Reachability,
 };
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::List;
 use crate::base::codec;
-use crate::base::id::{Incarnation, Keypair, NodeId};
+use crate::base::id::{Digest16, Incarnation, Keypair, NodeId};
 use crate::base::signed::Signed;
 use crate::interface::config::{Config, Enrollment};
 use crate::wire::gossip::Joined;
@@ -159,6 +159,12 @@ impl OwnIdentity {
     /// Sets the commit of this program. Announce the record with a new incarnation then.
     pub(crate) fn set_commit(&mut self, commit: &str) {
         self.record.set_commit(commit);
+        self.signed = seal(&self.config, &self.record);
+    }
+
+    /// Sets the hash of the profile. Announce the record with a new incarnation then.
+    pub(crate) fn set_profile(&mut self, digest: Digest16) {
+        self.record.set_extension(PROFILE, Some(digest.0.to_vec()));
         self.signed = seal(&self.config, &self.record);
     }
 

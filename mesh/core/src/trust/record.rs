@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::{Blob, List, Text};
-use crate::base::id::{CellId, Domain, Incarnation, NodeId};
+use crate::base::id::{CellId, Digest16, Domain, Incarnation, NodeId};
 use crate::base::signed::Signable;
 
 /// The longest name of a board, bytes.
@@ -57,6 +57,8 @@ pub(super) const POWER: u16 = 2;
 const COMMIT: u16 = 3;
 /// The extension with the board's [`MemoryLimitFault`](super::memory_limits::MemoryLimitFault), as one byte.
 pub(super) const MEMORY_LIMIT_FAULT: u16 = 5;
+/// The extension with the hash of the board's [`Profile`](crate::wire::topics::Profile).
+pub(super) const PROFILE: u16 = 7;
 /// The longest name of a commit, bytes.
 const COMMIT_BYTES_MAX: usize = 64;
 
@@ -83,6 +85,10 @@ impl NodeRecord {
 
     pub(super) fn set_other_memory(&mut self, mib: u32) {
         self.set_extension(OTHER_MEMORY, Some(mib.to_le_bytes().to_vec()));
+    }
+
+    pub(crate) fn profile(&self) -> Option<Digest16> {
+        self.extension(PROFILE)?.first_chunk().copied().map(Digest16)
     }
 
     pub(super) fn extension(&self, kind: u16) -> Option<&[u8]> {
@@ -212,7 +218,7 @@ pub struct Admission {
     /// The board that was let in.
     pub node: NodeId,
     /// Its ticket.
-    pub ticket: crate::base::id::Digest16,
+    pub ticket: Digest16,
     /// The member that let it in. Its key signs this statement.
     pub by: NodeId,
     /// When that happened, in unix seconds of the member's effective time.

@@ -1,7 +1,6 @@
 //! Further messages for one peer.
 //!
-//! [`Message`](super::Message) is a released type, and gets no new variant. So these messages travel in a
-//! [`Publication`] whose publisher is no member. Older boards drop it, and no board passes it on.
+//! They travel in a [`Publication`] whose publisher is no member. Older boards drop it, and no board passes it on.
 
 use serde::{Deserialize, Serialize};
 

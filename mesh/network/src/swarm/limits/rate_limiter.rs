@@ -24,6 +24,7 @@ struct Account {
     own: Bucket,
     gossip: Bucket,
     topics: Bucket,
+    batches: Bucket,
     malformed: Bucket,
     has_too_many_malformed: bool,
     banned_until: Option<Instant>,
@@ -49,7 +50,10 @@ impl Traffic {
     pub(in crate::swarm) fn of(frame: &[u8]) -> Self {
         match wire::name_of(frame) {
             Some("Publication") if !wire::is_direct(frame) => Self::Topic,
-            Some("Ask" | "Answer" | "Facts" | "News") => Self::Gossip,
+            Some("TopicData" | "TopicAck") => Self::Topic,
+            Some("Ask" | "Answer" | "Facts" | "News" | "WantProfiles" | "ProfileData") => {
+                Self::Gossip
+            }
             _ => Self::Own,
         }
     }
@@ -67,12 +71,15 @@ impl RateLimiter {
         if std::mem::take(&mut account.has_too_many_malformed) {
             return Verdict::Violation("too many messages that cannot be read");
         }
+        let is_batch = matches!(wire::name_of(frame), Some("TopicData" | "TopicAck"));
         let (bucket, rate, otherwise) = match Traffic::of(frame) {
+            Traffic::Topic if is_batch => (&mut account.batches, BATCHES, Verdict::Drop),
             Traffic::Own => (&mut account.own, OWN, Verdict::Violation("a flood of messages")),
             Traffic::Gossip => (&mut account.gossip, GOSSIP, Verdict::Drop),
             Traffic::Topic => (&mut account.topics, TOPICS, Verdict::Drop),
         };
-        let tokens = u32::try_from(1 + frame.len() / TOKEN_BYTES).unwrap_or(u32::MAX);
+        let token_bytes = if is_batch { BATCH_TOKEN_BYTES } else { TOKEN_BYTES };
+        let tokens = u32::try_from(1 + frame.len() / token_bytes).unwrap_or(u32::MAX);
         if bucket.take(rate, tokens, now) { Verdict::Pass } else { otherwise }
     }
 
@@ -97,7 +104,7 @@ impl RateLimiter {
         if self.0.len() >= ACCOUNTS_MAX && !self.0.contains_key(&member) {
             self.0.retain(|_, it| {
                 it.banned_until > Some(now)
-                    || ![it.own, it.gossip, it.topics, it.malformed]
+                    || ![it.own, it.gossip, it.topics, it.batches, it.malformed]
                         .iter()
                         .all(|it| it.is_full(now))
             });
@@ -115,6 +122,9 @@ const OWN: Rate = Rate { per_second: 4096, burst: 16_384 };
 /// The burst is large enough for all gossip records of the largest mesh.
 const GOSSIP: Rate = Rate { per_second: 512, burst: 8192 };
 const TOPICS: Rate = Rate { per_second: 4096, burst: 8192 };
+/// An honest member paces its batches, and stays below this rate.
+const BATCHES: Rate = Rate { per_second: 16_384, burst: 8192 };
+const BATCH_TOKEN_BYTES: usize = 32 * 1024;
 const MALFORMED: Rate = Rate { per_second: 4, burst: 32 };
 const ACCOUNTS_MAX: usize = 4096;
 

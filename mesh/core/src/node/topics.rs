@@ -1,0 +1,43 @@
+//! The node's share of topics: it announces the profile of its application.
+
+use super::{Node, Phase};
+use crate::base::id::Incarnation;
+use crate::base::machine::Time;
+use crate::interface::effects::Effects;
+use crate::interface::topics::TopicInput;
+use crate::wire::topics::TopicName;
+
+impl Node {
+    /// Whether the subscribers of a topic keep up. Ask again after each call of the node.
+    pub fn can_publish(&self, topic: &TopicName, now: Time) -> bool {
+        self.topics.can_publish(topic, now)
+    }
+
+    /// Whether all published messages have left, except those for slow subscribers.
+    pub fn has_flushed_topics(&self) -> bool {
+        self.topics.queues.is_flushed()
+    }
+
+    pub(super) fn on_topics(&mut self, now: Time, input: TopicInput, out: &mut Effects) {
+        match input {
+            TopicInput::Profile(profile) => self.topics.profiles.set_own(profile),
+            TopicInput::Publish(topic, bodies) if self.phase == Phase::Running => {
+                let (parts, mut ctx) = self.ctx(now, out);
+                parts.topics.publish(&mut ctx, &topic, bodies, false);
+            }
+            TopicInput::Publish(..) => {}
+        }
+    }
+
+    pub(super) fn advance_topics(&mut self, now: Time, out: &mut Effects) {
+        if self.phase != Phase::Running {
+            return;
+        }
+        if let Some(digest) = self.topics.profiles.take_change(self.me.id(), now) {
+            self.me.set_profile(digest);
+            self.raise_incarnation(now, Incarnation(0), out);
+        }
+        let (parts, mut ctx) = self.ctx(now, out);
+        parts.topics.advance(&mut ctx);
+    }
+}
