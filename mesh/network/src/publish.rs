@@ -47,7 +47,8 @@ pub use self::routes::{RouteTarget, RouteView};
 use self::shares::{Connections, Sessions};
 use self::traffic::Traffic;
 pub use self::traffic::{LATENCY_BOUNDS_US, PortTraffic};
-pub use self::tunnel::Tunnels;
+pub use self::tunnel::pipe::Pipe;
+pub use self::tunnel::{Tunnels, named};
 use self::upstream::{Destination, Upstream, accepts_protocol};
 pub use self::upstream::{Places, service_of};
 

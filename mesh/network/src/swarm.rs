@@ -56,6 +56,7 @@ use hedgerow_core::policy::paths::PathEvent;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
+pub(crate) use self::compat::Compat;
 #[doc(hidden)]
 pub use self::frame::read_frame;
 pub use self::paths::{
@@ -65,6 +66,7 @@ use self::peers::{Claim, Hub, Lane};
 use self::protocol::StreamKind;
 use self::task::{Command, Task};
 pub use self::transport::memory::cut::Cut;
+pub use self::transport::memory::delay::Delay;
 pub use self::transport::memory::fresh_address as fresh_memory_address;
 
 #[doc(hidden)]

@@ -8,8 +8,10 @@
 
 mod inbound;
 mod local_proxies;
+pub mod named;
 mod paced;
 pub(super) mod pieces;
+pub(super) mod pipe;
 pub(super) mod session;
 
 use std::collections::BTreeMap;
@@ -71,6 +73,7 @@ pub struct Tunnels {
     pub(super) local: Local,
     pub(super) traffic: Traffic,
     sessions: Mutex<BTreeMap<NodeId, Session>>,
+    listeners: named::Listeners,
     /// The loopback ports that `resolve` has given out, the most recent one last.
     local_proxies: Mutex<Vec<(u16, [Frontend; 2])>>,
     /// Permits for the clients of local proxies.
@@ -99,6 +102,8 @@ struct Request {
     visit: Option<NeighbourCall>,
     /// This instance wants the descriptions of the containers. They follow the answer.
     describe_for: Option<Text<128>>,
+    /// For the application of the board. Wire version 5 added this field, which replaces all others.
+    named: Option<named::Named>,
 }
 
 impl Tunnels {
@@ -124,6 +129,7 @@ impl Tunnels {
             neighbours: Neighbours::default(),
             is_cut_off: watch::Sender::new(false),
             sessions: Mutex::default(),
+            listeners: named::Listeners::new(),
             local_proxies: Mutex::default(),
             capacity: Capacity::new(clients_max() / 4),
             calls: Connections::new(clients_max()),
@@ -222,15 +228,20 @@ impl Tunnels {
         Ok(serde_json::from_slice(&json.await??)?)
     }
 
-    async fn request(&self, route: &Route, request: Request) -> io::Result<session::Stream> {
-        let (swarm, node) = (self.swarm(), route.target.node);
+    async fn session(&self, node: NodeId, is_old: bool) -> io::Result<Session> {
+        let swarm = self.swarm();
+        let sessions = || self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(session) = sessions().get(&node).filter(|it| it.is_current(&swarm, &node)) {
+            return Ok(session.clone());
+        }
         swarm.reach(node).await.map_err(io::Error::other)?;
-        let session = {
-            let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-            sessions.retain(|node, session| session.is_current(&swarm, node));
-            let start = || Session::start(swarm, node, !route.target.dial.takes_tunnel);
-            sessions.entry(node).or_insert_with(start).clone()
-        };
+        let mut sessions = sessions();
+        sessions.retain(|node, session| session.is_current(&swarm, node));
+        Ok(sessions.entry(node).or_insert_with(|| Session::start(swarm, node, is_old)).clone())
+    }
+
+    async fn request(&self, route: &Route, request: Request) -> io::Result<session::Stream> {
+        let session = self.session(route.target.node, !route.target.dial.takes_tunnel).await?;
         let request =
             codec::encode(&Request { instance: Text::capped(&route.port.instance), ..request });
         let open = async {

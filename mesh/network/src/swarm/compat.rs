@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::BulkStream;
 
-pub(super) struct Compat<T>(pub(super) T);
+pub(crate) struct Compat<T>(pub(crate) T);
 
 impl BulkStream {
     /// The same stream with the traits of tokio.

@@ -35,6 +35,9 @@ impl Tunnels {
         let mut first = Vec::new();
         timeout(OPEN_TIMEOUT, pieces::read(&mut inbound_client, &mut first)).await??;
         let request: Request = codec::decode(&first).map_err(io::Error::other)?;
+        if let Some(named) = request.named {
+            return self.listeners.serve(peer, named, inbound_client).await;
+        }
         let instance = request.instance.to_string();
         if let Some(requester) = request.describe_for {
             let json = serde_json::to_vec(&self.descriptions(peer, &requester, &instance).await?)?;

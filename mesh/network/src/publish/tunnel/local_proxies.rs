@@ -36,13 +36,14 @@ impl Tunnels {
         }
     }
 
-    /// Connects this program to a port of one instance, through a tunnel if that is needed.
+    /// Connects this program to a port of one instance, through a tunnel if it runs on another board. Boards below
+    /// wire version 4 get a tunnel only if that is needed.
     ///
     /// # Errors
     /// The instance lacks that port, refuses, or does not answer in time.
     pub async fn connect(self: &Arc<Self>, to: &ResolvedView, port: &str) -> io::Result<TcpStream> {
         let address = to.endpoints.get(port).ok_or(io::ErrorKind::NotFound)?;
-        if !self.is_in_other_network(to.node).await || self.is_reachable(&to.node, address).await {
+        if to.node == self.swarm().id() {
             let stream = timeout(tcp::CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
             tcp::keep_alive(&stream);
             return Ok(stream);
@@ -86,8 +87,9 @@ impl Tunnels {
         Upstream::new(Destination::Instance(port), self.endpoints.clone(), Some(self.clone()))
     }
 
-    /// Closes the ports that `resolve` has given out. Call it when the board ends.
+    /// Closes the ports that `resolve` has given out, and the listeners. Call it when the board ends.
     pub fn close(&self) {
+        self.listeners.close();
         self.local_proxies.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 

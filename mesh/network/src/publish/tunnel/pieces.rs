@@ -16,9 +16,22 @@ use crate::publish::{tcp, udp};
 /// The bytes that are read from a TCP connection at once. With its length, such a piece fills one Yamux frame.
 pub(in crate::publish) const PIECE_BYTES: usize = 16 * 1024 - 2;
 
-pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), piece: &[u8]) -> io::Result<()> {
+pub(super) fn encode(piece: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(piece.len()).map_err(io::Error::other)?;
-    to.write_all(&[&length.to_le_bytes(), piece].concat()).await?;
+    Ok([&length.to_le_bytes(), piece].concat())
+}
+
+/// Appends a long message to `head`. An empty piece ends it.
+pub(super) fn append_all(mut head: Vec<u8>, bytes: &[u8]) -> Vec<u8> {
+    for piece in bytes.chunks(PIECE_BYTES).chain([&[][..]]) {
+        head.extend((piece.len() as u16).to_le_bytes());
+        head.extend(piece);
+    }
+    head
+}
+
+pub(super) async fn write(to: &mut (impl AsyncWrite + Unpin), piece: &[u8]) -> io::Result<()> {
+    to.write_all(&encode(piece)?).await?;
     to.flush().await
 }
 
@@ -32,11 +45,9 @@ pub(super) async fn read(
     from.read_exact(piece).await
 }
 
-/// Writes a long answer. An empty piece ends it.
+/// Writes a long answer, and closes the stream.
 pub(super) async fn write_all(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    for piece in bytes.chunks(PIECE_BYTES).chain([&[][..]]) {
-        write(to, piece).await?;
-    }
+    to.write_all(&append_all(Vec::new(), bytes)).await?;
     to.close().await
 }
 

@@ -21,6 +21,8 @@ const OLD_CLIENTS_MAX: usize = 256;
 /// Yamux ends the session when this limit is exceeded, and the other end counts a closed stream a moment longer. So the
 /// limit has a margin.
 const STREAMS_MAX: usize = CLIENTS_MAX + 512;
+/// Yamux opens no further stream while 256 have no answer. The application leaves half of them to other clients.
+const UNANSWERED_MAX: usize = 128;
 /// Each stream has a window of 256 KiB. Fast streams can grow their windows by this many bytes in total.
 const EXTRA_WINDOW_BYTES: usize = 4 << 20;
 /// A session without clients ends after this time.
@@ -31,13 +33,15 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Session {
     requests: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
     capacity: Arc<Semaphore>,
+    /// Permits for the streams and calls of the application that have no first answer yet.
+    pub(super) unanswered: Arc<Semaphore>,
     primary: Option<Carrier>, // The connection on which this session runs.
 }
 
 /// The stream of one client.
 pub(in crate::publish) struct Stream {
     pub(in crate::publish) bytes: yamux::Stream,
-    _permit: OwnedSemaphorePermit,
+    pub(super) permit: OwnedSemaphorePermit,
     /// The permit of a TCP connection, which limits the memory that tunnels use.
     pub(super) memory: Option<Permit>,
 }
@@ -47,7 +51,8 @@ impl Session {
         let clients = if is_old { OLD_CLIENTS_MAX } else { CLIENTS_MAX };
         let (requests, mut inbox) = mpsc::channel::<oneshot::Sender<_>>(clients);
         let (capacity, primary) = (Arc::new(Semaphore::new(clients)), swarm.primary(&node));
-        let session = Self { requests, capacity: capacity.clone(), primary };
+        let unanswered = Arc::new(Semaphore::new(UNANSWERED_MAX));
+        let session = Self { requests, capacity: capacity.clone(), unanswered, primary };
         tokio::spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
             let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
@@ -88,7 +93,7 @@ impl Session {
         let permit = self.capacity.clone().acquire_owned().await.map_err(io::Error::other)?;
         let (request, answer) = oneshot::channel();
         self.requests.send(request).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, _permit: permit, memory: None })
+        Ok(Stream { bytes: answer.await.map_err(io::Error::other)?, permit, memory: None })
     }
 }
 

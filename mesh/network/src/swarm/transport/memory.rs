@@ -2,6 +2,7 @@
 //! over TCP. It is for embedders' own tests. A node that listens on `/memory/N` uses no other transport.
 
 pub(in crate::swarm) mod cut;
+pub(in crate::swarm) mod delay;
 
 use std::io;
 use std::pin::Pin;
@@ -31,6 +32,7 @@ pub(in crate::swarm) fn build(
     let me = keys.public().to_peer_id();
     let memory = Memory { inner: MemoryTransport::new(), listeners: Vec::new() };
     let transport = memory
+        .map(move |channel, _| delay::Delayed::new(me, channel))
         .upgrade(Version::V1)
         .authenticate(noise::Config::new(keys)?)
         .multiplex(super::yamux_config(super::TCP_STREAMS_MAX))
