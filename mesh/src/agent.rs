@@ -8,9 +8,11 @@
 
 mod addresses;
 mod answers;
+pub(crate) mod application;
 mod client;
 mod driver;
 pub(crate) mod error;
+pub(crate) mod maps;
 mod observe;
 mod planner;
 #[cfg(feature = "net")]
@@ -23,6 +25,7 @@ mod routes;
 pub(crate) mod services;
 #[cfg(feature = "net")]
 mod telemetry;
+pub(crate) mod topics;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,12 +51,10 @@ use tokio::task::JoinHandle;
 
 pub use self::answers::{AskError, ExtendedStatus, Network, PathView, Pings, Status};
 pub use self::client::Client;
-pub(crate) use self::client::TrySubmitError;
 use self::driver::Driver;
 #[cfg(feature = "net")]
 pub use self::observe::EventLine;
 use self::observe::Observer;
-pub(crate) use self::observe::Published;
 pub use self::observe::{EVENTS_KEPT, EVENTS_LAG_MAX, Events, Observed, Stamped, TOPIC_LAG_MAX};
 use self::planner::Planner;
 #[cfg(feature = "net")]
@@ -177,6 +178,7 @@ impl Node {
         let options = Options {
             hosts: Hosts::new(Overrun::Abort),
             installed,
+            application: None,
             policies: Default::default(),
             is_gateway: false,
         };
@@ -190,13 +192,15 @@ impl Node {
         nat: NatSettings,
     ) -> Result<Self, StartError> {
         let (hosts, policies) = (Hosts::new(Overrun::Continue), Default::default());
-        let options = Options { hosts, installed: None, policies, is_gateway: true };
+        let options =
+            Options { hosts, installed: None, application: None, policies, is_gateway: true };
         let settings = Settings { shim: PathBuf::new(), mdns: false, ..settings };
         Self::start_hosting(settings, nat, options, facts::Hardware::default(), Terms::COMMANDS)
             .await
     }
 
     /// As [`Node::start`], for a program that hosts services itself. `terms` selects the wording of advice in the log.
+    #[allow(clippy::too_many_lines, reason = "it only connects the parts")]
     pub(crate) async fn start_hosting(
         settings: Settings,
         nat: NatSettings,
@@ -241,9 +245,12 @@ impl Node {
             health: sensors.health.clone(),
             published,
             tunnels: planner.tunnels.clone(),
+            application: Arc::default(),
+            lock: Arc::downgrade(&lock),
+            runtime: tokio::runtime::Handle::current(),
         };
         #[cfg(feature = "net")]
-        services.connect(client.clone(), &swarm);
+        services.connect(client.clone(), &swarm, &hosts);
         #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(thread_error)?;
         let driver = Driver {
@@ -259,6 +266,7 @@ impl Node {
             terms,
             recorder,
             planner,
+            feed: application::Feed(client.application.clone()),
             remote: remote::Remote::new(calls, client.clone(), is_gateway),
             services,
             state: driver::State::beginning_with(dates, &home),

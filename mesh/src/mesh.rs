@@ -1,8 +1,6 @@
 //! The interface for applications: one [`Mesh`] is one board.
 //!
-//! [`Mesh::builder`] starts a node in this process, on the current tokio runtime. The `Mesh` then lists the
-//! members ([`Mesh::members`]) and events ([`Mesh::events`]), sends messages to all boards ([`Mesh::topic`]),
-//! runs services inside this program ([`Mesh::service`]) and finds services ([`Mesh::resolve`]).
+//! [`Mesh::builder`] starts a node in this process, on the current tokio runtime. The [front page](crate) lists what it can do.
 //! [`Meshes::builder`] starts several boards in one process for tests.
 //!
 //! **Dropping a `Mesh` is a crash.** Its services stop at once, other boards are not notified, and they take over as after
@@ -10,7 +8,9 @@
 
 mod admission;
 mod builder;
+mod call;
 mod caller;
+mod connections;
 #[cfg(feature = "net")]
 mod declared;
 mod error;
@@ -18,17 +18,26 @@ mod events;
 mod founding;
 #[cfg(feature = "net")]
 mod guard;
+mod lead;
+mod limit;
+mod map;
 mod members;
 mod memory;
+mod meta;
 mod operate;
+mod queue;
 mod resolve;
+mod route;
 #[cfg(feature = "net")]
 mod service;
-mod streams;
+mod stream;
 mod topic;
+#[cfg(feature = "net")]
+mod updates;
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use hedgerow_core::base::id::NodeId;
@@ -46,20 +55,28 @@ use tokio::task::JoinHandle;
 
 use self::admission::{RefusalScope, refused, unless_refused};
 pub use self::builder::{Builder, LeasePreset};
+pub use self::call::{Requests, Responder};
 pub use self::caller::Caller;
+use self::connections::Streams;
 pub use self::error::{MeshError, RefusalCode};
 pub use self::events::Events;
 pub use self::founding::OperatorKey;
 #[cfg(feature = "net")]
 pub use self::guard::{Connection, Guarded};
+pub use self::lead::Leader;
+pub use self::limit::Limit;
+pub use self::map::{Entry, Map};
 pub use self::members::{Member, Members, Standing};
 pub use self::memory::{Meshes, MeshesBuilder};
+pub use self::queue::{Batch, Message, Queue, Receiver};
 use self::resolve::Moves;
 pub use self::resolve::{Resolved, ServiceChange};
 #[cfg(feature = "net")]
 pub use self::service::{Service, ServiceBuilder};
-use self::streams::Streams;
+pub use self::stream::{Listener, PeerStream};
 pub use self::topic::{Heard, PublishError, Subscriber, Topic};
+#[cfg(feature = "net")]
+pub use self::updates::Update;
 use crate::agent::{Client, Node};
 pub use crate::agent::{ExtendedStatus, Observed, Stamped, Status};
 #[cfg(feature = "control")]
@@ -79,6 +96,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// How long a shutdown then waits until services without a standby have ended.
 #[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
+/// How long a shutdown waits for the last messages on topics.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// The polling interval for a condition that has no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -96,6 +115,11 @@ pub struct Mesh {
     hosts: Hosts,
     members: watch::Receiver<Members>,
     streams: Streams,
+    maps: Arc<map::Session>,
+    leader_lease: Duration,
+    queues: Arc<queue::Queues>,
+    #[cfg(feature = "net")]
+    updates: Option<Arc<crate::updates::application::Application>>,
 }
 
 /// Everything that ends with its board.
@@ -167,6 +191,11 @@ impl Mesh {
             hosts: self.hosts.clone(),
             members: self.members.clone(),
             streams: self.streams.clone(),
+            maps: self.maps.clone(),
+            leader_lease: self.leader_lease,
+            queues: self.queues.clone(),
+            #[cfg(feature = "net")]
+            updates: self.updates.clone(),
         }
     }
 
@@ -305,11 +334,19 @@ impl Mesh {
     }
 
     async fn stop(&mut self) {
+        self.prepare_stop().await;
+        self.end().await;
+    }
+
+    async fn prepare_stop(&self) {
         #[cfg(feature = "net")]
         self.stop_services().await;
         #[cfg(not(feature = "net"))]
         self.client.prepare_restart().await;
-        self.end().await;
+        let topics = self.wait(|mesh| mesh.client.application.topics.is_flushed());
+        let _in_time =
+            tokio::time::timeout(FLUSH_MAX, async { tokio::join!(topics, self.maps.flush()) })
+                .await;
     }
 
     #[cfg(feature = "net")]
@@ -375,7 +412,6 @@ impl Mesh {
         self.alive = None;
     }
 
-    #[cfg(feature = "net")]
     async fn wait(&self, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -416,6 +452,11 @@ impl Mesh {
             id: alive.node.id(),
             #[cfg(feature = "net")]
             hosts: alive.node.hosts(),
+            maps: Arc::new(map::Session::new(client.clone(), alive.node.id(), &home)),
+            leader_lease: builder.leader_lease(),
+            queues: Arc::default(),
+            #[cfg(feature = "net")]
+            updates: builder.updates,
             alive: Some(alive),
             streams: Streams::start(client.clone(), Moves::new(&client, members.clone())),
             client,
@@ -424,12 +465,21 @@ impl Mesh {
             operator: builder.operator,
             members,
         };
+        #[cfg(feature = "net")]
+        if mesh.updates.as_ref().is_some_and(|it| it.program.is_some()) {
+            mesh.client.spawn(mesh.share().restart_for_updates());
+        }
         mesh.wait_until_started().await?;
         let mut members = mesh.members.clone();
         let is_listed = members.wait_for(|members| members.iter().any(|member| member.me));
         is_listed.await.map_err(|_| MeshError::Gone)?;
         Ok(mesh)
     }
+}
+
+fn random_id() -> u64 {
+    let seed = hedgerow_sys::random_seed();
+    u64::from_le_bytes(std::array::from_fn(|index| seed[index]))
 }
 
 /// Several threads use a `Mesh` at once.

@@ -8,6 +8,8 @@
 //!
 //! The thread sleeps, and makes no file, until the mesh has its first update.
 
+pub(crate) mod application;
+pub mod launcher;
 mod removal;
 #[cfg(feature = "orders")]
 mod service_steps;
@@ -127,10 +129,12 @@ impl Handle {
     }
 }
 
-/// The file of the program `hedgerow`. A board inside another program has none: it passes releases on, and installs none.
+/// The program of a board that installs releases. Any other board only passes them on.
 #[derive(Clone, Debug)]
 pub(super) struct Program {
     pub(super) installed: PathBuf,
+    /// None for the program `hedgerow`.
+    pub(super) application: Option<Arc<application::Application>>,
 }
 
 /// The driver's end. Dropping it ends the thread.

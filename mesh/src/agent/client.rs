@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::words::{Explain as _, Terms};
 use hedgerow_network::publish;
-use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 
+use super::application::Application;
 use super::driver::Request;
-use super::observe::{Events, Published, Stamped, Watcher};
+use super::observe::{Events, Stamped, Watcher};
 use crate::agent::error::Gone;
 use crate::board::health::Health;
+use crate::board::home::HomeLock;
 
 /// A handle to a running node that can be cloned and shared.
 #[derive(Clone, Debug)]
@@ -32,14 +35,9 @@ pub struct Client {
     #[cfg_attr(not(feature = "net"), expect(dead_code, reason = "only services report them"))]
     pub(super) published: publish::Faults,
     pub(super) tunnels: Arc<publish::Tunnels>,
-}
-
-/// Why a command was not accepted.
-pub(crate) enum TrySubmitError {
-    /// Too many commands wait already.
-    Full,
-    /// The node has stopped.
-    Gone,
+    pub(crate) application: Arc<Application>,
+    pub(super) lock: Weak<HomeLock>,
+    pub(super) runtime: tokio::runtime::Handle,
 }
 
 impl Client {
@@ -101,12 +99,21 @@ impl Client {
         self.requests.closed().await;
     }
 
-    /// Queues a command unless the queue is full. Does not wait for the reply.
-    pub(crate) fn try_submit(&self, command: Command) -> Result<(), TrySubmitError> {
-        self.requests.try_send((command, oneshot::channel().0)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => TrySubmitError::Full,
-            mpsc::error::TrySendError::Closed(_) => TrySubmitError::Gone,
+    /// Runs a task that ends with the node.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+        let requests = self.requests.clone();
+        self.runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                () = requests.closed() => {}
+                () = task => {}
+            }
         })
+    }
+
+    /// Keeps other nodes out of the data folder. None if this node has stopped.
+    pub(crate) fn home_lock(&self) -> Option<Arc<HomeLock>> {
+        self.lock.upgrade().filter(|_| !self.requests.is_closed())
     }
 
     /// A counter that changes whenever the address of a service may have changed.
@@ -124,11 +131,6 @@ impl Client {
         self.watcher.places()
     }
 
-    /// The messages on a topic from now on. `own`: also those of this board.
-    pub(crate) fn topic(&self, name: &str, own: bool) -> broadcast::Receiver<Published> {
-        self.watcher.subscribe_to(name, own)
-    }
-
     /// The events from now on. The queue is bounded: a slow listener learns how many it missed.
     pub fn events(&self) -> Events {
         self.watcher.subscribe()
@@ -141,7 +143,7 @@ impl Client {
 
     /// The history and the last routine events as lines of JSON, and the stream that continues right after them.
     #[cfg(feature = "control")]
-    pub(crate) fn history(&self) -> (Vec<Arc<str>>, broadcast::Receiver<Arc<str>>) {
+    pub(crate) fn history(&self) -> (Vec<Arc<str>>, tokio::sync::broadcast::Receiver<Arc<str>>) {
         self.watcher.all_and_subscribe()
     }
 

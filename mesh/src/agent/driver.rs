@@ -14,6 +14,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::effects::Effects;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
 use hedgerow_core::interface::reason::Reason;
+use hedgerow_core::interface::topics::Delivery;
 use hedgerow_core::node::Node;
 use hedgerow_core::wire::{FrameError, Message};
 use hedgerow_core::{wire, words};
@@ -26,6 +27,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Level;
 
 use super::addresses::Interfaces;
+use super::application::Feed;
 use super::observe::{Kind, Observer};
 use super::planner::Planner;
 use super::recorder::Recorder;
@@ -52,6 +54,8 @@ enum Work {
     Request(Request),
     Swarm(Option<SwarmEvent>),
     Remote(remote::Call),
+    /// The next round takes what the application has published.
+    Topics,
 }
 
 /// Everything the driver holds.
@@ -70,6 +74,7 @@ pub(crate) struct Driver {
     /// Records every call of the node, if that is wanted.
     pub(crate) recorder: Option<Recorder>,
     pub(crate) planner: Planner,
+    pub(crate) feed: Feed,
     pub(crate) remote: Remote,
     pub(super) services: Services,
     pub(crate) state: State,
@@ -116,6 +121,7 @@ impl Driver {
         self.announce_addresses(Interfaces::read().await);
         loop {
             self.run_due_work();
+            self.take_topics();
             self.flush();
             if let Some(why) = self.state.halted.take() {
                 self.swarm.shutdown().await;
@@ -152,32 +158,44 @@ impl Driver {
                     self.planner.read_interfaces();
                 }
                 Some(interfaces) = self.planner.interfaces() => self.announce_addresses(interfaces),
-                _ = poll.tick() => {
-                    self.input(Input::WallClock(unix_now()));
-                    // Another interface may have the default route now.
-                    self.planner.read_interfaces();
-                    // Another board may have another address, too.
-                    self.state.members_changed = true;
-                    self.observer.log_summaries();
-                    self.services.clean_up(&self.node);
-                }
-                // These three have equal priority: a program that floods a topic must not starve heartbeats.
+                _ = poll.tick() => self.on_poll(),
+                // These have equal priority: a program that floods a topic must not starve heartbeats.
                 work = async {
                     tokio::select! {
                         Some(request) = self.requests.recv() => Work::Request(request),
                         event = self.swarm_events.recv(), if has_swarm => Work::Swarm(event),
                         Some(call) = self.remote.calls.recv() => Work::Remote(call),
-                        else => std::future::pending().await,
+                        () = self.feed.0.topics.changed.notified() => Work::Topics,
                     }
                 } => match work {
                     Work::Request((command, answer)) => self.on_request(command, answer),
                     Work::Swarm(Some(event)) => self.on_swarm_round(event),
                     Work::Swarm(None) => self.restart_swarm("its task ended"),
+                    Work::Topics => tokio::task::coop::consume_budget().await,
                     Work::Remote(call) => {
                         self.remote.on_call(call, &self.node, &self.swarm, &self.observer);
                     }
                 },
             }
+        }
+    }
+
+    fn on_poll(&mut self) {
+        self.input(Input::WallClock(unix_now()));
+        // Another interface may have the default route now.
+        self.planner.read_interfaces();
+        // Another board may have another address, too.
+        self.state.members_changed = true;
+        self.observer.log_summaries();
+        self.services.clean_up(&self.node);
+        self.feed.0.topics.clean_up();
+    }
+
+    fn take_topics(&mut self) {
+        let inputs = self.feed.0.topics.take(&self.node);
+        if !inputs.is_empty() {
+            self.state.backlog.extend(inputs.into_iter().map(Input::Topics));
+            self.run_due_work();
         }
     }
 
@@ -200,6 +218,7 @@ impl Driver {
                     let ports = [self.node.published(), everywhere].concat();
                     self.observer.published_ports(Places::new(ports, self.node.boards_up()));
                     self.planner.on_moved(&self.node);
+                    self.feed.on_moved(&self.node);
                 }
                 self.services.watch(&self.node);
                 return;
@@ -257,6 +276,7 @@ impl Driver {
                     }
                 }
                 Effect::Event(event) => self.on_event(event),
+                Effect::Topics(effect) => self.state.members_changed |= self.feed.execute(effect),
                 _ if self.services.is_gateway() => {}
                 effect => {
                     let refused = self.services.execute(effect, &self.node, &self.swarm);
@@ -285,7 +305,9 @@ impl Driver {
         }
         self.state.members_changed |= matches!(
             event,
-            Event::MemberUp { .. }
+            Event::Started { .. }
+                | Event::Admitted { .. }
+                | Event::MemberUp { .. }
                 | Event::MemberDown { .. }
                 | Event::MemberLeft { .. }
                 | Event::Power { .. }
@@ -322,7 +344,13 @@ impl Driver {
         if let Command::Publish { topic, body } = &command
             && self.node.takes_part()
         {
-            self.observer.published(topic, self.node.id(), body, true);
+            let own = Delivery::new(
+                self.node.id(),
+                topic.clone(),
+                Time(clock::now_ns()),
+                vec![body.clone()],
+            );
+            self.feed.0.topics.deliver(&own, true);
         }
         self.state.next_op += 1;
         let op = OpId(self.state.next_op);

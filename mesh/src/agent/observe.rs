@@ -8,7 +8,7 @@ mod history;
 mod rate;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::base::id::NodeId;
@@ -35,7 +35,7 @@ const SIMILAR_KEPT: usize = 8;
 const FAILURES_MIN: usize = 3;
 /// A failure without a further attempt is no longer shown after this time.
 const FAILURE_SHOWN_MS: u64 = 60_000;
-/// Messages of one topic that a slow subscriber may lag behind before it misses some.
+/// A subscriber that lags this many messages behind misses none, whatever their size.
 pub const TOPIC_LAG_MAX: usize = 64;
 /// How many kinds of unknown messages are counted separately.
 const SKIPPED_KINDS_MAX: usize = 64;
@@ -60,7 +60,6 @@ pub(crate) struct Observer {
     kept: Arc<Mutex<Kept>>,
     #[cfg(feature = "net")]
     history: History,
-    topics: Arc<Mutex<Topics>>,
     moves: watch::Sender<u64>,
     places: watch::Sender<Places>,
     skipped: BTreeMap<u16, u64>,
@@ -74,26 +73,12 @@ pub(crate) struct Watcher {
     kept: Arc<Mutex<Kept>>,
     #[cfg(feature = "net")]
     history: History,
-    topics: Weak<Mutex<Topics>>,
     moves: watch::Receiver<u64>,
     places: watch::Receiver<Places>,
 }
 
 /// The last events, each with its number in the history.
 type Kept = VecDeque<(u64, Stamped)>;
-
-/// The subscribers of each topic, by its name or pattern, and by whether they want the messages of this board, too.
-type Topics = BTreeMap<(String, bool), broadcast::Sender<Published>>;
-
-/// A message on a topic.
-#[derive(Clone, Debug)]
-pub(crate) struct Published {
-    /// The name of the topic.
-    pub(crate) topic: Arc<str>,
-    /// The board that published it.
-    pub(crate) from: NodeId,
-    pub(crate) body: Arc<[u8]>,
-}
 
 /// A bounded stream of events, see [`Client::events`](super::Client::events).
 #[derive(Debug)]
@@ -118,7 +103,6 @@ impl Observer {
             kept,
             #[cfg(feature = "net")]
             history: History::default(),
-            topics: Arc::default(),
             moves: watch::channel(0).0,
             places: watch::Sender::default(),
             skipped: BTreeMap::new(),
@@ -135,7 +119,6 @@ impl Observer {
             kept,
             #[cfg(feature = "net")]
             history: self.history.clone(),
-            topics: Arc::downgrade(&self.topics),
             moves,
             places: self.places(),
         }
@@ -171,9 +154,6 @@ impl Observer {
             }
             None => log(level(&event, is_routine), &text),
         }
-        if let Event::Topic { topic, from, body } = &event {
-            self.published(topic, *from, body, false);
-        }
         let stamped = Stamped { at_ms: unix_ms(), event, text };
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         // Some events are so frequent that they would displace all others.
@@ -191,17 +171,6 @@ impl Observer {
         kept.push_back((number, stamped.clone()));
         // An error only means that there is no listener.
         let _ = self.live.send(stamped);
-    }
-
-    /// Delivers a message to the subscribers of a topic. `is_own`: this board has published the message.
-    pub(crate) fn published(&self, topic: &str, from: NodeId, body: &[u8], is_own: bool) {
-        let topics = self.topics.lock().unwrap_or_else(PoisonError::into_inner);
-        let published = Published { topic: Arc::from(topic), from, body: Arc::from(body) };
-        let wants = |(wanted, own): &(String, bool)| (*own || !is_own) && is_wanted(wanted, topic);
-        for (_, listeners) in topics.iter().filter(|(subscription, _)| wants(subscription)) {
-            // An error only means that there is no listener.
-            let _ = listeners.send(published.clone());
-        }
     }
 
     /// Logs a line that a peer can trigger, within a rate limit.
@@ -301,15 +270,6 @@ impl Watcher {
     pub(crate) fn moves(&self) -> watch::Receiver<u64> {
         self.moves.clone()
     }
-
-    /// The messages from now on, on the topics that match. `own`: also those of this board.
-    pub(crate) fn subscribe_to(&self, topic: &str, own: bool) -> broadcast::Receiver<Published> {
-        let Some(topics) = self.topics.upgrade() else { return broadcast::channel(1).1 };
-        let mut topics = topics.lock().unwrap_or_else(PoisonError::into_inner);
-        topics.retain(|_, listeners| listeners.receiver_count() > 0);
-        let listeners = topics.entry((topic.to_owned(), own));
-        listeners.or_insert_with(|| broadcast::channel(TOPIC_LAG_MAX).0).subscribe()
-    }
 }
 
 impl Events {
@@ -319,18 +279,6 @@ impl Events {
             Ok(stamped) => Some(Observed::Event(stamped)),
             Err(broadcast::error::RecvError::Lagged(missed)) => Some(Observed::Lagged(missed)),
             Err(broadcast::error::RecvError::Closed) => None,
-        }
-    }
-}
-
-/// Whether the name of a topic matches. In `wanted`, a part `*` between colons matches any one part.
-pub(super) fn is_wanted(wanted: &str, topic: &str) -> bool {
-    let (mut wanted, mut parts) = (wanted.split(':'), topic.split(':'));
-    loop {
-        match (wanted.next(), parts.next()) {
-            (None, None) => return true,
-            (Some(wanted), Some(part)) if wanted == "*" || wanted == part => {}
-            _ => return false,
         }
     }
 }
@@ -428,7 +376,11 @@ mod tests {
             ("alarm*", "alarms", false),
             ("alarm", "alarm", true),
         ] {
-            assert_eq!(is_wanted(wanted, topic), matches, "{wanted} {topic}");
+            assert_eq!(
+                hedgerow_core::wire::topics::is_match(wanted, topic),
+                matches,
+                "{wanted} {topic}"
+            );
         }
     }
     use hedgerow_core::base::id::Keypair;

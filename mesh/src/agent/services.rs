@@ -85,8 +85,10 @@ pub(super) type Stores = StoreWorkers;
 pub(crate) struct Options {
     /// The services that are part of this program.
     pub(crate) hosts: Hosts,
-    /// The file of the program `hedgerow`, if this is that program.
+    /// The file of this program, if the board installs updates.
     pub(crate) installed: Option<PathBuf>,
+    /// Set if that program is not `hedgerow`.
+    pub(crate) application: Option<Arc<updates::application::Application>>,
     /// Its policies for scaling.
     pub(crate) policies: Policies,
     /// Whether this is the second node of a gateway.
@@ -128,7 +130,7 @@ impl Services {
     /// Adopts the instances that an earlier agent left running, and starts the thread of updates.
     pub(super) fn start(
         settings: &Settings,
-        Options { hosts, installed, policies, is_gateway }: Options,
+        Options { hosts, installed, application, policies, is_gateway }: Options,
         (home, lock): (&Path, &Arc<HomeLock>),
         identity: Keypair,
         stores: Stores,
@@ -140,7 +142,7 @@ impl Services {
         if let Some(installed) = &installed {
             stores.watch_trials(hedgerow_updates::steps::Programs::new(home, installed.clone()));
         }
-        let program = installed.map(|installed| Program { installed });
+        let program = installed.map(|installed| Program { installed, application });
         let updates = Updates::start((home, lock), identity, (program, is_gateway), &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;
         let sweeper = Sweeper::new(home, stores.clone(), workloads.workers());
@@ -217,7 +219,7 @@ impl Services {
 
     /// Starts the work that goes through the node: revisions, uploaded states, telemetry, and releases that become orders. Call this
     /// before the driver runs.
-    pub(super) fn connect(&mut self, client: super::Client, swarm: &Swarm) {
+    pub(super) fn connect(&mut self, client: super::Client, swarm: &Swarm, hosts: &Hosts) {
         if self.is_gateway {
             return;
         }
@@ -226,6 +228,8 @@ impl Services {
         self.updates.give_orders_to(Arc::new(client.clone()));
         #[cfg(feature = "orders")]
         tokio::spawn(client.clone().forget_former_identities());
+        client.host_maps(hosts);
+        client.spawn(client.clone().declare_maps(None));
         self.upload_fetcher.start(client.clone());
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
@@ -368,6 +372,7 @@ impl Services {
             | Effect::Send { .. }
             | Effect::Persist { .. }
             | Effect::Reply { .. }
+            | Effect::Topics(_)
             | Effect::Event(_) => unreachable!("the driver carries these out"),
         }
         None

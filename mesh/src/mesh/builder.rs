@@ -3,6 +3,8 @@
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
+#[cfg(feature = "net")]
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::List;
@@ -26,6 +28,8 @@ use crate::board::facts::Hardware;
 use crate::board::home::Home;
 #[cfg(feature = "net")]
 use crate::runtime::hosts::{Hosts, Overrun};
+#[cfg(feature = "net")]
+use crate::updates::{application::Application, launcher};
 
 /// The time between two checks whether the last node in this process has released its folder.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -58,6 +62,8 @@ pub struct Builder {
     may_overrun: bool,
     #[cfg(feature = "net")]
     pub(super) policies: Policies,
+    #[cfg(feature = "net")]
+    pub(super) updates: Option<Arc<Application>>,
     wait_for_folder: Duration,
 }
 
@@ -225,6 +231,39 @@ impl Builder {
         self
     }
 
+    /// Installs signed releases of files and folders, and runs their hooks. Your program must confirm each one; see
+    /// [`Mesh::updates`]. Without this setting, the board only passes releases on.
+    #[cfg(feature = "net")]
+    pub fn updates(mut self) -> Self {
+        self.updates.get_or_insert_default();
+        self
+    }
+
+    /// As [`updates`](Self::updates), and the file of this package replaces this program:
+    ///
+    /// ```text
+    /// hedgerow update add ./gateway --name gateway --to gateway --arch aarch64 --at-once 1
+    /// ```
+    ///
+    /// The board hands its services over, and the new program starts with the same arguments. No destructor runs. If the
+    /// new program ends, hangs, or does not confirm its [`Update`](super::Update), the earlier one runs again.
+    ///
+    /// The installed file never changes. After a release, [`start`](Self::start) does not return in that file's process: it
+    /// runs the released program as its child. So call `start` before you open ports or devices.
+    #[cfg(feature = "net")]
+    pub fn self_update(mut self, package: &str) -> Self {
+        self.updates = Some(Arc::new(Application {
+            program: Some(package.to_owned()),
+            ..Application::default()
+        }));
+        self
+    }
+
+    /// A leader should outlast a takeover of the service that renews its lease, also one with an election.
+    pub(super) fn leader_lease(&self) -> Duration {
+        2 * self.preset.unwrap_or(Preset::WAN).lease + Duration::from_secs(2)
+    }
+
     /// Waits that long for the folder, because another node in this process may still release it.
     pub(super) fn wait_for_folder(mut self, longest: Duration) -> Self {
         self.wait_for_folder = longest;
@@ -247,6 +286,10 @@ impl Builder {
         #[cfg(feature = "net")]
         self.policies.check().map_err(hedgerow_core::service::spec::SpecError::from)?;
         let home = Home::open(data_dir)?;
+        #[cfg(feature = "net")]
+        if self.updates.as_ref().is_some_and(|it| it.program.is_some()) {
+            super::updates::launch_released(home.path()).await?;
+        }
         if let Some(mesh_name) = self.found.take() {
             let founded = found(&home, &mesh_name)?;
             self.ticket = self.ticket.or(founded);
@@ -275,6 +318,10 @@ impl Builder {
         if let Some(ticket) = self.ticket.as_ref().filter(|_| !has_explicit_key) {
             self.operator = OperatorKey::accept(&home, ticket, self.operator.take())?;
         }
+        #[cfg(feature = "net")]
+        if let Some(key) = self.operator.clone().filter(|_| has_explicit_key) {
+            node.client().spawn(node.client().declare_maps(Some(key.0)));
+        }
         Mesh::start(node, self, home.path().to_owned()).await
     }
 
@@ -283,7 +330,8 @@ impl Builder {
         let overrun = if self.may_overrun { Overrun::Continue } else { Overrun::Abort };
         Options {
             hosts: Hosts::new(overrun),
-            installed: None,
+            installed: self.updates.as_ref().map(|_| launcher::installed()),
+            application: self.updates.clone(),
             policies: self.policies.clone(),
             is_gateway: false,
         }

@@ -8,24 +8,23 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::admission::unless_refused;
+use super::connections::Streams;
 use super::resolve::instances;
-use super::streams::Streams;
+use super::route::TIMEOUT;
 use super::{Mesh, MeshError, RefusalCode};
 use crate::agent::{AskError, Client};
 
 /// The pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// The default time that a caller waits while another board takes over.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects to one service; made by [`Mesh::client`]. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    client: Client,
+    pub(super) client: Client,
     streams: Streams,
-    service: Name,
+    pub(super) service: Name,
     port: Option<String>,
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Mesh {
@@ -56,7 +55,7 @@ impl Caller {
         self
     }
 
-    /// Sets how long a connection attempt waits while the service cannot be reached. The default is 10 s.
+    /// Sets how long a call may take, and how long a connection waits for the service. The default is 10 s.
     pub fn timeout(mut self, longest: Duration) -> Self {
         self.timeout = longest;
         self
@@ -68,6 +67,9 @@ impl Caller {
     }
 
     /// Opens a connection. While another board takes over, this waits. When a connection breaks, call it again.
+    ///
+    /// Between boards, the bytes are encrypted. The port itself is plain TCP for any computer that reaches it; a service
+    /// for members only uses [`Caller::open`] or [`Caller::call`] instead.
     ///
     /// The stream ends with the epoch of its instance, even if its board cannot close it after a power cut. Reads and
     /// writes then fail, the first one with [`ConnectionReset`](std::io::ErrorKind::ConnectionReset), and the log says why. A
@@ -98,7 +100,7 @@ impl Caller {
         let serving = instances(&self.client, self.service.clone()).await?;
         let port = serving.first().and_then(|it| self.port_of(it)).unwrap_or_default();
         let picker = self.client.tunnels().picker(&self.service, port);
-        match picker.connect(serving, |instance| self.open(instance)).await {
+        match picker.connect(serving, |instance| self.connect_to(instance)).await {
             Ok((stream, _)) => Ok(stream),
             Err(error) => Err(error.unwrap_or_else(|| AskError::bug().into())),
         }
@@ -114,7 +116,7 @@ impl Caller {
         instance.endpoints.get_key_value(self.port_name()).or_else(any).map(|(name, _)| &**name)
     }
 
-    async fn open(&self, instance: ResolvedView) -> Result<TcpStream, MeshError> {
+    async fn connect_to(&self, instance: ResolvedView) -> Result<TcpStream, MeshError> {
         let ResolvedView { service, name: board, endpoints, .. } = &instance;
         let name = self.port_name();
         let Some(port) = self.port_of(&instance) else {

@@ -91,6 +91,29 @@ pub enum MeshError {
         /// A sentence for people: what happened, and what to do next.
         message: String,
     },
+    /// A stream, call, map, leadership, queue or key of metadata cannot have this name.
+    #[error(
+        "{0:?} is no valid name: use 1 to 63 letters, digits, `-`, `_`, `:` and `.`, not beginning with `.`"
+    )]
+    InvalidName(String),
+    /// This board has a listener of that name.
+    #[error("this board listens for `{0}` already: drop that listener, or use another name")]
+    InUse(String),
+    /// The call would exceed a limit.
+    #[error("{0}")]
+    Limit(super::Limit),
+    /// A value cannot be written as JSON, or has another type than its reader expects.
+    #[error("{0}; all boards need types with the same JSON form")]
+    Json(String),
+    /// The request has had no effect, so it is safe to try again.
+    #[error("{0}")]
+    NotDelivered(String),
+    /// The request was sent, but no response came.
+    #[error("{0}. The request may or may not take effect")]
+    OutcomeUnknown(String),
+    /// This board installs no releases.
+    #[error("this board installs no releases: call updates() or self_update(…) on its builder")]
+    UpdatesOff,
 }
 
 /// The codes of [`MeshError::Refused`] on which a program can act.
@@ -142,6 +165,18 @@ impl RefusalCode {
 }
 
 impl MeshError {
+    pub(super) fn json(error: serde_json::Error) -> Self {
+        Self::Json(error.to_string())
+    }
+
+    /// The error of a request that changes nothing.
+    pub(super) fn without_effect(self) -> Self {
+        match self {
+            Self::OutcomeUnknown(why) => Self::NotDelivered(why),
+            other => other,
+        }
+    }
+
     /// The code of [`MeshError::Refused`] as a type. None for other errors, and for codes without a variant.
     pub fn refusal_code(&self) -> Option<RefusalCode> {
         let Self::Refused { code, .. } = self else { return None };

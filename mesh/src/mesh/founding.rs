@@ -22,7 +22,7 @@ use crate::board::tickets::TicketEntry;
 /// The operator's key, with the credential that links it to the root key of the mesh. With this key anybody can run and
 /// stop services on every board.
 #[derive(Clone)]
-pub struct OperatorKey(Operator);
+pub struct OperatorKey(pub(super) Operator);
 
 impl OperatorKey {
     /// Reads `operator.key` and `operator.credential` from a folder. `hedgerow init` and

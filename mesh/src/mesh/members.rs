@@ -1,6 +1,6 @@
 //! The members of the mesh, as a list that is kept up to date.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
+use crate::agent::application::{Board, Pairs};
 use crate::agent::{Client, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
@@ -48,6 +49,20 @@ pub struct Member {
     pub version: String,
     /// The addresses at which it says that it can be reached, as multiaddrs.
     pub addresses: Vec<String>,
+    labels: Pairs,
+    meta: Pairs,
+}
+
+impl Member {
+    /// The [labels](super::Builder::label) that it has started with.
+    pub fn labels(&self) -> &BTreeMap<String, String> {
+        &self.labels
+    }
+
+    /// What it has set with [`Mesh::set_meta`](super::Mesh::set_meta). No other member can forge that.
+    pub fn meta(&self) -> &BTreeMap<String, String> {
+        &self.meta
+    }
 }
 
 /// Whether a member is up.
@@ -99,7 +114,7 @@ impl Contacts {
         }
     }
 
-    fn members(&mut self, status: StatusView) -> Members {
+    fn members(&mut self, status: StatusView, boards: &BTreeMap<NodeId, Board>) -> Members {
         let views = status.nodes;
         self.met.extend(
             views
@@ -114,12 +129,15 @@ impl Contacts {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
         }
-        let mut all: Vec<Member> = views.into_iter().map(|view| self.member(view)).collect();
+        let mut all: Vec<Member> =
+            views.into_iter().map(|view| self.member(view, boards)).collect();
         all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         Members(all.into())
     }
 
-    fn member(&self, view: NodeView) -> Member {
+    fn member(&self, view: NodeView, boards: &BTreeMap<NodeId, Board>) -> Member {
+        let Board { labels, mut meta, .. } = boards.get(&view.node).cloned().unwrap_or_default();
+        meta.retain(|key, _| !key.starts_with('.'));
         let met = view.me || self.met.contains(&view.node);
         Member {
             id: view.node,
@@ -134,6 +152,8 @@ impl Contacts {
             me: view.me,
             version: view.version,
             addresses: view.addresses,
+            labels,
+            meta,
         }
     }
 }
@@ -174,8 +194,9 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
         let (past, mut events) = client.events_so_far();
         let (mut contacts, mut delay) = (Contacts::default(), POLL_INTERVAL);
         past.iter().for_each(|past| contacts.on_event(&past.event));
+        let mut boards = client.application.boards.subscribe();
         while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
-            let fresh = contacts.members(status);
+            let fresh = contacts.members(status, &boards.borrow_and_update());
             // A new connection causes no event, so the list is polled.
             let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
             let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
@@ -195,7 +216,11 @@ pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>)
                     }
                 }
             };
-            let _ = tokio::time::timeout(delay, change).await;
+            tokio::select! {
+                _ = tokio::time::timeout(delay, change) => {}
+                // Many boards may change their metadata at once.
+                _ = boards.changed() => tokio::time::sleep(POLL_INTERVAL).await,
+            }
         }
     });
     (members, task)

@@ -1,12 +1,18 @@
 //! Several boards in one process, for tests.
 
-use std::fs;
+mod faults;
+
+use std::collections::BTreeMap;
 use std::ops::Index;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use std::{fmt, fs};
 
-use hedgerow_network::swarm::{Cut, fresh_memory_address};
+use futures::future::BoxFuture;
+use hedgerow_network::swarm::{Cut, Delay, fresh_memory_address};
+use rand_chacha::ChaCha8Rng;
+use rand_chacha::rand_core::SeedableRng as _;
 
 use super::{Class, LeasePreset, Mesh, MeshError};
 use crate::board::facts::temp_dir_on_disk;
@@ -28,6 +34,9 @@ pub struct Meshes {
     addresses: Vec<String>,
     settings: MeshesBuilder,
     cuts: Vec<Cut>,
+    delays: BTreeMap<usize, Delay>,
+    rng: ChaCha8Rng,
+    programs: Vec<Program>,
     folder: Folder,
 }
 
@@ -37,6 +46,7 @@ pub struct Meshes {
 pub struct MeshesBuilder {
     boards: Vec<Board>,
     preset: LeasePreset,
+    seed: u64,
     #[cfg(feature = "net")]
     policies: crate::agent::services::Policies,
 }
@@ -45,6 +55,15 @@ pub struct MeshesBuilder {
 struct Board {
     is_operator: bool,
     labels: Vec<(String, String)>,
+}
+
+/// What runs on each board after each start.
+struct Program(Box<dyn Fn(Mesh) -> BoxFuture<'static, ()> + Send + Sync>);
+
+impl fmt::Debug for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Program")
+    }
 }
 
 #[derive(Debug)]
@@ -76,6 +95,12 @@ impl MeshesBuilder {
         self
     }
 
+    /// The seed of [`Meshes::inject_faults`] and [`Meshes::degrade`]. The default is 0.
+    pub fn seed(mut self, seed: u64) -> Self {
+        self.seed = seed;
+        self
+    }
+
     /// Gives all boards a [policy](super::Builder::policy).
     #[cfg(feature = "net")]
     pub fn policy<P: crate::scaling::Policy + 'static>(
@@ -102,8 +127,10 @@ impl MeshesBuilder {
         let addresses: Result<Vec<_>, _> =
             self.boards.iter().map(|_| fresh_memory_address()).collect();
         let addresses = addresses.map_err(failed)?;
+        let ((boards, cuts, delays, programs), rng) =
+            (Default::default(), ChaCha8Rng::seed_from_u64(self.seed));
         let mut meshes =
-            Meshes { boards: Vec::new(), addresses, settings: self, cuts: Vec::new(), folder };
+            Meshes { boards, addresses, settings: self, cuts, delays, rng, programs, folder };
         for i in 0..meshes.addresses.len() {
             let board = match meshes.boards.first() {
                 None => meshes.board(i).found("memory"),
@@ -144,13 +171,30 @@ impl Meshes {
         MeshesBuilder {
             boards,
             preset: LeasePreset::Lan,
+            seed: 0,
             #[cfg(feature = "net")]
             policies: Default::default(),
         }
     }
 
+    /// Runs your program on each board, now and after each [restart](Self::restart). Its future is dropped when the board
+    /// stops; tasks that it has spawned continue, and get [`MeshError::Gone`]. An error is printed.
+    pub fn run_on_each<E: fmt::Debug, F: Future<Output = Result<(), E>> + Send + 'static>(
+        &mut self,
+        program: impl Fn(Mesh) -> F + Send + Sync + 'static,
+    ) {
+        let program = Program(Box::new(move |mesh| {
+            let (name, work) = (mesh.name.clone(), program(mesh));
+            Box::pin(
+                async move { work.await.unwrap_or_else(|error| eprintln!("{name}: {error:?}")) },
+            )
+        }));
+        self.boards.iter().for_each(|it| drop(it.client.spawn(program.0(it.share()))));
+        self.programs.push(program);
+    }
+
     /// Cuts the network between these boards and all others, until [`heal`](Self::heal). No board is notified. Call it
-    /// again for more parts. Connections to the ports of services are not cut: they use the loopback interface.
+    /// again for more parts. Connections to the addresses of [`Mesh::resolve`] are not cut: they use the loopback interface.
     ///
     /// # Panics
     /// There is no such board.
@@ -158,9 +202,10 @@ impl Meshes {
         self.cuts.push(Cut::around(boards.iter().map(|i| self.boards[*i].id)));
     }
 
-    /// Ends all network partitions.
+    /// Ends all partitions, delays and losses.
     pub fn heal(&mut self) {
         self.cuts.clear();
+        self.delays.clear();
     }
 
     /// Crashes a board as a power cut does: its services stop at once, nothing is flushed, and other boards are not
@@ -191,6 +236,8 @@ impl Meshes {
     pub async fn restart(&mut self, i: usize) -> Result<(), MeshError> {
         self.crash(i);
         self.boards[i] = self.board(i).wait_for_folder(FOLDER_MAX).start().await?;
+        let board = &self.boards[i];
+        self.programs.iter().for_each(|it| drop(board.client.spawn(it.0(board.share()))));
         Ok(())
     }
 
@@ -230,7 +277,7 @@ impl Meshes {
         let builder = labels.fold(Mesh::builder(), |board, (key, value)| board.label(key, value));
         // Otherwise a simulated crash could abort the whole test program.
         #[cfg(feature = "net")]
-        let mut builder = builder.danger_keep_program_past_lease();
+        let mut builder = builder.danger_keep_program_past_lease().updates();
         #[cfg(feature = "net")]
         builder.policies.clone_from(&self.settings.policies);
         builder

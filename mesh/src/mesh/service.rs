@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::service::scaling::{Scaling, ScalingError};
 use hedgerow_core::service::spec::{
-    Commit, Later, Limits, OnIsolation, Port, Publish, Replicate, Restart, ServiceSpec, SpecError,
-    Word,
+    Commit, Later, Port, Publish, Replicate, ServiceSpec, SpecError,
 };
 use hedgerow_core::trust::record::Name;
 
@@ -19,8 +18,7 @@ use super::declared::{Declared, SettingsRecord, view};
 use super::{Fault, Hosted, InstanceView, Mesh, MeshError, OperatorKey, Restored, operate};
 use crate::agent::Client;
 use crate::board::home::HOSTED;
-use crate::hosted::COMMAND;
-use crate::runtime::hosts::STATE;
+use crate::runtime::hosts::{REPLICATE, default_spec};
 
 /// How long [`ServiceBuilder::host`] waits for the decision of the mesh. The rest happens in the background.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,13 +51,11 @@ pub struct Service {
 
 impl<'a> ServiceBuilder<'a> {
     pub(super) fn new(mesh: &'a Mesh, name: &str) -> Self {
-        let replicate =
-            Replicate { every_ms: 1000, commit: Commit::Standby, commit_timeout_ms: 5000 };
         let name = name.to_owned();
         Self {
             mesh,
             name,
-            replicate,
+            replicate: REPLICATE,
             ports: Vec::new(),
             published: Vec::new(),
             addresses: Vec::new(),
@@ -231,22 +227,15 @@ impl<'a> ServiceBuilder<'a> {
 
     fn spec(&self, name: Name) -> ServiceSpec {
         ServiceSpec {
-            name,
-            command: List::capped([Word::capped(COMMAND)]),
-            state: Some(Text::capped(STATE)),
-            on_isolation: OnIsolation::Fence,
             ports: List::capped(self.ports.iter().cloned()),
             replicate: self.replicate,
-            classes: List::new(),
             labels: List::capped(self.labels.iter().cloned()),
-            restart: Restart { max: 3, within_ms: 60_000 },
-            limits: Limits::default(),
-            env: List::new(),
             later: Later {
                 publish: List::capped(self.published.iter().cloned()),
                 addresses: List::capped(self.addresses.iter().copied()),
                 ..Later::default()
             },
+            ..default_spec(name)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Topics: small messages to every board, best effort.
+//! Topics: small messages to the boards that subscribe.
 //!
 //! Messages are not stored, so a board that is not connected misses them. A message is a value in JSON form,
 //! so programs in other languages and later versions of this one can read it as far as serde allows.
@@ -10,17 +10,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::Stream;
-use futures::future::BoxFuture;
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::id::NodeId;
-use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::wire::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::broadcast;
+use tokio::task::coop;
 
 use super::MeshError;
-use crate::agent::{Client, Published, TrySubmitError};
+use crate::agent::Client;
+use crate::agent::topics::{Mailbox, Published, Refusal};
 
 /// A topic with messages of type `T`; see [`Mesh::topic`](super::Mesh::topic). Cheap to clone.
 pub struct Topic<T> {
@@ -44,7 +43,7 @@ pub enum PublishError {
         /// The limit of 16 KiB.
         max: usize,
     },
-    /// The node is busy with 256 other requests. Only [`Topic::try_publish`] returns this.
+    /// 256 messages of this topic wait for their subscribers, or 1,024 of all topics. Only [`Topic::try_publish`] returns this.
     #[error("this board is busy: try again in a moment, or use publish(…), which waits")]
     Full,
     /// The node does not take part in the mesh now.
@@ -72,8 +71,8 @@ impl<T> Topic<T> {
         &self.name
     }
 
-    /// The messages that other boards publish from now on. A reader that is 64 messages late misses the oldest ones and
-    /// learns how many. A board does not receive its own messages.
+    /// The messages that other boards publish from now on: each at most once, and those of one publisher in order. A loss is
+    /// reported as [`Heard::Lagged`], also that of a reader that is 4 MiB behind. A board does not receive its own messages.
     ///
     /// In the name of the topic, `*` stands for any one part between colons. So `telemetry:*:temp` receives the
     /// temperatures of all boards, and [`Subscriber::topic`] has the name of each.
@@ -88,22 +87,29 @@ impl<T> Topic<T> {
     }
 
     fn subscriber(&self, own: bool) -> Subscriber<T> {
-        Subscriber::new(&self.name, self.client.topic(&self.name, own))
+        Subscriber::new(
+            &self.name,
+            self.client.application.topics.subscribe(self.name.clone(), own),
+        )
     }
 }
 
 impl<T: Serialize> Topic<T> {
-    /// Publishes a message of at most 16 KiB as JSON to every board that is up. Waits while this board is
-    /// busy, and returns when the node has sent the message.
+    /// Publishes a message of at most 16 KiB as JSON to the boards that subscribe. Returns when the message is queued, and
+    /// waits while their links are busy. A link that stays 2 s behind misses messages, and delays no faster one.
     ///
     /// # Errors
     /// The message cannot be encoded or is too long, or this node does not take part. There is no error for a
-    /// board that is too slow and misses the message.
+    /// board that misses the message; use a [queue](super::Mesh::queue) if none may be lost.
     pub async fn publish(&self, message: &T) -> Result<(), PublishError> {
-        match self.client.ask(self.command(message)?).await {
-            Ok(Reply::Error(error)) => Err(PublishError::NotRunning(error.message)),
-            Ok(_) => Ok(()),
-            Err(_) => Err(PublishError::Gone),
+        let (mut body, topics) = (Self::encode(message)?, &self.client.application.topics);
+        coop::consume_budget().await;
+        loop {
+            let taken = topics.taken.notified();
+            match topics.publish(&self.name, &mut body) {
+                Err(Refusal::Full) => taken.await,
+                result => return result.map_err(refused),
+            }
         }
     }
 
@@ -112,20 +118,17 @@ impl<T: Serialize> Topic<T> {
     /// # Errors
     /// [`PublishError::Full`], or as above.
     pub fn try_publish(&self, message: &T) -> Result<(), PublishError> {
-        self.client.try_submit(self.command(message)?).map_err(|error| match error {
-            TrySubmitError::Full => PublishError::Full,
-            TrySubmitError::Gone => PublishError::Gone,
-        })
+        match self.client.application.topics.publish(&self.name, &mut Self::encode(message)?) {
+            Err(Refusal::NotRunning) => Ok(()),
+            result => result.map_err(refused),
+        }
     }
 
-    fn command(&self, message: &T) -> Result<Command, PublishError> {
+    fn encode(message: &T) -> Result<Blob<PUBLICATION_BYTES_MAX>, PublishError> {
         let body =
             serde_json::to_vec(message).map_err(|error| PublishError::Encode(error.to_string()))?;
-        let body = Blob::try_from(body).map_err(|over| PublishError::TooLarge {
-            bytes: over.len,
-            max: PUBLICATION_BYTES_MAX,
-        })?;
-        Ok(Command::Publish { topic: self.name.clone(), body })
+        Blob::try_from(body)
+            .map_err(|over| PublishError::TooLarge { bytes: over.len, max: PUBLICATION_BYTES_MAX })
     }
 }
 
@@ -143,16 +146,14 @@ impl<T> fmt::Debug for Topic<T> {
 
 /// A bounded [`Stream`] of a topic's messages; it ends when the node stops.
 pub struct Subscriber<T> {
-    next: BoxFuture<'static, (Received, broadcast::Receiver<Published>)>,
+    mailbox: Arc<Mailbox>,
     last: Arc<str>,
     of: PhantomData<fn() -> T>,
 }
 
-type Received = Result<Published, broadcast::error::RecvError>;
-
 impl<T> Subscriber<T> {
-    pub(super) fn new(topic: &str, messages: broadcast::Receiver<Published>) -> Self {
-        Self { next: Box::pin(next(messages)), last: Arc::from(topic), of: PhantomData }
+    pub(super) fn new(topic: &str, mailbox: Arc<Mailbox>) -> Self {
+        Self { mailbox, last: Arc::from(topic), of: PhantomData }
     }
 
     /// The name of the topic of the last message.
@@ -164,11 +165,12 @@ impl<T> Subscriber<T> {
 /// One received item of a [`Subscriber`]: a message, or a report about lost messages.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Heard<T> {
-    /// A message, and the member that published it.
+    /// A message, and the member that published it. That member has proven its key, unless it has release 0.3.1 or older.
     Message(NodeId, T),
     /// A message that does not decode as this type: its sender, and the error for people.
     Garbled(NodeId, String),
-    /// This reader was too slow and missed that many messages.
+    /// At least that many messages are lost: this reader or a link was too slow, or a board was away. If a publisher
+    /// crashes, the loss of its last messages is not reported.
     Lagged(u64),
 }
 
@@ -176,19 +178,19 @@ impl<T: DeserializeOwned> Stream for Subscriber<T> {
     type Item = Heard<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Heard<T>>> {
-        let (received, messages) = ready!(self.next.as_mut().poll(cx));
-        self.next = Box::pin(next(messages));
-        Poll::Ready(match received {
+        let budget = ready!(coop::poll_proceed(cx));
+        let next = ready!(self.mailbox.poll(cx));
+        budget.made_progress();
+        Poll::Ready(next.map(|item| match item {
             Ok(Published { topic, from, body }) => {
                 self.last = topic;
-                Some(match serde_json::from_slice(&body) {
+                match serde_json::from_slice(&body) {
                     Ok(message) => Heard::Message(from, message),
                     Err(error) => Heard::Garbled(from, error.to_string()),
-                })
+                }
             }
-            Err(broadcast::error::RecvError::Lagged(missed)) => Some(Heard::Lagged(missed)),
-            Err(broadcast::error::RecvError::Closed) => None,
-        })
+            Err(missed) => Heard::Lagged(missed),
+        }))
     }
 }
 
@@ -198,8 +200,12 @@ impl<T> fmt::Debug for Subscriber<T> {
     }
 }
 
-async fn next(
-    mut messages: broadcast::Receiver<Published>,
-) -> (Received, broadcast::Receiver<Published>) {
-    (messages.recv().await, messages)
+fn refused(refusal: Refusal) -> PublishError {
+    match refusal {
+        Refusal::Full => PublishError::Full,
+        Refusal::NotRunning => PublishError::NotRunning(
+            "this board does not take part in its mesh: see Mesh::status".to_owned(),
+        ),
+        Refusal::Gone => PublishError::Gone,
+    }
 }

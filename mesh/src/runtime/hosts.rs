@@ -21,6 +21,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use std::{fmt, fs};
 
+use hedgerow_core::base::bounded::{List, Text};
+use hedgerow_core::service::spec::{Commit, OnIsolation, Replicate, Restart, ServiceSpec};
+use hedgerow_core::trust::record::Name;
+
 pub(crate) use self::live::{End, Live, Start};
 use crate::board::home::HOSTED;
 use crate::hosted::{Checkpoint, Fault, Hosted, Restored, StateError};
@@ -145,6 +149,19 @@ impl Hosts {
         Ok(())
     }
 
+    /// Registers a service of Hedgerow itself. It begins with an empty state, so this writes nothing.
+    pub(crate) fn register_built_in(
+        &self,
+        name: &str,
+        home: &Path,
+        restore: impl Fn(&Restored) -> Result<Arc<dyn Hosted>, Fault> + Send + Sync + 'static,
+    ) {
+        let first = home.join(HOSTED).join(name).join(STATE);
+        let service =
+            Service { first, restore: Box::new(restore), version: 0, signals_ready: false };
+        locked(&self.0.services).insert(name.to_owned(), Arc::new(service));
+    }
+
     /// The service of that name. Waits for a program that has just started, as long as `keep_waiting` returns true.
     pub(crate) fn find(
         &self,
@@ -265,6 +282,27 @@ impl fmt::Debug for Hosts {
     }
 }
 
+/// The specification of a hosted service without any setting.
+pub(crate) fn default_spec(name: Name) -> ServiceSpec {
+    ServiceSpec {
+        name,
+        command: List::capped([Text::capped(crate::hosted::COMMAND)]),
+        state: Some(Text::capped(STATE)),
+        on_isolation: OnIsolation::Fence,
+        ports: List::new(),
+        replicate: REPLICATE,
+        classes: List::new(),
+        labels: List::new(),
+        restart: Restart { max: 3, within_ms: 60_000 },
+        limits: Default::default(),
+        env: List::new(),
+        later: Default::default(),
+    }
+}
+
+/// How a hosted service is copied by default.
+pub(crate) const REPLICATE: Replicate =
+    Replicate { every_ms: 1000, commit: Commit::Standby, commit_timeout_ms: 5000 };
 /// The state folder's name in every service's folder.
 pub(crate) const STATE: &str = crate::hosted::FOLDER;
 

@@ -14,7 +14,7 @@ impl Job<'_> {
         let is_ordered = old.release.kind == Kind::Service && !self.is_overtaken;
         match step {
             Step::Trial if is_ordered => self.remove_service(),
-            Step::Commit => Ok(slots.erase()?),
+            Step::Commit => Ok(slots.erase().map(|()| self.tell_application(0, &slots, false))?),
             Step::Rollback if is_ordered => {
                 // The error is only logged: a rollback that never ends would block the next release.
                 if let Err(why) = self.run_service(slots.path(old.slot).join(&old.release.path)) {

@@ -65,6 +65,10 @@ pub(super) enum StepError {
     Soak(Box<Self>),
     #[error("it has not passed its first check")]
     NotChecked,
+    #[error("the application has not confirmed it")]
+    NotConfirmed,
+    #[error("the application has rejected it: {0}")]
+    Rejected(String),
     #[error("the trial was cancelled")]
     Cancelled,
 }
@@ -84,12 +88,17 @@ pub(super) struct Job<'a> {
 
 pub(super) fn spawn(
     board: Arc<Board>,
-    Task { step, new, old, is_overtaken }: Task,
+    Task { step, mut new, mut old, is_overtaken }: Task,
     cancelled: Arc<AtomicBool>,
 ) -> io::Result<()> {
     let work = move || {
-        // The step waits until the program `hedgerow` runs this board again.
+        // The step waits until a program that installs releases runs this board again.
         let Some(program) = &board.program else { return };
+        if let Some(application) =
+            program.application.as_ref().filter(|_| !new.release.is_removal())
+        {
+            old.iter_mut().chain([&mut new]).for_each(|it| application.adopt(it));
+        }
         let (name, slots) = (new.release.name.clone(), Slots::of(&board.home, &new.release));
         let programs = Programs::new(&board.home, program.installed.clone());
         let job = Job {
@@ -175,7 +184,7 @@ impl Job<'_> {
     fn preflight(&self) -> Outcome {
         let (release, slot) = (&self.new.release, self.slots.path(self.new.slot));
         match release.kind {
-            Kind::Program => {
+            Kind::Program if self.program.application.is_none() => {
                 // The version of the release cannot be compared with a program that was installed later, so both
                 // programs are asked.
                 let new = self.version("the new program", &slot)?;
@@ -190,7 +199,7 @@ impl Job<'_> {
                 self.describe(&slot.join(&release.path), &to)?;
                 services::wanted(&self.board.home, &self.new)?;
             }
-            Kind::File | Kind::Folder | Kind::Service => {}
+            Kind::File | Kind::Folder | Kind::Service | Kind::Program => {}
         }
         self.hook("preflight", &release.hooks.preflight, &self.new)
     }
@@ -209,6 +218,7 @@ impl Job<'_> {
             return Err(StepError::Launch(self.programs.failure()));
         }
         self.activate(&self.new)?;
+        self.tell_application(release.version, &self.slots, true);
         let began = Instant::now();
         while let Some(why) = self.health_fault()? {
             if began.elapsed() > self.deadline() {
@@ -239,6 +249,11 @@ impl Job<'_> {
             return Err(StepError::Cancelled);
         }
         let release = &self.new.release;
+        match self.program.application.as_ref().map(|it| it.verdict(&release.name)) {
+            Some(None) => return Ok(Some(StepError::NotConfirmed)),
+            Some(Some(Err(why))) => return Err(StepError::Rejected(why)),
+            Some(Some(Ok(()))) | None => {}
+        }
         let works = match release.kind {
             Kind::Everywhere => self
                 .board
@@ -261,6 +276,11 @@ impl Job<'_> {
         if self.new.release.kind == Kind::Program {
             self.programs.fail("it was rolled back")?;
         }
+        self.tell_application(
+            self.old.as_ref().map_or(0, |it| it.release.version),
+            &self.slots,
+            false,
+        );
         let activated = match &self.old {
             Some(old) => self.activate(old),
             // The files from before the first release are back.
@@ -277,6 +297,12 @@ impl Job<'_> {
             );
         }
         Ok(())
+    }
+
+    pub(super) fn tell_application(&self, version: u64, slots: &Slots, is_trial: bool) {
+        if let Some(application) = &self.program.application {
+            application.offer(&self.new.release.name, version, slots.link.clone(), is_trial);
+        }
     }
 
     fn activate(&self, version: &Installed) -> Outcome {

@@ -170,11 +170,13 @@ impl Worker {
         self.trust.send_replace(self.snapshot.trust.clone());
         let home = &self.board.home;
         let mut kinds = Vec::new();
+        let is_hedgerow = self.board.program.as_ref().is_some_and(|it| it.application.is_none());
         if self.board.program.is_some() {
-            kinds.extend([Kind::File, Kind::Folder, Kind::Program]);
+            kinds.extend([Kind::File, Kind::Folder]);
+            kinds.extend(is_hedgerow.then_some(Kind::Program));
         }
         // Service files are read by the code of orders.
-        if self.board.program.is_some() && cfg!(feature = "orders") {
+        if is_hedgerow && cfg!(feature = "orders") {
             kinds.extend((!self.snapshot.is_drained).then_some(Kind::Everywhere));
             kinds.extend(
                 Home::at(home).key_path(KeyFile::Operator).exists().then_some(Kind::Service),
@@ -246,7 +248,11 @@ impl Worker {
 
     /// The installed program came with no release, and may share chunks with one.
     fn offer_installed(&mut self, release: &Release) {
-        if let Some(program) = self.board.program.as_ref().filter(|_| release.kind == Kind::Program)
+        let is_own = |it: &&Program| match &it.application {
+            Some(application) => application.is_program(release),
+            None => release.kind == Kind::Program,
+        };
+        if let Some(program) = self.board.program.as_ref().filter(is_own)
             && let Ok(file) = File::open(&program.installed)
         {
             self.updater.offer(release.content, file);

@@ -1,9 +1,13 @@
 //! The library in an application: boards in memory, topics, services inside the program.
 
+mod calls;
 mod capacity;
 mod context;
 mod hosted;
+mod maps;
 mod publish;
+mod queues;
+mod topics;
 
 use std::time::Duration;
 

@@ -239,7 +239,7 @@ async fn follow(
             known.insert(past)
         }
     };
-    let mut lines = client.stream("/v1/events?follow=true").await?;
+    let mut lines = client.stream("/v1/events?follow=true&topics=false").await?;
     while let Some(line) = lines.next().await? {
         if let Some(event) = notable(&line).filter(|_| is_new(known, &line)) {
             let _ = sender.send(Ok(frame("event", &event)));

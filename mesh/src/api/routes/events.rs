@@ -25,6 +25,8 @@ use crate::api::stop_requested;
 pub(super) struct Follow {
     #[serde(default)]
     follow: bool,
+    /// False: the follower does not subscribe this board to the topics of applications.
+    topics: Option<bool>,
 }
 
 /// One open stream of events.
@@ -32,6 +34,7 @@ struct Follower {
     live: Live,
     stopped: watch::Receiver<bool>,
     _permit: OwnedSemaphorePermit,
+    _topics: Option<Arc<()>>,
 }
 
 enum Live {
@@ -43,8 +46,9 @@ pub(super) async fn events(
     State(board): State<Board>,
     query: Result<Query<Follow>, QueryRejection>,
 ) -> Result<Response, Problem> {
-    let Query(Follow { follow }) =
-        query.map_err(|_| Problem::bad_request("bad-query", "`follow` is either true or false"))?;
+    let Query(Follow { follow, topics }) = query.map_err(|_| {
+        Problem::bad_request("bad-query", "`follow` and `topics` are either true or false")
+    })?;
     let (past, live): (String, _) = if board.for_services {
         let (past, live) = board.node.events_so_far();
         (past.iter().map(|it| line(&EventLine::new(it))).collect(), Live::OfNode(live))
@@ -60,7 +64,8 @@ pub(super) async fn events(
             format!("{FOLLOWERS_MAX} programs already follow the events; end one of them");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", message)
     })?;
-    let follower = Follower { live, stopped: board.stopped, _permit: permit };
+    let topics = (topics != Some(false)).then(|| board.node.application.topics.follow_all());
+    let follower = Follower { live, stopped: board.stopped, _permit: permit, _topics: topics };
     let rest = stream::unfold(follower, |mut follower| async move {
         let line = tokio::select! {
             line = follower.live.next() => line?,

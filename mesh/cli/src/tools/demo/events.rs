@@ -119,7 +119,7 @@ async fn follow(
     received: &Mutex<Vec<BoardEvent>>,
     recent: &mut VecDeque<String>,
 ) -> Outcome {
-    let mut lines = client.stream("/v1/events?follow=true").await?;
+    let mut lines = client.stream("/v1/events?follow=true&topics=false").await?;
     while let Some(line) = lines.next().await? {
         let Ok(event) = serde_json::from_str::<EventLine>(&line) else { continue };
         if recent.contains(&line) {

@@ -136,7 +136,7 @@ pub(super) async fn follow_events(
     loop {
         // Each stream first replays past events. The sampler reports a board that does not answer.
         let past_ms = seen_ms;
-        if let Ok(mut lines) = client.stream("/v1/events?follow=true").await {
+        if let Ok(mut lines) = client.stream("/v1/events?follow=true&topics=false").await {
             while let Ok(Some(line)) = lines.next().await {
                 let event = serde_json::from_str::<EventLine>(&line).ok();
                 if let Some(event) = event.filter(|it| it.at_ms > past_ms && !is_routine(it)) {

@@ -1,0 +1,179 @@
+//! The topics and the metadata of an application: what waits for the driver, and who gets what arrives.
+
+mod mailbox;
+mod outgoing;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::topics::{Delivery, TopicInput};
+use hedgerow_core::node::Node;
+use hedgerow_core::wire::topics::{Body, PATTERNS_MAX, Profile, TopicName, is_match};
+use hedgerow_sys::clock::now_ns;
+use tokio::sync::Notify;
+
+pub(crate) use self::mailbox::{Mailbox, Published};
+use self::outgoing::Outgoing;
+
+/// Shared by the driver and all handles of a board.
+#[derive(Debug, Default)]
+pub(crate) struct Topics {
+    state: Mutex<State>,
+    /// Wakes the driver.
+    pub(super) changed: Notify,
+    /// Wakes the publishers that wait for capacity.
+    pub(crate) taken: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    refusal: Option<Refusal>,
+    outgoing: Outgoing,
+    has_unacknowledged: bool,
+    subscriptions: Vec<Subscription>,
+    /// Each follower of the events has a clone.
+    followers: Arc<()>,
+    meta: BTreeMap<String, String>,
+    /// What the node was told last.
+    profile: Profile,
+    may_have_changed: bool,
+}
+
+#[derive(Debug)]
+struct Subscription {
+    pattern: TopicName,
+    wants_own: bool,
+    since: Time,
+    mailbox: Weak<Mailbox>,
+}
+
+/// Why a message was not taken.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Refusal {
+    Full,
+    NotRunning,
+    Gone,
+}
+
+impl Topics {
+    /// Takes `body`, unless it returns an error.
+    pub(crate) fn publish(&self, topic: &TopicName, body: &mut Body) -> Result<(), Refusal> {
+        let mut state = self.state();
+        state.refusal.map_or(Ok(()), Err)?;
+        state.outgoing.push(topic, body).then(|| self.changed.notify_one()).ok_or(Refusal::Full)
+    }
+
+    pub(crate) fn is_flushed(&self) -> bool {
+        let state = self.state();
+        state.refusal.is_some() || state.outgoing.is_empty() && !state.has_unacknowledged
+    }
+
+    pub(crate) fn subscribe(&self, pattern: TopicName, wants_own: bool) -> Arc<Mailbox> {
+        let (mailbox, since) = (Arc::<Mailbox>::default(), Time(now_ns()));
+        let subscription =
+            Subscription { pattern, wants_own, since, mailbox: Arc::downgrade(&mailbox) };
+        self.change(|state| match state.refusal {
+            Some(Refusal::Gone) => mailbox.close(),
+            _ => state.subscriptions.push(subscription),
+        });
+        mailbox
+    }
+
+    /// The messages of all topics are events of this board while the result exists.
+    #[cfg(feature = "control")]
+    pub(crate) fn follow_all(&self) -> Arc<()> {
+        self.change(|state| state.followers.clone())
+    }
+
+    pub(super) fn set_meta(&self, meta: BTreeMap<String, String>) {
+        self.change(|state| state.meta = meta);
+    }
+
+    /// Ends the subscriptions that were dropped. That is not urgent, and they often return.
+    pub(super) fn clean_up(&self) {
+        self.change(|_| {});
+    }
+
+    /// What the node can take now.
+    pub(super) fn take(&self, node: &Node) -> Vec<TopicInput> {
+        let (mut state, mut inputs) = (self.state(), Vec::new());
+        state.refusal = (!node.takes_part()).then_some(Refusal::NotRunning);
+        inputs.extend(state.changed_profile().map(TopicInput::Profile));
+        let now = Time(now_ns());
+        let runs = state.outgoing.take(|topic| node.can_publish(topic, now));
+        state.has_unacknowledged = !runs.is_empty() || !node.has_flushed_topics();
+        if !runs.is_empty() || state.refusal.is_some() {
+            self.taken.notify_waiters();
+        }
+        if !runs.is_empty() {
+            // More may wait, and the node may be flushed already.
+            self.changed.notify_one();
+        }
+        for (topic, bodies) in runs {
+            let own = Delivery::new(node.id(), topic, now, bodies);
+            state.deliver(&own, true);
+            inputs.push(TopicInput::Publish(own.topic, own.bodies));
+        }
+        inputs
+    }
+
+    pub(super) fn deliver(&self, delivery: &Delivery, is_own: bool) {
+        self.state().deliver(delivery, is_own);
+    }
+
+    pub(super) fn close(&self) {
+        let mut state = self.state();
+        state.refusal = Some(Refusal::Gone);
+        state
+            .subscriptions
+            .drain(..)
+            .filter_map(|it| it.mailbox.upgrade())
+            .for_each(|it| it.close());
+        self.taken.notify_waiters();
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state();
+        state.may_have_changed = true;
+        self.changed.notify_one();
+        change(&mut state)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn changed_profile(&mut self) -> Option<Profile> {
+        std::mem::take(&mut self.may_have_changed).then_some(())?;
+        self.subscriptions.retain(|it| it.mailbox.strong_count() > 0);
+        let mut patterns: Vec<_> = self.subscriptions.iter().map(|it| it.pattern.clone()).collect();
+        patterns.sort_unstable();
+        patterns.dedup();
+        let mut profile = Profile::default();
+        profile.wants_all = Arc::strong_count(&self.followers) > 1 || patterns.len() > PATTERNS_MAX;
+        (profile.patterns, profile.meta) = (List::capped(patterns), self.meta.clone());
+        (std::mem::replace(&mut self.profile, profile.clone()) != profile).then_some(profile)
+    }
+
+    fn deliver(&self, delivery: &Delivery, is_own: bool) {
+        let messages = std::cell::LazyCell::new(|| {
+            let (topic, from) = (Arc::<str>::from(&*delivery.topic), delivery.from);
+            let publish =
+                |body: &Body| Published { topic: topic.clone(), from, body: Arc::from(&**body) };
+            Vec::from_iter(delivery.bodies.iter().map(publish))
+        });
+        for it in &self.subscriptions {
+            if (it.wants_own || !is_own)
+                && it.since <= delivery.published
+                && is_match(&it.pattern, &delivery.topic)
+                && let Some(mailbox) = it.mailbox.upgrade()
+            {
+                mailbox.push(delivery.missed_since(it.since), &messages);
+            }
+        }
+    }
+}

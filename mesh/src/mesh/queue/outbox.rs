@@ -1,0 +1,215 @@
+//! The files of an outbox.
+//!
+//! ```text
+//! segment = line*                  its name is the id of its first message
+//! line    = checksum " " id " " JSON "\n"
+//! ```
+//!
+//! Damage costs only its lines. A process never appends to the segment of an earlier one, whose end may be torn. The file
+//! `sent` is one line with a [`Position`]. It is not synced: its loss only causes repeats.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+
+use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::files::sync_folder;
+
+use crate::agent::maps::VALUE_BYTES_MAX;
+
+/// A message: its id and its JSON.
+pub(super) type Record = (u64, String);
+/// A segment, and an offset in it.
+pub(super) type Position = (u64, u64);
+
+const SENT: &str = "sent";
+const LINE_OVERHEAD_BYTES: usize = 35;
+/// The longest line fits.
+const BATCH_BYTES: usize = VALUE_BYTES_MAX + LINE_OVERHEAD_BYTES;
+const SEGMENT_BYTES: u64 = if cfg!(test) { 100 } else { 1 << 20 };
+/// More ids than a segment has.
+const SEGMENT_IDS: u64 = 1 << 16;
+/// Ids also follow the clock, so they still rise after the loss of the folder. They stay exact as JSON numbers.
+const IDS_PER_SECOND: u64 = 1_000_000;
+
+#[derive(Debug)]
+pub(super) struct Outbox {
+    folder: PathBuf,
+    /// The durable length of each segment. The newest one is never removed, because its name keeps the ids rising.
+    segments: BTreeMap<u64, u64>,
+    /// The segment that takes new messages.
+    open: Option<(u64, File)>,
+    sent: Position,
+    next_id: u64,
+}
+
+impl Outbox {
+    pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
+        let mut segments = BTreeMap::new();
+        for entry in unless_missing(fs::read_dir(&folder))?.into_iter().flatten() {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if let Some(first) = name.parse::<u64>().ok().filter(|it| it.to_string() == name) {
+                segments.insert(first, entry.metadata()?.len());
+            }
+        }
+        let sent = fs::read(folder.join(SENT)).ok().and_then(|line| decode(&line));
+        let sent: Option<Position> =
+            sent.and_then(|(segment, offset)| Some((segment, offset.parse().ok()?)));
+        let newest = segments.keys().copied().chain(sent.map(|it| it.0)).max().unwrap_or(0);
+        let next_id = newest.saturating_add(SEGMENT_IDS).max(unix_now() * IDS_PER_SECOND);
+        Ok(Self { folder, segments, open: None, sent: sent.unwrap_or_default(), next_id })
+    }
+
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.unsent().map(|(_, range)| range.end - range.start).sum()
+    }
+
+    /// Stores messages durably. Returns false, and stores none, if they exceed the capacity.
+    pub(super) fn append(&mut self, messages: &[String], capacity: u64) -> io::Result<bool> {
+        let bytes: usize = messages.iter().map(|it| it.len() + LINE_OVERHEAD_BYTES).sum();
+        if self.pending_bytes() + bytes as u64 > capacity {
+            return Ok(false);
+        }
+        let mut rest = messages.iter().peekable();
+        while rest.peek().is_some() {
+            // After an error, the segment stays closed: a failed sync may have lost bytes.
+            let (first, file) = self.open.take().map_or_else(|| self.begin_segment(), Ok)?;
+            let (start, mut lines) = (self.segments[&first], String::new());
+            while let Some(json) = rest.next_if(|_| start + (lines.len() as u64) < SEGMENT_BYTES) {
+                lines += &encode(self.next_id, json);
+                self.next_id += 1;
+            }
+            file.write_all_at(lines.as_bytes(), start).and_then(|()| file.sync_data())?;
+            let end = start + lines.len() as u64;
+            self.segments.insert(first, end);
+            self.open = (end < SEGMENT_BYTES).then_some((first, file));
+        }
+        Ok(true)
+    }
+
+    /// The oldest messages without an acknowledgement, and the position behind them.
+    pub(super) fn next_batch(&mut self) -> io::Result<Option<(Vec<Record>, Position)>> {
+        loop {
+            let Some((first, range)) = self.unsent().next() else { return Ok(None) };
+            let (path, length) =
+                (self.path(first), (range.end - range.start).min(BATCH_BYTES as u64));
+            let mut bytes = vec![0; length as usize];
+            File::open(&path)?.read_exact_at(&mut bytes, range.start)?;
+            bytes.truncate(
+                bytes.iter().rposition(|it| *it == b'\n').map_or(bytes.len(), |last| last + 1),
+            );
+            let lines = bytes.split_inclusive(|it| *it == b'\n');
+            let records: Vec<_> = lines.clone().filter_map(decode).collect();
+            if records.len() < lines.count() {
+                tracing::error!(path = %path.display(), "a queue skips messages that a crash has torn, or the disk has damaged");
+            }
+            let end = (first, range.start + bytes.len() as u64);
+            if !records.is_empty() {
+                return Ok(Some((records, end)));
+            }
+            self.sent = end;
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self, end: Position) -> io::Result<()> {
+        self.sent = end;
+        while let Some(oldest) = self.segments.range(..end.0).next().map(|it| *it.0) {
+            unless_missing(fs::remove_file(self.path(oldest)))?;
+            self.segments.remove(&oldest);
+        }
+        // The line has a fixed length, because ext4 writes a truncated file at once. A full disk must not stop the queue.
+        let file =
+            File::options().create(true).write(true).truncate(false).open(self.folder.join(SENT));
+        let _ = file
+            .and_then(|it| it.write_all_at(encode(end.0, &format!("{:020}", end.1)).as_bytes(), 0));
+        Ok(())
+    }
+
+    fn unsent(&self) -> impl Iterator<Item = (u64, std::ops::Range<u64>)> {
+        let start = |first| if first == self.sent.0 { self.sent.1 } else { 0 };
+        let all = self
+            .segments
+            .range(self.sent.0..)
+            .map(move |(first, end)| (*first, start(*first)..*end));
+        all.filter(|it| !it.1.is_empty())
+    }
+
+    fn begin_segment(&mut self) -> io::Result<(u64, File)> {
+        // Each failed write on a full disk would otherwise leave a file.
+        let empty = self.segments.last_key_value().filter(|it| *it.1 == 0).map(|it| *it.0);
+        fs::create_dir_all(&self.folder)?;
+        let file = File::create(self.path(self.next_id))?;
+        // The outbox, the folder of all outboxes, and the two above may be new.
+        self.folder.ancestors().take(4).try_for_each(sync_folder)?;
+        self.segments.insert(self.next_id, 0);
+        if let Some(empty) = empty
+            && fs::remove_file(self.path(empty)).is_ok()
+        {
+            self.segments.remove(&empty);
+        }
+        Ok((self.next_id, file))
+    }
+
+    fn path(&self, first: u64) -> PathBuf {
+        self.folder.join(first.to_string())
+    }
+}
+
+fn encode(id: u64, json: &str) -> String {
+    // Raw JSON may have line breaks between its tokens.
+    let rest = format!("{id:016x} {}", json.replace('\n', " "));
+    format!("{} {rest}\n", checksum(&rest))
+}
+
+fn decode(line: &[u8]) -> Option<Record> {
+    let (sum, rest) = str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
+    let (id, json) = rest.split_once(' ').filter(|_| sum == checksum(rest))?;
+    Some((u64::from_str_radix(id, 16).ok()?, json.to_owned()))
+}
+
+fn checksum(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..16].to_owned()
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn drain(outbox: &mut Outbox) -> Vec<Record> {
+        let next = || outbox.next_batch().unwrap().inspect(|it| outbox.acknowledge(it.1).unwrap());
+        std::iter::from_fn(next).flat_map(|it| it.0).collect()
+    }
+
+    #[test]
+    fn damage_and_a_torn_end_cost_only_their_messages_and_ids_keep_rising() {
+        let top = hedgerow_testkit::temp_dir();
+        let open = || Outbox::open(top.path().join("a/b/c")).unwrap();
+        let mut outbox = open();
+        // The clock is set back after this process.
+        outbox.next_id *= 2;
+        assert!(outbox.append(&["1", "2", "3", "4", "5"].map(String::from), 180).unwrap());
+        assert!(!outbox.append(&["9".to_owned()], 180).unwrap());
+        let mut files = outbox
+            .segments
+            .keys()
+            .map(|it| File::options().write(true).open(outbox.path(*it)).unwrap());
+        files.next().unwrap().write_all_at(b"7", 70).unwrap();
+        files.next().unwrap().set_len(50).unwrap();
+        let (mut all, large) = (drain(&mut open()), "6".repeat(VALUE_BYTES_MAX));
+        open().append(std::slice::from_ref(&large), u64::MAX).unwrap();
+        all.extend(drain(&mut open()));
+        assert!(all.iter().map(|it| &it.1).eq(["1", "3", "4", &large]));
+        assert!(all.is_sorted_by(|a, b| a.0 < b.0));
+        assert_eq!((open().pending_bytes(), open().segments.len()), (0, 1));
+    }
+}

@@ -1,0 +1,137 @@
+//! Empties one outbox. A batch leaves only when the one before is acknowledged, so the order holds across receivers.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::outbox::{Outbox, Record};
+use crate::agent::Client;
+use crate::agent::application::Board;
+use crate::board::home::HomeError;
+use crate::mesh::call::call;
+use crate::mesh::route::Target;
+use crate::mesh::{Limit, MeshError, NodeId};
+
+const CAPACITY_BYTES: u64 = 64 << 20;
+const ACK_TIMEOUT: Duration = Duration::from_secs(120);
+/// The news that a receiver is gone may overtake its last acknowledgement.
+const LAST_ACK: Duration = Duration::from_millis(250);
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Sender {
+    pub(super) client: Client,
+    pub(super) me: NodeId,
+    /// The name of the call. Receivers have it as a key in their metadata.
+    pub(super) name: String,
+    pub(super) capacity: AtomicU64,
+    folder: PathBuf,
+    outbox: Mutex<Option<Outbox>>,
+    appended: Notify,
+}
+
+impl Sender {
+    pub(super) fn start(client: &Client, me: NodeId, name: &str, folder: PathBuf) -> Arc<Self> {
+        let ((outbox, appended), capacity) = (Default::default(), CAPACITY_BYTES.into());
+        let sender = Arc::new(Self {
+            client: client.clone(),
+            me,
+            name: name.to_owned(),
+            capacity,
+            folder,
+            outbox,
+            appended,
+        });
+        client.spawn(sender.clone().run());
+        sender
+    }
+
+    pub(super) async fn append(self: &Arc<Self>, messages: Vec<String>) -> Result<(), MeshError> {
+        let this = self.clone();
+        let append = move |outbox: &mut Outbox| {
+            // The caller may not wait for the end. The task does, because it needs the outbox.
+            this.appended.notify_one();
+            outbox.append(&messages, this.capacity.load(Ordering::Relaxed))
+        };
+        Limit::OutboxBytes.check(self.with_outbox(append).await?)
+    }
+
+    pub(super) async fn with_outbox<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut Outbox) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, MeshError> {
+        // No later start of this board opens the outbox before this work has ended.
+        let (this, home_lock) = (self.clone(), self.client.home_lock().ok_or(MeshError::Gone)?);
+        let done = tokio::task::spawn_blocking(move || {
+            let (mut outbox, _held) =
+                (this.outbox.lock().unwrap_or_else(PoisonError::into_inner), home_lock);
+            match &mut *outbox {
+                Some(open) => work(open),
+                closed => work(closed.insert(Outbox::open(this.folder.clone())?)),
+            }
+        });
+        let failed =
+            |source| HomeError::Io { what: "use", path: self.folder.clone(), source }.into();
+        done.await.map_err(|_| MeshError::Gone)?.map_err(failed)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let (mut receiver, mut has_warned) = (self.me, false);
+        loop {
+            let sent = async {
+                let Some((records, end)) = self.with_outbox(|it| it.next_batch()).await? else {
+                    self.appended.notified().await;
+                    return Ok(());
+                };
+                self.deliver(&records, &mut receiver).await;
+                self.with_outbox(move |it| it.acknowledge(end)).await
+            };
+            let result = sent.await;
+            if let Err(error @ MeshError::Home(_)) = &result
+                && !has_warned
+            {
+                tracing::error!("a queue waits for its disk: {error}");
+            }
+            has_warned = result.is_err();
+            if has_warned {
+                sleep(RETRY_MAX).await;
+            }
+        }
+    }
+
+    /// Begins with `receiver`, and leaves there the board that has acknowledged.
+    async fn deliver(&self, records: &[Record], receiver: &mut NodeId) {
+        let (mut boards, mut delay) = (self.client.application.boards.subscribe(), RETRY_MIN);
+        let receives = |it: &Board| it.is_up && it.meta.contains_key(&self.name);
+        let mut has_failed = false;
+        loop {
+            let next = |all: &BTreeMap<NodeId, Board>| {
+                let later = all.range(*receiver..).skip(has_failed.into());
+                later.chain(all).find(|it| receives(it.1)).map(|it| *it.0)
+            };
+            let found =
+                boards.wait_for(|all| next(all).is_some()).await.ok().and_then(|all| next(&all));
+            *receiver = found.unwrap_or(*receiver);
+            let is_gone = async {
+                drop(boards.wait_for(|all| !all.get(receiver).is_some_and(receives)).await);
+                sleep(LAST_ACK).await;
+            };
+            tokio::select! {
+                result = call(&self.client, (Target::Board(*receiver), &self.name), records, ACK_TIMEOUT, false) => match result {
+                    Ok(()) => return,
+                    Err(error) => tracing::debug!(%error, "a batch is sent again"),
+                },
+                () = is_gone => {}
+            }
+            let _ = timeout(delay, boards.changed()).await;
+            (delay, has_failed) = (RETRY_MAX.min(delay * 2), true);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Topics under load, and metadata.
+
+use futures::StreamExt;
+use hedgerow::mesh::{Heard, Limit, MeshError};
+
+use super::in_memory;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
+    let mut meshes = in_memory(2).await;
+    let topic = |board: usize| meshes[board].topic::<(u64, String)>("burst").unwrap();
+    let (publisher, mut fast, mut late) = (topic(1), topic(0).subscribe(), topic(0).subscribe());
+    let publish = async {
+        for number in 0..300 {
+            publisher.publish(&(number, "x".repeat(16_000))).await.unwrap();
+        }
+        meshes.shutdown(1).await;
+    };
+    let read = async {
+        for number in 0..300 {
+            assert!(
+                matches!(fast.next().await, Some(Heard::Message(_, it)) if it.0 == number),
+                "{number}"
+            );
+        }
+    };
+    tokio::join!(publish, read);
+    let Some(Heard::Lagged(missed)) = late.next().await else { panic!("4.8 MB cannot wait") };
+    assert!(matches!(late.next().await, Some(Heard::Message(_, it)) if it.0 == missed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_board_that_was_away_learns_how_many_messages_it_has_missed() {
+    let mut meshes = in_memory(2).await;
+    let (topic, mut heard) =
+        (meshes[0].topic("t").unwrap(), meshes[1].topic("t").unwrap().subscribe());
+    topic.publish(&0).await.unwrap();
+    assert_eq!(heard.next().await, Some(Heard::Message(meshes[0].id(), 0)));
+    meshes.cut(&[1]);
+    let away = meshes[1].id();
+    meshes[0]
+        .until(|all| all.with_id(away).unwrap().standing == super::Standing::Down)
+        .await
+        .unwrap();
+    (1..=5).for_each(|number| topic.try_publish(&number).unwrap());
+    // The publisher keeps its messages for 3 s.
+    tokio::time::sleep(super::Duration::from_secs(5)).await;
+    meshes.heal();
+    assert_eq!(heard.next().await, Some(Heard::Lagged(5)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metadata_and_labels_reach_all_members_also_after_their_restart() {
+    let mut meshes = hedgerow::Meshes::builder(2).label(0, "site", "barn").start().await.unwrap();
+    let mut changes = meshes[1].member_changes();
+    (0..100).for_each(|number| meshes[0].set_meta("count", &number.to_string()).unwrap());
+    meshes[0].set_meta("long", &"x".repeat(4000)).unwrap();
+    let refused = meshes[0].set_meta("more", &"x".repeat(100));
+    assert!(matches!(refused, Err(MeshError::Limit(Limit::MetaBytes))));
+    assert!(matches!(meshes[0].set_meta(".maps", ""), Err(MeshError::InvalidName(_))));
+    while changes.next().await.unwrap().meta().len() != 2 {}
+    meshes.restart(1).await.unwrap();
+    meshes[0].remove_meta("long");
+    let members = meshes[1]
+        .until(|all| all[0].meta().len() == 1 && !all[0].labels().is_empty())
+        .await
+        .unwrap();
+    assert_eq!((&*members[0].meta()["count"], &*members[0].labels()["site"]), ("99", "barn"));
+}
