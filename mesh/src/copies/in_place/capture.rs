@@ -246,8 +246,10 @@ impl StoreWorker {
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
         let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
-        if let Some(end) = end.filter(|_| !was_full) {
-            self.report_overwritten_damage(end)?;
+        if let Some(end) = end.filter(|_| !was_full)
+            && let Err(error) = self.report_overwritten_damage(end)
+        {
+            tracing::warn!(instance = %self.instance, %error, "cannot check the last writes for damage");
         }
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         self.report_dropped_for(lost, was_full);

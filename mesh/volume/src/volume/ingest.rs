@@ -38,7 +38,8 @@ impl Volume {
                         is_complete &= pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
                     }
                 }
-                if !saved.is_empty() || hot.get(&extent.key())?.is_none() {
+                // A second save has newer bytes, so it cannot complete the first one.
+                if !(saved.is_empty() || is_complete) || hot.get(&extent.key())?.is_none() {
                     hot.put(&extent.key(), if is_complete { COMPLETE } else { &[] })?;
                 }
             }
