@@ -54,6 +54,11 @@ pub(crate) struct Shortage {
 }
 
 impl Survival {
+    /// Whether an instance has neither a ready standby nor a replica.
+    pub fn is_at_risk(&self, instance: &str) -> bool {
+        self.without_standby.iter().chain(&self.not_ready).any(|it| it == instance)
+    }
+
     /// Whether a board lacks the capacity for its own instances, or for the instances that it would take over.
     pub fn lacks_capacity(&self) -> bool {
         !self.shortages.is_empty()

@@ -178,7 +178,10 @@ impl Facts<'_> {
             Assessment::Unprotected if self.boards_for_services() < 2 => return,
             // Another replica serves, or an operator has taken a board away for a while.
             Assessment::Unprotected => {
-                let is_problem = self.status.survives != Some(true) && self.drained.is_empty();
+                let is_replica = matches!(&self.status.survives_why, Reason::Survival(it) if !it.is_at_risk(&view.instance));
+                let is_covered =
+                    self.status.survives == Some(true) || self.status.suspect > 0 && is_replica;
+                let is_problem = !is_covered && self.drained.is_empty();
                 (is_problem, problem("unprotected", &sentence))
             }
             Assessment::Down | Assessment::NeedsMaster => {
