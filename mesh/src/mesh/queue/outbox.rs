@@ -13,9 +13,10 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use hedgerow_sys::clock::unix_now;
-use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::files::{sync_folder, write_durably};
 
 use crate::agent::maps::VALUE_BYTES_MAX;
 
@@ -25,6 +26,8 @@ pub(super) type Record = (u64, String);
 pub(super) type Position = (u64, u64);
 
 const SENT: &str = "sent";
+const BLOCK_BYTES: usize = 512;
+const UNREADABLE_MAX: Duration = Duration::from_secs(60);
 const LINE_OVERHEAD_BYTES: usize = 35;
 /// The longest line fits.
 const BATCH_BYTES: usize = VALUE_BYTES_MAX + LINE_OVERHEAD_BYTES;
@@ -43,6 +46,7 @@ pub(super) struct Outbox {
     open: Option<(u64, File)>,
     sent: Position,
     next_id: u64,
+    unreadable_since: Option<Instant>,
 }
 
 impl Outbox {
@@ -60,7 +64,14 @@ impl Outbox {
             sent.and_then(|(segment, offset)| Some((segment, offset.parse().ok()?)));
         let newest = segments.keys().copied().chain(sent.map(|it| it.0)).max().unwrap_or(0);
         let next_id = newest.saturating_add(SEGMENT_IDS).max(unix_now() * IDS_PER_SECOND);
-        Ok(Self { folder, segments, open: None, sent: sent.unwrap_or_default(), next_id })
+        Ok(Self {
+            folder,
+            segments,
+            open: None,
+            sent: sent.unwrap_or_default(),
+            next_id,
+            unreadable_since: None,
+        })
     }
 
     pub(super) fn pending_bytes(&self) -> u64 {
@@ -97,7 +108,9 @@ impl Outbox {
             let (path, length) =
                 (self.path(first), (range.end - range.start).min(BATCH_BYTES as u64));
             let mut bytes = vec![0; length as usize];
-            File::open(&path)?.read_exact_at(&mut bytes, range.start)?;
+            if let Some(file) = unless_missing(File::open(&path))? {
+                self.read(&file, &mut bytes, range.start)?;
+            }
             bytes.truncate(
                 bytes.iter().rposition(|it| *it == b'\n').map_or(bytes.len(), |last| last + 1),
             );
@@ -128,6 +141,24 @@ impl Outbox {
         Ok(())
     }
 
+    /// Leaves zeros for a missing end, and for blocks that have failed for a minute.
+    fn read(&mut self, file: &File, bytes: &mut [u8], start: u64) -> io::Result<()> {
+        if let Err(error) = file.read_exact_at(bytes, start) {
+            let since = self.unreadable_since.get_or_insert_with(Instant::now);
+            if error.kind() != ErrorKind::UnexpectedEof && since.elapsed() < UNREADABLE_MAX {
+                return Err(error);
+            }
+            let blocks = bytes.chunks_mut(BLOCK_BYTES).zip((start..).step_by(BLOCK_BYTES));
+            blocks.for_each(|(block, offset)| drop(file.read_at(block, offset)));
+            // A disk that is gone must not cost messages that it still has.
+            if error.kind() != ErrorKind::UnexpectedEof {
+                write_durably(&self.folder.join("probe"), b"1")?;
+            }
+        }
+        self.unreadable_since = None;
+        Ok(())
+    }
+
     fn unsent(&self) -> impl Iterator<Item = (u64, std::ops::Range<u64>)> {
         let start = |first| if first == self.sent.0 { self.sent.1 } else { 0 };
         let all = self
@@ -142,8 +173,8 @@ impl Outbox {
         let empty = self.segments.last_key_value().filter(|it| *it.1 == 0).map(|it| *it.0);
         fs::create_dir_all(&self.folder)?;
         let file = File::create(self.path(self.next_id))?;
-        // The outbox, the folder of all outboxes, and the two above may be new.
-        self.folder.ancestors().take(4).try_for_each(sync_folder)?;
+        // The three folders between the segment and the data folder may be new, too.
+        self.path(self.next_id).ancestors().take(4).try_for_each(sync_folder)?;
         self.segments.insert(self.next_id, 0);
         if let Some(empty) = empty
             && fs::remove_file(self.path(empty)).is_ok()
@@ -188,6 +219,17 @@ mod tests {
     fn drain(outbox: &mut Outbox) -> Vec<Record> {
         let next = || outbox.next_batch().unwrap().inspect(|it| outbox.acknowledge(it.1).unwrap());
         std::iter::from_fn(next).flat_map(|it| it.0).collect()
+    }
+
+    #[test]
+    fn a_missing_or_short_segment_does_not_stop_the_queue() {
+        let top = hedgerow_testkit::temp_dir();
+        let mut outbox = Outbox::open(top.path().join("a/b/c")).unwrap();
+        outbox.append(&Vec::from_iter((1..=7).map(|it| it.to_string())), u64::MAX).unwrap();
+        let paths = Vec::from_iter(outbox.segments.keys().map(|it| outbox.path(*it)));
+        fs::remove_file(&paths[0]).unwrap();
+        File::options().write(true).open(&paths[1]).unwrap().set_len(50).unwrap();
+        assert!(drain(&mut outbox).iter().map(|it| &it.1).eq(["4", "7"]));
     }
 
     #[test]
