@@ -14,32 +14,52 @@
 //! |---|---|
 //! | join a mesh with a ticket, or found one | [`Mesh::builder`] |
 //! | know which boards are up, and what happens | [`Mesh::members`], [`Mesh::events`] |
-//! | send a small message to all boards | [`Mesh::topic`] |
+//! | tell all boards about this one | [`Mesh::set_meta`], [`Mesh::member_changes`] |
+//! | send news to whoever listens | [`Mesh::topic`] |
+//! | deliver readings through outages and power cuts | [`Mesh::queue`] |
+//! | ask a board or a service | [`Mesh::call`], [`Mesh::client`], [`Mesh::serve`] |
+//! | send many bytes | [`Mesh::open`], [`Mesh::accept`] |
+//! | share settings | [`Mesh::map`] |
+//! | elect a leader | [`Mesh::lead`] |
+//! | install signed releases of files, or of your program | [`Mesh::updates`] |
 //! | run a part of your program on one board at a time | [`Mesh::service`] and [`Hosted`] |
 //! | find the board that runs a service | [`Mesh::resolve`] |
 //! | set the number of instances by your own rule | [`Builder::policy`] and [`scaling`] |
 //! | stop without an interruption of services | [`Mesh::shutdown`]; dropping a `Mesh` is a crash |
-//! | test all that in one process | [`Meshes::builder`] |
+//! | test all that in one process, under faults | [`Meshes::builder`], [`Meshes::inject_faults`] |
+//!
+//! This is the core of a sensor gateway. It also needs the crates `anyhow`, `futures`, and `tokio` with the features
+//! `macros` and `rt-multi-thread`.
 //!
 //! ```
 //! use futures::StreamExt;
 //! use hedgerow::Mesh;
 //! use hedgerow::mesh::Heard;
 //!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // Two boards in this process. On real ones: Mesh::builder().name("pi-3").data_dir(…).ticket(…).start()
-//! let meshes = Mesh::memory(2).await?;
-//! assert_eq!(meshes[0].members().up(), 2);
+//! #[tokio::main]
+//! async fn main() -> anyhow::Result<()> {
+//!     // Two boards in this process. On real ones: Mesh::builder().name("pi-3").data_dir(…).ticket(…).start()
+//!     let boards = Mesh::memory(2).await?;
+//!     let (gateway, sensor) = (&boards[0], &boards[1]);
+//!     let mut alarms = sensor.topic::<f64>("alarms")?.subscribe();
 //!
-//! let mut heard = meshes[0].topic::<f64>("telemetry:board-1:temp")?.subscribe();
-//! meshes[1].topic("telemetry:board-1:temp")?.publish(&21.5).await?;
-//! assert_eq!(heard.next().await, Some(Heard::Message(meshes[1].id(), 21.5)));
-//! # Ok(()) })
-//! # }
+//!     // A reading waits on the disk of the sensor until the gateway has acknowledged it.
+//!     sensor.queue("readings")?.send(&31.5).await?;
+//!
+//!     let mut batches = gateway.queue::<f64>("readings")?.receive()?;
+//!     if let Some(batch) = batches.next().await {
+//!         for celsius in batch.messages().iter().flat_map(|it| &it.value).filter(|it| **it > 30.0) {
+//!             gateway.topic("alarms")?.publish(celsius).await?;
+//!         }
+//!         batch.ack();
+//!     }
+//!     assert_eq!(alarms.next().await, Some(Heard::Message(gateway.id(), 31.5)));
+//!     Ok(())
+//! }
 //! ```
 //!
-//! The package `hedgerow-examples` has a hosted service that survives its board, in 100 lines.
+//! `examples/gateway.rs` in the repository is the whole application. There, the gateway survives its board, the limit is
+//! in a map, and the program updates itself.
 //!
 //! # Guarantees and limits
 //!
@@ -54,7 +74,7 @@
 //!
 //! | feature | what it adds |
 //! |---|---|
-//! | `membership` | a [`Mesh`] with members, events and topics, which finds services but runs none. Every other board must be newer than release 0.3.0 |
+//! | `membership` | a [`Mesh`] with members, events, topics, calls, streams and queues. It uses maps and finds services, but runs none. Every other board must be newer than release 0.3.0 |
 //! | `net` (default) | a whole board: also hosted services, their copies, signed updates and UPnP |
 //! | `control` (default) | the control socket, so that `hedgerow --home DATA_DIR …` works beside the application |
 //! | `containers` | services made of containers |

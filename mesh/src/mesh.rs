@@ -98,6 +98,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// How long a shutdown waits for the last messages on topics.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// The shortest shutdown of a publisher. A subscription may still be on its way to this board.
+const LINGER: Duration = Duration::from_millis(300);
 /// The polling interval for a condition that has no notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -263,7 +265,7 @@ impl Mesh {
     /// late misses the oldest ones and learns how many. Events about services are those of this board;
     /// [`Mesh::service_changes`] tells about all boards.
     pub fn events(&self) -> Events {
-        Events::new(self.client.events())
+        Events::new(self.client.node_events().1)
     }
 
     /// A topic by its name of at most 128 bytes. By convention, names look like `telemetry:BOARD:METRIC`. All
@@ -339,10 +341,14 @@ impl Mesh {
     }
 
     async fn prepare_stop(&self) {
+        let linger = tokio::time::sleep(LINGER);
         #[cfg(feature = "net")]
         self.stop_services().await;
         #[cfg(not(feature = "net"))]
         self.client.prepare_restart().await;
+        if self.client.application.topics.has_published() {
+            linger.await;
+        }
         let topics = self.wait(|mesh| mesh.client.application.topics.is_flushed());
         let _in_time =
             tokio::time::timeout(FLUSH_MAX, async { tokio::join!(topics, self.maps.flush()) })

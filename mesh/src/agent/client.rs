@@ -133,11 +133,18 @@ impl Client {
 
     /// The events from now on. The queue is bounded: a slow listener learns how many it missed.
     pub fn events(&self) -> Events {
-        self.watcher.subscribe()
+        self.events_so_far().1
     }
 
     /// The last events, oldest first, and the stream that continues right after them.
     pub fn events_so_far(&self) -> (Vec<Stamped>, Events) {
+        let (past, mut live) = self.node_events();
+        live.all_topics = Some(self.application.topics.follow_all());
+        (past, live)
+    }
+
+    /// As [`Client::events_so_far`], without a subscription of this board to all topics.
+    pub fn node_events(&self) -> (Vec<Stamped>, Events) {
         self.watcher.kept_and_subscribe()
     }
 

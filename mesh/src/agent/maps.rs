@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) const SERVICE: &str = "hedgerow-maps";
+pub(crate) const SERVICE: &str = hedgerow_core::service::spec::MAPS_SERVICE;
 /// The name of its calls. A board that needs the service has this key in its metadata.
 pub(crate) const NAME: &str = ".maps";
 pub(crate) const KEY_BYTES_MAX: usize = 256;

@@ -84,6 +84,8 @@ type Kept = VecDeque<(u64, Stamped)>;
 #[derive(Debug)]
 pub struct Events {
     live: broadcast::Receiver<Stamped>,
+    /// Keeps the board subscribed to all topics.
+    pub(super) all_topics: Option<Arc<()>>,
 }
 
 /// One item of [`Events`].
@@ -223,7 +225,7 @@ impl Watcher {
     pub(crate) fn subscribe(&self) -> Events {
         // If the driver is gone, the stream has ended.
         let live = self.live.upgrade().unwrap_or_else(|| broadcast::channel(1).0);
-        Events { live: live.subscribe() }
+        Events { live: live.subscribe(), all_topics: None }
     }
 
     /// The last events, and a stream that continues right after them: none is missing, none comes twice.

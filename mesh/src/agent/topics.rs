@@ -32,6 +32,7 @@ struct State {
     refusal: Option<Refusal>,
     outgoing: Outgoing,
     has_unacknowledged: bool,
+    has_published: bool,
     subscriptions: Vec<Subscription>,
     /// Each follower of the events has a clone.
     followers: Arc<()>,
@@ -62,7 +63,12 @@ impl Topics {
     pub(crate) fn publish(&self, topic: &TopicName, body: &mut Body) -> Result<(), Refusal> {
         let mut state = self.state();
         state.refusal.map_or(Ok(()), Err)?;
+        state.has_published = true;
         state.outgoing.push(topic, body).then(|| self.changed.notify_one()).ok_or(Refusal::Full)
+    }
+
+    pub(crate) fn has_published(&self) -> bool {
+        self.state().has_published
     }
 
     pub(crate) fn is_flushed(&self) -> bool {
@@ -82,7 +88,6 @@ impl Topics {
     }
 
     /// The messages of all topics are events of this board while the result exists.
-    #[cfg(feature = "control")]
     pub(crate) fn follow_all(&self) -> Arc<()> {
         self.change(|state| state.followers.clone())
     }

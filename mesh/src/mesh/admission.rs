@@ -33,7 +33,7 @@ pub(super) enum RefusalScope {
 
 /// Waits until a board has refused this one for a reason that does not end by itself. An earlier refusal counts, too.
 pub(super) async fn refused(client: &Client, scope: RefusalScope) -> MeshError {
-    let (past, mut events) = client.events_so_far();
+    let (past, mut events) = client.node_events();
     let mut found = past.iter().rev().find_map(|past| permanent_refusal(&past.event, scope));
     loop {
         if let Some((node, reason)) = found

@@ -39,7 +39,7 @@ struct Candidate {
 
 impl Mesh {
     /// Waits until this call is the only leader of a name in the mesh. There is no time limit. Each board that could do the
-    /// work calls it. It needs what a [map](Mesh::map) needs.
+    /// work calls it. It needs what a [map](Mesh::map) needs, so also three boards to outlive the loss of one.
     ///
     /// If the leader dies or is cut off, another one follows after its lease: 12 s, or 5 s with
     /// [`LeasePreset::Lan`](super::LeasePreset::Lan). Nothing stops the code of a former leader. So pass

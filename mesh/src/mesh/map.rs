@@ -44,7 +44,8 @@ pub struct Entry<T> {
 
 impl Mesh {
     /// A map that all boards share, for settings and other small values. Each call takes effect at one moment between its
-    /// start and its end. A write returns when two boards have it on their disks, unless the mesh has only one.
+    /// start and its end. A write returns when two boards have it on their disks, unless the mesh has only one. So
+    /// it takes three boards to continue after the loss of any one.
     ///
     /// The service `hedgerow-maps` holds all maps. It starts at the first use, if a board with an operator's key is up then.
     ///
@@ -152,8 +153,7 @@ impl<T: DeserializeOwned> Map<T> {
         let start = (self.clone().timeout(TIMEOUT), key.to_owned(), None::<(u64, bool)>);
         let changes = stream::unfold(start, async |(map, key, last)| {
             loop {
-                let fresh = last.filter(|(_, is_stale)| !is_stale).map(|(version, _)| version);
-                match map.read_or_stale(&key, fresh).await {
+                match map.read_or_stale(&key, last).await {
                     Ok((found, is_stale)) if last != Some((found.version, is_stale)) => {
                         return Some((
                             entry(&found, is_stale),
@@ -169,15 +169,19 @@ impl<T: DeserializeOwned> Map<T> {
         changes.boxed()
     }
 
+    /// `last` is the version that the caller has, and whether it is stale.
     async fn read_or_stale(
         &self,
         key: &str,
-        unless: Option<u64>,
+        last: Option<(u64, bool)>,
     ) -> Result<(Versioned, bool), MeshError> {
         let (key, cache) = (self.key(key)?, self.session.cache().await);
-        let timeout = cache.get(&key).map_or(self.timeout, |_| self.timeout.min(STALE_AFTER));
-        match self.session.read(&key, unless, unless.map_or(timeout, |_| timeout + POLL_TIME)).await
-        {
+        let (unless, timeout) = match last {
+            Some((version, false)) => (Some(version), STALE_AFTER + POLL_TIME),
+            None if cache.get(&key).is_some() => (None, self.timeout.min(STALE_AFTER)),
+            _ => (None, self.timeout),
+        };
+        match self.session.read(&key, unless, timeout).await {
             Ok(found) => Ok((found, false)),
             Err(MeshError::Gone) => Err(MeshError::Gone),
             Err(error) => cache.get(&key).map(|it| (it, true)).ok_or(error),

@@ -173,7 +173,7 @@ pub(super) fn members_met(members: &Members) -> bool {
 
 /// Waits until this board has left its mesh.
 pub(super) async fn left(client: &Client) {
-    let (past, mut events) = client.events_so_far();
+    let (past, mut events) = client.node_events();
     let is_left = |event: &Event| matches!(event, Event::Left);
     if past.iter().any(|past| is_left(&past.event)) {
         return;
@@ -191,7 +191,7 @@ pub(super) async fn left(client: &Client) {
 pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>) {
     let (sender, members) = watch::channel(Members(Arc::new([])));
     let task = tokio::spawn(async move {
-        let (past, mut events) = client.events_so_far();
+        let (past, mut events) = client.node_events();
         let (mut contacts, mut delay) = (Contacts::default(), POLL_INTERVAL);
         past.iter().for_each(|past| contacts.on_event(&past.event));
         let mut boards = client.application.boards.subscribe();

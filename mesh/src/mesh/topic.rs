@@ -73,6 +73,7 @@ impl<T> Topic<T> {
 
     /// The messages that other boards publish from now on: each at most once, and those of one publisher in order. A loss is
     /// reported as [`Heard::Lagged`], also that of a reader that is 4 MiB behind. A board does not receive its own messages.
+    /// For a publisher of release 0.3.1 or older, only "at most once" holds.
     ///
     /// In the name of the topic, `*` stands for any one part between colons. So `telemetry:*:temp` receives the
     /// temperatures of all boards, and [`Subscriber::topic`] has the name of each.

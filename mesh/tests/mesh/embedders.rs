@@ -3,6 +3,7 @@
 mod calls;
 mod capacity;
 mod context;
+mod histories;
 mod hosted;
 mod maps;
 mod publish;

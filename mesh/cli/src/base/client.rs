@@ -145,8 +145,8 @@ impl Client {
     pub(crate) async fn stream(&self, path: &str) -> Outcome<Lines> {
         let open = || self.open(Method::GET, path, Vec::new());
         let response = self.with_default_timeout(self.retry_once(open)).await?;
-        let resumes = self.gateway.is_some() && path == follow::EVENTS;
-        let follow = resumes.then(|| Box::new(Follow::new(self.clone())));
+        let resumes = self.gateway.is_some() && path.starts_with(follow::EVENTS);
+        let follow = resumes.then(|| Box::new(Follow::new(self.clone(), path)));
         Ok(Lines { body: response.into_body(), buffer: Vec::new(), follow })
     }
 

@@ -50,7 +50,11 @@ pub(crate) async fn events(context: &Context, args: EventsArgs) -> Outcome {
     // The stream does not mark where past events end. It is opened first, so that no event is missed between the two
     // requests.
     let live = match args.follow {
-        true => Some(client.stream("/v1/events?follow=true").await?),
+        true => Some(
+            client
+                .stream(&format!("/v1/events?follow=true&topics={}", filter.with_routine))
+                .await?,
+        ),
         false => None,
     };
     let (mut past, mut chosen, mut last) = (client.stream("/v1/events").await?, Vec::new(), None);

@@ -148,7 +148,7 @@ impl TicketFiles {
 pub(crate) async fn until_new_ticket(home: &Home, node: &Client, files: &mut TicketFiles) {
     let requested = async {
         // Other boards do not poll their disks, which may stall.
-        let (past, mut live) = node.events_so_far();
+        let (past, mut live) = node.node_events();
         let is_verdict =
             |it: &Event| matches!(it, Event::RefusedBy { reason: Refusal::DuplicateKey, .. });
         let mut is_clone = past.iter().any(|it| is_verdict(&it.event)) || home.is_clone();

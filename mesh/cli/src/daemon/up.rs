@@ -209,7 +209,7 @@ async fn run(
     api: Option<output::Served>,
 ) -> Outcome<End> {
     let client = node.client();
-    let (past, mut live) = client.events_so_far();
+    let (past, mut live) = client.node_events();
     let waits = files.can_wait();
     let mut monitored = pin!(until_new_ticket(home, &client, files));
     let mut notice = pin!(power.notice());

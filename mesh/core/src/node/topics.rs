@@ -7,6 +7,9 @@ use crate::interface::effects::Effects;
 use crate::interface::topics::TopicInput;
 use crate::wire::topics::TopicName;
 
+/// A board stops within this time after it has given its roles away.
+const QUIET_AFTER_WITHDRAWAL: core::time::Duration = core::time::Duration::from_secs(3);
+
 impl Node {
     /// Whether the subscribers of a topic keep up. Ask again after each call of the node.
     pub fn can_publish(&self, topic: &TopicName, now: Time) -> bool {
@@ -32,6 +35,10 @@ impl Node {
     pub(super) fn advance_topics(&mut self, now: Time, out: &mut Effects) {
         if self.phase != Phase::Running {
             return;
+        }
+        // To the master, a new incarnation means that this board is back.
+        if self.withdraws() || self.is_asleep() {
+            self.topics.profiles.postpone(now + QUIET_AFTER_WITHDRAWAL);
         }
         if let Some(digest) = self.topics.profiles.take_change(self.me.id(), now) {
             self.me.set_profile(digest);

@@ -51,6 +51,8 @@ const WIRE_3_ORDER_BYTES_MAX: usize = 40 * 1024;
 
 /// The command of a service that is a part of the program of its board.
 pub const HOSTED_COMMAND: &str = "@hosted";
+/// The hosted service that holds the maps of applications.
+pub const MAPS_SERVICE: &str = "hedgerow-maps";
 
 /// One word of a command line.
 pub type Word = Text<512>;

@@ -136,6 +136,11 @@ impl Board {
     /// The only entry of [`Board::runtimes`] if the board's program is built without services.
     pub const NO_RUNTIME: &str = "none";
 
+    /// Whether the board can run [`MAPS_SERVICE`](crate::service::spec::MAPS_SERVICE).
+    pub fn can_hold_maps(&self) -> bool {
+        self.runs_services() && self.durable && self.wire.1 >= crate::wire::WIRE_TOPICS
+    }
+
     /// Whether the board's program can run services and take updates.
     pub fn runs_services(&self) -> bool {
         self.runtimes.iter().all(|(name, _)| **name != *Self::NO_RUNTIME)

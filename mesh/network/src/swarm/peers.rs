@@ -508,11 +508,13 @@ impl State {
             Traffic::Topic => (&mut self.topics, &mut self.topic_bytes, TOPIC_QUEUE_FRAMES),
             _ => (&mut self.control, &mut self.control_bytes, CONTROL_QUEUE_FRAMES),
         };
+        // A flood for older boards must leave capacity for the window of the subscribers.
+        let shares = 1 + usize::from(Traffic::is_batch(&frame));
         if !self.admitted
             || self.leaving
             || frame.len() > FRAME_BYTES_MAX
-            || queue.len() >= limit
-            || *bytes + cost(&frame) > CONTROL_QUEUE_BYTES
+            || queue.len() >= limit * shares
+            || *bytes + cost(&frame) > CONTROL_QUEUE_BYTES * shares
         {
             return false;
         }

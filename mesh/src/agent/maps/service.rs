@@ -206,7 +206,7 @@ impl Maps {
     async fn is_alone(&self) -> bool {
         let has_others = self.client.query(|_, node| {
             let mut others = node.members().iter().filter(|it| *it.0 != node.id());
-            others.any(|(id, it)| it.record.board.runs_services() && !node.members().has_left(id))
+            others.any(|(id, it)| it.record.board.can_hold_maps() && !node.members().has_left(id))
         });
         matches!(has_others.await, Ok(false))
     }

@@ -50,7 +50,7 @@ pub(super) async fn events(
         Problem::bad_request("bad-query", "`follow` and `topics` are either true or false")
     })?;
     let (past, live): (String, _) = if board.for_services {
-        let (past, live) = board.node.events_so_far();
+        let (past, live) = board.node.node_events();
         (past.iter().map(|it| line(&EventLine::new(it))).collect(), Live::OfNode(live))
     } else {
         let (past, live) = board.node.history();

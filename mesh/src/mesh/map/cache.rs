@@ -35,7 +35,7 @@ impl Cache {
     pub(super) async fn open(path: PathBuf, client: Client) -> Arc<Self> {
         let cache = Arc::new(Self { path: path.clone().into(), known: watch::Sender::default() });
         let stored = spawn_blocking(move || read(&path)).await.ok().flatten();
-        stored.into_iter().flatten().for_each(|(key, found)| cache.put(key, found));
+        stored.into_iter().flatten().for_each(|(key, found)| cache.put(key, found, None));
         let (this, mut changes) = (cache.clone(), cache.known.subscribe());
         let save_changes = async move {
             while changes.changed().await.is_ok() {
@@ -51,8 +51,15 @@ impl Cache {
         Some(self.known.borrow().entries.get(key)?.0.clone())
     }
 
-    pub(super) fn put(&self, key: Key, found: Versioned) {
+    /// `before` is what the cache had when the request left.
+    pub(super) fn put(&self, key: Key, found: Versioned, before: Option<Versioned>) {
         self.known.send_if_modified(|known| {
+            // Answers can overtake each other.
+            let is_newer =
+                |it: &Versioned| before.as_ref() != Some(it) && it.version > found.version;
+            if known.entries.get(&key).is_some_and(|it| is_newer(&it.0)) {
+                return false;
+            }
             let old = known.entries.remove(&key).map(|it| it.0);
             known.bytes =
                 known.bytes + cost(&key, &found) - old.as_ref().map_or(0, |it| cost(&key, it));

@@ -78,13 +78,14 @@ impl Session {
         timeout: Duration,
     ) -> Result<Versioned, MeshError> {
         let cache = self.cache().await;
+        let before = cache.get(key);
         match self
             .ask(&Request::Get { key: key.clone(), unless }, timeout)
             .await
             .map_err(MeshError::without_effect)?
         {
             Response::Value(found) => {
-                cache.put(key.clone(), found.clone());
+                cache.put(key.clone(), found.clone(), before);
                 Ok(found)
             }
             other => Err(MeshError::Json(format!("`{SERVICE}` has answered {other:?}"))),
@@ -104,10 +105,15 @@ impl Session {
             MeshError::NotDelivered("earlier writes of this board still wait: try again".to_owned())
         };
         let open = timeout(within, self.begin_write()).await.map_err(is_late)?;
+        let before = cache.get(&key);
         let request = Request::Write { id: open.1, key: key.clone(), json: json.clone(), expected };
         match self.ask(&request, within.saturating_sub(began.elapsed())).await? {
             Response::Done(version) => {
-                cache.put(key, Versioned { version: json.as_ref().map_or(0, |_| version), json });
+                cache.put(
+                    key,
+                    Versioned { version: json.as_ref().map_or(0, |_| version), json },
+                    before,
+                );
                 Ok(true)
             }
             other => Limit::MapBytes.check(other != Response::Full).map(|()| false),

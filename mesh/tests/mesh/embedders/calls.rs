@@ -118,3 +118,18 @@ async fn no_call_to_a_service_fails_while_the_service_moves() {
     };
     tokio::join!(calls, hand_over);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn too_many_streams_are_refused_and_do_not_stop_a_queue() {
+    let (meshes, mut open) = (in_memory(2).await, Vec::new());
+    let mut listener = meshes[0].accept("idle").unwrap();
+    let refusal = loop {
+        match meshes[1].open(meshes[0].id(), "idle").await {
+            Ok(near) => open.push((near, listener.next().await)),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert!(matches!((open.len(), &refusal), (512, MeshError::Limit(Limit::Inbound))), "{refusal}");
+    meshes[1].queue("q").unwrap().send(&1).await.unwrap();
+    meshes[0].queue::<u8>("q").unwrap().receive().unwrap().next().await.unwrap().ack();
+}

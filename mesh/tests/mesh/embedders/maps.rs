@@ -68,3 +68,16 @@ async fn a_leader_is_fenced_before_the_next_one_begins_also_if_the_maps_move() {
     assert!(first.time_left().is_zero() && second.epoch() > first.epoch());
     first.fenced().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_becomes_fresh_over_a_slow_link() {
+    let mut meshes = Meshes::builder(3).leases(LeasePreset::Wan).start().await.unwrap();
+    meshes[0].map::<u32>("m").unwrap().timeout(LONG).put("a", &1).await.unwrap();
+    let maps = meshes[0].services().await.unwrap().remove(0);
+    let far = (0..3).rfind(|it| meshes[*it].name() != maps.active).unwrap();
+    let map = meshes[far].map::<u32>("m").unwrap().timeout(LONG);
+    map.get("a").await.unwrap();
+    meshes.degrade(far, Duration::from_millis(2200), 0);
+    let changes = map.watch("a").take(2).map(|it| it.unwrap().is_stale);
+    assert_eq!(changes.collect::<Vec<_>>().await, [true, false]);
+}

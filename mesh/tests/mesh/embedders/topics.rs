@@ -67,3 +67,21 @@ async fn metadata_and_labels_reach_all_members_also_after_their_restart() {
         .unwrap();
     assert_eq!((&*members[0].meta()["count"], &*members[0].labels()["site"]), ("99", "barn"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_of_the_events_hears_an_application() {
+    let mesh = crate::host::Mesh::new();
+    let (founder, folder) = (mesh.found().await, hedgerow_testkit::temp_dir());
+    let mut events = founder.client().events();
+    let board = hedgerow::Mesh::builder()
+        .name("app")
+        .data_dir(folder.path())
+        .listen("/ip4/127.0.0.1/tcp/0");
+    let app = board.ticket(mesh.ticket(0, &[&founder]).await).start().await.unwrap();
+    app.joined().await.unwrap();
+    app.topic("t").unwrap().publish(&1).await.unwrap();
+    let is_message = |it| matches!(it, super::Event::Topic { .. });
+    while !matches!(events.next().await.unwrap(), super::Observed::Event(it) if is_message(it.event.clone()))
+    {
+    }
+}

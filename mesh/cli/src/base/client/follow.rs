@@ -12,6 +12,7 @@ pub(super) const EVENTS: &str = "/v1/events?follow=true";
 #[derive(Debug)]
 pub(super) struct Follow {
     client: Client,
+    path: String,
     /// The time of the newest event so far, unix milliseconds.
     newest_ms: u64,
     /// Each board first replays its past events. Those up to this time are skipped.
@@ -19,8 +20,8 @@ pub(super) struct Follow {
 }
 
 impl Follow {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, newest_ms: 0, shown_ms: None }
+    pub(super) fn new(client: Client, path: &str) -> Self {
+        Self { client, path: path.to_owned(), newest_ms: 0, shown_ms: None }
     }
 
     /// The next line. It fails only if no board serves the client.
@@ -31,7 +32,7 @@ impl Follow {
                 Err(failure) if failure.code != "hung-up" => return Err(failure),
                 _ => {
                     tokio::time::sleep(PAUSE).await;
-                    *lines = self.client.stream(EVENTS).await?;
+                    *lines = self.client.stream(&self.path).await?;
                     self.shown_ms = Some(self.newest_ms);
                     continue;
                 }

@@ -94,7 +94,7 @@ async fn run(
     client: Client,
     mut calls: mpsc::Receiver<AlertCall>,
 ) -> Result<(), AskError> {
-    let mut events = client.events();
+    let (_, mut events) = client.node_events();
     let mut alerts = Alerts::new(home, client).await?;
     loop {
         let wake = alerts.schedule.next().map_or(alerts.next_poll, |at| at.min(alerts.next_poll));

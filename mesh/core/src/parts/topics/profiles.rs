@@ -63,6 +63,10 @@ impl Profiles {
         self.own = profile;
     }
 
+    pub(crate) fn postpone(&mut self, until: Time) {
+        self.next_change = self.next_change.max(until);
+    }
+
     /// The hash for the record of this board, if a change is due.
     pub(crate) fn take_change(&mut self, me: NodeId, now: Time) -> Option<Digest16> {
         if !self.is_own_changed || now < self.next_change {

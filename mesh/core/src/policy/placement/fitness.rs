@@ -1,6 +1,6 @@
 //! Whether a board could run a service at all, however much capacity it has.
 
-use crate::service::spec::ServiceSpec;
+use crate::service::spec::{MAPS_SERVICE, ServiceSpec};
 use crate::state::members::Member;
 use crate::trust::record::{Board, Fidelity};
 
@@ -45,6 +45,8 @@ impl<'a> Requirements<'a> {
             "without the labels"
         } else if spec.state.is_some() && !board.durable {
             "with a data folder that a reboot empties (tmpfs)"
+        } else if *spec.name == *MAPS_SERVICE && spec.is_hosted() && !board.can_hold_maps() {
+            "of a release without maps"
         } else {
             self.loses_memory(board)?
         };

@@ -78,6 +78,8 @@ pub(super) struct Listeners {
     streams: Registry<(NodeId, Pipe)>,
     calls: Registry<Call>,
     memory: Arc<Semaphore>,
+    /// For the calls of Hedgerow itself, whose names begin with a dot. Idle streams must not end a leadership.
+    reserve: Arc<Semaphore>,
 }
 
 /// None after the board has stopped.
@@ -126,7 +128,7 @@ impl Channel {
     pub async fn open(self, name: &str) -> io::Result<Result<Pipe, Status>> {
         match self.0 {
             Way::Local(tunnels) => {
-                let slot = tunnels.listeners.reserve(name);
+                let slot = tunnels.listeners.place_in_backlog(name);
                 let (near, far) = tokio::io::duplex(yamux::DEFAULT_CREDIT as usize);
                 let far = (tunnels.swarm().id(), Pipe::new(Compat(far), None));
                 Ok(slot.map(|it| it.send(far)).map(|_| Pipe::new(Compat(near), None)))
@@ -166,8 +168,8 @@ impl Channel {
 
 impl Listeners {
     pub(super) fn new() -> Self {
-        let memory = Arc::new(Semaphore::new(INBOUND_BYTES_MAX));
-        Self { streams: Registry::new(), calls: Registry::new(), memory }
+        let [memory, reserve] = [(); 2].map(|()| Arc::new(Semaphore::new(INBOUND_BYTES_MAX)));
+        Self { streams: Registry::new(), calls: Registry::new(), memory, reserve }
     }
 
     /// Ends all listeners.
@@ -188,11 +190,13 @@ impl Listeners {
             }
             Named::Call(..) => return Err(io::ErrorKind::InvalidData.into()),
         };
-        let Ok(memory) = self.memory.clone().try_acquire_many_owned(bytes) else {
+        let is_internal = matches!(&named, Named::Call(name, _) if name.starts_with('.'));
+        let pool = if is_internal { &self.reserve } else { &self.memory };
+        let Ok(memory) = pool.clone().try_acquire_many_owned(bytes) else {
             return respond(stream, (Status::Busy, Vec::new())).await;
         };
         match named {
-            Named::Stream(name) => match self.reserve(&name) {
+            Named::Stream(name) => match self.place_in_backlog(&name) {
                 Ok(slot) => {
                     stream.write_all(&[Status::Ok as u8]).await?;
                     slot.send((peer, Pipe::new(stream, Some(memory))));
@@ -217,7 +221,7 @@ impl Listeners {
         }
     }
 
-    fn reserve(&self, name: &str) -> Result<mpsc::OwnedPermit<(NodeId, Pipe)>, Status> {
+    fn place_in_backlog(&self, name: &str) -> Result<mpsc::OwnedPermit<(NodeId, Pipe)>, Status> {
         self.streams
             .get(name)
             .ok_or(Status::NoListener)?

@@ -47,13 +47,16 @@ pub(in crate::swarm) enum Traffic {
 }
 
 impl Traffic {
+    /// Whether the core limits such frames by a window of its own.
+    pub(in crate::swarm) fn is_batch(frame: &[u8]) -> bool {
+        matches!(wire::name_of(frame), Some("TopicData" | "TopicAck"))
+    }
+
     pub(in crate::swarm) fn of(frame: &[u8]) -> Self {
         match wire::name_of(frame) {
             Some("Publication") if !wire::is_direct(frame) => Self::Topic,
-            Some("TopicData" | "TopicAck") => Self::Topic,
-            Some("Ask" | "Answer" | "Facts" | "News" | "WantProfiles" | "ProfileData") => {
-                Self::Gossip
-            }
+            Some("TopicData" | "TopicAck" | "ProfileData") => Self::Topic,
+            Some("Ask" | "Answer" | "Facts" | "News" | "WantProfiles") => Self::Gossip,
             _ => Self::Own,
         }
     }
@@ -71,7 +74,7 @@ impl RateLimiter {
         if std::mem::take(&mut account.has_too_many_malformed) {
             return Verdict::Violation("too many messages that cannot be read");
         }
-        let is_batch = matches!(wire::name_of(frame), Some("TopicData" | "TopicAck"));
+        let is_batch = Traffic::is_batch(frame);
         let (bucket, rate, otherwise) = match Traffic::of(frame) {
             Traffic::Topic if is_batch => (&mut account.batches, BATCHES, Verdict::Drop),
             Traffic::Own => (&mut account.own, OWN, Verdict::Violation("a flood of messages")),
