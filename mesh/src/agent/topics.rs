@@ -5,6 +5,7 @@ mod outgoing;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::machine::Time;
@@ -16,6 +17,9 @@ use tokio::sync::Notify;
 
 pub(crate) use self::mailbox::{Mailbox, Published};
 use self::outgoing::Outgoing;
+
+/// How long one read of the past events subscribes to all topics.
+const POLL_SUBSCRIPTION: Duration = Duration::from_secs(600);
 
 /// Shared by the driver and all handles of a board.
 #[derive(Debug, Default)]
@@ -36,6 +40,7 @@ struct State {
     subscriptions: Vec<Subscription>,
     /// Each follower of the events has a clone.
     followers: Arc<()>,
+    polled_until: Option<Time>,
     meta: BTreeMap<String, String>,
     /// What the node was told last.
     profile: Profile,
@@ -90,6 +95,11 @@ impl Topics {
     /// The messages of all topics are events of this board while the result exists.
     pub(crate) fn follow_all(&self) -> Arc<()> {
         self.change(|state| state.followers.clone())
+    }
+
+    /// A program that polls the events gets the messages between its reads.
+    pub(crate) fn poll_all(&self) {
+        self.change(|state| state.polled_until = Some(Time(now_ns()) + POLL_SUBSCRIPTION));
     }
 
     pub(super) fn set_meta(&self, meta: BTreeMap<String, String>) {
@@ -159,7 +169,9 @@ impl State {
         patterns.sort_unstable();
         patterns.dedup();
         let mut profile = Profile::default();
-        profile.wants_all = Arc::strong_count(&self.followers) > 1 || patterns.len() > PATTERNS_MAX;
+        profile.wants_all = Arc::strong_count(&self.followers) > 1
+            || self.polled_until > Some(Time(now_ns()))
+            || patterns.len() > PATTERNS_MAX;
         (profile.patterns, profile.meta) = (List::capped(patterns), self.meta.clone());
         (std::mem::replace(&mut self.profile, profile.clone()) != profile).then_some(profile)
     }

@@ -254,7 +254,8 @@ fn program(context: &Context) -> Value {
 }
 
 async fn live_events(context: &Context) -> Outcome<Vec<String>> {
-    let (mut stream, mut lines) = (context.client().stream("/v1/events").await?, Vec::new());
+    let (mut stream, mut lines) =
+        (context.client().stream("/v1/events?topics=false").await?, Vec::new());
     while let Some(line) = stream.next().await?.filter(|_| lines.len() < EVENTS_MAX) {
         lines.push(line);
     }

@@ -57,7 +57,11 @@ pub(crate) async fn events(context: &Context, args: EventsArgs) -> Outcome {
         ),
         false => None,
     };
-    let (mut past, mut chosen, mut last) = (client.stream("/v1/events").await?, Vec::new(), None);
+    let (mut past, mut chosen, mut last) = (
+        client.stream(&format!("/v1/events?topics={}", filter.with_routine)).await?,
+        Vec::new(),
+        None,
+    );
     while let Some(line) = past.next().await? {
         chosen.extend(filter.choose(&line)?.map(|event| (line.clone(), event)));
         last = Some(line);

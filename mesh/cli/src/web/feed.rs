@@ -232,7 +232,8 @@ async fn follow(
     let known = match known {
         Some(known) => known,
         None => {
-            let (mut lines, mut past) = (client.stream("/v1/events").await?, VecDeque::new());
+            let (mut lines, mut past) =
+                (client.stream("/v1/events?topics=false").await?, VecDeque::new());
             while let Some(line) = lines.next().await? {
                 is_new(&mut past, &line);
             }

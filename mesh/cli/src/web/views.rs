@@ -175,7 +175,8 @@ async fn events(
     State(context): State<Context>,
     Query(it): Query<Tail>,
 ) -> Answer<VecDeque<EventLine>> {
-    let (mut lines, mut last) = (context.client().stream("/v1/events").await?, VecDeque::new());
+    let (mut lines, mut last) =
+        (context.client().stream("/v1/events?topics=false").await?, VecDeque::new());
     while let Some(line) = lines.next().await? {
         last.extend(notable(&line));
         if last.len() > it.tail.unwrap_or(EVENTS_TAIL) as usize {

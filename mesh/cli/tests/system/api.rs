@@ -7,6 +7,7 @@ use hedgerow_testkit::{Board, TIMEOUT};
 use serde_json::Value;
 
 use crate::harness::program::HEDGEROW;
+use crate::update::{RELEASE_0_3_1, released};
 
 /// Makes one request. Returns the status, the header and the body.
 fn http(board: &Board, method: &str, path: &str, body: &[u8]) -> (u16, String, String) {
@@ -156,6 +157,32 @@ fn a_publication_is_received_on_the_other_board() {
             event["event"] == "topic" && event["topic"] == "telemetry:x:temp"
         })
     });
+}
+
+#[test]
+fn programs_that_poll_boards_of_two_releases_hear_an_application_and_are_heard() {
+    use futures::StreamExt as _;
+
+    let Some(release) = released(RELEASE_0_3_1) else { return };
+    for program in [release, HEDGEROW.into()] {
+        let (board, folder) = (Board::founder(program), hedgerow_testkit::temp_dir());
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let _inside = runtime.enter();
+        let ticket = hedgerow::Ticket::parse(&board.ticket()).unwrap();
+        let app = hedgerow::Mesh::builder().name("app").data_dir(folder.path()).ticket(ticket);
+        let app = runtime
+            .block_on(app.listen("/ip4/127.0.0.1/udp/0/quic-v1").mdns(false).upnp(false).start())
+            .unwrap();
+        let topic = app.topic::<u8>("readings").unwrap();
+        let mut readings = topic.subscribe();
+        hedgerow_testkit::until("the board has a reading", || {
+            let _ = topic.try_publish(&1);
+            http(&board, "GET", "/v1/events", b"").2.contains("\"readings\"")
+        });
+        assert_eq!(http(&board, "POST", "/v1/publish/readings", b"2").0, 200);
+        let heard = runtime.block_on(tokio::time::timeout(TIMEOUT, readings.next())).unwrap();
+        assert!(matches!(heard, Some(hedgerow::mesh::Heard::Message(_, 2))), "{heard:?}");
+    }
 }
 
 #[test]

@@ -25,7 +25,7 @@ use crate::api::stop_requested;
 pub(super) struct Follow {
     #[serde(default)]
     follow: bool,
-    /// False: the follower does not subscribe this board to the topics of applications.
+    /// False: the request does not subscribe this board to the topics of applications.
     topics: Option<bool>,
 }
 
@@ -56,7 +56,9 @@ pub(super) async fn events(
         let (past, live) = board.node.history();
         (past.iter().map(|json| line_of_json(json)).collect(), Live::OfHistory(live))
     };
+    let topics = (topics != Some(false)).then_some(&board.node.application.topics);
     if !follow {
+        topics.inspect(|it| it.poll_all());
         return Ok(ndjson(Body::from(past)));
     }
     let permit = board.followers.clone().try_acquire_owned().map_err(|_| {
@@ -64,7 +66,7 @@ pub(super) async fn events(
             format!("{FOLLOWERS_MAX} programs already follow the events; end one of them");
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "too-many-followers", message)
     })?;
-    let topics = (topics != Some(false)).then(|| board.node.application.topics.follow_all());
+    let topics = topics.map(|it| it.follow_all());
     let follower = Follower { live, stopped: board.stopped, _permit: permit, _topics: topics };
     let rest = stream::unfold(follower, |mut follower| async move {
         let line = tokio::select! {

@@ -120,7 +120,7 @@ fn since(previous: Option<&PortTraffic>, now: &PortTraffic) -> BalancerStats {
 
 /// The time of the newest event, by the clock of the board.
 pub(super) async fn newest_event_ms(client: &Client) -> Outcome<u64> {
-    let (mut past, mut newest) = (client.stream("/v1/events").await?, 0);
+    let (mut past, mut newest) = (client.stream("/v1/events?topics=false").await?, 0);
     while let Some(line) = past.next().await? {
         newest = serde_json::from_str(&line).map_or(newest, |it: EventLine| it.at_ms.max(newest));
     }
