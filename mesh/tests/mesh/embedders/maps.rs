@@ -56,6 +56,18 @@ async fn a_board_that_is_cut_off_reads_its_last_value_as_stale_also_after_a_rest
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_the_standby_lacks_is_neither_confirmed_nor_read() {
+    let mut meshes = in_memory(2).await;
+    let patient = meshes[0].map::<u8>("m").unwrap().timeout(Duration::from_secs(90));
+    patient.put("a", &1).await.unwrap();
+    let active = meshes.position(&meshes[0].services().await.unwrap()[0].active).unwrap();
+    let map = meshes[active].map::<u8>("m").unwrap().timeout(Duration::from_millis(500));
+    meshes.cut(&[active]);
+    map.put("a", &2).await.unwrap_err();
+    assert_ne!(map.get("a").await.ok().and_then(|it| it.value), Some(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_fenced_before_the_next_one_begins_also_if_the_maps_move() {
     let mut meshes = in_memory(3).await;
     meshes[0].lead("pump").await.unwrap().resign().await;
