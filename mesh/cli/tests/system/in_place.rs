@@ -63,11 +63,26 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
 
 #[test]
 fn damage_beside_a_write_is_reported_with_its_file() {
+    damage_beside_a_write(0);
+}
+
+#[test]
+fn damage_beside_frequent_writes_is_reported_with_its_file() {
+    damage_beside_a_write(3);
+}
+
+fn damage_beside_a_write(earlier_writes: usize) {
     let Some(cluster) = with_notes(DEFAULT) else { return };
     let (active, _) = protected(&cluster);
     let problems = || cluster.boards[active].status().unwrap()["problems"].to_string();
     write(&cluster, active, "dd if=/dev/urandom of=data bs=64k count=1 conv=fsync");
     checkpoint(&cluster.boards[0]);
+    // The extent of a database changes in every state.
+    for _ in 0..earlier_writes {
+        write(&cluster, active, "dd if=/dev/urandom of=data bs=9 count=1 conv=notrunc,fsync");
+        checkpoint(&cluster.boards[0]);
+    }
+    assert!(!problems().contains("checksum"), "{}", problems());
     flip_bit(&live_folder(&cluster, active).join("data"), 9000);
     write(&cluster, active, "printf new | dd of=data conv=notrunc,fsync");
     exported(&cluster.boards[0], &[]);
@@ -85,6 +100,8 @@ fn sqlite_loses_no_commit_in_blackouts_with_torn_writes() {
         let (active, standby) = test.until_protected();
         let [first, last] = if seed == 1 { [active, standby] } else { [standby, active] };
         until_in_place(&test.mesh.boards[first], "writer");
+        let problems = test.mesh.boards[active].status().unwrap()["problems"].to_string();
+        assert!(!problems.contains("checksum"), "{problems}");
         test.mesh.cut_power(&[OBSERVER, active, standby], Unflushed::Torn { seed });
         test.boot_and_verify(&[first, OBSERVER]);
         test.mesh.boot(last);
