@@ -25,6 +25,8 @@ mod routes;
 pub(crate) mod services;
 #[cfg(feature = "net")]
 mod telemetry;
+#[cfg_attr(target_os = "macos", path = "agent/timer/macos.rs")]
+mod timer;
 pub(crate) mod topics;
 
 use std::path::PathBuf;

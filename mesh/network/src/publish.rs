@@ -29,12 +29,11 @@ mod upstream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_core::service::networks::Protocol;
-use rustix::net::sockopt::{set_ip_freebind, set_ipv6_freebind};
+use hedgerow_sys::os::allow_nonlocal_bind;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -213,15 +212,6 @@ fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destin
 fn clients_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     usize::try_from(files / 8).unwrap_or(CLIENTS_MAX).min(CLIENTS_MAX)
-}
-
-/// Lets a socket bind to a floating address that this board does not have now.
-fn allow_nonlocal_bind(socket: impl AsFd, address: SocketAddr) -> io::Result<()> {
-    match address {
-        SocketAddr::V4(_) => set_ip_freebind(socket, true)?,
-        SocketAddr::V6(_) => set_ipv6_freebind(socket, true)?,
-    }
-    Ok(())
 }
 
 /// Opens a TCP listener. `SO_REUSEADDR` lets this board reopen a port that it has just closed.

@@ -21,8 +21,6 @@ use hedgerow_core::{wire, words};
 use hedgerow_network::publish::Places;
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use hedgerow_sys::clock::{self, unix_now};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Level;
 
@@ -34,6 +32,7 @@ use super::recorder::Recorder;
 use super::remote::{self, Remote};
 use super::restart::Restart;
 use super::services::Services;
+use super::timer::Timer;
 use crate::agent::error::RunError;
 use crate::board::cgroups::memory_limit_fault;
 use crate::board::commit::build_commit;
@@ -112,8 +111,7 @@ impl State {
 impl Driver {
     /// Runs the node until it is asked to stop or halts.
     pub(crate) async fn run(mut self) -> Result<(), RunError> {
-        let timer = clock::Timer::new().map_err(RunError::Timer)?;
-        let mut timer = readable(timer).map_err(RunError::Timer)?;
+        let mut timer = Timer::new().map_err(RunError::Timer)?;
         let mut poll = tokio::time::interval(POLL_INTERVAL);
         self.state.backlog.extend(self.services.first_input());
         self.state.backlog.extend(build_commit().map(Input::BuildCommit));
@@ -127,12 +125,8 @@ impl Driver {
                 self.swarm.shutdown().await;
                 return Err(RunError::Halted(why));
             }
-            match self.node.poll_timeout() {
-                // The node is safe however late it is called.
-                Some(timeout) => timer.get_mut().arm_in_one_step(timeout.at.0),
-                None => timer.get_mut().disarm(),
-            }
-            .map_err(RunError::Timer)?;
+            // The node is safe however late it is called.
+            timer.set(self.node.poll_timeout().map(|it| it.at.0)).map_err(RunError::Timer)?;
             let has_swarm = !self.restart.is_running();
             tokio::select! {
                 biased;
@@ -142,11 +136,7 @@ impl Driver {
                 }
                 Some(answer) = self.journal.answer() => self.input(persisted(answer)),
                 Some(sample) = self.sensors.next() => self.input(Input::Health(sample)),
-                ready = timer.readable_mut() => {
-                    let mut ready = ready.map_err(RunError::Timer)?;
-                    ready.get_inner_mut().clear();
-                    ready.clear_ready();
-                }
+                woken = timer.wait() => woken.map_err(RunError::Timer)?,
                 event = self.services.next() => {
                     let (input, moved) = self.services.on_event(event, &self.node, &self.swarm);
                     self.state.backlog.extend(input);
@@ -480,13 +470,6 @@ impl Driver {
 
 fn is_hello(message: &Message) -> bool {
     matches!(message, Message::Hello(_) | Message::Refused(_) | Message::Welcome(_))
-}
-
-#[expect(unsafe_code, reason = "tokio's only constructor that is not deprecated is unsafe")]
-fn readable(timer: clock::Timer) -> std::io::Result<AsyncFd<clock::Timer>> {
-    // SAFETY: the timer owns its descriptor, always returns that one, and is owned by the `AsyncFd`,
-    // which deregisters it before dropping it.
-    Ok(unsafe { AsyncFd::register_with_interest(timer, Interest::READABLE) }?)
 }
 
 fn persisted((op, result): Persisted) -> Input {

@@ -14,9 +14,7 @@ use std::time::Duration;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, ResolvedView};
 use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_network::publish::service_of;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::net::sockopt::socket_cookie;
-use rustix::net::{Shutdown, connect_unspec, shutdown};
+use hedgerow_sys::os::{reset, socket_cookie};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -167,16 +165,4 @@ impl Stream {
             }
         }
     }
-}
-
-/// Makes reads and writes fail, also those that wait. Returns false if the service had closed the connection.
-fn reset(socket: &OwnedFd) -> bool {
-    let mut closed = [PollFd::new(socket, PollFlags::RDHUP)];
-    let is_closed = poll(&mut closed, Some(&Timespec::default())) == Ok(1);
-    // A complete answer may still wait for its reader, and a reset would discard it.
-    if is_closed || connect_unspec(socket).is_err() {
-        // An error means that the connection is over.
-        let _ = shutdown(socket, Shutdown::Both);
-    }
-    !is_closed
 }

@@ -3,12 +3,23 @@
 //!
 //! Applications use the crate `hedgerow`.
 
+// The check is here because this crate is compiled before those that would fail with many errors.
+#[cfg(all(not(target_os = "linux"), any(feature = "linux-only", not(target_os = "macos"))))]
+compile_error!(
+    "Hedgerow needs Linux. On macOS, use `default-features = false, features = [\"membership\"]`."
+);
+
+#[cfg(target_os = "linux")]
 pub mod addresses;
+#[cfg(target_os = "linux")]
 pub mod beneath;
 pub mod clock;
 pub mod files;
 #[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
+#[cfg_attr(target_os = "macos", path = "os/macos.rs")]
+pub mod os;
 #[doc(hidden)]
 pub mod text;
 

@@ -19,10 +19,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow_core::service::networks::{Member, Protocol};
-use hedgerow_sys::frame;
+use hedgerow_sys::{frame, os};
 use rustix::net::{
-    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
-    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+    RecvAncillaryBuffer, RecvAncillaryMessage, SendAncillaryBuffer, SendAncillaryMessage, recvmsg,
+    sendmsg,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -275,12 +275,7 @@ impl SupervisorSocket {
                 if socket.is_some() {
                     control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
                 }
-                Ok(sendmsg(
-                    self.0.as_fd(),
-                    &[IoSlice::new(rest)],
-                    &mut control,
-                    SendFlags::NOSIGNAL,
-                )?)
+                Ok(sendmsg(self.0.as_fd(), &[IoSlice::new(rest)], &mut control, os::SEND_FLAGS)?)
             };
             let sent = self.0.async_io(Interest::WRITABLE, send).await?;
             (rest, socket) = (&rest[sent..], None);
@@ -305,8 +300,7 @@ impl SupervisorSocket {
                 let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
                 let mut control = RecvAncillaryBuffer::new(&mut space);
                 let into = &mut [IoSliceMut::new(&mut bytes[filled..])];
-                let received =
-                    recvmsg(self.0.as_fd(), into, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+                let received = recvmsg(self.0.as_fd(), into, &mut control, os::RECEIVE_FLAGS)?;
                 if let Some(RecvAncillaryMessage::ScmRights(mut sockets)) = control.drain().next() {
                     socket = sockets.next();
                 }

@@ -274,9 +274,7 @@ fn at_link_host(announced: &str, link: Option<&str>) -> Option<String> {
 }
 
 fn connections_max() -> usize {
-    let system = rustix::system::sysinfo();
-    // The field has 32 bits on some boards.
-    let bytes = u128::from(system.totalram) * u128::from(system.mem_unit);
+    let bytes = hedgerow_sys::os::memory_bytes();
     let windows = bytes / u128::from(MEMORY_SHARE) / u128::from(yamux::DEFAULT_CREDIT);
     let windows = usize::try_from(windows).unwrap_or(CONNECTIONS_MAX);
     windows.clamp(CONNECTIONS_MIN, CONNECTIONS_MAX).min(2 * clients_max())

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{major, minor};
+use rustix::fs::{Dev, major, minor};
 
 use super::stall::Requests;
 use super::text;
@@ -21,7 +21,7 @@ pub(crate) struct Device {
 impl Device {
     /// The device that holds `folder`. `root` holds `proc` and `sys`. Blocks.
     pub(crate) fn of(root: &Path, folder: &Path) -> Option<Self> {
-        let id = fs::metadata(folder).ok()?.dev();
+        let id = fs::metadata(folder).ok()?.dev() as Dev;
         let by_number = root.join(format!("sys/dev/block/{}:{}", major(id), minor(id)));
         let device = if by_number.exists() { by_number } else { mounted(root, folder)? };
         let device = fs::canonicalize(device).ok()?;

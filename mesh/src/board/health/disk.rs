@@ -11,7 +11,8 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::health::DiskSample;
-use rustix::fs::{Mode, OFlags, StatVfsMountFlags, open, statvfs};
+use hedgerow_sys::os;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 
 use super::device::Device;
@@ -177,7 +178,7 @@ pub(crate) fn probe(folder: &Path) -> io::Result<()> {
 }
 
 fn unnamed_file(folder: &Path) -> io::Result<File> {
-    match open(folder, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR) {
+    match os::open_unnamed(folder) {
         Err(Errno::OPNOTSUPP) => {
             let path = folder.join(PROBE);
             let file = File::create_new(&path);
@@ -191,7 +192,7 @@ fn unnamed_file(folder: &Path) -> io::Result<File> {
 
 /// Whether an error is about the disk, and not about one file or this process.
 pub(crate) fn is_disk_fault(error: &io::Error) -> bool {
-    let faults = [Errno::IO, Errno::ROFS, Errno::UCLEAN, Errno::NODEV, Errno::NOTCONN];
+    let faults = [Errno::IO, Errno::ROFS, os::DAMAGED, Errno::NODEV, Errno::NOTCONN];
     is_full(error.kind()) || Errno::from_io_error(error).is_some_and(|it| faults.contains(&it))
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::interface::journal::{self, COMPACT_BYTES_MIN, Durable, Record};
 use hedgerow_sys::files::sync_folder;
-use rustix::fs::{FallocateFlags, fallocate};
+use hedgerow_sys::os::preallocate;
 
 const RESERVE: &str = ".hedgerow-journal";
 
@@ -83,6 +83,6 @@ fn open_reserve(path: &Path, snapshot_len: u64) -> io::Result<File> {
     }
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
     // The disk may be full, or unable to allocate in advance.
-    let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, COMPACT_BYTES_MIN + 5 * snapshot_len);
+    let _ = preallocate(&file, COMPACT_BYTES_MIN + 5 * snapshot_len);
     Ok(file)
 }
