@@ -6,6 +6,8 @@
 //! call these rules must hold: the number of effects is limited, every sent message can be decoded, non-members get
 //! only handshake messages, no timer stays due, and only the operator or the disk can make the node halt.
 
+pub(crate) mod topics;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -54,6 +56,9 @@ const ANSWERED: u8 = 6;
 const ORDER: u8 = 7;
 const WORKLOAD: u8 = 8;
 const COPY: u8 = 9;
+/// The next byte chooses among further steps, such as `TOPICS`.
+const RARE: u8 = 15;
+const TOPICS: u8 = 3;
 
 /// Runs the input as a list of steps on a node.
 pub fn node(data: &[u8]) {
@@ -87,9 +92,10 @@ impl Driver {
     /// A node that has founded a mesh and admitted the three members.
     fn new() -> Self {
         let now = Time(1_000_000_000);
-        let node =
-            Node::recover(SCENE.config(), [9; 32], Default::default(), Default::default(), now)
-                .expect("a founder's ticket");
+        let mut config = SCENE.config();
+        config.board.wire = (wire::WIRE_VERSION_MIN, wire::WIRE_VERSION);
+        let node = Node::recover(config, [9; 32], Default::default(), Default::default(), now)
+            .expect("a founder's ticket");
         let mut driver = Self {
             node,
             now,
@@ -158,7 +164,7 @@ impl Driver {
             }
             // A claim, or a message about a state, that matches the current placement table.
             14 => self.claim(steps),
-            _ => match steps.below(16) {
+            _ => match steps.below(16) as u8 {
                 0 => {
                     self.may_halt = true;
                     let result = Err("the disk is gone".to_owned());
@@ -167,6 +173,7 @@ impl Driver {
                 }
                 1 => self.command(Command::Leave { force: false }),
                 2 => self.command(Command::Revoke(crate::records::revocation())),
+                TOPICS => self.topics(steps),
                 _ => {
                     let op = self.pending_writes.pop_front().unwrap_or_default();
                     self.input(Input::Persisted { op, result: Ok(()) });
@@ -470,7 +477,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let mut seeds = Vec::new();
     // Each kind of message from a member has a seed of its own, because a change in a small input reaches
     // more code.
-    for (number, message) in messages().into_iter().enumerate() {
+    for (number, message) in messages().into_iter().chain(topics::messages()).enumerate() {
         let frame = wire::encode(&message).expect("a small message");
         let mut steps = vec![FRAME, 0];
         put_piece(&mut steps, &frame);
@@ -520,6 +527,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         gossip.extend_from_slice(&[12, kind % 4, kind % 4, 11, kind % 4, 13, 0, kind % 4]);
     }
     seeds.push(("news".to_owned(), gossip));
+    seeds.push(("topics".to_owned(), topics::seed()));
     seeds
 }
 

@@ -296,6 +296,7 @@ pub(crate) fn frame_seeds() -> Vec<Seed> {
         .into_iter()
         .chain(voter_messages())
         .chain(service_messages())
+        .chain(crate::node::topics::messages())
         .enumerate()
         .map(seed)
         .collect()
