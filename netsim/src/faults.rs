@@ -6,6 +6,7 @@
 mod envelope;
 mod extended;
 mod kinds;
+mod roles;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,7 @@ use crate::time::Nanos;
 
 pub(crate) use extended::{Extended, Sickness};
 pub use kinds::Sort;
+pub(crate) use roles::{ByRole, Role};
 
 /// A fault, or an action of an operator.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -494,6 +496,9 @@ fn expires() -> Nanos {
 fn expires_as_usual(expires: &Nanos) -> bool {
     *expires == EXPIRES
 }
+
+/// The topic of [`Fault::Publish`].
+pub(crate) const BROADCAST_TOPIC: &str = "news";
 
 /// The highest loss at which a stream is simulated, per cent.
 pub const LOSS_PERCENT_MAX: u8 = 50;

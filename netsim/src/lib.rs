@@ -25,6 +25,7 @@ pub mod evidence;
 pub mod exam;
 pub mod expect;
 pub mod faults;
+pub mod figures;
 pub mod flight;
 pub mod golden;
 pub mod hardware;

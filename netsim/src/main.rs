@@ -21,7 +21,7 @@ use hedgerow_netsim::shrink::{self, Shrunk};
 use hedgerow_netsim::swarm::{Family, Schedule};
 use hedgerow_netsim::time::{SECOND, Seconds};
 use hedgerow_netsim::timeline::Timeline;
-use hedgerow_netsim::{flight, golden, stats};
+use hedgerow_netsim::{figures, flight, golden, stats};
 
 /// Like `println`, but a closed pipe (`netsim … | head`) causes no panic, and a full disk ends the program
 /// with exit code 2.
@@ -58,6 +58,12 @@ enum Command {
         /// Uses this seed instead of the file's.
         #[arg(long)]
         seed: Option<u64>,
+        /// Runs once for each of these seeds, without the last one, such as 0..20.
+        #[arg(long, value_parser = seeds, conflicts_with = "seed")]
+        seeds: Option<Range<u64>>,
+        /// Prints one line of JSON for each run.
+        #[arg(long, conflicts_with = "timeline")]
+        json: bool,
         #[command(flatten)]
         show: Show,
     },
@@ -75,7 +81,7 @@ enum Command {
         nodes: Option<BoardIndex>,
         /// swarm: each seed draws another mix of faults. chaos: ten minutes with all kinds of faults. fsync: swarm with the
         /// write log. scale: swarm with services that scale. power: as scale, and boards sleep, wake and are cycled.
-        /// sick: swarm with sick disks, old images and clones.
+        /// sick: swarm with sick disks, old images and clones. topics: swarm with streams of messages.
         #[arg(long, default_value = "swarm", value_parser = schedule)]
         schedule: Family,
         /// Continues after a failure.
@@ -190,8 +196,13 @@ fn main() -> ExitCode {
 /// Executes the command. Returns true if no check failed.
 fn execute(command: Command) -> Result<bool> {
     match command {
-        Command::Run { scenario, seed, show } => {
-            run_one(&Replay::scenario(find_scenario(&scenario)?, seed), &show)
+        Command::Run { scenario, seed, seeds, json, show } => {
+            let file = find_scenario(&scenario)?;
+            let run = |seed| {
+                let replay = Replay::scenario(file.clone(), seed);
+                if json { run_as_json(&replay) } else { run_one(&replay, &show) }
+            };
+            seeds.map_or_else(|| run(seed), |seeds| run_seeds(seeds, json, |it| run(Some(it))))
         }
         Command::Replay { line, show } if flight::is_recording(Path::new(&line)) => {
             replay_recording(Path::new(&line), &show)
@@ -343,14 +354,37 @@ fn trace(outcome: &Outcome) -> String {
     blake3::Hash::from(outcome.trace).to_hex()[..16].to_owned()
 }
 
+/// Continues after a failure. Returns true if all runs have passed.
+fn run_seeds(seeds: Range<u64>, json: bool, run: impl Fn(u64) -> Result<bool>) -> Result<bool> {
+    let (count, mut passed) = (seeds.end - seeds.start, 0);
+    for seed in seeds {
+        if !json {
+            outln!("seed {seed}");
+        }
+        passed += u64::from(run(seed)?);
+    }
+    if !json {
+        outln!("{passed} of {count} seeds passed");
+    }
+    Ok(passed == count)
+}
+
+fn run_as_json(replay: &Replay) -> Result<bool> {
+    let plan = replay.plan()?;
+    let (outcome, figures) = figures::run(&plan, None);
+    outln!("{}", figures.json(replay, &plan, &outcome));
+    Ok(outcome.findings.is_empty())
+}
+
 fn run_one(replay: &Replay, show: &Show) -> Result<bool> {
     let plan = replay.plan()?;
     let watcher: Option<Box<dyn Watcher>> =
         if show.timeline { Some(Box::new(Timeline::stdout(show.all))) } else { None };
     let cpu = campaign::cpu_time();
-    let outcome = campaign::run(&plan, watcher);
+    let (outcome, figures) = figures::run(&plan, watcher);
     let cpu = campaign::cpu_time().saturating_sub(cpu);
     print_outcome(&plan.name, &outcome, cpu);
+    figures.lines().iter().for_each(|line| outln!("  {line}"));
     if plan.heal_at.is_some() && outcome.settled_after.is_none() && outcome.findings.is_empty() {
         outln!(
             "  the run ends too soon after `heal` to judge whether all boards agree after the faults"
@@ -473,7 +507,7 @@ fn seeds(text: &str) -> Result<Range<u64>> {
 
 fn schedule(text: &str) -> Result<Family> {
     Family::named(text).with_context(|| {
-        format!("{text}: the schedules are swarm, chaos, fsync, scale, power and sick")
+        format!("{text}: the schedules are swarm, chaos, fsync, scale, power, sick and topics")
     })
 }
 

@@ -151,7 +151,7 @@ impl FromStr for Replay {
         let family = match values.remove("schedule") {
             Some(name) => Family::named(name).with_context(|| {
                 format!(
-                    "there is no schedule {name}: known are swarm, chaos, fsync, scale, power and sick"
+                    "there is no schedule {name}: known are swarm, chaos, fsync, scale, power, sick and topics"
                 )
             })?,
             None => Family::Basic(Schedule::default()),

@@ -20,7 +20,7 @@
 
 mod entries;
 pub(crate) mod span;
-mod validate;
+pub(crate) mod validate;
 mod write;
 
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ pub use self::write::{entry_text, line, text};
 use crate::cue::Cue;
 use crate::distribution::LinkModel;
 use crate::expect::Expect;
-use crate::faults::{Extended, Fault, LOSS_PERCENT_MAX, Timed};
+use crate::faults::{ByRole, Extended, Fault, LOSS_PERCENT_MAX, Role, Timed};
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
 use crate::store::States;
@@ -232,8 +232,13 @@ fn base_plan(path: &Path, file: &File) -> Result<Plan, ParseError> {
 }
 
 /// Reads a fault, and checks that it can happen in this run.
-fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, ParseError> {
+fn timed(text: &str, mut table: Spanned<Table>, plan: &Plan) -> Result<Timed, ParseError> {
     let span = table.span();
+    check_boards(&span, &ByRole::numbers(table.get_ref().clone()), plan.boards)?;
+    let roles = ByRole::take_roles(table.get_mut());
+    for role in &roles {
+        known_role(plan, find(text, &span, role).unwrap_or(span.clone()), role)?;
+    }
     let timed = fault(text, table, plan.boards)?;
     known_service(plan, &span, timed.fault.service())?;
     known_service(plan, &span, timed.cue.as_ref().and_then(Cue::service))?;
@@ -249,10 +254,21 @@ fn timed(text: &str, table: Spanned<Table>, plan: &Plan) -> Result<Timed, ParseE
         "this fault begins at or after the `horizon`, where the run ends"
     } else if plan.heal_at.is_some_and(|heal_at| timed.at > heal_at) {
         "this fault begins after `heal`, when every fault is over"
-    } else {
+    } else if roles.is_empty() {
         return Ok(timed);
+    } else {
+        let fault = Extended::ByRole(ByRole { template: Box::new(timed.fault), roles }).into();
+        return Ok(Timed { fault, ..timed });
     };
     Err(ParseError { at: span, what: what.to_owned() })
+}
+
+fn known_role(plan: &Plan, at: Range<usize>, role: &str) -> Result<(), ParseError> {
+    match Role::parse(role, &plan.services) {
+        Ok(Role::Master) => Ok(()),
+        Ok(Role::Active(name) | Role::Standby(name)) => known_service(plan, &at, Some(name)),
+        Err(what) => Err(ParseError { at, what }),
+    }
 }
 
 fn known_service(plan: &Plan, at: &Range<usize>, named: Option<&str>) -> Result<(), ParseError> {
@@ -299,7 +315,7 @@ fn fault(text: &str, table: Spanned<Table>, boards: BoardIndex) -> Result<Timed,
     } else {
         entry(text, &span, table, "do", "fault")?
     };
-    check_boards(&span, &fault.boards(), boards)?;
+    check_boards(&span, fault.cloned().map(|(_, onto)| onto).as_slice(), boards)?;
     let timed = Timed { at, cue, lasts, fault };
     match validate::of_fault(&timed) {
         Ok(()) => Ok(timed),
@@ -602,7 +618,7 @@ mod tests {
             ("\n[[expect]]\nby = \"1s\"\nthat = \"al-up\"\n", "did you mean `all-up`?"),
             ("loss = \"much\"\n", "expected a whole number from 0 to 255"),
             (
-                "\n[[fault]]\nat = \"1s\"\ndo = \"crash\"\nnode = \"one\"\n",
+                "\n[[fault]]\nat = \"1s\"\ndo = \"crash\"\nnode = true\n",
                 "expected a whole number from 0 to 65535",
             ),
             (

@@ -31,6 +31,7 @@
 //! [`Schedule::Power`] has five minutes with faults, at least five boards, and hooks with which they sleep (`power`).
 //!
 //! [`Family::Sick`] adds sick boards, old images and clones to a swarm run (`sick`).
+//! [`Family::Topics`] adds subscribers and streams of messages (`topics`).
 
 mod copies;
 mod cued;
@@ -44,6 +45,7 @@ mod scaling;
 mod services;
 mod shutdowns;
 mod sick;
+mod topics;
 
 use crate::distribution::LinkModel;
 use crate::faults::{Fault, Timed};
@@ -116,12 +118,15 @@ pub enum Family {
     Basic(Schedule),
     /// As `Swarm` or `Fsync`, with sick disks, memory pressure, old images and clones.
     Sick,
+    /// As `Swarm`, with subscribers and streams of messages.
+    Topics,
 }
 
 impl Family {
     /// The family with this name.
     pub fn named(name: &str) -> Option<Self> {
-        Schedule::named(name).map(Self::Basic).or((name == "sick").then_some(Self::Sick))
+        let other = [Self::Sick, Self::Topics].into_iter().find(|it| it.name() == name);
+        Schedule::named(name).map(Self::Basic).or(other)
     }
 
     /// Its name.
@@ -129,6 +134,7 @@ impl Family {
         match self {
             Self::Basic(schedule) => schedule.name(),
             Self::Sick => "sick",
+            Self::Topics => "topics",
         }
     }
 
@@ -137,6 +143,7 @@ impl Family {
         match self {
             Self::Basic(schedule) => plan(seed, boards, schedule),
             Self::Sick => sick::plan(seed, boards),
+            Self::Topics => topics::plan(seed, boards),
         }
     }
 }

@@ -19,6 +19,7 @@
 //! - `capacity`: the memory of services, and the calculated effect of board failures;
 //! - `scaling`: load, policies and `retire` commands;
 //! - `power`: boards that sleep, wake and are power-cycled;
+//! - `roles`: the boards of faults that name roles; `topics`: applications that subscribe and publish;
 //! - `program`: real code in place of simulated services;
 //! - `judge`: asks the boards what they see; `rules`: the rules that the world itself checks, in words.
 
@@ -42,12 +43,14 @@ mod process;
 mod program;
 mod progress;
 mod rogue;
+mod roles;
 mod rules;
 mod scaling;
 mod serving;
 mod shim;
 mod sick_boards;
 mod task;
+mod topics;
 mod trial;
 mod write_log;
 
@@ -60,6 +63,7 @@ use hedgerow_core::state::specs::SpecHash;
 use crate::board::{Board, Operator};
 use crate::evidence::{ServiceRecord, Suspicion};
 use crate::faults::{Fault, Sort, Timed};
+use crate::figures::Downtime;
 use crate::ledger::Demand;
 use crate::net::{Arrival, Load, Net};
 use crate::observe::{Observation, SimEvent, Watch, Watcher};
@@ -106,6 +110,9 @@ pub struct World {
     too_heavy: Option<String>,
     /// The history of each instance.
     records: BTreeMap<String, ServiceRecord>,
+    /// The outages of each instance that have ended.
+    downtime: BTreeMap<String, Downtime>,
+    topics: topics::Topics,
     /// Number of services that no board can start.
     orphans: u64,
     voter_sets: leadership::VoterSets,
@@ -157,9 +164,13 @@ pub struct World {
 
 /// Runs a plan, and shows the run to a watcher if there is one.
 pub fn run(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> Outcome {
+    run_to_end(plan, watcher).finish()
+}
+
+pub(crate) fn run_to_end(plan: &Plan, watcher: Option<Box<dyn Watcher>>) -> World {
     let mut world = World::new(plan.clone(), Watch::new(plan, watcher));
     world.run();
-    world.finish()
+    world
 }
 
 impl World {
@@ -189,6 +200,8 @@ impl World {
             ordered: BTreeMap::new(),
             too_heavy: None,
             records: BTreeMap::new(),
+            downtime: BTreeMap::new(),
+            topics: Default::default(),
             orphans: 0,
             voter_sets: Default::default(),
             scalers: Default::default(),

@@ -7,11 +7,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Fault;
+use super::{ByRole, Fault};
 use crate::queue::BoardIndex;
+use crate::scenario::BOARDS_MAX;
 
 /// A fault that has no variant in [`Fault`]. New faults go here.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) enum Extended {
     /// The board's only disk fails, under its journal, its stores and the folders of its services.
@@ -30,6 +31,12 @@ pub(crate) enum Extended {
     BootImage { node: BoardIndex },
     /// A copy of the whole card runs on a board that was never on, until the fault ends.
     Clone { node: BoardIndex, onto: BoardIndex },
+    /// The applications on these boards, or on all, subscribe to a topic or a pattern, also after each restart.
+    Subscribe { nodes: Option<Vec<BoardIndex>>, topic: String },
+    /// The application publishes `burst` messages of `bytes` every `ms`, unless its node has no capacity.
+    Stream { node: BoardIndex, topic: String, ms: u64, burst: Option<usize>, bytes: Option<usize> },
+    /// Any other fault, until its roles are resolved. Files name that fault.
+    ByRole(ByRole),
 }
 
 /// How a disk fails, the worst first.
@@ -50,8 +57,15 @@ pub(crate) enum Sickness {
 
 impl Extended {
     /// The names in scenario files.
-    pub(crate) const NAMES: [&str; 5] =
-        ["sick-disk", "memory-pressure", "take-image", "boot-image", "clone"];
+    pub(crate) const NAMES: [&str; 7] = [
+        "sick-disk",
+        "memory-pressure",
+        "take-image",
+        "boot-image",
+        "clone",
+        "subscribe",
+        "stream",
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -60,6 +74,9 @@ impl Extended {
             Self::TakeImage { .. } => "take-image",
             Self::BootImage { .. } => "boot-image",
             Self::Clone { .. } => "clone",
+            Self::Subscribe { .. } => "subscribe",
+            Self::Stream { .. } => "stream",
+            Self::ByRole(it) => it.template.name(),
         }
     }
 
@@ -79,9 +96,14 @@ impl Extended {
         match self {
             Self::SickDisk { node, .. }
             | Self::MemoryPressure { node }
+            | Self::Stream { node, .. }
             | Self::TakeImage { node }
             | Self::BootImage { node } => vec![node],
             Self::Clone { node, onto } => vec![node, onto],
+            Self::Subscribe { nodes, .. } => nodes.unwrap_or_default(),
+            Self::ByRole(it) => {
+                it.template.boards().into_iter().filter(|it| *it < BOARDS_MAX).collect()
+            }
         }
     }
 }
@@ -113,6 +135,7 @@ impl Fault {
         match (self, self.extended()) {
             (&Self::ClonedIdentity { node, onto }, _)
             | (_, Some(Extended::Clone { node, onto })) => Some((node, onto)),
+            (_, Some(Extended::ByRole(it))) => it.template.cloned(),
             _ => None,
         }
     }
@@ -134,8 +157,10 @@ mod tests {
             Extended::TakeImage { node: 1 },
             Extended::BootImage { node: 1 },
             Extended::Clone { node: 1, onto: 2 },
+            Extended::Subscribe { nodes: Some(vec![1]), topic: "a".into() },
+            Extended::Stream { node: 1, topic: "a".into(), ms: 9, burst: None, bytes: Some(8) },
         ];
-        assert_eq!(faults.map(Extended::name), Extended::NAMES);
+        assert_eq!(faults.clone().map(Extended::name), Extended::NAMES);
         for fault in faults.map(Fault::from) {
             assert_eq!((fault.sort(), fault.service(), fault.boards()[0]), (Sort::Deed, None, 1));
             let tag = format!("do = \"{}\"", fault.name());

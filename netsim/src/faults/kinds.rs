@@ -24,7 +24,7 @@ impl Fault {
     /// The group that this fault belongs to.
     pub fn sort(&self) -> Sort {
         match self {
-            _ if self.extended().is_some() => Sort::Deed,
+            _ if self.extended().is_some() => self.template().map_or(Sort::Deed, |it| it.sort()),
             Self::SlowFsync { .. }
             | Self::FsyncError { .. }
             | Self::FullDisk { .. }
@@ -296,7 +296,11 @@ impl Fault {
                 | Self::FalseTable { .. }
                 | Self::VersionSkew { .. }
         ) || self.service().is_some()
-            || matches!(self.extended(), Some(Extended::TakeImage { .. }))
+            || matches!(
+                self.extended(),
+                Some(Extended::TakeImage { .. } | Extended::Subscribe { .. })
+            )
+            || self.template().is_some_and(|it| it.is_moment())
     }
 
     /// The `ms` parameter of the fault, if it has one.
@@ -308,7 +312,10 @@ impl Fault {
             | Self::Shutdown { ms, .. }
             | Self::CrashLoop { ms, .. }
             | Self::Stutter { ms, .. } => Some(*ms),
-            _ => None,
+            _ => match self.extended()? {
+                Extended::Stream { ms, .. } => Some(ms),
+                _ => None,
+            },
         }
     }
 
@@ -329,7 +336,7 @@ impl Fault {
                 | Self::BitRot { .. }
                 | Self::MisdirectedWrite { .. }
                 | Self::Revoke { .. }
-        )
+        ) || self.template().is_some_and(|it| it.loses_the_identity())
     }
 
     /// Whether the fault cuts the path from one board to another.

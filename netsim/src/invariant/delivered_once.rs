@@ -7,6 +7,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input};
 
 use super::Invariant;
+use crate::faults::BROADCAST_TOPIC;
 use crate::observe::{Finding, Findings, Observation, SimEvent, kind};
 
 /// The publisher and the content. All publications in a run have different contents.
@@ -54,7 +55,10 @@ impl Invariant for DeliveredOnce {
             SimEvent::Input(Input::Command { command: Command::Publish { body, .. }, .. }) => {
                 self.published.extend(self.running[board].map(|node| (node, body.to_vec())));
             }
-            SimEvent::Effect(Effect::Event(Event::Topic { from, body, .. })) => {
+            // The world checks the messages of streams.
+            SimEvent::Effect(Effect::Event(Event::Topic { from, body, topic }))
+                if topic == BROADCAST_TOPIC =>
+            {
                 let publication = (*from, body.to_vec());
                 let is_real = self.published.contains(&publication);
                 let is_new = self.delivered[board].insert(publication);

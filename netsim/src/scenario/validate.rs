@@ -4,10 +4,13 @@
 use hedgerow_core::service::placement::CONSTRAINTS_MAX;
 use hedgerow_core::service::spec::{Commit, OnIsolation};
 use hedgerow_core::trust::record::NAME_BYTES_MAX;
+use hedgerow_core::wire::gossip::{PUBLICATION_BYTES_MAX, TOPIC_BYTES_MAX};
+use hedgerow_core::wire::topics::BATCH_MESSAGES_MAX;
 
 use crate::expect::Expect;
 use crate::faults::{
-    FLOOD_MAX, Fault, JUMP_MAX, KBIT_MAX, LOSS_PERCENT_MAX, MILLISECONDS_MAX, Timed,
+    BROADCAST_TOPIC, Extended, FLOOD_MAX, Fault, JUMP_MAX, KBIT_MAX, LOSS_PERCENT_MAX,
+    MILLISECONDS_MAX, Timed,
 };
 use crate::plan::Plan;
 use crate::service::Service;
@@ -20,7 +23,7 @@ const KILOBYTES_MAX: u64 = 100_000;
 ///
 /// # Errors
 /// Says what is wrong, and how to correct it.
-pub(super) fn of_fault(timed: &Timed) -> Result<(), String> {
+pub(crate) fn of_fault(timed: &Timed) -> Result<(), String> {
     let Timed { fault, lasts, .. } = timed;
     let milliseconds = |ms| !(1..=MILLISECONDS_MAX).contains(&ms);
     let what = match fault {
@@ -63,9 +66,31 @@ pub(super) fn of_fault(timed: &Timed) -> Result<(), String> {
                 fault.name()
             )
         }
-        _ => return Ok(()),
+        _ => return fault.extended().map_or(Ok(()), of_topic),
     };
     Err(what)
+}
+
+fn of_topic(fault: Extended) -> Result<(), String> {
+    Err(match fault {
+        Extended::Subscribe { topic, .. } | Extended::Stream { topic, .. }
+            if !(1..=TOPIC_BYTES_MAX).contains(&topic.len()) || topic == BROADCAST_TOPIC =>
+        {
+            format!(
+                "`topic` must have 1 to {TOPIC_BYTES_MAX} bytes, and `{BROADCAST_TOPIC}` is reserved for `publish`"
+            )
+        }
+        Extended::Subscribe { nodes: Some(nodes), .. } if nodes.is_empty() => {
+            "`nodes` names no board: leave it out for all boards".to_owned()
+        }
+        Extended::Stream { burst: Some(it), .. } if !(1..=BATCH_MESSAGES_MAX).contains(&it) => {
+            format!("`burst` must be from 1 to {BATCH_MESSAGES_MAX}")
+        }
+        Extended::Stream { bytes: Some(it), .. } if !(8..=PUBLICATION_BYTES_MAX).contains(&it) => {
+            format!("`bytes` must be from 8 to {PUBLICATION_BYTES_MAX}")
+        }
+        _ => return Ok(()),
+    })
 }
 
 fn aims_at_itself(fault: &Fault) -> bool {

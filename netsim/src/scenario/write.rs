@@ -168,10 +168,7 @@ fn board((index, hardware): (&BoardIndex, &Hardware)) -> Table {
 }
 
 fn fault(timed: &Timed) -> Table {
-    let mut table = match timed.fault.extended() {
-        Some(fault) => tagged("at", timed.at, &fault),
-        None => tagged("at", timed.at, &timed.fault),
-    };
+    let mut table = tagged("at", timed.at, &timed.fault.entry());
     if let Some(cue) = &timed.cue {
         table.insert("when".to_owned(), cue.to_string().into());
         table.insert("plus".to_owned(), duration(cue.plus));

@@ -7,6 +7,7 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Command, Effect, Event, Input, Reply};
 use hedgerow_core::interface::journal::Record;
+use hedgerow_core::interface::topics::TopicEffect;
 use hedgerow_core::wire::hello::Refusal;
 use hedgerow_core::wire::{self, Message};
 
@@ -192,6 +193,7 @@ impl World {
         }
         self.see(board, SimEvent::Effect(&effect));
         match effect {
+            Effect::Topics(TopicEffect::Delivery(it)) => self.on_delivery(board, &it),
             Effect::Send { .. } | Effect::Topics(_) => {}
             Effect::Connect { peer, addresses } => self.dial(board, peer, &addresses),
             Effect::Disconnect { peer } => self.hang_up(board, peer),

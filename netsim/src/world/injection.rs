@@ -9,7 +9,7 @@ use super::task::Task;
 use crate::board::Wake;
 use crate::disk::{Damage, Failure};
 use crate::evidence::Suspicion;
-use crate::faults::{Extended, Fault, Sort};
+use crate::faults::{BROADCAST_TOPIC, Extended, Fault, Sort};
 use crate::observe::SimEvent;
 use crate::queue::{BoardIndex, ConnIndex};
 use crate::store::Syncs;
@@ -17,6 +17,9 @@ use crate::time::MILLI;
 
 impl World {
     pub(super) fn begin(&mut self, number: u32) {
+        if let Err(text) = self.resolve_roles(number) {
+            return self.report_violation("roles-are-filled", None, text);
+        }
         let fault = self.plan.schedule[number as usize].fault.clone();
         self.begun.insert(number);
         self.active.insert(number);
@@ -37,7 +40,7 @@ impl World {
     /// Applies the fault. Returns true if it had an effect at once.
     fn apply(&mut self, number: u32, fault: &Fault) -> bool {
         if let Some(fault) = fault.extended() {
-            return self.begin_extended(fault);
+            return self.begin_extended(number, fault);
         }
         match fault.sort() {
             Sort::Ailment => self.set_defect(fault, true),
@@ -51,7 +54,7 @@ impl World {
     }
 
     /// Returns true if the fault had an effect at once.
-    fn begin_extended(&mut self, fault: Extended) -> bool {
+    fn begin_extended(&mut self, number: u32, fault: Extended) -> bool {
         match fault {
             Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
                 self.update_condition(node)
@@ -59,6 +62,15 @@ impl World {
             Extended::TakeImage { node } => self.save_card(node),
             Extended::BootImage { node } => self.restore_card(node),
             Extended::Clone { node, onto } => self.clone_running_board(node, onto),
+            Extended::Subscribe { nodes, topic } => {
+                self.subscribe(nodes, &topic);
+                true
+            }
+            Extended::Stream { .. } => {
+                self.publish_burst(number);
+                false
+            }
+            Extended::ByRole(_) => unreachable!("the roles are resolved"),
         }
     }
 
@@ -67,7 +79,10 @@ impl World {
             Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
                 self.update_condition(node);
             }
-            Extended::TakeImage { .. } => {}
+            Extended::TakeImage { .. }
+            | Extended::Subscribe { .. }
+            | Extended::Stream { .. }
+            | Extended::ByRole(_) => {}
             Extended::BootImage { node } => self.switch_on_if_wanted(node),
             Extended::Clone { onto, .. } => {
                 self.cut_power(onto);
@@ -151,7 +166,7 @@ impl World {
 
     /// An application publishes the number of the fault.
     fn publish(&mut self, node: BoardIndex, number: u32) {
-        let topic = Text::capped("news");
+        let topic = Text::capped(BROADCAST_TOPIC);
         let body = number.to_le_bytes().to_vec();
         let body = Blob::try_from(body).expect("four bytes are not too many");
         let op = OpId(PUBLISH_OPS + u64::from(number));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use hedgerow_core::base::id::NodeId;
 
-use super::World;
+use super::{World, topics};
 use crate::evidence::Evidence;
 use crate::expect::Expect;
 use crate::queue::{BoardIndex, Due};
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// What must be true after the faults, each with its own time limit.
-    fn requirements(&mut self, evidence: &Evidence, within: Nanos) -> [Requirement; 8] {
+    fn requirements(&mut self, evidence: &Evidence, within: Nanos) -> [Requirement; 9] {
         self.quorum_lost = !self.can_elect();
         let exempt = self.quorum_lost;
         let or_exempt = |verdict: Result<(), String>| if exempt { Ok(()) } else { verdict };
@@ -151,6 +151,7 @@ impl World {
                 within.max(protected_within),
                 or_exempt(evidence.survival_is_true()),
             ),
+            requirement(topics::GAPS, within.max(topics::REPEATED_WITHIN), self.check_last_gaps()),
         ]
     }
 
@@ -173,7 +174,7 @@ impl World {
     }
 
     /// Records when master, voters, services and standbys were back.
-    fn record_recovery_times(&mut self, requirements: &[Requirement; 8], after: Nanos) {
+    fn record_recovery_times(&mut self, requirements: &[Requirement; 9], after: Nanos) {
         let [_, _, named, voters, serving, protected, ..] = requirements;
         let keep = |requirement: &Requirement, since: Option<Nanos>| {
             (requirement.verdict.is_ok() && !self.quorum_lost).then(|| since.unwrap_or(after))

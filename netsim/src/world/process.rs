@@ -118,6 +118,7 @@ impl World {
         self.find_shims(board);
         self.wake(board, Wake::Addresses);
         self.report_abilities(board);
+        self.restart_subscriber(board);
         self.wall(board, process);
         self.plan_crash(board, process);
     }

@@ -1,7 +1,7 @@
 //! The rules that `World` itself checks, in addition to the invariants.
 
 /// Each rule with its description, for readers who do not know the design.
-pub const RULES: [(&str, &str); 33] = [
+pub const RULES: [(&str, &str); 36] = [
     ("no-panic", "The node never panics, whatever happens to it."),
     ("deterministic", "The same seed gives the same run every time."),
     ("expectation", "The scenario expects that something is true at this time."),
@@ -88,5 +88,14 @@ pub const RULES: [(&str, &str); 33] = [
         "copies-recover-from-damage",
         "After bits have flipped in the store of a receiver, at most two deltas fail before a \
          state arrives.",
+    ),
+    ("roles-are-filled", "When a fault begins, a suitable board has each role that it names."),
+    (
+        "messages-keep-their-order",
+        "A subscriber gets the messages of one publisher on one topic in their order.",
+    ),
+    (
+        "gaps-are-told",
+        "A subscriber learns of each gap in the messages of a running publisher, and of no false one.",
     ),
 ];

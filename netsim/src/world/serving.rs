@@ -14,6 +14,7 @@ use super::World;
 use super::operator::OrderKind;
 use crate::board::Board;
 use crate::evidence::{Evidence, ServiceEvidence};
+use crate::figures::Figures;
 use crate::queue::BoardIndex;
 use crate::service::{Service, ServiceEvent};
 
@@ -28,14 +29,14 @@ impl World {
                 let by_order = record.forgiven.remove(&(board, *from))
                     | record.forgiven.remove(&(board, None));
                 record.set_back += u64::from(by_order);
-                record.is_back(now);
+                self.record_return(instance);
                 self.count_heavy(board);
             }
             ServiceEvent::Works { instance, .. } => {
                 self.records.entry(instance.to_string()).or_default().job_runs += 1;
             }
             ServiceEvent::Wakes { instance, .. } => {
-                self.records.entry(instance.to_string()).or_default().is_back(now);
+                self.record_return(instance);
             }
             ServiceEvent::Ends { instance, .. } | ServiceEvent::Sleeps { instance, .. } => {
                 if let ServiceEvent::Ends { how, .. } = event {
@@ -70,6 +71,27 @@ impl World {
             | ServiceEvent::Opened(_)
             | ServiceEvent::StateLost => {}
         }
+    }
+
+    fn record_return(&mut self, instance: &Instance) {
+        let record = self.records.entry(instance.to_string()).or_default();
+        let downtime = self.downtime.entry(instance.to_string()).or_default();
+        if let Some(since) = record.down_since {
+            downtime.add(self.now - since);
+        }
+        record.is_back(self.now);
+    }
+
+    pub(crate) fn figures(&self) -> Figures {
+        let mut downtime = self.downtime.clone();
+        downtime.retain(|name, _| self.plan.service_of(name).is_some_and(|it| it.job.is_none()));
+        for (name, it) in &mut downtime {
+            if let Some(since) = self.records.get(name).and_then(|it| it.down_since) {
+                it.add(self.now - since);
+                it.is_down = true;
+            }
+        }
+        Figures { downtime, topics: self.topic_counts() }
     }
 
     fn record_end(&mut self, board: BoardIndex, instance: &Instance, how: &'static str) {

@@ -68,6 +68,8 @@ pub(super) enum Task {
     OomKill(u32),
     /// The next wave of a flood: the number of the fault, and the count of messages sent so far.
     Flood(u32, u64),
+    /// The next messages of the stream of this fault.
+    Burst(u32),
     /// A hook of the agent's process with this number ends: true if it works.
     Switch(BoardIndex, u32, Box<Switch>, bool),
     /// A board that was woken runs again.
@@ -115,6 +117,7 @@ impl Task {
             | Self::Flap(..)
             | Self::KeepAlive(_)
             | Self::OomKill(_)
+            | Self::Burst(_)
             | Self::FinishWake(_)
             | Self::Flood(..) => None,
         }
@@ -176,6 +179,7 @@ impl World {
             Some(Task::Log(board, of, serial)) => self.advance_log(board, &of, serial),
             Some(Task::LogBatch(batch)) => self.batch_step(*batch),
             Some(Task::Fetch(fetch)) => self.fetch_step(*fetch),
+            Some(Task::Burst(fault)) => self.publish_burst(fault),
             Some(Task::Scale) => self.scale(),
             Some(Task::Order(order)) => self.try_order(order),
             Some(Task::Fail(board, process, why, after)) => self.fail(board, process, why, after),

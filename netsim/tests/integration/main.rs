@@ -8,6 +8,7 @@ mod hosted;
 mod hosted_page;
 mod repository;
 mod rules;
+mod run;
 mod scaling;
 mod scenarios;
 mod scenarios_page;
