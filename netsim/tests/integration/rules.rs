@@ -8,8 +8,9 @@ use hedgerow_netsim::exam::mutants;
 use crate::repository::root;
 
 /// The pages that define rules: each has a heading of its own.
-const PAGES: [&str; 12] = [
+const PAGES: [&str; 13] = [
     "design/membership",
+    "design/topics",
     "design/authority",
     "design/failover",
     "design/placement",
