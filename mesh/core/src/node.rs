@@ -59,6 +59,7 @@ use crate::parts::membership::{Membership, Notice};
 use crate::parts::ops::{Ops, Purpose};
 use crate::parts::topics::Topics;
 use crate::parts::{copies, failover};
+use crate::service::order::Instance;
 use crate::state::directory::Directory;
 use crate::state::holdings::Holdings;
 use crate::state::links::Links;
@@ -187,9 +188,7 @@ impl Node {
             Input::Garbled { from, what } => self.on_garbled(now, from, what, out),
             Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
             Input::Workload { instance, report: Report::Commit { ticket } } => {
-                let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
-                failover.before_commit(&mut ctx, &instance);
-                copies.on_commit(&mut ctx, &instance, ticket);
+                self.on_commit(now, &instance, ticket, out);
             }
             Input::Workload { instance, report } => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
@@ -230,6 +229,12 @@ impl Node {
             Input::Command { op, command } => self.on_command(now, op, command, out),
         }
         self.act_on_notices(now, out);
+    }
+
+    fn on_commit(&mut self, now: Time, instance: &Instance, ticket: u64, out: &mut Effects) {
+        let (Parts { copies, failover, .. }, mut ctx) = self.ctx(now, out);
+        failover.before_commit(&mut ctx, instance);
+        copies.on_commit(&mut ctx, instance, ticket);
     }
 
     /// Handles the passing of time. A call that comes earlier than [`Node::poll_timeout`] says does nothing.

@@ -310,8 +310,8 @@ impl Services {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {
                 self.copies.inboxes.close(&instance);
                 let version = NextVersion::of(node, &instance, &spec);
-                let spec = node.decrypt(&instance, &spec);
                 let start = Start {
+                    spec: node.decrypt(&instance, &spec),
                     turn: node.job_turn(&instance),
                     on_trial: node.is_on_trial(&instance),
                     replaces: node.tried_against(&instance).cloned(),
@@ -322,7 +322,6 @@ impl Services {
                     until,
                     kill_bound,
                     version,
-                    spec,
                     begin,
                 };
                 self.workloads.start(start, swarm);
