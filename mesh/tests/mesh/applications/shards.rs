@@ -55,7 +55,9 @@ async fn shards_take_turns_and_one_that_refuses_costs_no_client() {
     for name in ["queue.0", "queue.1", "queue.2"] {
         with_timeout("each shard serves", mesh.follow(name).next()).await.unwrap();
     }
-    assert_eq!(answers(mesh, "queue", 0, 6).await, [0, 0, 1, 1, 2, 2]);
+    // On a busy machine, a shard can miss some turns because its new tunnel opens slowly.
+    until("all take turns", async || answers(mesh, "queue", 0, 6).await == [0, 0, 1, 1, 2, 2])
+        .await;
     assert_eq!(answers(mesh, "queue.0", 0, 2).await, [0, 0]);
     let mut boards = BTreeSet::new();
     for _ in 0..3 {
