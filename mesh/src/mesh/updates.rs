@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream, StreamExt as _};
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -11,7 +12,10 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use super::{Mesh, MeshError};
 use crate::board::home::HomeError;
 use crate::updates::application::Offer;
-use crate::updates::launcher::{self, Host, STOP_WAIT};
+use crate::updates::launcher::{self, Host};
+
+/// How long the launcher waits for the program after a signal: longer than the limit of [`Mesh::shutdown`].
+const STOP_WAIT: Duration = Duration::from_secs(35);
 
 /// A package whose version on this board has changed; see [`Mesh::updates`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -32,6 +36,9 @@ impl Mesh {
     /// ```
     ///
     /// That file is then `files/model.onnx` in the [data folder](Mesh::data_dir). Read it there after a start.
+    ///
+    /// A release of the program comes to the *new* program, after the restart. It must be the executable itself: a script
+    /// that starts another file fails its trial. The deadline is one minute, unless `update add` has `--deadline`.
     ///
     /// ```no_run
     /// # fn load(path: &std::path::Path) -> std::io::Result<()> { Ok(()) }
@@ -135,7 +142,7 @@ impl Host for Signals {
         }
     }
 
-    async fn signal_for(signal: Signal) -> (Signal, std::time::Duration) {
+    async fn signal_for(signal: Signal) -> (Signal, Duration) {
         (signal, STOP_WAIT)
     }
 }
