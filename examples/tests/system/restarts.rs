@@ -47,8 +47,16 @@ fn the_longest_wait_while_gateways_restart_in_turn() {
                 board.stop();
                 let since = board.log().len();
                 board.start(&[]);
-                board.type_line("totals");
-                until("it is back", || board.log()[since..].contains(" readings, mean "));
+                let start = Instant::now();
+                until("it is back", || {
+                    board.type_line("totals");
+                    board.log()[since..].contains(" readings, mean ")
+                });
+                println!(
+                    "  {} has its first answer after {:.1?}",
+                    board.host.name(),
+                    start.elapsed()
+                );
             });
         }
         Ok(())
