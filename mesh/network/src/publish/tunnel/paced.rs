@@ -16,7 +16,7 @@ use tokio::io::{
     duplex,
 };
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::pieces;
 use crate::pace::Pace;
@@ -29,6 +29,10 @@ const DATA_BYTES_MAX: usize = 16 * 1024 - 2 - ACK_BYTES;
 const INBOX_BYTES: usize = 256 * 1024;
 const WINDOW_BYTES_MIN: u64 = 32 * 1024;
 const WINDOW_BYTES_MAX: u64 = 2 << 20;
+/// Fewer bytes than this wait for their acknowledgement, since a response may carry it. They cannot fill a window.
+const ACK_AFTER_BYTES: u64 = WINDOW_BYTES_MIN / 8;
+/// How long they wait at most. [`Pace`] counts this as delay, so it is far below its target.
+const ACK_DELAY: Duration = Duration::from_millis(5);
 /// How long the other end may take to close, after this end has closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -85,19 +89,31 @@ async fn send(
 ) -> io::Result<()> {
     let mut pace = Pace::between(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
     let (mut piece, mut reported) = (vec![0; ACK_BYTES + DATA_BYTES_MAX], 0);
+    // The timer is never cancelled, so a series of calls rarely sets it.
+    let (mut timer, mut is_timer_set) = (pin!(sleep(ACK_DELAY)), false);
     loop {
+        let mut is_due = false;
         let length = tokio::select! {
             read = outbox.read(&mut piece[ACK_BYTES..]), if pace.available() > 0 => match read? {
                 0 => return to.close().await,
                 length => length,
             },
             changed = arrived.changed() => changed.map(|()| 0).map_err(io::Error::other)?,
+            () = &mut timer, if is_timer_set => {
+                (is_timer_set, is_due) = (false, true);
+                0
+            }
         };
         let Arrived { local, remote } = *arrived.borrow_and_update();
         pace.on_consumed(remote, now_ns()).map_err(|_| io::ErrorKind::InvalidData)?;
         if length > 0 {
             pace.on_sent(length as u64, now_ns());
         } else if local == reported {
+            continue;
+        } else if local - reported < ACK_AFTER_BYTES && !is_due {
+            if !std::mem::replace(&mut is_timer_set, true) {
+                timer.as_mut().reset(Instant::now() + ACK_DELAY);
+            }
             continue;
         }
         reported = local;
@@ -153,6 +169,17 @@ mod tests {
         tokio::spawn(async move { near.write_all(&sent).await });
         timeout(CLOSE_TIMEOUT / 2, far.read_to_end(&mut arrived)).await.unwrap().unwrap();
         assert!(arrived == bytes);
+    }
+
+    #[tokio::test]
+    async fn a_single_byte_is_acknowledged_without_a_response() {
+        let [near, mut far] = wire();
+        let (_near, mut piece) = (Paced::new(near), Vec::new());
+        for total in 1..=3_u64 {
+            pieces::write(&mut far, &[0; ACK_BYTES + 1]).await.unwrap();
+            timeout(CLOSE_TIMEOUT / 2, pieces::read(&mut far, &mut piece)).await.unwrap().unwrap();
+            assert_eq!(piece, total.to_le_bytes());
+        }
     }
 
     #[tokio::test]
