@@ -227,10 +227,16 @@ impl Paths {
         event: &Libp2pEvent<BehaviourEvent>,
     ) {
         match event {
-            Libp2pEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
+            Libp2pEvent::ConnectionEstablished {
+                peer_id,
+                connection_id,
+                endpoint,
+                num_established,
+                ..
+            } => {
                 let peer = super::key::node_id(peer_id).and_then(|node| self.hub.peer(&node));
                 let Some(peer) = peer else { return };
-                self.dials.on_established(peer.id, *connection_id);
+                self.dials.on_established(peer.id, *connection_id, num_established.get() == 1);
                 self.routes.on_established(peer, *connection_id, endpoint);
             }
             Libp2pEvent::ConnectionClosed { connection_id, .. } => {

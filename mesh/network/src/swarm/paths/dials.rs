@@ -49,7 +49,7 @@ pub(super) struct Dials {
     attempts: BTreeMap<NodeId, Attempt>,
     /// The dials that libp2p is running. `gate` limits their number. A dial may outlive its attempt.
     pending: BTreeMap<ConnectionId, Pending>,
-    /// Peers whose silent connection was replaced since the last tick.
+    /// Peers that need a hello, since their connection was replaced after the last tick.
     replaced: Vec<NodeId>,
     /// At most one DNS lookup for each peer, so an unresponsive DNS server blocks only a few threads.
     lookups: BTreeMap<NodeId, (DialReason, Lookup)>,
@@ -125,10 +125,12 @@ impl Dials {
         }
     }
 
-    pub(super) fn on_established(&mut self, peer: NodeId, connection: ConnectionId) {
-        self.attempts.remove(&peer);
-        if self.pending.remove(&connection).is_some_and(|dial| dial.dial_reason != DialReason::Link)
-        {
+    /// `is_only`: the peer has no other connection.
+    pub(super) fn on_established(&mut self, peer: NodeId, connection: ConnectionId, is_only: bool) {
+        // A connection from the peer has ended the attempt, and has closed again. Each core now waits for the other's hello.
+        let is_unexpected = self.attempts.remove(&peer).is_none() && is_only;
+        let dial = self.pending.remove(&connection);
+        if dial.is_some_and(|it| is_unexpected || it.dial_reason != DialReason::Link) {
             self.replaced.push(peer);
         }
     }
@@ -265,5 +267,26 @@ impl Attempt {
             _ => HEAD_START,
         };
         self.next_circuit.unwrap_or(self.begun + head_start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::PublicKey;
+
+    use super::*;
+
+    #[test]
+    fn a_dial_that_outlives_a_connection_from_the_peer_gets_a_hello() {
+        for has_closed in [false, true] {
+            let (mut dials, peer) = (Dials::default(), PublicKey([1; 32]));
+            let [outbound, inbound] = [1, 2].map(ConnectionId::new_unchecked);
+            let dial = Pending { peer, dial_reason: DialReason::Link, direct: Vec::new() };
+            dials.pending.insert(outbound, dial);
+            dials.on_established(peer, inbound, true);
+            assert_eq!(dials.replaced, []);
+            dials.on_established(peer, outbound, has_closed);
+            assert_eq!(dials.replaced.contains(&peer), has_closed);
+        }
     }
 }
