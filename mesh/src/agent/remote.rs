@@ -199,7 +199,10 @@ impl Remote {
                             "refused a remote command from {}: {message}",
                             node.name_of(&request.from)
                         );
-                        observer.log_rate_limited(Level::WARN, Kind::Remote, request.from, &text);
+                        // A standby may ask for revisions just before it learns that it is replaced.
+                        let is_routine = matches!(&request.by, Principal::Member(it) if it.verb == Verb::GetRevisions);
+                        let level = if is_routine { Level::DEBUG } else { Level::WARN };
+                        observer.log_rate_limited(level, Kind::Remote, request.from, &text);
                     });
                 let _ = answer.send(verdict);
             }
