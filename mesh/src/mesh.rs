@@ -129,6 +129,8 @@ pub struct Mesh {
 struct Alive {
     node: Node,
     members_task: JoinHandle<()>,
+    /// Restarts the program for an update.
+    restart_task: Option<JoinHandle<()>>,
     #[cfg(feature = "control")]
     control: Option<Control>,
 }
@@ -336,6 +338,8 @@ impl Mesh {
     }
 
     async fn stop(&mut self) {
+        // A program that was told to end must not start again.
+        self.alive.iter().flat_map(|it| &it.restart_task).for_each(JoinHandle::abort);
         self.prepare_stop().await;
         self.end().await;
     }
@@ -447,6 +451,7 @@ impl Mesh {
         let alive = Alive {
             node,
             members_task,
+            restart_task: None,
             #[cfg(feature = "control")]
             control: control
                 .inspect_err(|error| {
@@ -472,9 +477,7 @@ impl Mesh {
             members,
         };
         #[cfg(feature = "net")]
-        if mesh.updates.as_ref().is_some_and(|it| it.program.is_some()) {
-            mesh.client.spawn(mesh.share().restart_for_updates());
-        }
+        let mesh = mesh.with_restart_task();
         mesh.wait_until_started().await?;
         let mut members = mesh.members.clone();
         let is_listed = members.wait_for(|members| members.iter().any(|member| member.me));

@@ -27,7 +27,8 @@ impl Mesh {
     /// the start of this board, and ends when the board stops.
     ///
     /// A new version is first on *trial*. [Confirm](Update::confirm) it before the deadline of the release, or it is rolled
-    /// back. A failure stops later waves. You sign releases with the `hedgerow` program, and give them to one board:
+    /// back. A failure stops later waves. You sign releases with the `hedgerow` program, and give them to one board
+    /// with the feature `control`:
     ///
     /// ```text
     /// hedgerow update init
@@ -72,8 +73,18 @@ impl Mesh {
         Ok(batches.flatten().take_until(async move { client.stopped().await }).boxed())
     }
 
+    pub(super) fn with_restart_task(mut self) -> Self {
+        let (shared, updates) = (self.share(), self.updates.as_ref());
+        if let Some(alive) = &mut self.alive
+            && updates.is_some_and(|it| it.program.is_some())
+        {
+            alive.restart_task = Some(self.client.spawn(shared.restart_for_updates()));
+        }
+        self
+    }
+
     /// Replaces this process when another version of the program is due.
-    pub(super) async fn restart_for_updates(self) {
+    async fn restart_for_updates(self) {
         self.client.updates().wants_restart().await;
         // The node keeps running, so that the program does not end by itself meanwhile.
         self.prepare_stop().await;
