@@ -65,7 +65,7 @@ pub(super) async fn send<T, F: Future<Output = Result<T, MeshError>>>(
                 return unknown.map_or(result, |why| Err(MeshError::OutcomeUnknown(why)));
             }
             let has_moved = timeout(delay, running.changed()).await.is_ok();
-            delay = if has_moved { RETRY_MIN } else { RETRY_MAX.min(delay * 2) };
+            delay = if has_moved { RETRY_MIN } else { RETRY_MAX.min(delay + delay / 4) };
         }
     };
     tokio::select! {
