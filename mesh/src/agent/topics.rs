@@ -5,7 +5,6 @@ mod outgoing;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::machine::Time;
@@ -19,7 +18,8 @@ pub(crate) use self::mailbox::{Mailbox, Published};
 use self::outgoing::Outgoing;
 
 /// How long one read of the past events subscribes to all topics.
-const POLL_SUBSCRIPTION: Duration = Duration::from_secs(600);
+#[cfg(feature = "control")]
+const POLL_SUBSCRIPTION: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// Shared by the driver and all handles of a board.
 #[derive(Debug, Default)]
@@ -98,6 +98,7 @@ impl Topics {
     }
 
     /// A program that polls the events gets the messages between its reads.
+    #[cfg(feature = "control")]
     pub(crate) fn poll_all(&self) {
         self.change(|state| state.polled_until = Some(Time(now_ns()) + POLL_SUBSCRIPTION));
     }
