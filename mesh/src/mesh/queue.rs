@@ -157,6 +157,9 @@ impl<T> Batch<T> {
     }
 
     /// Lets the sender delete these messages, and send its next ones.
+    ///
+    /// A hosted service keeps the last id of each sender in its state, and commits before this call. A batch of repeats needs
+    /// that commit, too: the first one may have failed.
     pub fn ack(self) {
         let _always_fits = self.responder.send(&());
     }
