@@ -152,7 +152,7 @@ impl Mesh {
     /// let first = Mesh::builder().name("barn").data_dir("/var/lib/farm").found("farm").start().await?;
     /// let ticket: Ticket = first.invite(Some(std::time::Duration::from_secs(3600)))?;
     ///
-    /// // Every other board joins with that ticket.
+    /// // Each other computer joins with that ticket. It travels as text: `to_string`, then `Ticket::parse`.
     /// let second = Mesh::builder().name("shed").data_dir("/var/lib/farm").ticket(ticket).start().await?;
     /// second.joined().await?;
     /// # Ok(()) }

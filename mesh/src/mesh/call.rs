@@ -67,7 +67,8 @@ impl Mesh {
     ///
     /// # Errors
     /// A request arrives at most once. After [`MeshError::NotDelivered`] it has not arrived, and after
-    /// [`MeshError::OutcomeUnknown`] it may have. Also [`MeshError::Json`] and [`MeshError::Limit`].
+    /// [`MeshError::OutcomeUnknown`] it may have. That also holds for [`MeshError::Json`], which may be about the response.
+    /// Also [`MeshError::Limit`].
     pub async fn call<Res: DeserializeOwned>(
         &self,
         board: NodeId,

@@ -91,7 +91,8 @@ pub enum MeshError {
         /// A sentence for people: what happened, and what to do next.
         message: String,
     },
-    /// A stream, call, map, leadership, queue or key of metadata cannot have this name.
+    /// A stream, call, map, leadership, queue or key of metadata cannot have this name. A name has 1 to 63 letters, digits,
+    /// `-`, `_`, `:` and `.`, and does not begin with `.`.
     #[error(
         "{0:?} is no valid name: use 1 to 63 letters, digits, `-`, `_`, `:` and `.`, not beginning with `.`"
     )]

@@ -42,7 +42,8 @@ impl Mesh {
     /// work calls it. It needs what a [map](Mesh::map) needs, so also three boards to outlive the loss of one.
     ///
     /// If the leader dies or is cut off, another one follows after its lease: 12 s, or 5 s with
-    /// [`LeasePreset::Lan`](super::LeasePreset::Lan). Nothing stops the code of a former leader. So pass
+    /// [`LeasePreset::Lan`](super::LeasePreset::Lan). If that board also ran the maps, their takeover comes first: about 6 s more.
+    /// Nothing stops the code of a former leader. So pass
     /// [`Leader::epoch`] to what you control, or use a hosted service.
     ///
     /// ```no_run
