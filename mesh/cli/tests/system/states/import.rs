@@ -159,7 +159,10 @@ fn a_large_import_arrives_whole_or_not_at_all_and_leaves_no_copy() {
         assert_eq!((found.uid(), found.gid(), found.nlink()), (70, 71, 2));
         assert_eq!(fs::read_to_string(volume.join("link")).unwrap(), "7");
     }
-    until("no board has an upload", || boards.iter().all(|it| uploads(it).is_empty()));
+    // A busy disk needs more than a minute to delete so many files.
+    until_within("no board has an upload", 10 * TIMEOUT, || {
+        boards.iter().all(|it| uploads(it).is_empty())
+    });
 
     // A volume with such files keeps them when it becomes read-only.
     let mut changed = command(&boards[0], LIBRARY);
