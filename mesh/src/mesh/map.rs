@@ -46,7 +46,7 @@ impl Mesh {
     /// A map that all boards share, for settings and other small values. Each call takes effect at one moment between its
     /// start and its end. A write returns when two boards have it on their disks, unless the mesh has only one. So
     /// it takes three boards to continue after the loss of any one. A new mesh needs some seconds for that:
-    /// wait until [`Mesh::status`] has `survives`.
+    /// wait until [`Mesh::status`] says `seen.survives == Some(true)`.
     ///
     /// The service `hedgerow-maps` holds all maps. It starts at the first use, if a board with an operator's key is up then.
     ///
