@@ -75,6 +75,16 @@ impl Connection {
                 self.server.syncs.answer(ticket);
                 return Ok(());
             }
+            Request::Tried(suspect) => {
+                self.server.repairs.on_tried(suspect);
+                return Ok(());
+            }
+            Request::NextChange(inode, ctime_ns, from) => {
+                // The change that has set this time may still be in progress.
+                self.server.with_tree(|_| ());
+                return self.send(&self.server.verifier.next_change(inode, ctime_ns, from), false);
+            }
+            Request::Committed => self.server.verifier.on_commit(),
             Request::Cut(_) if self.held_until.is_none() => {
                 return self.refuse("a cut needs a hold");
             }
@@ -83,7 +93,11 @@ impl Connection {
                 return self.refuse("its guard is off");
             }
             Request::Backing | Request::CanGuard | Request::IsGuarding => {}
-            Request::Flush => self.server.pages.flush(),
+            Request::Flush => {
+                // An index that was replaced takes space while it is open.
+                self.server.verifier.reload();
+                self.server.pages.flush();
+            }
             Request::Hold if self.held_until.is_some() => {}
             Request::Hold => {
                 self.server.hold();
@@ -106,7 +120,7 @@ impl Connection {
     }
 
     /// Never blocks: a client that reads no replies loses its connection.
-    fn send(&self, reply: &Reply, with_backing: bool) -> Result<()> {
+    fn send(&self, reply: &impl serde::Serialize, with_backing: bool) -> Result<()> {
         let fds = [self.server.backing.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);

@@ -29,10 +29,11 @@ pub(crate) use self::convert::errno;
 use self::convert::{
     CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, timespec,
 };
-use crate::opened::{AccessMode, read_at};
+use crate::opened::AccessMode;
 use crate::server::Server;
-use crate::tree::{New, NewAttributes, Status, Tree};
+use crate::tree::{New, NewAttributes, Status, Tree, ZEROING};
 use crate::truncation::Truncation;
+use crate::verify::Checked;
 use crate::{cache, syncs, writeback};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
@@ -105,8 +106,23 @@ impl Filesystem for Requests {
         let caller = caller(request);
         let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
         let reply = convert::status(id.0, reply);
-        let _saved = size.and_then(|size| Truncation::prepare(&self.0, id.0, size));
-        self.0.change(&[], move |tree, _| tree.set_attributes(id.0, &new), reply);
+        let set = move |server: &Arc<Server>, is_intact: rustix::io::Result<()>, _: &[u8]| {
+            let _saved = size.and_then(|size| Truncation::prepare(server, id.0, size));
+            server.change(
+                &[],
+                move |tree, _| is_intact.and_then(|()| tree.set_attributes(id.0, &new)),
+                reply,
+            );
+        };
+        let open = |size| Some((size, self.0.with_tree(|tree| tree.open_file(id.0, false)).ok()?));
+        match size.filter(|it| *it > 0).and_then(open) {
+            Some((size, (file, old))) => Checked::new(&self.0, id.0, file).before_change(
+                (size..u64::MAX, old.size),
+                &[],
+                set,
+            ),
+            None => set(&self.0, Ok(()), &[]),
+        }
     }
 
     fn readlink(&self, _: &Request, id: INodeNo, reply: ReplyData) {
@@ -292,10 +308,13 @@ impl Filesystem for Requests {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
         };
-        with_buffer(size, |buffer| match read_at(&file, offset, buffer) {
-            Ok(length) => reply.data(&buffer[..length]),
+        let answer = |read: rustix::io::Result<&[u8]>| match read {
+            Ok(bytes) => reply.data(bytes),
             Err(error) => reply.error(errno(error)),
-        });
+        };
+        let (checked, bytes) =
+            (Checked::new(&self.0, id.0, file.clone()), offset..offset + u64::from(size));
+        BUFFER.with_borrow_mut(|buffer| checked.read(bytes, buffer, answer));
         if evicts {
             cache::after_read(&file, offset..offset + u64::from(size));
         }
@@ -319,21 +338,34 @@ impl Filesystem for Requests {
         let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         // A capture waits for the pages of a mapping, so they must not wait for its state.
         let (server, is_paced) = (self.0.clone(), self.0.syncs.waits() && !is_writeback);
-        let write = move |tree: &mut Tree, bytes: &[u8]| {
-            let (written, result) = match tree.check_range(caller, id.0, offset, bytes.len() as u64)
-            {
-                // The pages of a mapping have no caller, and a refusal would lose them.
-                Err(error) if !is_writeback => (0, Err(error)),
-                _ => tree.write(id.0, offset, bytes, unprivileged),
-            };
+        let (file, size) = match self.0.opened.file_and_size(id.0) {
+            Ok(found) => found,
+            Err(error) => return reply.error(errno(error)),
+        };
+        let length = bytes.len() as u64;
+        let write = move |tree: &mut Tree, is_intact: rustix::io::Result<()>, bytes: &[u8]| {
+            let (written, result) =
+                match is_intact.and(tree.check_range(caller, id.0, offset, length)) {
+                    // The pages of a mapping have no caller, and a refusal would lose them.
+                    Err(error) if !is_writeback => (0, Err(error)),
+                    _ => tree.write(id.0, offset, bytes, unprivileged),
+                };
             (written, result, if is_paced { tree.journal.pace(written as u64) } else { 0 })
         };
-        writeback::before_write(&self.0, id.0, offset, bytes.len() as u64);
-        self.0.change(bytes, write, move |(written, result, ticket)| match result {
+        let answer = move |(written, result, ticket): (usize, _, _)| match result {
             Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
             _ => server.syncs.when_answered(ticket, id.0, move || reply.written(written as u32)),
-        });
-        self.0.pages.arm();
+        };
+        let changed = (offset..offset.saturating_add(length), size);
+        Checked::new(&self.0, id.0, file).before_change(
+            changed,
+            bytes,
+            move |server, is_intact, bytes| {
+                writeback::before_write(server, id.0, offset, length);
+                server.change(bytes, move |tree, bytes| write(tree, is_intact, bytes), answer);
+                server.pages.arm();
+            },
+        );
     }
 
     fn fallocate(
@@ -347,10 +379,21 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         let (mode, caller) = (mode.cast_unsigned(), caller(request));
-        self.0.change(
+        let (file, size) = match self.0.opened.file_and_size(id.0) {
+            Ok(found) => found,
+            Err(error) => return reply.error(errno(error)),
+        };
+        let start = if mode & ZEROING.bits() == 0 { size } else { offset };
+        let changed = (start..offset.saturating_add(length), size);
+        Checked::new(&self.0, id.0, file).before_change(
+            changed,
             &[],
-            move |tree, _| tree.allocate(id.0, offset, length, mode, caller),
-            done(reply),
+            move |server, is_intact, _| {
+                let allocate = move |tree: &mut Tree, _: &[u8]| {
+                    is_intact.and_then(|()| tree.allocate(id.0, offset, length, mode, caller))
+                };
+                server.change(&[], allocate, done(reply));
+            },
         );
     }
 
@@ -514,9 +557,6 @@ fn handle(server: &Server, access_mode: AccessMode) -> FileHandle {
 
 /// Calls `act` with a thread-local buffer of `size` bytes. The kernel asks for [`REQUEST_BYTES_MAX`] at most.
 fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
-    thread_local! {
-        static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    }
     BUFFER.with_borrow_mut(|buffer| {
         let size = size as usize;
         if buffer.len() < size {
@@ -524,6 +564,10 @@ fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
         }
         act(&mut buffer[..size]);
     });
+}
+
+thread_local! {
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The longest read or write. A worker that has served both a read and a write keeps twice this much memory.

@@ -19,7 +19,7 @@ use rustix::net::{SendFlags, Shutdown};
 use self::bulk::Appends;
 use self::pace::{DELAYED_BYTES_MIN, Pace};
 use crate::server::Server;
-use crate::wire::{self, Progress};
+use crate::wire::{self, Progress, Suspect};
 
 pub(crate) struct Journal {
     writer: Writer,
@@ -172,6 +172,16 @@ impl Journal {
         }
         self.report_pending = true;
         self.publish();
+    }
+
+    /// A report that gets lost is repeated by its caller.
+    pub(crate) fn report_suspect(&mut self, suspect: Suspect) {
+        // The last capture of a move must not leave a waiting page of a mapping behind.
+        self.count();
+        if let Some(follower) = &self.follower {
+            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+            let _ = rustix::net::send(follower, &wire::encode(&suspect), flags);
+        }
     }
 
     /// Call this when any connection closes.

@@ -31,6 +31,7 @@ mod syncs;
 mod tree;
 mod trim;
 mod truncation;
+mod verify;
 pub mod wire;
 mod writeback;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use fuser::{Config, Session, SessionACL};
 use hedgerow_replication::log::Writer;
 use hedgerow_sys::beneath::Folder;
-use hedgerow_volume::guard::{self, Guard};
+use hedgerow_volume::guard;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
@@ -78,9 +78,9 @@ impl Running {
         let backing = Folder::open_real(state).map_err(could_not("open", state))?;
         let writer = Writer::new(log).map_err(could_not("begin a log in", log))?;
         let interval = Duration::from_millis(settings.every_ms.max(EVERY_MS_MIN).into());
-        let guard = Guard::start(log.ancestors().nth(2).unwrap_or(log).join(guard::FOLDER));
+        let guard = log.ancestors().nth(2).unwrap_or(log).join(guard::FOLDER);
         let server = Journal::new(writer, interval / 4)
-            .and_then(|journal| Server::new(backing, journal, guard, settings.waits))
+            .and_then(|journal| Server::new(backing, journal, &guard, settings.waits))
             .map_err(could_not("open", state))?;
         let (mounted, device) =
             Mounted::new(state, &server.backing).map_err(could_not("mount over", state))?;
@@ -103,6 +103,8 @@ impl Running {
             let [input, ended, connection] = fds.map(|fd| !fd.revents().is_empty());
             if ended || input && !matches!(rustix::io::read(&stdin, &mut [0; 64]), Ok(1..)) {
                 if self.server.finish() {
+                    // Without these notes, the next scan reads the changed files completely.
+                    let _ = self.server.verifier.save();
                     // The last sync may take long, and neither the shim nor the next server waits for it.
                     drop((self.listener, self.mounted));
                     let _ = rustix::fs::flock(self.lock, FlockOperation::Unlock);

@@ -2,19 +2,21 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use hedgerow_sys::beneath::Folder;
-use hedgerow_volume::guard::Guard;
+use hedgerow_volume::volume::Verifier;
 
 use crate::journal::Journal;
 use crate::lock;
 use crate::opened::{Listings, Opened};
 use crate::pages::Pages;
 use crate::syncs::Syncs;
-use crate::tree::Tree;
+use crate::tree::{InodeMap, Tree};
+use crate::verify::Repairs;
 use crate::writeback::Writeback;
 
 pub(crate) struct Server {
@@ -24,6 +26,9 @@ pub(crate) struct Server {
     pub(crate) pages: Pages,
     pub(crate) syncs: Syncs,
     pub(crate) writeback: Arc<Writeback>,
+    pub(crate) inode_map: InodeMap,
+    pub(crate) verifier: Arc<Verifier>,
+    pub(crate) repairs: Repairs,
     pub(crate) connections: AtomicUsize,
     /// Take this lock before any other lock.
     ordered: Mutex<Ordered>,
@@ -45,7 +50,7 @@ impl Server {
     pub(crate) fn new(
         backing: Folder,
         journal: Journal,
-        guard: Guard,
+        guard: &Path,
         waits: bool,
     ) -> io::Result<Server> {
         let opened = Arc::new(Opened::default());
@@ -59,6 +64,9 @@ impl Server {
             pages: Pages::default(),
             syncs,
             writeback: tree.writeback.clone(),
+            inode_map: tree.inode_map,
+            verifier: tree.verifier.clone(),
+            repairs: Repairs::default(),
             connections: AtomicUsize::new(0),
             ordered: Mutex::new(Ordered {
                 tree,
@@ -113,6 +121,7 @@ impl Server {
     /// Pauses all changes. After the call, no change is in progress. Each call needs one call of [`Server::release`].
     pub(crate) fn hold(&self) {
         lock(&self.ordered).holds += 1;
+        self.verifier.on_hold();
     }
 
     pub(crate) fn release(&self) {

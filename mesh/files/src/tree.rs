@@ -21,12 +21,14 @@ use std::sync::Arc;
 use hedgerow_replication::log::{Change, is_lost_and_found};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::guard::Guard;
+use hedgerow_volume::volume::Verifier;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use rustix::process::{Resource, getrlimit};
 
 pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
+pub(crate) use self::content::ZEROING;
 pub(crate) use self::entries::New;
 use crate::journal::Journal;
 use crate::nodes::{Name, NodeKind, Nodes, ROOT};
@@ -36,6 +38,7 @@ use crate::writeback::{Dirty, Writeback};
 pub(crate) struct Tree {
     pub(crate) journal: Journal,
     pub(crate) guard: Guard,
+    pub(crate) verifier: Arc<Verifier>,
     pub(crate) inode_map: InodeMap,
     pub(crate) writeback: Arc<Writeback>,
     nodes: Nodes,
@@ -79,14 +82,17 @@ impl Tree {
         opened: Arc<Opened>,
         listings: Arc<Listings>,
         mut journal: Journal,
-        guard: Guard,
+        guard: &std::path::Path,
     ) -> io::Result<Tree> {
         let root = Arc::new(OwnedFd::from(backing.open_itself()?));
         let status = Status::of(&root)?;
+        // The verifier reads the generation that the guard begins.
+        let (guard, verifier) = (Guard::start(guard.to_owned()), Arc::new(Verifier::start(guard)));
         journal.allow_bypass(guard.is_on());
         Ok(Tree {
             journal,
             guard,
+            verifier,
             inode_map: InodeMap { root: status.inode },
             writeback: Arc::default(),
             nodes: Nodes::new(),

@@ -49,6 +49,27 @@ pub enum Request {
     CanGuard,
     /// The same, but it is also refused while the guard is off.
     IsGuarding,
+    /// The index of the volume now has what the folder held at the last hold.
+    Committed,
+    /// Asks for the [next change](hedgerow_volume::volume::Verifier::next_change) of a file: inode, change time, index.
+    NextChange(u64, i64, u64),
+    /// The repair of a chunk has ended. If the chunk is still damaged, its requests fail. Has no reply.
+    Tried(Suspect),
+}
+
+/// A packet for the follower: the service waits for a chunk that does not match its hash.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Suspect {
+    /// The number of the file in the volume, and the index of the chunk.
+    pub suspect: (u64, u64),
+}
+
+impl Suspect {
+    /// None for any other packet.
+    pub fn decode(packet: &[u8]) -> Option<Self> {
+        serde_json::from_slice(packet).ok()
+    }
 }
 
 impl Request {
@@ -151,6 +172,22 @@ impl Control {
     /// Whether the server has guarded since its start or its last cut.
     pub fn is_guarding(&self) -> io::Result<bool> {
         self.accepts(Request::IsGuarding)
+    }
+
+    /// See [`Request::Committed`]. An older server ignores it.
+    pub fn committed(&self) -> io::Result<()> {
+        self.exchange(Request::Committed).map(drop)
+    }
+
+    /// See [`Request::NextChange`]. Also None after an error.
+    pub fn next_change(
+        &self,
+        inode: u64,
+        ctime_ns: i64,
+        from: u64,
+    ) -> Option<std::ops::Range<u64>> {
+        let (packet, _) = self.exchange(Request::NextChange(inode, ctime_ns, from)).ok()?;
+        serde_json::from_slice(&packet).ok()
     }
 
     fn accepts(&self, request: Request) -> io::Result<bool> {

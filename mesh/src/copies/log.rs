@@ -25,7 +25,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_shim::file_server::{SEGMENTS, SOCKET};
 
-pub(crate) use self::feed::Feeds;
+pub(crate) use self::feed::{Feeds, Repair};
 pub(crate) use self::inbox::{Inboxes, Session, replay, report_replay};
 pub(crate) use self::receive::receive;
 

@@ -317,7 +317,7 @@ impl StoreWorker {
     }
 }
 
-fn in_head((number, index): (u64, u64)) -> Position {
+pub(crate) fn in_head((number, index): (u64, u64)) -> Position {
     Position::Volume(ScrubCursor::Head(Slot::new(number, index)))
 }
 

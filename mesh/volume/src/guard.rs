@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! removed/INODE   a hard link to a file that has lost its last name
+//! changes         the notes of the verifier, from a file server that has ended
 //! NUMBER          a generation: record*
 //! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
 //! ```
@@ -32,6 +33,7 @@ pub use self::writer::Guard;
 pub fn clear(folder: &Path) -> io::Result<()> {
     remove_links(folder, |_| Ok(true))?;
     remove_generations(folder, u64::MAX)?;
+    found(fs::remove_file(folder.join(crate::volume::verifier::SAVED)))?;
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
 }
 

@@ -45,6 +45,8 @@ pub struct Scan<'a> {
     pub full: bool,
     /// The changes from a log position that was taken before the previous scan, to one that was taken before this scan.
     pub touched: Option<&'a Touched>,
+    /// Asked for a file with new times that no log covers, as [`next_change`](crate::volume::Verifier::next_change).
+    pub next_change: NextChange<'a>,
     /// The folder may change meanwhile. The result is then a *draft*: it may have entries without a path, and is good
     /// only as the input of the next scan.
     pub is_open: bool,
@@ -59,12 +61,16 @@ pub struct Scan<'a> {
 /// Takes the inode of a file, and the slot, hash and bytes of one of its chunks. An error ends the scan.
 pub type OnChunk<'a> = &'a dyn Fn(u64, Slot, &ChunkId, &[u8]) -> Result<()>;
 
+/// Takes an inode, its change time, and the index of a chunk.
+pub type NextChange<'a> = &'a dyn Fn(u64, i64, u64) -> Option<Range<u64>>;
+
 impl Default for Scan<'_> {
     fn default() -> Self {
         Self {
             hot: &[],
             full: false,
             touched: None,
+            next_change: &|_, _, _| None,
             is_open: false,
             by_name: true,
             on_chunk: &|_, _, _, _| Ok(()),

@@ -7,15 +7,16 @@
 //! that under a [guard](crate::guard), or after [`Volume::secure`].
 
 mod collect;
+mod foreign;
 mod ingest;
 mod offline;
-mod overwritten;
 mod read;
 mod record;
 mod rescan;
 mod reserve;
 mod scrub;
 mod secure;
+pub(crate) mod verifier;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ pub(crate) use self::record::{Phase, Record};
 pub use self::rescan::Rescanned;
 use self::reserve::Reserve;
 pub use self::scrub::{CheckedSlice, ScrubCursor, Verdict};
+pub use self::verifier::Verifier;
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};
 use crate::packs::Packs;

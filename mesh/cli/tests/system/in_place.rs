@@ -62,31 +62,68 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
 }
 
 #[test]
-fn damage_beside_a_write_is_reported_with_its_file() {
-    damage_beside_a_write(0);
+fn damage_that_the_service_meets_is_repaired_first() {
+    let Some(cluster) = with_notes(DEFAULT) else { return };
+    let (active, _) = protected(&cluster);
+    let live = live_folder(&cluster, active);
+    write(&cluster, active, TWINS);
+    let first = (checkpoint(&cluster.boards[0]), content(&live));
+    // From the second case on, the extent is hot, as that of a database.
+    for (damaged, change) in [
+        (9000, "printf new | dd of=$F conv=notrunc"),
+        (20_000, "printf new | dd of=$F bs=1 seek=17000 conv=notrunc"),
+        (300_000, "dd if=$F of=$F bs=64k skip=4 seek=5 count=1 iflag=direct conv=notrunc"),
+        (999_999, "echo more >> $F"),
+        (700_000, "truncate -s 700001 $F"),
+        (600_000, "fallocate --punch-hole -o 500000 -l 100000 $F"),
+    ] {
+        flip_bit(&live.join("data"), damaged);
+        write(&cluster, active, &format!("for F in data twin; do {change}; sync $F; done"));
+        assert!(has_equal_twins(&live), "{change}");
+        checkpoint(&cluster.boards[0]);
+        if damaged == 20_000 {
+            // Later checkpoints replace the first one.
+            assert!(exported(&cluster.boards[0], &["--at", &first.0]) == first.1);
+        }
+    }
+    until_both_have(&cluster, &content(&live));
+    let problems = || cluster.boards[active].status().unwrap()["problems"].to_string();
+    until("status reports the repairs", || {
+        problems().contains("pieces: 6, repaired: 6, states lost: 0")
+    });
+    assert!(!problems().contains("checksum"), "{}", problems());
 }
 
 #[test]
-fn damage_beside_frequent_writes_is_reported_with_its_file() {
-    damage_beside_a_write(3);
+fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_service() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    let live = live_folder(&cluster, active);
+    write(&cluster, active, TWINS);
+    checkpoint(&cluster.boards[0]);
+    flip_bit(&live.join("data"), 9000);
+    cluster.cut_power(standby);
+    let read = "dd if=data of=/dev/null bs=16k count=1 iflag=direct";
+    write(&cluster, active, &format!("{read} 2>&1 | grep 'output error'; {read} skip=1"));
+    cluster.up(standby);
+    write(&cluster, active, &format!("until {read}; do sleep 1; done"));
+    assert!(has_equal_twins(&live));
+
+    // The last capture has no file server and no log.
+    assert_eq!(protected(&cluster), (active, standby));
+    flip_bit(&live.join("data"), 900_000);
+    write(
+        &cluster,
+        active,
+        "for F in data twin; do printf new | dd of=$F conv=notrunc,fsync; done",
+    );
+    cluster.boards[0].json(&["failover", "notes"]);
+    until("the service has moved", || protected(&cluster).0 == standby);
+    assert!(has_equal_twins(&live_folder(&cluster, standby)));
 }
 
-fn damage_beside_a_write(earlier_writes: usize) {
-    let Some(cluster) = with_notes(DEFAULT) else { return };
-    let (active, _) = protected(&cluster);
-    let problems = || cluster.boards[active].status().unwrap()["problems"].to_string();
-    write(&cluster, active, "dd if=/dev/urandom of=data bs=64k count=1 conv=fsync");
-    checkpoint(&cluster.boards[0]);
-    // The extent of a database changes in every state.
-    for _ in 0..earlier_writes {
-        write(&cluster, active, "dd if=/dev/urandom of=data bs=9 count=1 conv=notrunc,fsync");
-        checkpoint(&cluster.boards[0]);
-    }
-    assert!(!problems().contains("checksum"), "{}", problems());
-    flip_bit(&live_folder(&cluster, active).join("data"), 9000);
-    write(&cluster, active, "printf new | dd of=data conv=notrunc,fsync");
-    exported(&cluster.boards[0], &[]);
-    until("status names the file", || problems().contains("./data did not match its checksum"));
+fn has_equal_twins(folder: &Path) -> bool {
+    fs::read(folder.join("data")).unwrap() == fs::read(folder.join("twin")).unwrap()
 }
 
 #[test]
@@ -400,6 +437,7 @@ state = "state"
 replicate = { every = "1h", fsync = "strict" }
 place.constraints = ["node.hostname != 0"]
 "#;
+const TWINS: &str = "head -c 1000000 /dev/urandom | tee data > twin; sync data twin";
 const SMALL_FILES: &str = "head -c 100000 /dev/urandom > data; echo old > word; sync data word";
 const OVERWRITE: &str = "dd if=/dev/urandom of=data bs=5000 seek=3 count=2 conv=notrunc,fsync; \
                          echo new > next; mv next word; sync word .";

@@ -63,6 +63,10 @@ impl Status {
         self.mtime.0.saturating_mul(1_000_000_000).saturating_add(self.mtime.1.into())
     }
 
+    pub(super) fn ctime_ns(&self) -> i64 {
+        self.ctime.0.saturating_mul(1_000_000_000).saturating_add(self.ctime.1.into())
+    }
+
     pub(super) fn stamp(&self) -> Stamp {
         Stamp { mode: self.mode & 0o7777, uid: self.uid, gid: self.gid, mtime_ns: self.mtime_ns() }
     }
@@ -102,10 +106,12 @@ impl Tree {
         if let Some(size) = new.size {
             self.resize(id, size)?;
         }
+        self.verifier.before_change(&fd, self.inode_map.swap(id), 0..0);
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new, self.opened.writable(id).is_some());
         let status = self.or_abandon(self.visible_status(id, &fd))?;
         self.log_status(id, &status);
+        self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
         result.map(|()| status)
     }
 }

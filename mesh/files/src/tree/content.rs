@@ -35,7 +35,7 @@ impl Tree {
     }
 
     /// Ignores the caller's flags: the kernel turns `O_APPEND` into offsets, and `O_SYNC` into fsyncs.
-    pub(super) fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
+    pub(crate) fn open_file(&mut self, id: u64, writable: bool) -> Result<(Arc<OwnedFd>, Status)> {
         let access = if writable { OFlags::RDWR } else { OFlags::RDONLY };
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pinned = self.node_fd(id)?;
@@ -79,6 +79,7 @@ impl Tree {
                     Written { offset, old: &old[..old_length], new: &bytes[..written], size };
                 self.log_write(path.as_deref(), &write, &status);
                 self.opened.set_size(id, status.size);
+                self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
                 if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {
                     let _ = set_mode(&fd, status.mode & !bits);
                     self.log_metadata(id);
@@ -137,16 +138,15 @@ impl Tree {
         mode: u32,
         caller: Caller,
     ) -> Result<()> {
-        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         let mode = FallocateFlags::from_bits_retain(mode);
-        if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {
+        if !(ZEROING | FallocateFlags::KEEP_SIZE).contains(mode) {
             return Err(Errno::OPNOTSUPP);
         }
         if !mode.contains(FallocateFlags::PUNCH_HOLE) {
             self.check_range(caller, id, offset, length)?;
         }
         let fd = self.opened.file(id)?;
-        let hole = mode.intersects(zeroing).then_some((offset, length));
+        let hole = mode.intersects(ZEROING).then_some((offset, length));
         let size = Status::of(&fd)?.size;
         let start = if hole.is_some() { offset } else { size };
         self.before_change(id, &fd, size, start..offset.saturating_add(length));
@@ -178,6 +178,7 @@ impl Tree {
         self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
         let status = self.or_abandon(result.and(status))?;
         let (inode, size, mtime_ns) = (status.inode, status.size, status.mtime_ns());
+        self.verifier.after_change(inode, status.mtime_ns(), status.ctime_ns());
         let Some(path) = &self.logged_path(id) else {
             self.journal.append(&Change::Touch { inode });
             return Ok(());
@@ -218,3 +219,7 @@ fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> (usize, Result<()>) {
     }
     (done, Ok(()))
 }
+
+/// The modes of `fallocate` that change existing bytes.
+pub(crate) const ZEROING: FallocateFlags =
+    FallocateFlags::PUNCH_HOLE.union(FallocateFlags::ZERO_RANGE);

@@ -59,6 +59,7 @@ impl Tree {
         let (id, parent) = (self.inode_map.swap(status.inode), name.parent);
         if status.kind() == NodeKind::File {
             self.guard.created(status.inode);
+            self.verifier.created(status.inode);
         }
         self.log_create(&name, &status, if let New::Symlink(target) = new { target } else { b"" });
         self.add_name(id, status.kind(), name, 1);

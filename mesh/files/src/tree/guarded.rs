@@ -41,7 +41,9 @@ impl Tree {
     }
 
     pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
-        self.guard.before_change(fd, self.inode_map.swap(id), size, range);
+        let inode = self.inode_map.swap(id);
+        self.verifier.before_change(fd, inode, range.clone());
+        self.guard.before_change(fd, inode, size, range);
     }
 
     /// Runs `act`, which takes `name` away from the entry with this status.

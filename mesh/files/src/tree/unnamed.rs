@@ -32,6 +32,7 @@ impl Tree {
         let (fd, status, _) = chown_to_caller(&parent, b"", Some(fd), mode, caller)?;
         let (id, fd) = (self.inode_map.swap(status.inode), Arc::new(fd));
         self.guard.created(status.inode);
+        self.verifier.created(status.inode);
         self.nodes.add_unnamed(id);
         self.orphans.insert(id, fd.clone());
         self.opened.insert(id, access, fd, 0);

@@ -1,5 +1,6 @@
 //! Runs [scrubs](crate::copies::scrub), monthly and by command, and fetches damaged chunks from the other board.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
@@ -11,12 +12,14 @@ use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::SliceStart;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::volume::{Chunk, Slot};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::board::home::Home;
-use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks};
+use crate::copies::log::Repair;
+use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
 use crate::remote::pipe::{NO_STATE, Pipe, Result, failed, garbled};
 use crate::remote::states::Which;
@@ -27,6 +30,8 @@ use crate::remote::{Asker, Channel, service_task};
 const POLL_INTERVAL: Duration = Duration::from_secs(20 * 60);
 /// The time between two looks for damage that a reader has found, and for states that the guard has given up.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(30);
+/// After so many errors, the request of a service fails.
+const REPAIR_ATTEMPTS: u32 = 3;
 /// So many chunks fit into the details of one task.
 const WANTED_MAX: usize = 32;
 /// The least pause between two slices in the background.
@@ -102,7 +107,39 @@ impl Client {
                 }
             }
         };
-        tokio::join!(passes, suspects);
+        tokio::join!(passes, suspects, self.repair_for_services());
+    }
+
+    /// Repairs the chunks for which services wait.
+    async fn repair_for_services(&self) {
+        let requests = self.query(|services, _| services.copies.feeds.repairs.subscribe());
+        let Ok(mut requests) = requests.await else { return };
+        let mut running = BTreeMap::<Instance, JoinHandle<()>>::new();
+        loop {
+            tokio::select! {
+                Ok(()) = requests.changed() => {}
+                () = self.services.queries.closed() => return,
+            }
+            let Some(repair) = requests.borrow().clone() else { continue };
+            running.retain(|_, task| !task.is_finished());
+            running
+                .entry(repair.instance.clone())
+                .or_insert_with(|| tokio::spawn(self.clone().repair_for_service(repair)));
+        }
+    }
+
+    async fn repair_for_service(self, repair: Repair) {
+        let instance = &repair.instance;
+        for _ in 0..REPAIR_ATTEMPTS {
+            match self.clone().scrub_step(instance.clone(), in_head(repair.chunk.suspect)).await {
+                Ok(step) if step.found.damaged == 0 => return repair.answer(),
+                Ok(_) => break,
+                Err(error) => tracing::warn!(%instance, error.message, "a repair has failed"),
+            }
+        }
+        repair.answer();
+        // This makes a whole pass due.
+        let _ = self.scrub_job(instance, StoreWorker::forget_repaired).await;
     }
 
     async fn scrubbed_instances(&self) -> Vec<Instance> {

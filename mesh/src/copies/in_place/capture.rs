@@ -2,6 +2,7 @@
 //!
 //! The label of the head is its position in the write log, so a restart of the agent costs no scan.
 
+use std::cell::LazyCell;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use hedgerow_volume::guard::{IDLE_AFTER, may_have_lost_states};
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::{CHUNK, Number, View as _};
 use hedgerow_volume::tree::Root;
-use hedgerow_volume::volume::{HotList, Volume};
+use hedgerow_volume::volume::{HotList, Verifier, Volume};
 
 use super::open::Doubt;
 use super::{GUARD, home};
@@ -40,6 +41,8 @@ type OnExact<'a> = &'a mut dyn FnMut(&mut Volume, bool);
 /// The scans up to one commit.
 struct Tracker {
     guard: PathBuf,
+    /// It knows the changes that no log covers. None: the last server may have left them in the folder of the guard.
+    server: Option<Control>,
     /// What the next scan reads whatever the times say. None: everything.
     doubted: Option<HotList>,
 }
@@ -211,7 +214,10 @@ impl StoreWorker {
             // The hold may have ended during the last scan. This forgets what that scan has seen.
             self.close_volume();
         }
-        Ok(stored?.1)
+        let ((), paused_for) = stored?;
+        // After an error, the changed chunks stay unverified until the next scan.
+        let _ = tracker.server.map(|it| it.committed());
+        Ok(paused_for)
     }
 
     fn track_at_rest(&mut self) -> Result<Root, CaptureFailure> {
@@ -230,7 +236,8 @@ impl StoreWorker {
             Doubt::Hot => self.volume()?.hot_list(&guard)?,
             Doubt::Everything => None,
         };
-        Ok(Tracker { guard, doubted: doubted.map(|it| [&it[..], also].concat()) })
+        let server = self.log_folder().control().map_err(Error::from)?;
+        Ok(Tracker { guard, server, doubted: doubted.map(|it| [&it[..], also].concat()) })
     }
 
     /// Commits the last scan, which has seen the log up to `end`.
@@ -239,17 +246,15 @@ impl StoreWorker {
         end: Option<Position>,
         keep: Option<CkptId>,
     ) -> Result<(), StoreWorkerError> {
-        if self.doubt()? == Doubt::Everything {
-            self.report_silent_change()?;
-        }
         // The name of a scratch segment may be used again.
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
         let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
-        if let Some(end) = end.filter(|_| !was_full)
-            && let Err(error) = self.report_overwritten_damage(end)
-        {
-            tracing::warn!(instance = %self.instance, %error, "cannot check the last writes for damage");
+        if !was_full {
+            self.report_foreign_change(end)?;
+        }
+        if self.doubt()? == Doubt::Everything {
+            self.report_silent_change()?;
         }
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
         self.report_dropped_for(lost, was_full);
@@ -281,7 +286,13 @@ impl Tracker {
         is_held: bool,
     ) -> Result<(), StoreWorkerError> {
         let doubted = self.doubted.replace(Vec::new());
+        let ended = LazyCell::new(|| Verifier::of_ended(&self.guard));
+        let next_change = |inode, ctime_ns, from| match &self.server {
+            Some(server) => server.next_change(inode, ctime_ns, from),
+            None => ended.next_change(inode, ctime_ns, from),
+        };
         let mut scan = Scan::default();
+        scan.next_change = &next_change;
         (scan.touched, scan.is_open) = (touched, !is_held);
         (scan.hot, scan.full) = (doubted.as_deref().unwrap_or_default(), doubted.is_none());
         volume.track(&scan, Some(&self.guard))?;

@@ -252,17 +252,18 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Reports damage beside a write of the service. The last scan has seen the log up to `end`.
-    pub(super) fn report_overwritten_damage(&mut self, end: log::Position) -> Result<()> {
+    /// Reports a change that the service has not made. The last scan has seen the log up to `end`.
+    pub(super) fn report_foreign_change(&mut self, end: Option<log::Position>) -> Result<()> {
         // After a power cut, the log may lack writes that the files have.
         let (segments, is_sure) = (self.log_folder().segments(), self.doubt()? == Doubt::Nothing);
         let volume = self.volume()?;
-        let from = serde_json::from_slice(volume.label()).ok().filter(|_| is_sure);
-        let damaged =
-            volume.overwritten_damage(|| Touched::exactly_between(&segments, from?, end))?;
-        if let Some(file) = damaged.map(|it| shown_path(volume.tracked(), it)) {
+        let from: Option<log::Position> = serde_json::from_slice(volume.label()).ok();
+        let written = || Touched::exactly_between(&segments, from.filter(|_| is_sure)?, end?);
+        // A head without a position was read while the service was stopped. Operators edit files then.
+        let changed = volume.foreign_change(from.is_some(), written)?;
+        if let Some(file) = changed.map(|it| shown_path(volume.tracked(), it)) {
             self.record_damage_in_use(&format!(
-                "{file} did not match its checksum when the service wrote to it, and new states may have that damage"
+                "{file} differs from its checksums where the service has not written. Unless you have edited the file, new states have that damage"
             ));
         }
         Ok(())

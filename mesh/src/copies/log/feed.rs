@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -14,7 +14,7 @@ use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::node::Node;
 use hedgerow_core::policy::ledger::{self, Ledger, LogEnd, Reported};
 use hedgerow_core::service::order::Instance;
-use hedgerow_files::wire::{self, Progress, Request};
+use hedgerow_files::wire::{self, Progress, Request, Suspect};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Position};
@@ -49,6 +49,26 @@ pub(crate) struct Feeds {
     /// before it calls `need`.
     targets: BTreeMap<Instance, Vec<NodeId>>,
     running: BTreeSet<Instance>,
+    /// The latest chunk for which a service waits. Its file server repeats a request that was replaced.
+    pub(crate) repairs: watch::Sender<Option<Repair>>,
+}
+
+/// A file server asks for the repair of a chunk.
+#[derive(Clone, Debug)]
+pub(crate) struct Repair {
+    pub(crate) instance: Instance,
+    pub(crate) chunk: Suspect,
+    server: Weak<UnixDatagram>,
+}
+
+impl Repair {
+    /// Lets the service continue, with the repaired chunk or with an error.
+    pub(crate) fn answer(&self) {
+        if let Some(server) = self.server.upgrade() {
+            let packet = Request::Tried(self.chunk).encode();
+            let _ = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -74,6 +94,7 @@ pub(super) struct Feed {
     urgent: Notify,
     /// Notified when there may be a file server to connect to.
     started: Notify,
+    repairs: watch::Sender<Option<Repair>>,
 }
 
 #[derive(Debug, Default)]
@@ -118,8 +139,8 @@ impl std::fmt::Debug for Feeds {
 
 impl Feeds {
     pub(in crate::copies) fn new(stores: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
-        let (swarm, by_instance, targets, running) = Default::default();
-        Self { stores, inputs, swarm, by_instance, targets, running }
+        let (swarm, by_instance, targets, running, repairs) = Default::default();
+        Self { stores, inputs, swarm, by_instance, targets, running, repairs }
     }
 
     /// From now on the fsyncs of an instance need these boards.
@@ -226,6 +247,7 @@ impl Feeds {
             changed: Notify::new(),
             urgent: Notify::new(),
             started: Notify::new(),
+            repairs: self.repairs.clone(),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(feed.clone().follow_servers());
@@ -320,11 +342,19 @@ impl Feed {
         }
     }
 
-    async fn follow(&self, server: &UnixDatagram) -> io::Result<std::convert::Infallible> {
+    async fn follow(&self, server: &Arc<UnixDatagram>) -> io::Result<std::convert::Infallible> {
         let mut packet = [0; wire::PACKET_BYTES_MAX];
         loop {
             let length = server.recv(&mut packet).await?;
-            let (progress, mut end) = (Progress::decode(&packet[..length])?, None);
+            let (progress, mut end) = match Progress::decode(&packet[..length]) {
+                Ok(progress) => (progress, None),
+                Err(error) => {
+                    let chunk = Suspect::decode(&packet[..length]).ok_or(error)?;
+                    let (instance, server) = (self.instance.clone(), Arc::downgrade(server));
+                    self.repairs.send_replace(Some(Repair { instance, chunk, server }));
+                    continue;
+                }
+            };
             self.update(|shared| {
                 shared.ledger.on_progress(&for_ledger(&progress), ledger_time());
                 end = shared.ledger.sendable_end().map(for_log);

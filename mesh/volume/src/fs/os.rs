@@ -404,6 +404,12 @@ fn failed(doing: &str, at: &Spot) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("could not {doing} {at}: {error}"))
 }
 
+impl Status {
+    pub(crate) fn of(file: impl std::os::fd::AsFd) -> io::Result<Self> {
+        Ok(convert(&beneath::Status::of(&file)?))
+    }
+}
+
 fn convert(status: &beneath::Status) -> Status {
     let ns =
         |(seconds, ns): (i64, u32)| seconds.saturating_mul(SECOND_NS).saturating_add(ns.into());

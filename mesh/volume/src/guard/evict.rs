@@ -68,5 +68,5 @@ fn disk_bytes(path: &Path) -> u64 {
 }
 
 const LIMBO: &str = "limbo/files";
-const INDEX: &str = "index";
+pub(crate) const INDEX: &str = "index";
 const STICKY: u32 = 0o1000;

@@ -77,8 +77,8 @@ fn only_a_sequential_overwrite_is_saved_in_advance() {
 }
 
 #[test]
-fn only_damage_in_what_the_guard_has_saved_counts_as_overwritten() {
-    for (damaged, counts) in [(None, false), (Some(99), true), (Some(2 * EXTENT), false)] {
+fn damage_that_a_scan_reads_is_a_foreign_change() {
+    for (damaged, counts) in [(None, false), (Some(99), true), (Some(2 * EXTENT), true)] {
         let mut run = Run::new(0);
         run.write("a", 0..3 * EXTENT);
         run.capture();
@@ -401,7 +401,7 @@ impl Run {
     fn settle(&mut self, keep: Option<CkptId>) -> Vec<CkptId> {
         let from = std::mem::replace(&mut self.settled, self.scanned);
         let written = || Touched::exactly_between(&self.at("log"), from?, self.scanned?);
-        self.has_found_damage |= self.volume.overwritten_damage(written).unwrap().is_some();
+        self.has_found_damage |= self.volume.foreign_change(true, written).unwrap().is_some();
         self.volume.settle(&[], keep).unwrap()
     }
 

@@ -39,7 +39,11 @@ impl Scanner<'_> {
         let is_unchanged = size == status.size && self.inodes.is_unchanged(number, status)?;
         let Pending { needs_proof, mut ranges } = self.pending(number, status.inode)?;
         if needs_proof && !is_unchanged {
-            return Ok(whole());
+            let is_same_file = self.inodes.inode(number)? == Some(status.inode);
+            let Some(noted) = is_same_file.then(|| self.noted_changes(status)).flatten() else {
+                return Ok(whole());
+            };
+            ranges.extend(noted);
         }
         if size != status.size {
             ranges.push(size.min(status.size)..u64::MAX);
@@ -49,6 +53,17 @@ impl Scanner<'_> {
         let must_open =
             !is_unchanged || !chunks.is_empty() || !self.rebuild.editor.xattrs(number)?.is_empty();
         Ok(Plan { relies_on_log: !is_unchanged && chunks != whole().chunks, chunks, must_open })
+    }
+
+    fn noted_changes(&self, status: &Status) -> Option<Vec<Range<u64>>> {
+        let (mut ranges, mut from) = (Vec::new(), 0);
+        while from < status.size.div_ceil(CHUNK) {
+            let next = (self.options.next_change)(status.inode, status.ctime_ns, from);
+            let Range { start, end } = next.filter(|it| it.end > from)?;
+            ranges.push(start.saturating_mul(CHUNK)..end.saturating_mul(CHUNK));
+            from = end;
+        }
+        Some(ranges)
     }
 
     /// The last use of the path. It comes before any edit, so an open scan can leave the name as it was.

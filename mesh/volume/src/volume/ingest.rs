@@ -169,7 +169,7 @@ fn first_needed(guard: &Path, all: &[u64], seen: (u64, u64)) -> Result<Option<u6
 }
 
 /// The extents of all generations, and whether there is a gap. `None` without a generation, or with too many extents.
-fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
+pub(super) fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
     let (all, mut extents, mut has_gap) = (guard::generations(guard)?, BTreeSet::new(), false);
     for number in &all {
         let Some(mut generation) = Generation::open(guard, *number, 0)? else { return Ok(None) };

@@ -246,19 +246,24 @@ impl Offline {
 
 impl Snapshot {
     fn read(index: &Path, held_max: usize) -> Result<Self> {
-        let mut attempts = 1..ATTEMPTS_MAX;
-        let trees = loop {
-            match Trees::open_to_read(Arc::new(ReadOnly::new(index, 0)?)) {
-                // The owner has just renamed the index.
-                Err(Error::Io(it))
-                    if it.kind() == ErrorKind::NotFound && attempts.next().is_some() => {}
-                trees => break trees?,
-            }
-        };
-        let (record, vfs) = (Record::decode(&trees.committed())?, ReadOnly::new(index, held_max)?);
+        let ((trees, record), vfs) = (read_commit(index)?, ReadOnly::new(index, held_max)?);
         let packs = Packs::open(Arc::new(vfs), trees.edit(&record.places))?;
         Ok(Self { inodes: Inodes::new(&trees, &record.inodes), packs, record })
     }
+}
+
+/// The last commit of an index that another process may have open.
+pub(super) fn read_commit(index: &Path) -> Result<(Trees, Record)> {
+    let mut attempts = 1..ATTEMPTS_MAX;
+    let trees = loop {
+        match Trees::open_to_read(Arc::new(ReadOnly::new(index, 0)?)) {
+            // The owner has just renamed the index.
+            Err(Error::Io(it)) if it.kind() == ErrorKind::NotFound && attempts.next().is_some() => {
+            }
+            trees => break trees?,
+        }
+    };
+    Record::decode(&trees.committed()).map(|record| (trees, record))
 }
 
 fn read_in(file: &File, chunk: &Chunk) -> Option<Vec<u8>> {

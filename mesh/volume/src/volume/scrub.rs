@@ -7,6 +7,7 @@ mod tests;
 
 use hedgerow_replication::{ChunkId, CkptId};
 
+use super::ingest::pack_hot;
 use super::read::Files;
 use super::{Chunk, Slot, Volume, file, file_spot, spot};
 use crate::Result;
@@ -187,6 +188,10 @@ impl Volume {
             // Otherwise the next start would read the whole file, and take further damage for a change.
             inodes.record(number, &file.status()?)?;
             *table = inodes.finish()?;
+        }
+        if is_still.is_some() {
+            // The guard may have saved the damaged bytes, and saves a hot chunk only once.
+            pack_hot(&mut self.packs, &*self.fs, &chunk.id, &copy)?;
         }
         Ok(Verdict::Repaired)
     }

@@ -1,4 +1,5 @@
-//! Finds damage beside a write. No scrub can find it later: the next state has the hash of the damaged chunk.
+//! Finds changes that the service has not made: an edit by hand, or damage that the [verifier](super::Verifier) could not
+//! keep out of a scan. No scrub can find them later, because the next state has their hashes.
 //!
 //! The guard saves an extent before its first change, and scans pack each later version. So the old content of a changed
 //! chunk must be in the packs, and must differ from the new content only where the log has a change.
@@ -16,12 +17,15 @@ use crate::fold::changes;
 use crate::guard::{EXTENT, Extent};
 use crate::scan::Inodes;
 use crate::state::{self, CHUNK, Number, View};
+use crate::tree::Keys;
 
 impl Volume {
     /// The first file in which [`Volume::tracked`] has changes that the service has not made. Call it after a closed
     /// scan, if the guard has no gap. `written` gives the [exact](Touched::exactly_between) changes since the head.
-    pub fn overwritten_damage(
+    /// `was_running`: the service ran when the head was read.
+    pub fn foreign_change(
         &self,
+        was_running: bool,
         written: impl FnOnce() -> Option<Touched>,
     ) -> Result<Option<Number>> {
         let (head, live, written) = (self.head(), &self.record.live, LazyCell::new(written));
@@ -40,6 +44,14 @@ impl Volume {
             if tables[0].inode(number)? != Some(inode) {
                 continue;
             }
+            // The guard ignores the bytes that were added after the last cut.
+            let at_cut = Some(&live.at_cut).filter(|it| !it.is_empty()).unwrap_or(head);
+            let guarded_bytes = super::file(at_cut, number)?.map_or(0, |it| it.size);
+            let content = |it: &state::Node| (it.size, it.stamp.mtime_ns);
+            // If neither holds, the times show an edit.
+            let may_be_damage = change.new_file().map(content) == Some(content(node))
+                || was_running
+                    && live.hot.range(Keys::prefix(&inode.to_be_bytes())).next().is_some();
             for chunk in state::chunk_diff(head, &draft.state, number, 0) {
                 let (index, old, new) = chunk?;
                 let bytes = index * CHUNK..node.size.min((index + 1) * CHUNK);
@@ -47,9 +59,9 @@ impl Volume {
                     break;
                 }
                 let extent = Extent { inode, index: bytes.start / EXTENT };
-                let Some(mark) = live.hot.get(&extent.key())? else { continue };
-                let is_damaged = match old {
-                    Some(id) if !self.packs.has(&id)? => {
+                let is_damaged = match (live.hot.get(&extent.key())?, old) {
+                    (None, _) => may_be_damage && bytes.start < guarded_bytes,
+                    (Some(mark), Some(id)) if !self.packs.has(&id)? => {
                         mark == COMPLETE && self.is_kept(&Chunk::new(number, node, index, id))?
                     }
                     _ => {

@@ -1,0 +1,236 @@
+//! Lets a file server compare a live folder with the last commit of its volume.
+//!
+//! A mismatch is only a suspicion: the owner of the volume decides with a [scrub](super::Volume::check_slice). The same
+//! notes tell a scan without a log what to read. If it read the whole file, it would take old damage for a change.
+
+mod changes;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hedgerow_replication::ChunkId;
+
+use self::changes::{Changed, Changes};
+use super::ingest::hot_extents;
+use super::offline::read_commit;
+use super::{Chunk, Slot, file};
+use crate::fs::Status;
+use crate::guard::{EXTENT, Extent, evict};
+use crate::scan::Inodes;
+use crate::state::{CHUNK, Node, Number, View};
+use crate::tree::Root;
+
+/// Knows which chunks of the head a service has not changed. Tell it of each change.
+pub struct Verifier {
+    guard: PathBuf,
+    /// Read at its first use. The inner `None`: there is nothing to compare with.
+    head: Mutex<Option<Option<Arc<Head>>>>,
+    notes: Mutex<Notes>,
+}
+
+struct Head {
+    state: Root,
+    inodes: Inodes,
+}
+
+#[derive(Default)]
+struct Notes {
+    /// What earlier servers have changed.
+    inherited: Changes,
+    before_hold: Changes,
+    since_hold: Changes,
+    /// Whether the notes are complete since the last hold, and since the scan of the head.
+    covers_hold: bool,
+    covers_head: bool,
+    /// What a power cut may have changed without new times. `None`: anything.
+    unsure: Option<BTreeSet<Extent>>,
+}
+
+impl Verifier {
+    /// For a new file server. `guard` is the folder of the [guard](crate::guard), beside that of the index.
+    pub fn start(guard: &Path) -> Self {
+        let verifier = Self::of_ended(guard);
+        let has_ended_cleanly = std::fs::remove_file(guard.join(SAVED)).is_ok();
+        let hot = || hot_extents(guard).ok()?.filter(|(_, has_gap)| !has_gap).map(|it| it.0);
+        lock(&verifier.notes).unsure = has_ended_cleanly.then(BTreeSet::new).or_else(hot);
+        verifier
+    }
+
+    /// For a scan while no file server runs.
+    pub fn of_ended(guard: &Path) -> Self {
+        let inherited = Changes::load(&guard.join(SAVED)).unwrap_or_default();
+        let notes = Mutex::new(Notes { inherited, ..Notes::default() });
+        Self { guard: guard.to_owned(), head: Mutex::default(), notes }
+    }
+
+    /// Call this before these bytes of a file change. For a change of metadata, the range is empty.
+    pub fn before_change(&self, file: impl AsFd, inode: u64, bytes: Range<u64>) {
+        let notes = &mut *lock(&self.notes);
+        let is_full = notes.before_hold.weight() + notes.since_hold.weight() > WEIGHT_MAX;
+        let Some(status) = status_of(file).filter(|_| !is_full) else {
+            return *notes = Notes { unsure: notes.unsure.take(), ..Notes::default() };
+        };
+        // This change would hide an edit behind the mount.
+        let is_edited = notes.last(inode).is_some_and(|it| it.mtime_ns != status.mtime_ns);
+        notes.since_hold.add(status, if is_edited { 0..u64::MAX } else { bytes });
+    }
+
+    /// Call this after that change, with the new times.
+    pub fn after_change(&self, inode: u64, mtime_ns: i64, ctime_ns: i64) {
+        lock(&self.notes).since_hold.set_times(inode, mtime_ns, ctime_ns);
+    }
+
+    /// A new file may have the inode of a removed one.
+    pub fn created(&self, inode: u64) {
+        let Notes { inherited, before_hold, since_hold, .. } = &mut *lock(&self.notes);
+        [inherited, before_hold, since_hold].into_iter().for_each(|it| it.remove(inode));
+    }
+
+    /// All changes are held back, for a scan.
+    pub fn on_hold(&self) {
+        let notes = &mut *lock(&self.notes);
+        notes.before_hold.append(std::mem::take(&mut notes.since_hold));
+        notes.covers_hold = true;
+    }
+
+    /// The committed head is what the folder held at the last hold.
+    pub fn on_commit(&self) {
+        *lock(&self.head) = None;
+        let notes = &mut *lock(&self.notes);
+        if notes.covers_hold {
+            (notes.inherited, notes.before_hold) = Default::default();
+            (notes.covers_head, notes.unsure) = (true, Some(BTreeSet::new()));
+        }
+    }
+
+    /// The next comparison uses the newest commit.
+    pub fn reload(&self) {
+        *lock(&self.head) = None;
+    }
+
+    /// Compares one chunk of a file with the head, and returns its slot if they differ. `read` is called only if the
+    /// content is known. It gives `None` for a bad sector.
+    pub fn mismatch<B: AsRef<[u8]>>(
+        &self,
+        (file, inode): (impl AsFd, u64),
+        index: u64,
+        read: impl FnOnce() -> Option<B>,
+    ) -> Option<Slot> {
+        if lock(&self.notes).may_differ(inode, index) {
+            return None;
+        }
+        let head = self.head()?;
+        let (number, node) = head.file(inode)?;
+        let chunk = Chunk::new(number, &node, index, head.state.chunk(number, index).ok()??);
+        if read().is_some_and(|bytes| ChunkId::of(bytes.as_ref()) == chunk.id) {
+            return None;
+        }
+        let now = status_of(file).filter(|it| it.links > 0)?;
+        let first = lock(&self.notes).first_status(inode).unwrap_or(now);
+        let (is_from_head, notes) = (self.was_in_head(&first)?, lock(&self.notes));
+        let is_known = is_from_head || notes.inherits(inode, first.ctime_ns);
+        (is_known && !notes.may_differ(inode, index)).then_some(chunk.slot)
+    }
+
+    /// The first changed chunks of a file from the index `from` on. The last range ends at `u64::MAX`, and may be empty.
+    /// `None` if the notes do not explain the change time.
+    pub fn next_change(&self, inode: u64, ctime_ns: i64, from: u64) -> Option<Range<u64>> {
+        let first = lock(&self.notes).first_status(inode);
+        let is_from_head = first.is_some_and(|it| self.was_in_head(&it).unwrap_or(false));
+        let notes = lock(&self.notes);
+        let last = notes.last(inode);
+        let is_known =
+            is_from_head || notes.inherits(inode, first.map_or(ctime_ns, |it| it.ctime_ns));
+        (is_known
+            && notes.first_status(inode) == first
+            && last.is_none_or(|it| ctime_ns <= it.ctime_ns))
+        .then(|| notes.next_change(inode, from))
+    }
+
+    /// Leaves the notes to the next scan or server. Call it when no change can follow.
+    pub fn save(&self) -> io::Result<()> {
+        self.on_hold();
+        let mut own = lock(&self.notes).before_hold.clone();
+        own.retain(|inode, it| {
+            it.first.size > 0 && self.next_change(inode, it.ctime_ns, 0).is_some()
+        });
+        let mut all = lock(&self.notes).inherited.clone();
+        all.append(own);
+        all.save(&self.guard.join(SAVED))
+    }
+
+    fn was_in_head(&self, status: &Status) -> Option<bool> {
+        let head = self.head()?;
+        let (number, node) = head.file(status.inode)?;
+        // While no server runs, an edit can keep size and modification time.
+        let is_watched = lock(&self.notes).covers_head && has_content_of(status, &node);
+        Some(is_watched || head.inodes.is_unchanged(number, status).ok()?)
+    }
+
+    fn head(&self) -> Option<Arc<Head>> {
+        let read = || {
+            let (trees, record) = read_commit(&self.guard.with_file_name(evict::INDEX)).ok()?;
+            let inodes = Inodes::new(&trees, &record.inodes);
+            (self.guard.is_dir() && !record.kept.is_empty())
+                .then(|| Arc::new(Head { state: record.head, inodes }))
+        };
+        lock(&self.head).get_or_insert_with(read).clone()
+    }
+}
+
+impl Head {
+    fn file(&self, inode: u64) -> Option<(Number, Node)> {
+        let number = self.inodes.number(inode).ok()??;
+        Some((number, file(&self.state, number).ok()??))
+    }
+}
+
+impl Notes {
+    /// The status of a file before its first noted change by this server.
+    fn first_status(&self, inode: u64) -> Option<Status> {
+        self.before_hold.get(inode).or(self.since_hold.get(inode)).map(|it| it.first)
+    }
+
+    fn last(&self, inode: u64) -> Option<&Changed> {
+        self.since_hold.get(inode).or(self.before_hold.get(inode))
+    }
+
+    fn inherits(&self, inode: u64, ctime_ns: i64) -> bool {
+        self.inherited.get(inode).is_some_and(|it| it.ctime_ns == ctime_ns)
+    }
+
+    fn next_change(&self, inode: u64, from: u64) -> Range<u64> {
+        let all = [&self.inherited, &self.before_hold, &self.since_hold];
+        let next = all.into_iter().filter_map(|it| Some(it.get(inode)?.next(from)));
+        next.min_by_key(|it| it.start).unwrap_or(u64::MAX..u64::MAX)
+    }
+
+    fn may_differ(&self, inode: u64, index: u64) -> bool {
+        let extent = Extent { inode, index: index / (EXTENT / CHUNK) };
+        self.next_change(inode, index).start == index
+            || self.unsure.as_ref().is_none_or(|it| it.contains(&extent))
+    }
+}
+
+fn has_content_of(status: &Status, node: &Node) -> bool {
+    (status.size, status.mtime_ns) == (node.size, node.stamp.mtime_ns)
+}
+
+fn status_of(file: impl AsFd) -> Option<Status> {
+    Status::of(file).ok()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The file with the notes of ended servers, in the folder of the guard.
+pub(crate) const SAVED: &str = "changes";
+/// The limit of the notes, in chunks: about 5 MB. Beyond it, changed files are not compared until the next scan.
+const WEIGHT_MAX: usize = if cfg!(test) { 64 } else { 1 << 18 };
