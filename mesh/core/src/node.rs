@@ -194,6 +194,10 @@ impl Node {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 failover.on_report(&mut ctx, &instance, report);
             }
+            Input::Paused { instance, epoch, is_paused } => {
+                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
+                failover.on_pause(&mut ctx, instance, epoch, is_paused);
+            }
             Input::Captured { instance, id, result } => {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
                 copies.on_captured(&mut ctx, &instance, id, result);

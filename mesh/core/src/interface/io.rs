@@ -203,6 +203,15 @@ pub enum Input {
     Shrunk(Instance),
     /// The application publishes, subscribes, or sets its metadata.
     Topics(super::topics::TopicInput),
+    /// The shim has paused an instance, because its lease has ended. Repeated twice a second while that lasts.
+    Paused {
+        /// The instance.
+        instance: Instance,
+        /// The epoch that it ran under.
+        epoch: Epoch,
+        /// False: the instance continues.
+        is_paused: bool,
+    },
 }
 
 /// Something that the driver must do.
@@ -603,7 +612,7 @@ pub enum Event {
         /// The standby that holds its state. None: no other board could take over.
         standby: Option<NodeId>,
     },
-    /// An instance on this board ended.
+    /// An instance on this board ended, or was paused. `why` says which.
     Ended {
         /// The instance.
         instance: String,

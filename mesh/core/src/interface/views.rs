@@ -166,7 +166,7 @@ pub struct NodeView<W = String> {
 pub struct InstanceView<W = String> {
     /// Its name.
     pub instance: String,
-    /// `running`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs), or `unknown`.
+    /// `running`, `paused`, `starting`, `down`, `stopping`, `stopped`, `removing`, `idle` (a job between runs), or `unknown`.
     /// With `unknown`, this node has received no table from a master since it started, so the other fields have stored
     /// values.
     #[serde(deserialize_with = "one_of_names")]

@@ -13,7 +13,7 @@ use crate::interface::views::{ServiceState, UNKNOWN};
 use crate::parts::copies::Source;
 use crate::parts::failover::active::{Assignment, Run};
 use crate::policy::protection::{Gap, LAST_COPY_FAILS, Protection};
-use crate::service::exit::ExitKind;
+use crate::service::exit::{ExitKind, PAUSED};
 use crate::service::networks::Offer;
 use crate::service::order::{Instance, Serving, Update};
 use crate::service::spec::ServiceSpec;
@@ -143,7 +143,7 @@ impl Node {
             starts: here.map(|assignment| assignment.starts),
             lease_ms: here.map(|a| a.lease.until().since(now).as_millis() as u64),
             // A row from the journal says nothing about other boards.
-            ready: has_table && self.is_protected(row),
+            ready: has_table && state != ServiceState::Paused && self.is_protected(row),
             unable: row.able == Some(false),
             fill: row.fill.filter(|_| state != ServiceState::Down).map(|it| self.name_of(&it)),
             copy_age_ms: self.copy_age_ms(now, &instance),
@@ -183,8 +183,17 @@ impl Node {
             (true, true) if runs => ServiceState::Stopping,
             (true, _) => ServiceState::Stopped,
             (false, false) => ServiceState::Down,
+            (false, true) if self.is_paused(row) => ServiceState::Paused,
             (false, true) if runs => ServiceState::Running,
             (false, true) => ServiceState::Starting,
+        }
+    }
+
+    fn is_paused(&self, row: &Row) -> bool {
+        let instance = row.instance();
+        match self.failover.assignments().find(|(known, _)| **known == instance) {
+            Some((_, here)) => here.is_paused(),
+            None => self.protection().copy_fault(row) == Some(PAUSED),
         }
     }
 
@@ -357,10 +366,13 @@ impl Node {
                 ServiceReason::DownWithoutData(active())
             }
             (ServiceState::Down, _) => ServiceReason::Down(active()),
-            (ServiceState::Starting, _)
+            (ServiceState::Starting | ServiceState::Paused, _)
                 if here.is_some_and(|it| it.lease.waits_for_master(now)) =>
             {
                 ServiceReason::NeedsMaster
+            }
+            (ServiceState::Paused, _) => {
+                ServiceReason::StartsAgain { exit: PAUSED.to_owned(), logs: None }
             }
             _ if self.failover.finishes_clients(&row.instance()) => ServiceReason::FinishesClients,
             _ if here.is_some_and(Assignment::is_moving) => ServiceReason::Moving,

@@ -2,6 +2,10 @@
 
 use serde::Serialize;
 
+/// What an active reports about a paused instance. The text is part of the wire format. Older boards show it as a fault
+/// of the copies, so they do not call the instance protected either.
+pub(crate) const PAUSED: &str = "its lease ran out, so it is paused";
+
 /// How an instance ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, thiserror::Error)]
 #[serde(tag = "exit", rename_all = "kebab-case")]

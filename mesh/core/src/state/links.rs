@@ -154,6 +154,16 @@ impl Links {
         }
     }
 
+    /// Ends the pause after a failed dial of one peer. The longer pause after a refusal stays.
+    pub(crate) fn retry_peer_now(&mut self, peer: &NodeId, now: Time) {
+        if let Some(link) = self.peers.get_mut(peer)
+            && link.failures > 0
+            && link.retry_at < link.since + RETRY_MAX * 2
+        {
+            link.retry_at = link.retry_at.min(now);
+        }
+    }
+
     /// For tests: until when a part other than the rings wants a link to `peer`.
     #[cfg(test)]
     pub(crate) fn requested_until(&self, peer: &NodeId) -> Time {

@@ -3,6 +3,7 @@
 use super::Terms;
 use crate::base::id::NodeId;
 use crate::interface::io::Event;
+use crate::service::exit::PAUSED;
 
 /// What happened, as a sentence. `name` gives the name of a member, and a short id for a stranger.
 pub fn sentence(event: &Event, name: &dyn Fn(&NodeId) -> String) -> String {
@@ -114,6 +115,7 @@ impl Names<'_> {
             Event::Adopted { instance, epoch } => {
                 format!("{instance} kept running while the agent restarted, epoch {epoch}")
             }
+            Event::Ended { instance, why, .. } if why == PAUSED => format!("{instance}: {why}"),
             Event::Ended { instance, why, .. } => format!("{instance} ended here: {why}"),
             Event::Copied { instance, epoch, seq, by } => {
                 format!("{} holds state {epoch}.{seq} of {instance}", self.of(by))

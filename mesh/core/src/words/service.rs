@@ -6,6 +6,7 @@ use super::{Explain, Terms};
 use crate::base::id::NodeId;
 use crate::interface::reason::{CommitBlocker, ServiceReason};
 use crate::policy::protection::Protection;
+use crate::service::exit::PAUSED;
 use crate::state::table::Row;
 
 /// Why a board may be unable to read the data of an instance.
@@ -103,6 +104,9 @@ impl Explain for ServiceReason {
             Self::StateMissing { active, why } => {
                 write!(f, "{active} does not have its state, so its standby takes over: {why}")
             }
+Self::StartsAgain { exit, .. } if exit == PAUSED => {
+write!(f, "{exit} until its board reaches the standby or a master")
+}
             Self::StartsAgain { exit, logs } => {
                 write!(f, "{exit}; its board starts it again")?;
                 match logs {

@@ -55,6 +55,8 @@ states! {
         Starting = "starting",
         /// The service is a job between two runs.
         Idle = "idle",
+        /// The service is frozen until its board has a lease again.
+        Paused = "paused",
     }
 }
 

@@ -18,6 +18,7 @@
 //! - `fsyncs`: which boards the fsyncs of a service with the write log need.
 //! - `jobs`: a job claims each due time in the placement table before it runs.
 //! - `proof`: after a restart, the active shows that it has all that its standby has.
+//! - `pause`: an instance that is frozen until it has a lease again.
 //! - `peak`: the measured memory of an instance.
 
 pub(super) mod assignment;
@@ -26,6 +27,7 @@ mod fsyncs;
 mod giving_way;
 pub mod handover;
 pub(super) mod jobs;
+mod pause;
 mod peak;
 pub(super) mod proof;
 pub mod renewal;
@@ -580,6 +582,7 @@ impl Failover {
 
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
+            assignment.workload.is_paused = false;
             assignment.log.forget_waiting();
         }
         if self.on_job_ended(ctx, instance, &exit) {

@@ -110,6 +110,8 @@ pub(in crate::parts::failover) struct Workload {
     pub(super) stop_grace: Duration,
     /// Whether the instance finishes its clients before it gets its stop signal.
     pub(super) finishes_clients: bool,
+    /// Whether the shim has reported a pause, and not yet its end.
+    pub(super) is_paused: bool,
 }
 
 /// What this board knows about the instance's folder and its captured states.

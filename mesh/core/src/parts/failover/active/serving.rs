@@ -12,7 +12,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{Failover, Notice};
 use crate::policy::protection::{DATA_ELSEWHERE, LAST_COPY_FAILS};
 use crate::service::drill::Drill;
-use crate::service::exit::Exit;
+use crate::service::exit::{Exit, PAUSED};
 use crate::service::networks::Offer;
 use crate::service::order::{Condition, Endpoint, Instance, Reach, Serving, ServingLater};
 use crate::service::spec::PORTS_MAX;
@@ -28,7 +28,7 @@ const STANDBY_STALLS: &str =
     "its standby makes no progress. Check the disk and the network of that board";
 
 impl Failover {
-    /// Announces the fsync status of an instance and a stalled standby, if the members know something else.
+    /// Announces the fsync status of an instance, a pause and a stalled standby, if the members know something else.
     pub(in crate::parts::failover) fn announce_delays(
         &mut self,
         ctx: &CallContext<'_>,
@@ -43,7 +43,10 @@ impl Failover {
             return;
         };
         let status = assignment.fsync_status();
+        let fault = assignment.reported_fault(self.is_closed);
         let why = match &*reported.why {
+            _ if assignment.is_paused() => PAUSED,
+            PAUSED => &fault,
             "" | STANDBY_STALLS if assignment.has_stalled_standby(ctx) => STANDBY_STALLS,
             STANDBY_STALLS => "",
             other => other,
@@ -61,7 +64,9 @@ impl Failover {
             why.clone_into(&mut assignment.data.capture_fault);
         }
         let why = Text::capped(why);
-        if let Some(reported) = ctx.directory.serving(instance).filter(|it| it.why != why) {
+        if let Some(reported) =
+            ctx.directory.serving(instance).filter(|it| it.why != why && *it.why != *PAUSED)
+        {
             // A capture also fails when the service ends. The report of that end may follow in the same millisecond.
             let stamp =
                 ctx.now.0.saturating_sub(1).max(reported.stamp.saturating_add(1)).min(ctx.now.0);
@@ -228,6 +233,7 @@ impl Assignment {
     /// How the instance has ended, or why its state is not copied. `is_closed`: the computer shuts down.
     fn reported_fault(&self, is_closed: bool) -> String {
         match &self.last_exit {
+            _ if self.is_paused() => PAUSED.to_owned(),
             _ if self.last_copy.keeps_failing() => LAST_COPY_FAILS.to_owned(),
             _ if self.workload.finishes_clients || self.is_prepared_job() => String::new(),
             Some(Exit::Stopped) if self.is_moving() => String::new(),

@@ -11,6 +11,7 @@ use crate::base::id::{Epoch, Incarnation};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
+use crate::service::exit::PAUSED;
 use crate::service::order::{Instance, Serving, Update};
 use crate::state::directory::Directory;
 use crate::state::specs::Specs;
@@ -73,7 +74,8 @@ pub(crate) fn serves_by<'a>(
     let has_ports = specs.get(&row.spec).is_some_and(|spec| !spec.ports.is_empty());
     directory.serving(&row.instance()).filter(|it| {
         let is_on_trial = it.later.update == Some(Update::OnTrial);
-        let is_reachable = !is_on_trial && (!has_ports || !it.endpoints.is_empty());
+        let is_reachable =
+            !is_on_trial && *it.why != *PAUSED && (!has_ports || !it.endpoints.is_empty());
         it.runs && it.spec == row.spec && is_reachable && it.later.containers.is_fine()
     })
 }
