@@ -356,6 +356,7 @@ fn facts(index: BoardIndex, hardware: &Hardware) -> Facts {
         cores: hardware.cores,
         class: hardware.class,
         durable: true,
+        runtimes: if hardware.is_witness() { Facts::witness_runtimes() } else { List::new() },
         ..Facts::default()
     }
 }

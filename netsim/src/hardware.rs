@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::queue::BoardIndex;
 
+/// The label that makes a simulated board a witness. [`Hardware`] is released, and cannot get a field.
+pub(crate) const WITNESS_LABEL: &str = "hedgerow.witness";
+
 /// The hardware of one board.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hardware {
@@ -57,6 +60,10 @@ impl Hardware {
     pub fn measured(memory_mib: u64, cores: u16) -> Self {
         let class = Class::of(memory_mib << 20, cores);
         Self { memory_mib, cores, class, labels: BTreeMap::new(), power: Power::default() }
+    }
+
+    pub(crate) fn is_witness(&self) -> bool {
+        self.labels.contains_key(WITNESS_LABEL)
     }
 
     /// How many heavy instances the board may run.

@@ -108,7 +108,9 @@ fn fits(hardware: &Hardware, load: &[Demand]) -> Result<(), String> {
     };
     let (needed, available) =
         (load.iter().map(memory).sum::<u64>(), hardware.memory_mib.saturating_sub(SYSTEM_MIB));
-    if heavy > slots {
+    if hardware.is_witness() && count > 0 {
+        Err("it is a witness".to_owned())
+    } else if heavy > slots {
         Err(format!("it has {heavy} heavy instances for {slots} slots"))
     } else if needed > available {
         Err(format!("it needs {needed} MiB of {available}"))

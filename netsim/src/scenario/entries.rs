@@ -9,7 +9,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{ParseError, check_boards, duration, limited, validate};
-use crate::hardware::Hardware;
+use crate::hardware::{Hardware, WITNESS_LABEL};
 use crate::load::ScalePlan;
 use crate::plan::Plan;
 use crate::queue::BoardIndex;
@@ -119,6 +119,8 @@ pub(super) struct BoardEntry {
     #[serde(default)]
     labels: BTreeMap<String, String>,
     power: Option<crate::hardware::Power>,
+    #[serde(default)]
+    witness: bool,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -132,7 +134,7 @@ enum ClassName {
 /// Puts the hardware of an entry into the plan. A later entry overrides an earlier one.
 pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<(), ParseError> {
     let span = entry.span();
-    let BoardEntry { nodes, memory, class, labels, power } = entry.into_inner();
+    let BoardEntry { nodes, memory, class, labels, power, witness } = entry.into_inner();
     let nodes = nodes.unwrap_or_else(|| (0..plan.boards).collect());
     check_boards(&span, &nodes, plan.boards)?;
     let memory = memory.map(|mib| limited(&mib, 1, u32::MAX, "`memory`, in MiB,")).transpose()?;
@@ -153,6 +155,7 @@ pub(super) fn add_boards(entry: Spanned<BoardEntry>, plan: &mut Plan) -> Result<
         };
         board.power = power.unwrap_or(board.power);
         board.labels.extend(labels.clone());
+        board.labels.extend(witness.then(|| (WITNESS_LABEL.to_owned(), "true".to_owned())));
         if board.labels.len() > LABELS_MAX {
             return Err(ParseError {
                 at: span,

@@ -21,6 +21,8 @@ pub struct BoardFinding {
 impl BoardFinding {
     /// The code of the notice about a board that has announced a reboot.
     pub const REBOOTING: &str = "rebooting";
+    /// The code of the notice that a member is a witness.
+    pub const WITNESS: &str = "witness";
 
     pub(crate) fn problem(code: &'static str, node: NodeId, text: String, next: String) -> Self {
         Self { node, code, is_problem: true, text, next }

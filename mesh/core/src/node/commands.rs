@@ -111,6 +111,10 @@ impl Node {
         let Ok(Action::RecoverMesh { .. }) = order.order.peek().map(|order| order.action) else {
             return None;
         };
+        if self.me.record().board.is_witness() {
+            let why = "a witness never decides alone: recover the mesh on a board";
+            return Some(CommandError::Refused(why.to_owned()).into());
+        }
         let (Parts { authority, membership, .. }, mut ctx) = self.ctx(now, out);
         Some(match ctx.timely(order) {
             Ok(decoded @ Order { action: Action::RecoverMesh { .. }, .. }) => {

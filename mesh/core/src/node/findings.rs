@@ -11,6 +11,13 @@ impl Node {
         let mut findings = self.clone_findings(terms);
         for (node, member) in self.members.iter().filter(|(it, _)| !self.members.has_left(it)) {
             findings.extend(self.reboot_finding(node));
+            if member.record.board.is_witness() {
+                let text = match table.is_some_and(|it| it.voters.contains(node)) {
+                    true => "a witness: it has a vote, and runs nothing",
+                    false => "a witness without a vote: it gets one beside exactly two boards",
+                };
+                findings.push(BoardFinding::notice(BoardFinding::WITNESS, *node, text.to_owned()));
+            }
             // Operators drain a board in order to switch it off.
             if !self.members.is_up(node) && table.is_some_and(|it| it.is_drained(node)) {
                 continue;

@@ -29,7 +29,12 @@ impl Node {
                 name: member.record.name.to_string(),
                 ..BoardLoad::default()
             };
-            let boards = self.members.up().map(board).collect();
+            let boards = self
+                .members
+                .up()
+                .filter(|(_, it)| !it.record.board.is_witness())
+                .map(board)
+                .collect();
             let sleepers =
                 self.members.iter().filter(|(_, it)| self.sleeps(it)).map(board).collect();
             let unix = self.clock.has_clock().then(|| self.clock.shown(now));

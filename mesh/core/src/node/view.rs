@@ -337,7 +337,8 @@ impl Node {
         };
         let left = table.map_or(0, |table| table.rows.iter().filter(|row| names(row)).count());
         let is_voter = table.is_some_and(|table| table.voters.contains(node));
-        let others = self.members.up().map(|(other, _)| other);
+        let others =
+            self.members.up().map(|(other, _)| other).filter(|it| !self.members.is_witness(it));
         let is_departing =
             |other: &NodeId| table.is_some_and(|table| table.is_draining_or_leaving(other));
         let all_departing = others.into_iter().all(is_departing);

@@ -219,7 +219,10 @@ impl Node {
     /// Hands services over. Returns whether one is left that may still move.
     fn move_services(&mut self, now: Time, out: &mut Effects) -> bool {
         let (me, gone) = (self.me.id(), self.snapshot(now).suspected);
-        let is_alone = self.members.up().all(|(node, _)| *node == me || gone.contains(node));
+        let is_alone = self
+            .members
+            .up()
+            .all(|(node, it)| *node == me || gone.contains(node) || it.record.board.is_witness());
         if is_alone || self.unmoved().next().is_none() {
             return false;
         }

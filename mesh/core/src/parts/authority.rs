@@ -39,6 +39,7 @@ mod succession;
 mod support;
 mod voter;
 mod withdrawal;
+mod witness;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

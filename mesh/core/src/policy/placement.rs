@@ -370,7 +370,11 @@ impl<'a> Choice<'a> {
     /// Whether no other board could read the data of the service, or restore its captured process memory.
     fn has_no_partner(&self, node: &NodeId, member: &Member) -> bool {
         let beside = self.requirements.of_partner(&member.record.board);
-        let mut others = self.placer.members.up().filter(|(other, _)| *other != node);
+        let mut others = self
+            .placer
+            .members
+            .up()
+            .filter(|(other, it)| *other != node && !it.record.board.is_witness());
         if self.requirements.keeps_memory {
             return others.all(|(_, other)| beside.unfit(other).is_some());
         }
@@ -440,7 +444,8 @@ impl<'a> Choice<'a> {
         let assumed = assumed_awake.iter().filter(|node| !members.is_up(node));
         let candidates =
             members.up().chain(assumed.filter_map(|node| Some((node, members.get(node)?))));
-        let candidates = candidates.filter(|(node, _)| !self.skipped.contains(node));
+        let candidates = candidates
+            .filter(|(node, it)| !self.skipped.contains(node) && !it.record.board.is_witness());
         let fit = candidates.filter(|(node, member)| {
             let has_port = self.has_fixed_port() && self.siblings.contains_key(node);
             let unavailable = (table.is_drained(node).then_some("drained"))

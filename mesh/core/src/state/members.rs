@@ -122,6 +122,11 @@ impl Members {
         self.list.is_empty()
     }
 
+    /// Whether `node` is a member that only votes.
+    pub(crate) fn is_witness(&self, node: &NodeId) -> bool {
+        self.list.get(node).is_some_and(|member| member.record.board.is_witness())
+    }
+
     /// Whether `node` is a member that is up.
     pub fn is_up(&self, node: &NodeId) -> bool {
         self.list.get(node).is_some_and(|member| member.standing == Liveness::Up)

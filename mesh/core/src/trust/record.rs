@@ -133,8 +133,22 @@ pub struct Board {
 }
 
 impl Board {
-    /// The only entry of [`Board::runtimes`] if the board's program is built without services.
+    /// The first entry of [`Board::runtimes`] if the board is a witness, or its program is built without services.
     pub const NO_RUNTIME: &str = "none";
+    const WITNESS: &str = "witness";
+
+    /// The runtimes of a witness. To release 0.3.1, it is a board without services.
+    #[doc(hidden)]
+    pub fn witness_runtimes() -> List<(Name, Fidelity), 4> {
+        List::capped(
+            [Self::NO_RUNTIME, Self::WITNESS].map(|it| (Name::capped(it), Fidelity::DiskOnly)),
+        )
+    }
+
+    /// Whether this member is a witness: it only votes.
+    pub fn is_witness(&self) -> bool {
+        self.runtimes.iter().any(|(name, _)| **name == *Self::WITNESS)
+    }
 
     /// Whether the board can run [`MAPS_SERVICE`](crate::service::spec::MAPS_SERVICE).
     pub fn can_hold_maps(&self) -> bool {

@@ -28,6 +28,9 @@ pub struct ExtendedNodeView {
     /// Why it cannot enforce memory limits.
     #[serde(default)]
     pub memory_limit_fault: MemoryLimitFault,
+    /// Whether the member is a witness: it may vote, and runs nothing.
+    #[serde(default)]
+    pub witness: bool,
 }
 
 impl ExtendedNodeView {
@@ -40,6 +43,7 @@ impl ExtendedNodeView {
             commit: commit.map(str::to_owned),
             rebooting: false,
             memory_limit_fault: fault.unwrap_or_default(),
+            witness: members.is_witness(&base.node),
             base,
         }
     }
@@ -47,7 +51,13 @@ impl ExtendedNodeView {
 
 impl From<NodeView> for ExtendedNodeView {
     fn from(base: NodeView) -> Self {
-        Self { base, commit: None, rebooting: false, memory_limit_fault: MemoryLimitFault::None }
+        Self {
+            base,
+            commit: None,
+            rebooting: false,
+            memory_limit_fault: MemoryLimitFault::None,
+            witness: false,
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::fitness::Fitness;
 use super::rank::Rank;
+use super::witness::is_second_witness;
 use super::{Authority, Role};
 use crate::base::bounded::List;
 use crate::base::id::NodeId;
@@ -29,7 +30,7 @@ impl Authority {
         if !settled || self.leadership(ctx.now).is_none() {
             return;
         }
-        if self.step_down_if_unfit(ctx) {
+        if self.step_down_if_unfit(ctx) || self.hand_over_if_witness(ctx) {
             return;
         }
         self.record_drained_or_leaving(ctx);
@@ -164,7 +165,10 @@ impl Authority {
             .copied()
             .collect();
         for (.., node) in eligible {
-            if wanted.len() < VOTERS_MAX && !wanted.contains(&node) {
+            if wanted.len() < VOTERS_MAX
+                && !wanted.contains(&node)
+                && !is_second_witness(ctx, &wanted, &node)
+            {
                 wanted.push(node);
             }
         }
@@ -174,7 +178,7 @@ impl Authority {
         // A crash never reduces the number of voters. A signed leave does: with two boards, one decides.
         let has_left =
             |node: &NodeId| ctx.members.get(node).is_some_and(|m| m.standing == Liveness::Left);
-        match self.table.voters.iter().any(has_left) {
+        match self.table.voters.iter().any(has_left) && !ctx.members.is_witness(&me) {
             true => vec![me],
             false => self.table.voters.iter().copied().collect(),
         }

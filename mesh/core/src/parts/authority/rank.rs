@@ -1,7 +1,7 @@
 //! Rank: the order in which boards ask for votes.
 //!
 //! A board that all others can reach without a relay asks first, and among equal ones the strongest. A metered board asks
-//! last. Rank excludes no board (rule `rank-never-excludes`), so a mesh of 1 GB
+//! late, and a witness last. Rank excludes no board (rule `rank-never-excludes`), so a mesh of 1 GB
 //! boards has a master too. Uptime is not part of it, since every restart would change the order.
 
 use core::cmp::Reverse;
@@ -17,6 +17,7 @@ pub const STRONG_MEMORY_BYTES: u64 = (7 << 30) / 2;
 /// Sorts boards, the best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {
+    is_witness: bool,
     link_cost: u16,
     reachable: Reverse<bool>,
     class: Reverse<Class>,
@@ -30,6 +31,7 @@ impl Rank {
     pub fn of(member: &Member) -> Self {
         let board = &member.record.board;
         Self {
+            is_witness: board.is_witness(),
             link_cost: member.record.link_cost,
             class: Reverse(board.class),
             strong: Reverse(board.memory_bytes >= STRONG_MEMORY_BYTES),
@@ -39,9 +41,9 @@ impl Rank {
         }
     }
 
-    /// The part of the rank that says how well other boards reach this one.
-    pub(super) fn path(&self) -> (u16, Reverse<bool>) {
-        (self.link_cost, self.reachable)
+    /// The part of the rank that says how well other boards reach this one. A witness counts as the farthest.
+    pub(super) fn path(&self) -> (bool, u16, Reverse<bool>) {
+        (self.is_witness, self.link_cost, self.reachable)
     }
 }
 
@@ -97,6 +99,11 @@ mod tests {
             rank(|record| (record.reachability, record.link_cost) = (Reachability::Public, 100));
         assert!(reachable < of_class && of_class < strong && strong < weak && weak < plain);
         assert!(plain < metered);
+        let witness = rank(|record| {
+            record.reachability = Reachability::Public;
+            record.board.runtimes = crate::trust::record::Board::witness_runtimes();
+        });
+        assert!(metered < witness && metered.path() < witness.path());
         assert_eq!(plain, hidden, "unknown counts as not reachable");
     }
 }

@@ -65,7 +65,7 @@ impl Authority {
 
     /// The voter that can lead at once. As in an election, health and the network path count first. Next, a board that is
     /// not a standby is preferred, since a standby on the master's board would have to move.
-    fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
+    pub(super) fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
         let Role::Leader(leadership) = &self.role else { return None };
         self.leadership(ctx.now)?;
         if self.committed != self.table.version || self.table.incoming.is_some() {

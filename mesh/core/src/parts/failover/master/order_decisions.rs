@@ -107,6 +107,12 @@ pub(super) fn executor_of(
     if row.retiring {
         return Err(CommandError::Stopped(service.to_string()));
     }
+    if let Action::Recover { from: board, .. } | Action::MoveTo { to: board, .. } = action
+        && ctx.members.is_witness(board)
+    {
+        let why = format!("{} is a witness, and runs no service", ctx.name_of(board));
+        return Err(CommandError::Refused(why));
+    }
     let serving = ctx.directory.serving(&instance).filter(|s| s.epoch == row.epoch && s.runs);
     let runs = serving.is_some() && ctx.members.is_up(&row.active);
     if matches!(action, Action::Recover { .. }) && runs {
