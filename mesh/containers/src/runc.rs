@@ -15,6 +15,8 @@ use super::error::{HealthError, RuncError};
 use super::output;
 use super::plan::FOLDER;
 
+/// Timeouts are counted in such steps, so a pause of the whole service uses up only one.
+const STEP: Duration = Duration::from_millis(100);
 /// The timeout for a start. This is enough to restore much memory on a slow board.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
@@ -87,7 +89,7 @@ impl Runc {
         file: &Path,
         limit: Duration,
     ) -> Result<(), RuncError> {
-        let began = Instant::now();
+        let mut waited = Duration::ZERO;
         loop {
             let ended = runc.try_wait()?;
             if file.exists() {
@@ -96,11 +98,13 @@ impl Runc {
             if let Some(status) = ended {
                 return Err(self.last_error().map_or(RuncError::Failed(status), RuncError::Logged));
             }
-            if began.elapsed() > limit {
+            if waited > limit {
                 kill(runc).await;
                 return Err(RuncError::Timeout(limit));
             }
+            let began = Instant::now();
             sleep(POLL_INTERVAL).await;
+            waited += began.elapsed().min(STEP);
         }
     }
 
@@ -112,7 +116,7 @@ impl Runc {
         command.args(["exec", "--pid-file"]).arg(&pid_file).arg(&self.name).args(args);
         let spawned = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let mut runc = spawned?;
-        let Ok(ended) = timeout(limit, runc.wait()).await else {
+        let Some(ended) = wait_within(&mut runc, limit).await else {
             // Kills the check. The check is not a child of the container, so it would block each later checkpoint.
             let id = fs::read_to_string(&pid_file).ok().and_then(|id| id.trim().parse().ok());
             if let Some(id) = id.and_then(Pid::from_raw) {
@@ -216,4 +220,18 @@ pub(super) async fn kill(runc: &mut Child) {
         let _ = kill_process_group(group, Signal::KILL);
     }
     let _ = runc.wait().await;
+}
+
+/// Waits for a command. None: it has run for longer than `left`.
+async fn wait_within(
+    runc: &mut Child,
+    mut left: Duration,
+) -> Option<io::Result<std::process::ExitStatus>> {
+    while !left.is_zero() {
+        if let Ok(ended) = timeout(left.min(STEP), runc.wait()).await {
+            return Some(ended);
+        }
+        left = left.saturating_sub(STEP);
+    }
+    None
 }

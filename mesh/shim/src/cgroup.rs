@@ -12,6 +12,7 @@
 mod memory;
 mod usage;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -93,6 +94,15 @@ impl Cgroup {
     /// Whether all its processes are frozen.
     pub(crate) fn is_frozen(&self) -> bool {
         self.event("frozen") == Some(true)
+    }
+
+    /// The threads in this group and in the groups below it.
+    pub(crate) fn threads(&self) -> BTreeSet<i32> {
+        let own = fs::read_to_string(self.path.join("cgroup.threads")).unwrap_or_default();
+        let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        let groups = entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()));
+        let below = groups.flat_map(|it| Self::left_at(it.path()).threads());
+        own.lines().filter_map(|line| line.parse().ok()).chain(below).collect()
     }
 
     /// Whether any process is left in it, apart from zombies.

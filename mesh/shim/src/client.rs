@@ -349,6 +349,7 @@ fn name(request: &Request) -> &'static str {
         Request::Freeze => "freeze",
         Request::Thaw => "thaw",
         Request::Stop { .. } => "stop",
+        Request::KeepPaused => "keep paused",
         Request::Kill => "kill",
         Request::Status => "status",
         Request::Subscribe => "subscribe",

@@ -14,12 +14,14 @@ pub(crate) struct Deadline {
     until: Option<u64>,
     expired: bool,
     overrun_reported: bool,
+    /// When the present pause was confirmed. The service has not run since.
+    paused_at: Option<u64>,
 }
 
 /// What to do when the deadline has passed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// Kill everything.
+    /// Pause or kill everything.
     Fence {
         /// The deadline that ran out.
         until: u64,
@@ -33,7 +35,14 @@ pub(crate) enum Expiry {
 
 impl Deadline {
     pub(crate) fn new(kill_bound_ns: u64, mode: Mode) -> Self {
-        Self { kill_bound_ns, mode, until: None, expired: false, overrun_reported: false }
+        Self {
+            kill_bound_ns,
+            mode,
+            until: None,
+            expired: false,
+            overrun_reported: false,
+            paused_at: None,
+        }
     }
 
     /// Moves the deadline to `until`, unless the current deadline is the same or later. Returns the effective deadline.
@@ -54,6 +63,18 @@ impl Deadline {
         self.expired = false;
         self.until = Some(effective);
         Ok(effective)
+    }
+
+    /// As [`Deadline::extend`], for a paused service.
+    pub(crate) fn revive(&mut self, now: u64, until: u64) -> Result<u64, Refusal> {
+        let mut new = Self::new(self.kill_bound_ns, self.mode);
+        new.extend(now, until).inspect(|_| *self = new)
+    }
+
+    /// The service is paused. Returns by how much that has missed `until`.
+    pub(crate) fn confirm_pause(&mut self, now: u64) -> Option<u64> {
+        (self.paused_at, self.overrun_reported) = (Some(now), true);
+        self.overdue(now)
     }
 
     pub(crate) fn until(&self) -> Option<u64> {
@@ -93,8 +114,9 @@ impl Deadline {
         Some(by)
     }
 
-    /// How much time has passed since `until`.
+    /// For how long after `until` the service may have run.
     pub(crate) fn overdue(&self, now: u64) -> Option<u64> {
+        let now = self.paused_at.unwrap_or(now);
         let until = self.until.filter(|until| self.mode == Mode::Fence && now >= *until)?;
         Some(now - until)
     }

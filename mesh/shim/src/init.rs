@@ -22,12 +22,14 @@ use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 
 use hedgerow_sys::clock;
+use rustix::event::PollFlags;
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, set_child_subreaper,
     set_parent_process_death_signal, setpriority_process, wait,
 };
 use serde::{Deserialize, Serialize};
 
+use super::client::ready_before;
 use super::contain::Isolation;
 use super::frames::{Frames, frame};
 use super::owner::Owner;
@@ -63,6 +65,9 @@ pub(crate) struct Release {
     /// The data folder of the agent, if it is to be hidden.
     #[serde(default)]
     pub(crate) data: Option<PathBuf>,
+    /// Whether the shim may pause the service.
+    #[serde(default)]
+    pub(crate) pauses: bool,
 }
 
 /// A message from the init or the held process to the shim.
@@ -132,6 +137,10 @@ fn init(contained: bool) -> io::Result<()> {
     shim.write_all(&frame(&Report::Held(isolation)))?;
     // The shim died or refused. The held process sees the end of file, or dies with this process.
     let Some(release) = receive(&mut shim, &mut from_shim)? else { return Ok(()) };
+    if let Ok(Gate::Release(Release { pauses: true, .. })) = serde_json::from_slice(&release) {
+        let gate = shim.try_clone()?;
+        thread::Builder::new().stack_size(WATCHDOG_STACK_BYTES).spawn(|| watch_freezes(gate))?;
+    }
     send(&mut held, &release)?;
     let refusal = receive(&mut held, &mut Frames::new(GATE_BYTES_MAX))?;
     match refusal {
@@ -259,6 +268,18 @@ fn watch_shim(mut shim: UnixStream) {
     while !matches!(shim.read(&mut byte), Ok(0)) {}
     kill_everything_below();
     std::process::exit(0);
+}
+
+/// Ends the PID namespace if the shim gets stuck while it freezes the service. The shim sends a time limit before the
+/// freeze, and 0 after it.
+fn watch_freezes(mut shim: UnixStream) {
+    let mut bytes = [0; 8];
+    while shim.read_exact(&mut bytes).is_ok() {
+        let limit = u64::from_le_bytes(bytes);
+        if limit != 0 && !ready_before(&shim, PollFlags::IN, limit).unwrap_or(false) {
+            std::process::exit(0);
+        }
+    }
 }
 
 fn kill_everything_below() {

@@ -106,6 +106,9 @@ pub struct Extras {
     /// With this, a file server is mounted over the state folder.
     #[serde(default)]
     pub(crate) log: Option<WriteLog>,
+    /// Whether the end of the lease pauses the service, where that is possible.
+    #[serde(default)]
+    pub(crate) pauses: bool,
 }
 
 #[doc(hidden)]

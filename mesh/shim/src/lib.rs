@@ -22,6 +22,9 @@
 //! is about to `exec` the service. On a board that was suspended or paused, the best possible guarantee is "dead within
 //! D of resuming", because the service may be scheduled before the shim.
 //!
+//! **The pause.** If the agent allows it, the shim freezes the service at `until - D` instead, and a later `Extend`
+//! continues it ([`shim::pause`]).
+//!
 //! **How all processes die.** The service lives in a PID namespace. When its init dies, the kernel kills the
 //! rest, also daemonised grandchildren, and the init cannot be reaped before they are gone. So a reaped init
 //! *is* the confirmation. The init dies with the shim (`PR_SET_PDEATHSIG`). If the namespace is not allowed,

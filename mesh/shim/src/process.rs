@@ -163,6 +163,7 @@ pub struct ProcessRuntime {
     containers: Vec<String>,
     health: Health,
     log: Option<WriteLog>,
+    pauses: bool,
     scopes: Arc<Scopes>,
 }
 
@@ -176,8 +177,20 @@ impl ProcessRuntime {
         make_folder(folder)?;
         let (program, folder) = (program.to_owned(), folder.to_owned());
         let (disk, data, owner) = (None, None, None);
-        let (addresses, containers, health, log, scopes) = Default::default();
-        Ok(Self { program, folder, disk, data, owner, addresses, containers, health, log, scopes })
+        let (addresses, containers, health, log, pauses, scopes) = Default::default();
+        Ok(Self {
+            program,
+            folder,
+            disk,
+            data,
+            owner,
+            addresses,
+            containers,
+            health,
+            log,
+            pauses,
+            scopes,
+        })
     }
 
     /// Keeps the output and the exit statuses of instances in this folder, which may be on a disk. Instances that an
@@ -303,6 +316,13 @@ impl ProcessRuntime {
         Self { log, ..self }
     }
 
+    /// Whether the end of the lease [pauses](super::wire::Notice::Paused) the services that are started from now on,
+    /// where that is possible. By default it kills them.
+    #[must_use]
+    pub fn with_pauses(self, pauses: bool) -> Self {
+        Self { pauses, ..self }
+    }
+
     /// The program and arguments that run the health command of an instance once, see [`super::check`].
     pub fn health_command(&self, handle: &Handle) -> Vec<OsString> {
         let (dir, shim) = (handle.files().dir(), handle.shim_pid().to_string());
@@ -370,6 +390,7 @@ impl Runtime for ProcessRuntime {
             health: self.health.clone(),
             containers: self.containers.clone(),
             log: self.log.clone(),
+            pauses: self.pauses,
             ..Extras::default()
         };
         instance.save_with(&files, extras)?;

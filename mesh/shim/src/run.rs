@@ -4,6 +4,8 @@
 //! No call here blocks. The shim polls [`Run::is_frozen`] and [`Run::is_gone`] later, to learn whether a freeze or a
 //! kill is complete. So nothing keeps the shim from checking the clock.
 
+pub(crate) mod still;
+
 use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -19,7 +21,7 @@ use super::cgroup::Cgroup;
 use super::contain;
 use super::frames::{Frames, frame};
 use super::init::{GATE_BYTES_MAX, Gate, Release, Report, SELF};
-use super::instance::{Files, Instance, InstanceError};
+use super::instance::{Files, Instance, InstanceError, Limits};
 use super::peers::would_wait;
 use super::tree;
 use super::view::{View, runs_containers};
@@ -40,6 +42,8 @@ pub(crate) struct Run {
     /// The group in the freezer of cgroup v1, for containers without `cgroup`.
     freezer: Option<Cgroup>,
     init_reaped: bool,
+    /// Whether the agent allows a pause.
+    pauses: bool,
     released: bool,
     ended: [bool; 4],
     how: Option<Termination>,
@@ -87,11 +91,14 @@ impl Run {
         files: &Files,
         view: Option<View>,
         other_user: bool,
+        pauses: bool,
     ) -> Result<Self, SpawnError> {
         // The cgroup comes before the user namespace: afterwards the host's files may be out of reach.
         let name =
             format!("{}-{}-{}", instance.service, instance.ordinal, getpid().as_raw_nonzero());
-        let cgroup = Cgroup::create(&name, instance.limits).ok();
+        // The init has a second thread for pauses.
+        let pids = instance.limits.pids.map(|pids| pids.saturating_add(pauses.into()));
+        let cgroup = Cgroup::create(&name, Limits { pids, ..instance.limits }).ok();
         let to_remove = cgroup.as_ref().map(|cgroup| Cgroup::left_at(cgroup.path().to_owned()));
         let run =
             Self::spawn_in(instance, (&name, cgroup), view, other_user).inspect_err(|_| {
@@ -101,7 +108,7 @@ impl Run {
             // The next agent needs this path if the shim is killed.
             let _ = fs::write(files.cgroup(), cgroup.path().as_os_str().as_encoded_bytes());
         }
-        Ok(run)
+        Ok(Self { pauses, ..run })
     }
 
     fn spawn_in(
@@ -159,6 +166,7 @@ impl Run {
             cgroup,
             freezer,
             init_reaped: false,
+            pauses: false,
             released: false,
             ended: [false; 4],
             how: None,

@@ -1,10 +1,11 @@
 //! The main loop of the shim: one thread and one `poll`. The lease deadline has priority.
 //!
 //! Each iteration waits, then reads the agents' messages, which may move the deadline (one bounded read each). Then it
-//! checks the clock, and kills the service if that is due. Commits and output come last. Nothing else in an iteration
+//! checks the clock, and pauses or kills the service if that is due. Commits and output come last. Nothing else in an iteration
 //! blocks: sockets and pipes are non-blocking, and another process writes to the disk ([`super::disk`]).
 
 pub(crate) mod launch;
+mod pause;
 mod requests;
 
 use std::ffi::CStr;
@@ -15,6 +16,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use hedgerow_sys::clock::{self, Timer};
 use rustix::event::{PollFd, PollFlags, poll};
 
+use self::pause::Pause;
 use self::requests::Freezing;
 use super::commits::{ClientId, Commits};
 use super::deadline::{Deadline, Expiry};
@@ -54,7 +56,11 @@ struct Shim {
     start_caller: Option<(PeerId, u64)>,
     refusal: Option<Refusal>,
     freezing: Vec<Freezing>,
+    /// Whether an agent wants the service frozen, for a capture.
     frozen: bool,
+    /// Whether the agent allows a pause.
+    pauses: bool,
+    pause: Option<Pause>,
     stop_at: Option<u64>,
     killing: Option<Killing>,
     tick_at: u64,
@@ -191,16 +197,14 @@ impl Shim {
             return;
         }
         match self.deadline.expire(now) {
-            Some(Expiry::Fence { until }) => {
-                self.kill(now, Cause::Fenced);
-                self.peers.notify(Notice::Fenced { until });
-            }
+            Some(Expiry::Fence { .. }) => self.on_lease_end(now),
             Some(Expiry::Isolate { until }) => self.peers.notify(Notice::Isolated { until }),
             None => {}
         }
         if self.stop_at.is_some_and(|at| now >= at) {
             self.kill(now, Cause::Stopped);
         }
+        self.poll_pause();
         self.poll_freeze(now);
         self.poll_kill(clock::now_ns());
     }
@@ -222,7 +226,10 @@ impl Shim {
             now + (now.saturating_sub(killing.began) / 8).clamp(KILL_RETRY_NS, TICK_NS)
         });
         let freeze = (!self.freezing.is_empty()).then_some(now + FREEZE_RETRY_NS);
-        let deadline = if self.run.is_some() { self.deadline.next() } else { None };
+        let deadline = match self.pause {
+            Some(pause) => Some(pause.next_check(now)),
+            None => self.run.as_ref().and(self.deadline.next()),
+        };
         let idle = match self.phase {
             Phase::Waiting if self.peers.is_empty() => self.abandoned_at,
             _ => self.tick_at,
@@ -236,6 +243,8 @@ impl Shim {
             return;
         }
         self.expire_lease();
+        // Whatever ends a paused service, it has had no chance to save its data.
+        let cause = self.pause.take().map_or(cause, |_| Cause::Fenced);
         self.killing = Some(Killing { cause, began: now, gone: None });
         self.phase = Phase::Killing;
         self.stop_at = None;

@@ -131,6 +131,12 @@ fn threads_are_stopped(pid: Pid) -> bool {
     })
 }
 
+/// Whether a thread runs, or waits for a processor.
+pub(crate) fn is_runnable(thread: i32) -> bool {
+    let stat = fs::read(format!("/proc/{thread}/task/{thread}/stat")).unwrap_or_default();
+    parse_stat(thread, &String::from_utf8_lossy(&stat)).is_some_and(|it| it.state == b'R')
+}
+
 /// Sends `SIGCONT` to everything below `root`, children first.
 pub(crate) fn continue_below(root: Pid) -> io::Result<()> {
     signal_each(below(root)?.into_iter().rev(), Signal::CONT).map(drop)

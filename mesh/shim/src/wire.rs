@@ -57,7 +57,7 @@ pub enum Request {
     },
     /// Stop all processes of the service. The answer comes when all are stopped. The deadline stays in force.
     Freeze,
-    /// Let the processes continue.
+    /// Let the processes continue, unless they are paused for lack of a lease.
     Thaw,
     /// Send `SIGTERM` to the service's process group, and `Kill` if it is still there after the grace. The
     /// answer comes at once; `Exited` follows.
@@ -84,6 +84,8 @@ pub enum Request {
         /// A message for users. Empty if all addresses work.
         why: String,
     },
+    /// An agent still hopes for a lease. After [`Notice::Paused`], the service is killed unless this comes every few seconds.
+    KeepPaused,
 }
 
 /// The result of a `commit`, as the service gets it.
@@ -254,6 +256,10 @@ pub enum Notice {
         /// Why an address does not work, as a message for users. Empty if all addresses work.
         why: String,
     },
+    /// The lease has ended, and the service is frozen. `Extend` continues it, and `Stop` kills it. Repeated for a new subscriber.
+    Paused,
+    /// The paused service has a lease again.
+    Continued,
     /// A notice of a newer shim.
     #[serde(other)]
     Unknown,

@@ -11,6 +11,7 @@ mod commits;
 mod deadline;
 mod death;
 mod disk;
+mod pause;
 mod protocol;
 mod reach;
 mod start;

@@ -170,6 +170,8 @@ impl Shim {
             refusal: None,
             freezing: Vec::new(),
             frozen: false,
+            pauses: extras.pauses,
+            pause: None,
             stop_at: None,
             killing: None,
             tick_at: now + TICK_NS,

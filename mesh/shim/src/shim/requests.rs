@@ -52,6 +52,10 @@ impl Shim {
                 self.kill_on_demand(now);
                 Reply::Ok
             }
+            Request::KeepPaused => {
+                self.pause.iter_mut().for_each(|pause| pause.kept_at = now);
+                Reply::Ok
+            }
             Request::Status => Reply::Status(Box::new(self.status())),
             Request::Subscribe => return self.subscribe(peer, id),
             Request::Committed { id, result } => into_reply(self.committed(id, result)),
@@ -78,7 +82,7 @@ impl Shim {
             .data
             .as_ref()
             .map(|data| View::of(data, &self.instance.folder, &self.files, &argv));
-        match Run::spawn(&self.instance, &self.files, view, self.owner.is_some()) {
+        match Run::spawn(&self.instance, &self.files, view, self.owner.is_some(), self.pauses) {
             Ok(run) => self.run = Some(run),
             Err(error) => {
                 let what = error.to_string();
@@ -110,10 +114,20 @@ impl Shim {
         let (owner, data) = (self.owner.clone(), self.data.as_ref().map(|data| data.path.clone()));
         let env = self.instance.environment_of(&self.files, owner.as_ref());
         let low_ports = self.instance.ports.values().any(|port| *port < LOW_PORTS);
-        let (folder, nice) = (self.instance.folder.clone(), self.nice);
+        let (folder, nice, pauses) = (self.instance.folder.clone(), self.nice, run.can_pause());
         let released = self.instance.argv(&env).map_err(SpawnError::from).and_then(|argv| {
             self.lease_file.publish(run_until_ns).map_err(SpawnError::Lease)?;
-            run.release(Release { run_until_ns, argv, env, folder, nice, owner, low_ports, data })
+            run.release(Release {
+                run_until_ns,
+                argv,
+                env,
+                folder,
+                nice,
+                owner,
+                low_ports,
+                data,
+                pauses,
+            })
         });
         if let Err(error) = released {
             self.fail_start(now, Refusal::CannotStart { what: error.to_string() });
@@ -139,7 +153,10 @@ impl Shim {
 
     fn extend(&mut self, now: u64, until: u64) -> Result<Reply, Refusal> {
         self.is_running()?;
-        let until = self.deadline.extend(now, until)?;
+        let until = match self.pause {
+            Some(_) => self.deadline.revive(now, until)?,
+            None => self.deadline.extend(now, until)?,
+        };
         let valid_until = self.deadline.run_until().unwrap_or(0);
         if self.phase != Phase::Starting
             && let Err(error) = self.lease_file.publish(valid_until)
@@ -147,6 +164,7 @@ impl Shim {
             // The service will read an older lease, and stop answering. That is safe.
             eprintln!("cannot write {}: {error}", self.files.lease().display());
         }
+        self.end_pause(now);
         Ok(Reply::Extended { until })
     }
 
@@ -185,6 +203,7 @@ impl Shim {
     fn thaw(&mut self) -> Result<Reply, Refusal> {
         self.is_running()?;
         if let Some(run) = &self.run
+            && self.pause.is_none()
             && let Err(error) = run.freeze(false)
         {
             eprintln!("cannot thaw: {error}");
@@ -195,6 +214,11 @@ impl Shim {
 
     fn stop(&mut self, now: u64, grace_ms: u32) -> Result<Reply, Refusal> {
         self.is_running()?;
+        if self.pause.is_some() {
+            // Without a lease, not even a signal handler may run.
+            self.kill(now, Cause::Fenced);
+            return Ok(Reply::Ok);
+        }
         // A frozen process would not receive the signal.
         self.thaw()?;
         if let Some(run) = &self.run {
@@ -219,6 +243,9 @@ impl Shim {
         self.peers.subscribe(peer);
         let status = self.status();
         self.peers.reply(peer, call, Reply::Status(Box::new(status)));
+        if self.pause.is_some() {
+            self.peers.notify_one(peer, Notice::Paused);
+        }
         for id in self.commits.waiting() {
             self.peers.notify_one(peer, Notice::CommitRequested { id });
         }
@@ -248,7 +275,7 @@ impl Shim {
             shim_pid: std::process::id(),
             until: self.deadline.until(),
             isolated: self.deadline.isolated(),
-            frozen: self.frozen,
+            frozen: self.frozen || self.pause.is_some(),
             containment: run.map_or_else(Containment::default, |run| run.containment().clone()),
             limits: self.instance.limits,
             woken_late_max_ns: self.woken_late_max_ns,
