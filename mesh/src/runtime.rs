@@ -27,6 +27,7 @@ mod locked_out;
 #[cfg(not(feature = "containers"))]
 mod no_containers;
 mod ownership;
+mod pauses;
 mod processes;
 mod shims;
 mod standbys;
@@ -77,6 +78,7 @@ use self::hosts::Hosts;
 pub(crate) use self::jobs::reads::Reader;
 #[cfg(not(feature = "containers"))]
 pub(crate) use self::no_containers::Images;
+pub(crate) use self::pauses::PauseReport;
 use self::shims::{Shims, ports_of};
 use self::standbys::Standbys;
 use self::state::State;
@@ -111,6 +113,8 @@ pub(crate) struct Workloads {
     pub(super) everywhere: Everywhere,
     drills: Arc<Drills>,
     reader: Option<Reader>,
+    /// The reports about pauses, for the driver.
+    pub(crate) pauses: mpsc::Receiver<PauseReport>,
 }
 
 /// The parameters of a start.
@@ -170,7 +174,8 @@ impl Workloads {
             .hiding(DataFolder { path: home.to_owned(), own });
         point_to(&folder, &disk);
         let (reports, reported) = mpsc::channel(REPORTS_MAX);
-        let (services, workers) = (home.join(SERVICES), Workers::new(reports));
+        let (paused, pauses) = mpsc::channel(REPORTS_MAX);
+        let (services, workers) = (home.join(SERVICES), Workers::new(reports).with_pauses(paused));
         let has_shim = !shim.as_os_str().is_empty();
         let backends = Backends {
             shims: Shims { launcher, disk, node, tasks: Handle::current() },
@@ -193,6 +198,7 @@ impl Workloads {
             standbys: Standbys::default(),
             drills,
             reader: None,
+            pauses,
         };
         let all = workloads.backends.shims.launcher.adopt()?;
         links::review(&workloads.services, |name| all.iter().any(|found| may_run(found, name)));

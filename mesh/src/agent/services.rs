@@ -68,7 +68,7 @@ use crate::copies::undo::NextVersion;
 use crate::copies::undo::preflight::PlannedUpdate;
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
-use crate::runtime::{Reported, Start, Workloads};
+use crate::runtime::{PauseReport, Reported, Start, Workloads};
 use crate::updates::{self, Program, Updates};
 
 /// The variable with the secret by which a job with `reads_all` authenticates itself.
@@ -121,6 +121,7 @@ pub(super) struct Services {
 /// Something that the driver must pass to [`Services::on_event`].
 #[expect(clippy::large_enum_variant, reason = "it is handled at once, and never stored")]
 pub(super) enum ServiceEvent {
+    Pause(PauseReport),
     Input(Input),
     Updates(updates::Call),
     Query(Query),
@@ -250,6 +251,7 @@ impl Services {
             Some((instance, report)) = self.reported.recv() => {
                 ServiceEvent::Input(Input::Workload { instance, report })
             }
+            Some(report) = self.workloads.pauses.recv() => ServiceEvent::Pause(report),
             Some(outcome) = self.copied.recv() => ServiceEvent::Input(outcome),
             Some(call) = self.updates.call() => ServiceEvent::Updates(call),
             Some(query) = self.queries.1.recv() => ServiceEvent::Query(query),
@@ -285,6 +287,7 @@ impl Services {
                 self.copies.before(&mut input, node);
                 (Some(input), false)
             }
+            ServiceEvent::Pause(report) => (report.into_input(&self.workloads.workers()), false),
             ServiceEvent::Updates(call) => (None, call.answer(node, swarm)),
             ServiceEvent::Query(query) => {
                 query(self, node);

@@ -66,7 +66,8 @@ impl Orders {
             polls = if is_there && serves { polls + 1 } else { 0 };
             let is_lost = !is_there
                 || it.failing
-                || !(it.is_up() || it.service_state() == ServiceState::Starting);
+                || !(it.is_up()
+                    || matches!(it.service_state(), ServiceState::Starting | ServiceState::Paused));
             polls >= STEADY_POLLS || is_lost && begun.elapsed() > MOVE_WAIT
         });
         match waited.await?.0 {

@@ -2,7 +2,7 @@
 //!
 //! A task probes the service repeatedly. It tells the thread of the service when the first probe succeeds, and when the
 //! service does not work any more. Nothing else waits for the probes. While the service is paused for a capture, the
-//! timeout of a probe is paused too.
+//! timeout of a probe is paused too. While it has no lease, it is not probed.
 
 mod http;
 
@@ -19,6 +19,7 @@ use std::time::Duration;
 use hedgerow_core::service::health::{Check, Health, LocalPort};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
@@ -82,6 +83,7 @@ impl Target {
 pub(super) struct Checks {
     verdicts: sync::Receiver<Verdict>,
     task: AbortHandle,
+    is_paused: watch::Sender<bool>,
 }
 
 /// The state of the task that probes.
@@ -118,7 +120,13 @@ impl Checks {
         // There are two verdicts at most.
         let (sender, verdicts) = sync::sync_channel(2);
         let task = Task { health: health.clone(), target, port, is_frozen, verdicts: sender, wake };
-        Some(Self { verdicts, task: runtime.spawn(task.run()).abort_handle() })
+        let (is_paused, pauses) = watch::channel(false);
+        Some(Self { verdicts, is_paused, task: runtime.spawn(task.run(pauses)).abort_handle() })
+    }
+
+    /// The service is paused for lack of a lease, or continues.
+    pub(super) fn set_paused(&self, is_paused: bool) {
+        self.is_paused.send_replace(is_paused);
     }
 
     /// The next verdict, if there is a new one.
@@ -134,15 +142,26 @@ impl Drop for Checks {
 }
 
 impl Task {
-    async fn run(self) {
+    async fn run(self, mut is_paused: watch::Receiver<bool>) {
         let every = Duration::from_millis(self.health.every_ms.into());
         let grace = Duration::from_millis(self.health.grace_ms.into());
-        let (began, mut worked, mut failures) = (Instant::now(), false, 0);
+        let (mut began, mut worked, mut failures) = (Instant::now(), false, 0);
         loop {
             let starts = !worked && began.elapsed() < grace;
             sleep(if starts { every.min(FIRST_EVERY) } else { every }).await;
             let counts = worked || began.elapsed() >= grace;
-            match self.probe().await {
+            let result = tokio::select! {
+                biased;
+                Ok(()) = is_paused.changed() => None,
+                result = self.probe() => Some(result),
+            };
+            let Some(result) = result else {
+                let since = Instant::now();
+                let _ = is_paused.wait_for(|is_paused| !is_paused).await;
+                began += since.elapsed();
+                continue;
+            };
+            match result {
                 Ok(()) => {
                     failures = 0;
                     if !worked {

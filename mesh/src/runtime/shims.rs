@@ -19,7 +19,7 @@ use rustix::process::Pid;
 use super::backend::{Job, Run};
 use super::error::StartError;
 use super::worker::Thread;
-use super::write_log;
+use super::{pauses, write_log};
 
 /// The ports of a service by name.
 pub(super) type Ports = List<(Name, u16), PORTS_MAX>;
@@ -96,6 +96,7 @@ impl Shims {
         let (later, epoch) = (&job.spec.later, run.epoch);
         let launcher = self.launcher.clone().owned_by(owner).with_health(later.health.clone());
         let launcher = launcher.with_addresses(job.addresses());
+        let launcher = launcher.with_pauses(pauses::are_allowed(job, run));
         let launcher = launcher.with_log(write_log::of(job, run)?);
         let containers = job.spec.containers().unwrap_or_default().containers;
         // A single container writes no name before its lines.

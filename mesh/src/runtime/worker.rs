@@ -13,7 +13,7 @@ use std::time::Duration;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
-use hedgerow_shim::client::ClientError;
+use hedgerow_shim::client::{ClientError, Connection};
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Extras;
 use hedgerow_shim::wire::{Cause, CommitResult, Message, Notice, Reply, Request, Termination};
@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Reported;
 use super::health::{Checks, Target, Verdict};
+use super::pauses::{PauseReport, Reminder};
 use super::shims::Ports;
 use super::workers::{FreezeResult, Order, Shared};
 use crate::copies::capture::FreezeError;
@@ -43,6 +44,7 @@ pub(super) struct Thread {
     pub(super) gate: Cell<Option<oneshot::Sender<Report>>>,
     pub(super) wake: Arc<OwnedFd>,
     pub(super) reports: mpsc::Sender<Reported>,
+    pub(super) pauses: Option<mpsc::Sender<PauseReport>>,
 }
 
 /// What this thread has asked of its shim.
@@ -58,6 +60,7 @@ struct ShimState {
     is_frozen: Arc<AtomicBool>,
     /// The health checks, until the service is asked to end.
     checks: Option<Checks>,
+    pause: Reminder,
     /// The failure because of which the service is being killed.
     failure: Option<Exit>,
     /// The time that the service gets to end by itself.
@@ -171,7 +174,7 @@ impl Thread {
                     };
                 }
                 Ok(Some(Message::Notice(notice))) => {
-                    self.on_notice(&notice);
+                    self.on_notice(&mut state, &notice);
                     continue;
                 }
                 Ok(Some(Message::Reply { id, reply })) => {
@@ -184,14 +187,19 @@ impl Thread {
                 Ok(None) => {}
                 Err(error) => return Exit::Failed { why: format!("its shim is gone: {error}") },
             }
-            let connection = handle.connection();
-            let mut flags = PollFlags::IN;
-            flags.set(PollFlags::OUT, connection.wants_write());
-            let mut fds = [PollFd::new(connection, flags), PollFd::new(&self.wake, PollFlags::IN)];
-            let _ = poll(&mut fds, None);
-            let mut count = [0; 8];
-            let _ = rustix::io::read(&self.wake, &mut count);
+            let timeout = state.pause.send(self, handle.connection());
+            self.wait(handle.connection(), timeout);
         }
+    }
+
+    /// Sleeps until the shim or the driver has something for this thread.
+    fn wait(&self, connection: &Connection, timeout: Option<Duration>) {
+        let mut flags = PollFlags::IN;
+        flags.set(PollFlags::OUT, connection.wants_write());
+        let mut fds = [PollFd::new(connection, flags), PollFd::new(&self.wake, PollFlags::IN)];
+        let _ = poll(&mut fds, timeout.and_then(|it| it.try_into().ok()).as_ref());
+        let mut count = [0; 8];
+        let _ = rustix::io::read(&self.wake, &mut count);
     }
 
     /// Sends all new requests to the shim. The lease comes first.
@@ -277,16 +285,21 @@ impl Thread {
         answer.try_send(result).is_err() && frozen
     }
 
-    fn on_notice(&self, notice: &Notice) {
+    fn on_notice(&self, state: &mut ShimState, notice: &Notice) {
         let instance = &self.instance;
         match notice {
             Notice::CommitRequested { id } => match ticket_of(*id, self.run_id) {
                 Some(ticket) => self.report(Report::Commit { ticket }),
                 None => tracing::warn!(%instance, id, "a commit number that no shim gives"),
             },
+            Notice::Paused | Notice::Continued => {
+                let is_paused = *notice == Notice::Paused;
+                state.checks.iter().for_each(|checks| checks.set_paused(is_paused));
+                state.pause.set(self, is_paused);
+            }
             Notice::AddressFault { why } => self.report_address(why),
             Notice::BoundBroken { by_ns } => {
-                tracing::error!(%instance, by_ns, "bound broken: a kill was not confirmed in time");
+                tracing::error!(%instance, by_ns, "bound broken: a kill or a pause was not confirmed in time");
             }
             Notice::Late { by_ns } => tracing::warn!(%instance, by_ns, "this board stalls"),
             other => tracing::debug!(%instance, ?other, "shim"),

@@ -22,7 +22,7 @@ use super::backend::NotRun;
 use super::freezer::{OneFreezer, Pause};
 use super::shims::Ports;
 use super::worker::Thread;
-use super::{Reported, locked_out};
+use super::{PauseReport, Reported, locked_out};
 use crate::board::home::SERVICES;
 use crate::copies::capture::{FreezeError, Freezer};
 
@@ -34,6 +34,7 @@ const ORDERS_MAX: usize = 64;
 pub(crate) struct Workers {
     all: Arc<Mutex<BTreeMap<Instance, Worker>>>,
     reports: mpsc::Sender<Reported>,
+    pauses: Option<mpsc::Sender<PauseReport>>,
     /// Shims number their commits from one. With the run id as a prefix, all commit ids of one agent are unique.
     run_ids: Arc<AtomicU32>,
     /// Services that stay frozen after their last capture, until they are thawed.
@@ -69,6 +70,8 @@ pub(super) struct Shared {
     pub(super) unlimited: OnceLock<&'static str>,
     /// Something that the operator must know about the start of the service.
     pub(super) remark: Mutex<Option<String>>,
+    /// How often the service was paused for lack of a lease.
+    pub(super) pauses: AtomicU32,
     /// The process id of the shim. 0: there is none yet.
     pub(super) shim: AtomicU32,
     /// The ports of this board at which clients reach the service.
@@ -105,7 +108,22 @@ pub(super) enum Order {
 
 impl Workers {
     pub(super) fn new(reports: mpsc::Sender<Reported>) -> Self {
-        Self { all: Arc::default(), reports, run_ids: Arc::default(), last: Arc::default() }
+        Self {
+            all: Arc::default(),
+            reports,
+            pauses: None,
+            run_ids: Arc::default(),
+            last: Arc::default(),
+        }
+    }
+
+    pub(super) fn with_pauses(self, pauses: mpsc::Sender<PauseReport>) -> Self {
+        Self { pauses: Some(pauses), ..self }
+    }
+
+    /// How often this agent has seen the present run of an instance paused.
+    pub(crate) fn pauses(&self, instance: &Instance) -> u32 {
+        self.all().get(instance).map_or(0, |it| it.shared.pauses.load(Ordering::Relaxed))
     }
 
     /// Runs `work` on a new thread for that instance and epoch, and reports the exit that it returns.
@@ -140,6 +158,7 @@ impl Workers {
             shared,
             wake,
             reports: self.reports.clone(),
+            pauses: self.pauses.clone(),
         };
         let workers = self.clone();
         self.all().insert(instance.clone(), worker);

@@ -3,6 +3,7 @@
 use std::fs;
 
 use hedgerow_testkit::{Board, Lan, skip, until};
+use rustix::process::Signal;
 
 use crate::harness::floating::{
     ADDRESSES, GET, OTHER, PUT, STORE, active, boards, has_ip, owners, ps_row, responds, run,
@@ -22,6 +23,17 @@ fn a_phone_finds_the_service_at_its_address_after_its_board_was_killed() {
     }
     let nodes = boards[0].nodes().to_string();
     assert!(!nodes.contains("::50/"), "boards do not announce it as their own: {nodes}");
+
+    // Without a lease the board withdraws the addresses. The standby alone cannot take over, so it grants a new one.
+    let standby = ps_row(&boards[0])["standby"].clone();
+    let mut others = [1, 2].map(|it| &boards[(first + it) % 3]);
+    others.sort_by_key(|it| it.status().unwrap()["name"] != standby);
+    others.iter().for_each(|it| it.signal(Signal::STOP));
+    until("no board has them", || ADDRESSES.iter().all(|it| owners(&lan, it).is_empty()));
+    others[0].signal(Signal::CONT);
+    until("they are back", || ADDRESSES.iter().all(|it| responds(&lan, it, GET)));
+    others[1].signal(Signal::CONT);
+    until("it is protected again", || boards.iter().all(|it| ps_row(it)["ready"] == true));
 
     lan.kill_all(first);
     until("another board has it", || {

@@ -1,6 +1,8 @@
 //! The write log sends each write of a service to the standby. So synced data survives the death of any process or
 //! board.
 
+mod pause;
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::Command;
@@ -104,8 +106,12 @@ impl Cluster {
         all
     }
 
-    /// Kills the processes of a board that have this argument.
     fn kill(&self, number: usize, argument: &str) {
+        self.signal(number, argument, Signal::KILL);
+    }
+
+    /// Signals the processes of a board that have this argument.
+    fn signal(&self, number: usize, argument: &str, signal: Signal) {
         let is_match = |id: &u32| {
             let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             !line.starts_with("sh\0") && line.split('\0').any(|word| word == argument)
@@ -114,7 +120,7 @@ impl Cluster {
         assert!(!found.is_empty(), "no process has the argument {argument}");
         for id in found {
             // A child may have ended with its parent.
-            let _ = kill_process(Pid::from_raw(id as i32).unwrap(), Signal::KILL);
+            let _ = kill_process(Pid::from_raw(id as i32).unwrap(), signal);
         }
     }
 

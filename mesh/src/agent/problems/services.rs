@@ -89,6 +89,11 @@ impl Facts<'_> {
         let (view, assessment) = (&it.view, self.assess_stopped(it).unwrap_or_else(|| assess(it)));
         let name = view.instance.clone();
         let is_starting = view.service_state() == ServiceState::Starting && !view.is_everywhere();
+        if view.service_state() == ServiceState::Paused && !has_master {
+            // The problem is in the entry of its cause.
+            diagnosis
+                .add(false, entry("under-way", view, "it is paused until it has a lease again"));
+        }
         match assessment {
             Assessment::NeedsMaster if !has_master => return impacts.without_master.push(name),
             Assessment::InTransition if !has_master && is_starting => {
@@ -246,6 +251,7 @@ fn entry(code: &str, view: &InstanceView, text: impl ToString) -> MeshProblem {
 
 fn assess(it: &Examined) -> Assessment<'_> {
     let assessment = match &it.reason {
+        _ if it.view.service_state() == ServiceState::Paused => Assessment::NeedsMaster,
         Reason::Service(reason) => assessment(reason),
         _ if it.view.service_state() == ServiceState::Starting => Assessment::InTransition,
         _ => Assessment::Healthy,

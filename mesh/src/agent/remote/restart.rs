@@ -87,7 +87,7 @@ async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
         Some(it)
             if matches!(
                 it.view.service_state(),
-                ServiceState::Running | ServiceState::Starting
+                ServiceState::Running | ServiceState::Starting | ServiceState::Paused
             ) =>
         {
             Ok(it)

@@ -108,6 +108,11 @@ impl LocalInstance {
         self.workers.run_id(&self.instance)
     }
 
+    /// How often this run was paused for lack of a lease.
+    pub(in crate::agent) fn pauses(&self) -> u32 {
+        self.workers.pauses(&self.instance)
+    }
+
     /// Asks the instance to end. It is then started again, whatever becomes of the caller.
     pub(in crate::agent) async fn restart(&self) -> Result<(), AskError> {
         if self.view.is_everywhere() {

@@ -176,6 +176,9 @@ impl Sampler {
             let sum = is_reported.then_some((detail.restarts + inner) as f64);
             readings.put("restarts", sum.ok_or(NO_SUPERVISOR));
         }
+        if let pauses @ 1.. = local.pauses() {
+            readings.put("pauses", Ok::<_, &str>(pauses.into()));
+        }
         // A standby that is ready without a copy has no state to keep.
         if !view.is_everywhere() && (view.copy_age_ms.is_some() || !view.ready) {
             let age = view.copy_age_ms.map(|ms| ms as f64 / 1e3);
