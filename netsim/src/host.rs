@@ -151,18 +151,46 @@ pub struct Run {
     pub asked: BTreeMap<u64, u64>,
     /// Its write log.
     pub(crate) log: Option<Server>,
+    pub(crate) pause: Option<Pause>,
+}
+
+/// A service is paused for lack of a lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pause {
+    pub(crate) began: Nanos,
+    /// When an agent last asked to keep the service.
+    pub(crate) kept_at: Nanos,
 }
 
 impl Run {
     /// A service that starts.
     pub fn new(number: u32, since: Nanos) -> Self {
-        Self { number, since, writes: 0, frozen: false, safe: 0, asked: BTreeMap::new(), log: None }
+        Self {
+            number,
+            since,
+            writes: 0,
+            frozen: false,
+            safe: 0,
+            asked: BTreeMap::new(),
+            log: None,
+            pause: None,
+        }
     }
 
     /// The present content of its folder.
     pub fn point(&self, now: Nanos) -> Point {
-        let more = if self.frozen { 0 } else { (now - self.since) / WRITE_INTERVAL };
+        let more = if self.is_still() { 0 } else { (now - self.since) / WRITE_INTERVAL };
         Point { run: self.number, writes: self.writes + more }
+    }
+
+    /// Whether the service is frozen or paused.
+    pub(crate) fn is_still(&self) -> bool {
+        self.frozen || self.pause.is_some()
+    }
+
+    pub(crate) fn set_pause(&mut self, now: Nanos, pause: Option<Pause>) {
+        self.writes = self.point(now).writes;
+        (self.since, self.pause) = (now, pause);
     }
 
     /// Freezes the service, or lets it continue.
@@ -253,6 +281,15 @@ impl Host {
 }
 
 impl Shim {
+    /// The service, if it has begun and is not paused.
+    pub(crate) fn running(&self) -> Option<&Run> {
+        self.run.as_ref().filter(|run| run.pause.is_none())
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.pause.is_some())
+    }
+
     /// The time of the next check of this shim, on the host's clock.
     pub fn next_check(&self) -> Time {
         let kill_at = self.until.0.saturating_sub(self.kill_bound.as_nanos() as u64);
@@ -267,6 +304,6 @@ impl Shim {
 
     /// How the service ended, if it was killed.
     pub fn killed_as(&self) -> Exit {
-        if self.stopping { Exit::Stopped } else { Exit::Fenced }
+        if self.stopping && !self.is_paused() { Exit::Stopped } else { Exit::Fenced }
     }
 }

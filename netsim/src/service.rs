@@ -231,14 +231,14 @@ pub enum ServiceEvent {
         /// The reason.
         how: &'static str,
     },
-    /// The board of a container sleeps, so none of its instructions runs. It may wake up.
+    /// A container is paused or its board sleeps, so none of its instructions runs. It may wake up.
     Sleeps {
         /// The instance.
         instance: Instance,
         /// The run.
         run: u32,
     },
-    /// A container wakes up with its board.
+    /// A container continues after a pause, or wakes up with its board.
     Wakes {
         /// The instance.
         instance: Instance,

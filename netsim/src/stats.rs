@@ -188,7 +188,13 @@ impl StatsCollector {
             ServiceEvent::Ends { instance, .. } | ServiceEvent::Sleeps { instance, .. } => {
                 let newest = self.epochs.get_mut(instance);
                 if let Some((.., ended)) = newest.filter(|(_, on, _)| *on == board) {
-                    *ended = Some(at);
+                    ended.get_or_insert(at);
+                }
+            }
+            ServiceEvent::Wakes { instance, .. } => {
+                let newest = self.epochs.get_mut(instance);
+                if let Some((.., ended)) = newest.filter(|(_, on, _)| *on == board) {
+                    *ended = None;
                 }
             }
             ServiceEvent::Acknowledged { .. } | ServiceEvent::Synced { .. } => {
@@ -200,7 +206,6 @@ impl StatsCollector {
             | ServiceEvent::Spoilt { .. }
             | ServiceEvent::Opened(_)
             | ServiceEvent::StateLost
-            | ServiceEvent::Wakes { .. }
             | ServiceEvent::Isolated { .. }
             | ServiceEvent::Answered { .. }
             | ServiceEvent::Works { .. }

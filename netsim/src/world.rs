@@ -37,6 +37,7 @@ mod judge;
 mod leadership;
 mod network_faults;
 mod operator;
+mod pause;
 mod power;
 mod prefill;
 mod process;

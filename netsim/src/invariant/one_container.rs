@@ -5,6 +5,8 @@
 //! container does not count, because the shim checks its clock first when the board wakes up. A container
 //! that continues without a lease under `on-isolation = "keep-running"` does not count either, because its
 //! owner accepts that another board may run the service too.
+//!
+//! A paused container does not count. It must never continue once a later epoch has begun: its memory is stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +23,8 @@ pub(super) struct OneContainer {
     running: BTreeMap<Instance, Vec<(u32, BoardIndex, u64)>>,
     /// Runs that continue without a lease.
     isolated: BTreeSet<u32>,
+    /// The epoch of the last start of each instance.
+    begun: BTreeMap<Instance, u64>,
 }
 
 impl Invariant for OneContainer {
@@ -39,6 +43,7 @@ impl Invariant for OneContainer {
     fn on(&mut self, seen: &Observation<'_>, findings: &mut Findings) {
         match seen.what {
             SimEvent::Service(ServiceEvent::Begins { instance, epoch, run, .. }) => {
+                self.begun.insert(instance.clone(), *epoch);
                 self.check_start(seen, findings, instance, *run, ("begins", *epoch));
             }
             SimEvent::Service(ServiceEvent::Connected { instance, run, epoch }) => {
@@ -47,6 +52,12 @@ impl Invariant for OneContainer {
             }
             SimEvent::Service(ServiceEvent::Wakes { run, .. }) if self.isolated.contains(run) => {}
             SimEvent::Service(ServiceEvent::Wakes { instance, run, epoch }) => {
+                if let Some(later) = self.begun.get(instance).filter(|begun| *begun > epoch) {
+                    let text =
+                        format!("{instance} continues under epoch {epoch} after epoch {later}");
+                    let board = Some(seen.board);
+                    return findings.push(Finding { at: seen.at, rule: self.name(), board, text });
+                }
                 self.check_start(seen, findings, instance, *run, ("wakes up", *epoch));
             }
             SimEvent::Service(

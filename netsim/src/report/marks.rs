@@ -105,11 +105,11 @@ fn about_runs(event: &ServiceEvent) -> Option<Caption> {
             &format!("{instance} ends, {how}: run {run} after write {}", left.writes),
         ),
         ServiceEvent::Sleeps { instance, run } => {
-            let text = format!("{instance} sleeps with its board: run {run}");
+            let text = format!("{instance} is paused, or sleeps with its board: run {run}");
             caption("ends", 3, &format!("{instance} sleeps"), &text)
         }
         ServiceEvent::Wakes { instance, run, epoch } => {
-            let text = format!("{instance} wakes up with its board: epoch {epoch}, run {run}");
+            let text = format!("{instance} wakes up: epoch {epoch}, run {run}");
             caption("runs", 3, &format!("{instance} wakes"), &text)
         }
         ServiceEvent::Isolated { instance, run } => {

@@ -136,7 +136,7 @@ impl World {
     }
 
     /// Wakes the board up. Returns true if a service slept. A shim checks its clock before its service takes
-    /// another step, so a service whose lease is over ends first.
+    /// another step, so a service whose lease is over is paused or ends first.
     pub(super) fn wake_up(&mut self, board: BoardIndex) -> bool {
         let now = self.now;
         let Some(sleep) = self.board(board).asleep.take() else { return false };
@@ -151,6 +151,9 @@ impl World {
             .map(|(instance, _)| instance.clone())
             .collect();
         for instance in overdue {
+            if self.pause_service(board, &instance) {
+                continue;
+            }
             let shims = &self.boards[usize::from(board)].host.shims;
             let exit = shims.get(&instance).map(crate::host::Shim::killed_as);
             self.shim_ends(board, &instance, "its lease ran out while it slept", exit);
@@ -166,7 +169,7 @@ impl World {
         let awake: Vec<ServiceEvent> = shims
             .iter()
             .filter_map(|(instance, shim)| {
-                let (run, epoch) = (shim.run.as_ref()?.number, shim.epoch.0);
+                let (run, epoch) = (shim.running()?.number, shim.epoch.0);
                 Some(ServiceEvent::Wakes { instance: instance.clone(), run, epoch })
             })
             .collect();

@@ -65,7 +65,7 @@ impl World {
 
     pub(super) fn job_is_done(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
         let Some(shim) = self.board(board).host.shim(instance, serial) else { return };
-        match shim.run.as_ref().is_some_and(|run| run.frozen) {
+        match shim.run.as_ref().is_some_and(crate::host::Run::is_still) {
             true => self.later(self.now + SECOND, Task::Done(board, instance.clone(), serial)),
             false => self.shim_ends(board, instance, DONE, Some(Exit::Code { code: 0 })),
         }

@@ -178,7 +178,7 @@ impl World {
         let Subject { service, row, healthy, .. } = *it;
         let standby = row.standby.filter(|_| row.ready).and_then(|node| self.running(&node));
         let runs = |board: &Board| {
-            board.host.shims.get(&row.instance()).is_some_and(|shim| shim.run.is_some())
+            board.host.shims.get(&row.instance()).is_some_and(|shim| shim.running().is_some())
         };
         let lacks = service.stateful
             && service.placing.spare != Some(0)

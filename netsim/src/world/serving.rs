@@ -45,7 +45,7 @@ impl World {
                 // A service that ends when its board wakes up may have been taken over long ago.
                 let elsewhere = self.boards.iter().any(|other| {
                     let shim = other.host.shims.get(instance).filter(|_| other.asleep.is_none());
-                    other.index != board && shim.is_some_and(|shim| shim.run.is_some())
+                    other.index != board && shim.is_some_and(|shim| shim.running().is_some())
                 });
                 if !elsewhere {
                     let record = self.records.entry(instance.to_string()).or_default();
@@ -96,7 +96,8 @@ impl World {
 
     fn record_end(&mut self, board: BoardIndex, instance: &Instance, how: &'static str) {
         let shims = self.boards.iter().flat_map(|board| &board.host.shims);
-        let left = shims.filter(|(it, shim)| it.service == instance.service && shim.run.is_some());
+        let left =
+            shims.filter(|(it, shim)| it.service == instance.service && shim.running().is_some());
         let left = left.count();
         let record = self.records.entry(instance.to_string()).or_default();
         record.fewest_left = Some(record.fewest_left.map_or(left, |fewest| fewest.min(left)));
@@ -150,7 +151,7 @@ impl World {
     fn runs_of(&self, instance: &Instance) -> Vec<(u16, u64)> {
         let run = |board: &Board| {
             let shim = board.host.shims.get(instance)?;
-            shim.run.as_ref().map(|_| (board.index, shim.epoch.0))
+            shim.running().map(|_| (board.index, shim.epoch.0))
         };
         self.boards.iter().filter_map(run).collect()
     }

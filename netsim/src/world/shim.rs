@@ -1,5 +1,5 @@
 //! How services start, run, commit and end, whatever happens to the agent. A shim is the process beside a service that
-//! kills the service when its lease ends.
+//! pauses or kills the service when its lease ends.
 //!
 //! A service is created frozen. Its folder gets the requested state. Only then does its first instruction
 //! run, and only if its deadline is not too close.
@@ -278,6 +278,7 @@ impl World {
         if let Some(shim) = shim.filter(|shim| shim.epoch == epoch) {
             shim.until = shim.until.max(until);
             self.connected(board, instance);
+            self.continue_service(board, instance);
         }
         self.extend_program_lease(board, instance);
     }
@@ -318,6 +319,7 @@ impl World {
 
     pub(super) fn stop_service(&mut self, board: BoardIndex, instance: Instance, kill: bool) {
         let now = self.now;
+        let kill = kill || self.board(board).host.shims.get(&instance).is_some_and(Shim::is_paused);
         let finishes_clients = !kill && self.record_stop(board, &instance);
         let host = &mut self.board(board).host;
         let Some(shim) = host.shims.get_mut(&instance) else { return };
@@ -340,8 +342,8 @@ impl World {
     }
 
     pub(super) fn service_stopped(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
-        if self.board(board).host.shim(instance, serial).is_some() {
-            self.shim_ends(board, instance, "stopped", Some(Exit::Stopped));
+        if let Some(exit) = self.board(board).host.shim(instance, serial).map(|it| it.killed_as()) {
+            self.shim_ends(board, instance, "stopped", Some(exit));
         }
     }
 
@@ -363,8 +365,11 @@ impl World {
         self.resume_program(board, instance);
     }
 
-    /// Handles a deadline: the shim first kills the service, and the service ends a little later.
+    /// Handles a deadline: the shim pauses or kills the service, which takes a little time.
     pub(super) fn deadline(&mut self, board: BoardIndex, instance: &Instance, serial: u64) {
+        if self.poll_pause(board, instance, serial) {
+            return;
+        }
         let (now, is_program) = (self.now, self.is_program(instance));
         let state = self.board(board);
         let local = state.clock.local(now);
@@ -399,7 +404,11 @@ impl World {
             }
         }
         let exit = shim.killed_as();
-        self.shim_ends(board, instance, "its lease ran out", Some(exit));
+        if self.pause_service(board, instance) {
+            self.poll_pause(board, instance, serial);
+        } else {
+            self.shim_ends(board, instance, "its lease ran out", Some(exit));
+        }
     }
 
     /// The rate of the clock has changed, so deadlines have other true times.
@@ -472,7 +481,7 @@ impl World {
         let shims = &self.boards[usize::from(board)].host.shims;
         let running: Vec<Instance> = shims
             .iter()
-            .filter(|(_, shim)| shim.run.as_ref().is_some_and(|run| !run.frozen))
+            .filter(|(_, shim)| shim.run.as_ref().is_some_and(|run| !run.is_still()))
             .map(|(instance, _)| instance.clone())
             .collect();
         for instance in &running {
@@ -494,7 +503,7 @@ impl World {
         let gap = busy_gap.unwrap_or(state.host.draws.between(COMMIT_GAP_MIN, COMMIT_GAP_MAX));
         let Some(shim) = state.host.shim(instance, serial) else { return };
         let Some(run) = &mut shim.run else { return };
-        let asks = has_agent && !hangs && !run.frozen && run.asked.len() < COMMITS_MAX;
+        let asks = has_agent && !hangs && !run.is_still() && run.asked.len() < COMMITS_MAX;
         if asks {
             let writes = run.point(now).writes;
             run.asked.insert(commit_id, writes);

@@ -85,6 +85,7 @@ impl World {
         let writes = run.point(now).writes;
         if let Some(log) = run.log.as_mut().filter(|log| log.waiting() < FSYNCS_MAX)
             && !run.frozen
+            && run.pause.is_none()
             && !hangs
         {
             if fails {
