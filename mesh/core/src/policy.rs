@@ -4,6 +4,7 @@
 pub(crate) mod capacity;
 pub(crate) mod growth;
 pub(crate) mod health;
+pub(crate) mod lease_times;
 #[doc(hidden)]
 pub mod ledger;
 pub mod paths;

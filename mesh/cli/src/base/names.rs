@@ -46,6 +46,8 @@ pub(crate) enum PresetName {
     /// For everything else.
     #[default]
     Wan,
+    /// As `wan`, with shorter leases where the boards measure short delays.
+    Auto,
 }
 
 /// The classes of boards. A file may also spell them as `status` and service files do.
@@ -77,6 +79,7 @@ impl PresetName {
             Self::Lan => Preset::LAN,
             Self::Sd => Preset::SD,
             Self::Wan => Preset::WAN,
+            Self::Auto => Preset::AUTO,
         }
     }
 }

@@ -82,7 +82,7 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 #api_key = "/etc/hedgerow/key.pem"
 
 # How long leases last: "lan" for fast wired networks, "sd" for boards on SD
-# cards, "wan" for everything else.
+# cards, "wan" for everything else, "auto" to measure it.
 #preset = "wan"
 
 # The size of this board, for the placement of services. Default: measured. The

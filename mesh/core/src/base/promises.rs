@@ -73,10 +73,13 @@ impl Preset {
         kill_bound: Duration::from_millis(500),
         voter_grace: Duration::from_secs(60),
     };
+    /// As [`Self::WAN`], but boards ask for shorter leases where they measure short delays.
+    pub const AUTO: Self =
+        Self { name: "auto", kill_bound: Duration::from_millis(100), ..Self::WAN };
 
     /// The preset of that name.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::LAN, Self::SD, Self::WAN].into_iter().find(|preset| preset.name == name)
+        [Self::LAN, Self::SD, Self::WAN, Self::AUTO].into_iter().find(|preset| preset.name == name)
     }
 }
 

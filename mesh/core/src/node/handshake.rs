@@ -101,7 +101,7 @@ impl Node {
         }
         self.duplicate_keys.on_admitted(peer, record.board.boot(), now);
         if self.links.usable().next().is_none() && self.me.record().board.boot().is_some() {
-            // The network has just come up. Rule `witnesses-first` does not wait long for the other members.
+            // The network has just come up. Rule `grantors-first` does not wait long for the other members.
             self.links.retry_now(now);
         }
         self.links.on_admitted(peer, now);

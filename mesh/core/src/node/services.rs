@@ -624,7 +624,12 @@ impl Node {
         findings.extend(self.states(&instance));
         findings.extend(self.operator(row));
         findings.push(Finding::Row(row.epoch.0, row.revision));
-        findings.into_iter().map(Reason::from).collect()
+        // `Reason` is released, and this is its only variant for a plain sentence.
+        let lease = self
+            .failover
+            .explain_lease(row, now)
+            .map(crate::interface::reason::CommandError::Refused);
+        findings.into_iter().map(Reason::from).chain(lease.map(Reason::from)).collect()
     }
 }
 

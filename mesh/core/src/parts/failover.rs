@@ -23,6 +23,7 @@
 //! - `keys`, `neighbours`: fetch the keys for secrets, and the orders of services on the same network.
 //! - `lineage`: the active and the boards with copies notice a board that went back in time.
 //! - `preparation`: a board gets ready for a new version while the old one runs.
+//! - `returns`: an instance returns to a board that has rebooted.
 //! - `forwarded`, `executed`, `recoveries`: a board executes an order for the master.
 //!
 //! A lease that a master grants never outlives the master's own lease (*nested*), so a new master inherits no
@@ -40,6 +41,7 @@ mod master;
 mod neighbours;
 mod preparation;
 mod recoveries;
+mod returns;
 pub mod standby;
 
 use core::time::Duration;
@@ -63,6 +65,7 @@ use crate::base::machine::{Time, Timeout};
 use crate::base::promises::{Preset, promised};
 use crate::base::signed::Signed;
 use crate::interface::io::Exit;
+use crate::policy::lease_times::LinkDelays;
 use crate::service::order::{Instance, Serving, SignedOrder};
 use crate::state::change::Change;
 /// Release 0.1.0 has these here.
@@ -93,6 +96,9 @@ pub struct Failover {
     abilities: BTreeMap<Instance, Ability>,
     /// The promises to actives.
     granted: BTreeMap<Instance, Granted>,
+    /// For the preset `auto`, by standby.
+    link_delays: BTreeMap<NodeId, LinkDelays>,
+    returns: returns::Returns,
     /// When this process began.
     started_at: Time,
     /// After a restart: until when forgotten promises of the earlier process may bind this board.
@@ -253,6 +259,8 @@ impl Failover {
             standby_watches: BTreeMap::new(),
             abilities: BTreeMap::new(),
             granted: BTreeMap::new(),
+            link_delays: BTreeMap::new(),
+            returns: Default::default(),
             started_at: now,
             restart_wait_until: if grants_ms > 0 { now + forgotten } else { now },
             appoint_at: now,
@@ -323,6 +331,7 @@ impl Failover {
         let (table, now) = (&newest.table, ctx.now);
         let exists = |instance: &Instance| table.row(instance).is_some();
         self.granted.retain(|instance, g| g.promise.binds(now) || exists(instance));
+        self.link_delays.retain(|node, _| ctx.members.get(node).is_some());
         self.skipped_boards.retain(|instance, _| exists(instance));
         let future_standbys = |instance: &Instance| table.row(instance).and_then(|row| row.fill);
         self.future_standbys

@@ -75,6 +75,10 @@ enum Attribute {
 }
 
 impl Constraint {
+    pub(crate) fn names_board(&self) -> bool {
+        self.is_equal && matches!(self.attribute, Attribute::Hostname | Attribute::Id)
+    }
+
     /// Whether this board meets the condition. As in Docker, the case of letters does not count.
     pub fn holds_for(&self, board: &NodeRecord) -> bool {
         let is = |value: &str| value.eq_ignore_ascii_case(&self.value);

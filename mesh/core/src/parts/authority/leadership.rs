@@ -8,9 +8,10 @@ use super::fitness::Progress;
 use super::{Authority, Role};
 use crate::base::id::{Incarnation, NodeId, Signature};
 use crate::base::machine::Time;
-use crate::base::promises::lease_end;
+use crate::base::promises::{Preset, lease_end};
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
+use crate::policy::lease_times::LinkDelays;
 use crate::state::directory::Announcement;
 use crate::state::table::{Table, Version, Voters};
 use crate::state::voters::{Confirmation, Signatures, SignedTable, can_sign};
@@ -36,6 +37,8 @@ pub(super) struct Leadership {
     /// The latest end of any lease that this master had. It binds this board after it steps down (rule
     /// `issued-lease-binds`).
     issued: Time,
+    /// The lease that heartbeats ask for, and the time of its last change.
+    asked: (Duration, Option<Time>),
     pub(super) peers: BTreeMap<NodeId, Peer>,
     own_progress: Progress,
     /// Since when this board is listed as drained or leaving.
@@ -50,6 +53,9 @@ pub(super) struct Leadership {
 pub(super) struct Peer {
     /// When the master sent the newest heartbeat that the peer has answered.
     pub(super) acked: Option<Time>,
+    /// How much earlier than a whole lease after `acked` the peer's promises end (rule `measured-lease`).
+    shortfall: Duration,
+    delays: LinkDelays,
     /// The peer's incarnation at that answer.
     pub(super) life: Option<Incarnation>,
     /// When the peer's last answer arrived.
@@ -71,6 +77,17 @@ struct Signed {
 }
 
 impl Peer {
+    /// The start of a lease of the preset that ends with the peer's promises.
+    fn counted_from(&self) -> Option<Time> {
+        self.acked.map(|acked| acked - self.shortfall)
+    }
+
+    fn confirm(&mut self, sent: Time, shortfall: Duration) {
+        let from = self.counted_from().unwrap_or_default().max(sent - shortfall);
+        let acked = self.acked.unwrap_or_default().max(sent);
+        (self.acked, self.shortfall) = (Some(acked), acked.since(from));
+    }
+
     /// The signature of this statement.
     fn signature(&self, confirmation: &Confirmation) -> Option<Signature> {
         let of = |signed: &Signed| {
@@ -89,12 +106,32 @@ impl Leadership {
             next: now,
             deadline: now + lease * 2,
             issued: now,
+            asked: (lease, None),
             peers: BTreeMap::new(),
             own_progress: Progress::default(),
             drained_or_leaving_since: None,
             learners: Vec::new(),
             learning_since: BTreeMap::new(),
         }
+    }
+
+    /// Chooses the times of the next heartbeats: those of the slowest voter, or the longest if one is late.
+    fn adapt(&mut self, table: &Table, preset: Preset, now: Time) -> Preset {
+        let recent = now - preset.for_lease(self.asked.0).heartbeat * 2;
+        let voters = self.peers.iter_mut().filter(|(node, _)| table.voters.contains(node));
+        let all = voters.map(|(_, peer)| {
+            peer.delays.record(now.since(self.next), now);
+            if peer.acked < Some(recent) {
+                peer.delays.restart();
+            }
+            peer.delays.times(preset, now)
+        });
+        let times =
+            all.max_by_key(|it| it.lease).filter(|_| table.incoming.is_none()).unwrap_or(preset);
+        if times.lease != self.asked.0 {
+            self.asked = (times.lease, Some(now));
+        }
+        times
     }
 
     pub(super) fn since(&self) -> Time {
@@ -146,7 +183,7 @@ impl Leadership {
         let end = |side: &Voters| {
             let acked = |node: &NodeId| match *node == self.me {
                 true => Some(now),
-                false => self.peer(node).acked,
+                false => self.peer(node).counted_from(),
             };
             let mut sent: Vec<Option<Time>> = side.iter().map(acked).collect();
             lease_end(&mut sent, lease)
@@ -172,7 +209,11 @@ impl Authority {
         if ctx.now < leadership.next {
             return;
         }
-        (leadership.last, leadership.next) = (ctx.now, ctx.now + self.preset.heartbeat);
+        let times = leadership.adapt(&self.table, self.preset, ctx.now);
+        // The answers to this heartbeat count as those before a change, so the next one follows soon.
+        let times =
+            if leadership.asked.1 == Some(ctx.now) { self.preset.shortest() } else { times };
+        (leadership.last, leadership.next) = (ctx.now, ctx.now + times.heartbeat);
         leadership.own_progress.observe(self.durable, self.committed, ctx.now);
         self.want_specs(ctx);
         self.govern(ctx);
@@ -200,7 +241,13 @@ impl Authority {
         peer.durable = peer.durable.max(ok.durable);
         peer.progress.observe(peer.durable, self.committed, ctx.now);
         if ok.sent != 0 {
-            peer.acked = peer.acked.max(Some(Time(ok.sent)));
+            let ((asked, changed), sent) = (leadership.asked, Time(ok.sent));
+            let promised = if Some(sent) > changed { asked } else { self.preset.shortest().lease };
+            // The first answer of a term waits for the disk.
+            if peer.acked.is_some() {
+                peer.delays.record(ctx.now.since(sent), ctx.now);
+            }
+            peer.confirm(sent, self.preset.lease.saturating_sub(promised));
             peer.life = ctx.incarnation_of(&from);
         }
         self.record_issued(ctx);
@@ -293,7 +340,7 @@ impl Authority {
 
     fn send_heartbeats(&mut self, ctx: &mut CallContext<'_>) {
         let Role::Leader(leadership) = &mut self.role else { return };
-        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        let lease_ms = u32::try_from(leadership.asked.0.as_millis()).unwrap_or(u32::MAX);
         for (node, peer) in &mut leadership.peers {
             ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
             // Only a board that has stored the last version gets the next version at once. So tables do not queue up at

@@ -14,6 +14,7 @@
 //! - `delays`: whether this board or a target delays the copies.
 //! - `trial`: tries a new specification, and rolls it back if it fails.
 //! - `restart`: restarts an instance at an operator's request.
+//! - `sole`: an instance without a standby needs no grants.
 //! - `stopped`: copies the last state of a stopped instance.
 //! - `fsyncs`: which boards the fsyncs of a service with the write log need.
 //! - `jobs`: a job claims each due time in the placement table before it runs.
@@ -33,6 +34,7 @@ pub(super) mod proof;
 pub mod renewal;
 mod restart;
 mod serving;
+pub(super) mod sole;
 mod stopped;
 pub(super) mod trial;
 
@@ -121,13 +123,14 @@ impl Failover {
         let Some(assignment) = self.assignments.get(instance) else { return };
         let Some(newest) = ctx.directory.newest() else { return };
         let Some(row) = newest.table.row(instance) else { return };
-        let until = assignment.lease.until();
+        let until = assignment.lease.granted_until();
         let alone = assignment.run == Run::Running && until <= ctx.now;
         let keeps = ctx.specs.get(&assignment.row.spec).is_some_and(|spec| {
             spec.on_isolation == OnIsolation::KeepRunning && spec.state.is_some()
         });
         let (old, new) = (assignment.row.epoch, row.epoch);
-        if !alone || !keeps || new <= old {
+        let was_sole = assignment.lease.until() > ctx.now && row.active != assignment.row.active;
+        if !alone || !(keeps || was_sole) || new <= old {
             return;
         }
         let for_ms = u64::try_from(ctx.now.since(until).as_millis()).unwrap_or(u64::MAX);
@@ -153,6 +156,9 @@ impl Failover {
         // This board does not remember what a former standby granted to the earlier process.
         assignment.switch.old_lease_until =
             self.restart_wait_until.max(ctx.now + self.preset.lease);
+        if !assignment.row.ready {
+            assignment.sole.ungranted_until = assignment.switch.old_lease_until;
+        }
         self.assignments.insert(instance, assignment);
     }
 
@@ -175,6 +181,7 @@ impl Failover {
             .entry(instance.clone())
             .or_insert_with(|| Assignment::new(row.clone(), now));
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
+        assignment.sole.on_row(known.as_ref());
         let was_saving = (changed || row.retiring) && assignment.save_again();
         let standby_spec = self.abilities.get(&instance).map(|it| it.spec);
         assignment.update_trial(ctx, &row, moved, standby_spec);
@@ -184,6 +191,7 @@ impl Failover {
         if moved {
             assignment.reset_for_epoch(row.clone(), now);
             assignment.log.is_recovered = is_recovered;
+            assignment.moves.home = self.returns.inherited(&row, now);
             assignment.require_proof(self.awaits_first_table);
             // A power cut may have removed the records "assigned" and "began" of this epoch.
             assignment.reload_captures(ctx.holdings, &instance);
@@ -199,9 +207,7 @@ impl Failover {
         assignment.follow_protection(ctx, known.as_ref());
         assignment.forget_last_copy();
         assignment.plan_trial(ctx);
-        assignment.learnt = now;
-        assignment.lease.renew_at = now;
-        assignment.claim_at = now;
+        (assignment.learnt, assignment.lease.renew_at, assignment.claim_at) = (now, now, now);
         let stops = assignment.has_shim() && (moved || changed || assignment.row.retiring);
         if let Some(epoch) = self.ending.remove(&instance) {
             // The instance was here before, and has not ended yet. The next start must wait for that.
@@ -339,7 +345,7 @@ impl Failover {
         if !resumes && (bound || (silent && !assignment.row.released)) {
             return;
         }
-        if assignment.proof != Proof::Settled {
+        if assignment.proof != Proof::Settled || assignment.sole.may_return {
             return;
         }
         if self.keys.wait(ctx, &assignment.row) {

@@ -71,8 +71,11 @@ impl Failover {
         self.switch_if_copied(ctx, snapshot, instance);
         self.advance_job(ctx, snapshot, instance);
         self.announce_delays(ctx, instance);
+        self.request_return(ctx, snapshot, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
-        if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment) {
+        if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment)
+            && !assignment.must_delay(claimed, ctx.now)
+        {
             self.claim(ctx, snapshot, &row, claimed);
         }
     }

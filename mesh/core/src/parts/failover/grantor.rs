@@ -32,6 +32,8 @@ pub struct Granted {
     confirmed: u64,
     /// The highest [`Renew::sent`] that was granted.
     sent: u64,
+    /// The length of the last grant.
+    pub(super) lease: Duration,
     /// Whether the active has returned all these grants.
     pub(super) is_returned: bool,
 }
@@ -46,6 +48,7 @@ impl Granted {
             heard: now,
             confirmed: 0,
             sent: 0,
+            lease: Duration::ZERO,
             is_returned: false,
         }
     }
@@ -76,6 +79,10 @@ impl Failover {
             if row.epoch > renew.epoch && snapshot.reign.is_some() {
                 self.notices.push(super::Notice::Tell(from));
             }
+            if row.active == me && row.is_taken_over() && renew.acked != 0 {
+                // The former active lives, so its lease was too short.
+                self.link_delays.entry(from).or_default().record(self.preset.lease, ctx.now);
+            }
             return;
         }
         if renew.lease_ms == 0 {
@@ -98,7 +105,7 @@ impl Failover {
             ctx.now < self.restart_wait_until && is_standby && !self.still_binds(ctx, &renew);
         let full =
             self.granted.len() >= INSTANCES_MAX && !self.granted.contains_key(&renew.instance);
-        if lease < self.preset.heartbeat || silent || full {
+        if lease < self.preset.shortest().heartbeat.min(asked) || silent || full {
             return;
         }
         let is_first = self
@@ -187,6 +194,7 @@ impl Failover {
             granted.confirmed = renew.confirmed;
         }
         granted.promise.extend(now, lease);
+        granted.lease = lease;
         granted.sent = granted.sent.max(renew.sent);
         true
     }
@@ -204,6 +212,7 @@ impl Failover {
             heard: Time(0),
             confirmed: 0,
             sent: 0,
+            lease: Duration::ZERO,
             is_returned: false,
         };
         self.granted.insert(instance.clone(), granted);

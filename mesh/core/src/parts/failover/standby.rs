@@ -12,6 +12,7 @@ use super::lineage::keep_folder_with_tail;
 use super::{AuthoritySnapshot, Failover, want_spec};
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
+use crate::base::promises::Preset;
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
@@ -111,7 +112,7 @@ impl Failover {
             let own = ctx.holdings.take_from(&row);
             let own = own.filter(|_| row.lost || !ctx.holdings.is_outdated(&row));
             let from = if stateless { Some(CheckpointId::default()) } else { own };
-            let heartbeat = self.preset.heartbeat;
+            let heartbeat = self.granted_times(&row).heartbeat;
             let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
             if ctx.now < free_at {
                 watch.poll_at = free_at;
@@ -176,12 +177,22 @@ impl Failover {
         mine.map_or(learnt, |granted| granted.heard.max(learnt))
     }
 
+    /// The times of the last grant to the active.
+    pub(super) fn granted_times(&self, row: &Row) -> Preset {
+        let granted = self.granted.get(&row.instance()).filter(|it| it.epoch == row.epoch);
+        granted.map_or(self.preset, |it| self.preset.for_lease(it.lease))
+    }
+
     /// When this board may ask for the instance. The active must have been silent for the lease time plus the grace
     /// time, counted from the last contact or from when this board became its standby. No promise of this board,
     /// remembered or forgotten, may still bind.
     fn may_take_at(&self, row: &Row) -> Time {
         let granted = self.granted.get(&row.instance());
-        let silence = self.last_contact(row) + self.preset.lease + self.preset.grace;
+        let times = self.granted_times(row);
+        // The lease of a former standby may be the longest one.
+        let learnt = self.standby_watches.get(&row.instance()).map_or(Time::NEVER, |it| it.learnt);
+        let silence = (self.last_contact(row) + times.lease + times.grace)
+            .max(learnt + self.preset.lease + self.preset.grace);
         let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
         silence.max(promise).max(self.restart_wait_until)
     }

@@ -11,6 +11,7 @@ use super::jobs::JobState;
 use super::peak::Peak;
 use super::proof::Proof;
 use super::renewal::Lease;
+use super::sole::Sole;
 use super::stopped::LastCopy;
 use super::trial::Trial;
 use crate::base::id::{Epoch, NodeId};
@@ -89,6 +90,7 @@ pub struct Assignment {
     pub(super) failures: Failures,
     pub(super) delays: Delays,
     pub(super) giving_way: GivingWay,
+    pub(super) sole: Sole,
 }
 
 /// The processes or containers of the last start.
@@ -163,6 +165,8 @@ pub(in crate::parts::failover) struct StandbySwitch {
 pub(in crate::parts::failover) struct MoveHistory {
     /// The board that handed the instance over to this one.
     pub(super) handed_over_by: Option<NodeId>,
+    /// The board that the instance has left for a shutdown.
+    pub(in crate::parts::failover) home: Option<NodeId>,
     /// Whether the instance has run well under this epoch. Then `handed_over_by` does not matter any more.
     pub(in crate::parts::failover) has_settled: bool,
     /// The order for which the last handover began.
@@ -212,6 +216,7 @@ impl Assignment {
             failures: Failures::default(),
             delays: Delays::default(),
             giving_way: GivingWay::default(),
+            sole: Sole::default(),
             row,
             run: Run::Idle,
             last_exit: None,
@@ -245,6 +250,7 @@ impl Assignment {
         self.data.began = before.data.began;
         self.durable.began = before.durable.began;
         self.trial = before.trial;
+        self.sole = before.sole;
     }
 
     /// Whether this board gave up the present epoch.
@@ -463,6 +469,7 @@ impl Assignment {
     /// Records that the assignment of this epoch is durable.
     pub(super) fn record_assigned_durable(&mut self, epoch: Epoch) {
         self.durable.assigned = self.durable.assigned.max(Some(epoch));
+        self.sole.on_row_durable();
     }
 
     /// Records that from now on the folder of this instance may hold writes that no other board has.

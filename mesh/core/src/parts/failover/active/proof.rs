@@ -68,6 +68,10 @@ impl Assignment {
         if is_damaged || has_table && standby.is_none() {
             return Some(Proof::Settled);
         }
+        if row.standby.is_none() && self.lease.until() > self.lease.granted_until() {
+            // No board answers, and none has a copy (rule `sole-board-runs-on`).
+            return None;
+        }
         let copy = standby.and_then(|it| lineage.compared.get(&it));
         let is_expected = standby
             .is_none_or(|it| ctx.members.is_up(&it) || row.ready && !ctx.members.has_left(&it));

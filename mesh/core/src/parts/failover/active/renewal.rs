@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::Run;
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
-use crate::base::promises::lease_end;
+use crate::base::promises::{Preset, lease_end};
 use crate::interface::io::Effect;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::master::without_data::{CONFIRM_INTERVAL, CONFIRMED_FOR};
@@ -18,11 +18,13 @@ use crate::state::table::{Row, Voters};
 use crate::wire::failover::{Grant, Renew, Support, WantSupport};
 use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
 
+/// From this wire version on, a standby grants a lease that is shorter than its own heartbeat.
+const WIRE_SHORT_LEASES: u16 = 5;
 /// How long one request keeps the link to a grantor open.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 
 /// The most boards that a start waits for: the standby, and the old and the new voters.
-const WITNESSES_MAX: usize = 8;
+const GRANTORS_MAX: usize = 8;
 
 /// A grant is remembered for this many leases: the next request to that grantor must confirm it.
 const GRANTS_KEPT: u32 = 8;
@@ -35,6 +37,10 @@ pub struct Lease {
     supports: (Voters, BTreeMap<NodeId, Time>),
     /// Until when a majority of the voters supports the instance (rule `voters-extend-lease`).
     supported_until: Time,
+    /// The end of the lease that this board has given itself (rule `sole-board-runs-on`).
+    own_until: Time,
+    /// The length in the last request.
+    asked: Duration,
     pub(super) renew_at: Time,
     /// Grants of requests up to this time do not count: they may have been returned.
     discarded_at: Option<Time>,
@@ -59,6 +65,8 @@ impl Lease {
             grants: BTreeMap::new(),
             supports: Default::default(),
             supported_until: Time::default(),
+            own_until: Time::default(),
+            asked: Duration::MAX,
             renew_at: now,
             discarded_at: None,
             linked: None,
@@ -69,6 +77,11 @@ impl Lease {
 
     /// Until when the instance may run, by this board's clock.
     pub fn until(&self) -> Time {
+        self.granted_until().max(self.own_until)
+    }
+
+    /// Until when the instance may run by promises.
+    pub(super) fn granted_until(&self) -> Time {
         self.grants.values().map(|granted| granted.until).fold(self.supported_until, Time::max)
     }
 
@@ -110,6 +123,11 @@ impl Lease {
         is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
     }
 
+    /// Whether the service of the order that was checked last has data for sure.
+    pub(super) fn has_data(&self) -> bool {
+        self.lacks_data.is_some_and(|(_, lacks)| !lacks)
+    }
+
     /// Records that the service of this order has data, although its file names none.
     pub(in crate::parts::failover) fn record_data(&mut self, order: SpecHash) {
         self.lacks_data = Some((order, false));
@@ -123,7 +141,10 @@ impl Lease {
     /// Whether the service has no data, and has stopped because no master answers.
     pub(crate) fn waits_for_master(&self, now: Time) -> bool {
         let lacks_data = self.lacks_data.is_some_and(|(_, lacks)| lacks);
-        lacks_data && self.confirmed.is_some() && self.is_unconfirmed(now, CONFIRMED_FOR)
+        lacks_data
+            && self.own_until <= now
+            && self.confirmed.is_some()
+            && self.is_unconfirmed(now, CONFIRMED_FOR)
     }
 
     /// Whether this standby has a new link and has granted nothing since. Perhaps it was restarted, and does
@@ -153,24 +174,89 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         instance: &Instance,
     ) {
-        let heartbeat = self.preset.heartbeat;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         if !assignment.needs_lease(ctx.now) || ctx.now < assignment.lease.renew_at {
             return;
         }
-        if !assignment.has_shim() && awaits_witness(ctx, &assignment.row) {
-            assignment.lease.renew_at = ctx.now + heartbeat / 4;
+        if (!assignment.has_shim() || assignment.is_paused())
+            && awaits_grantor(ctx, &assignment.row)
+        {
+            assignment.lease.renew_at = ctx.now + self.preset.heartbeat / 4;
             return;
         }
+        let times = self.measure_times(ctx, instance).unwrap_or(self.preset);
+        self.request_lease(ctx, snapshot, instance, times);
+        self.extend_alone(ctx, instance);
+    }
+
+    /// With the preset `auto`: the times for a pair that works.
+    fn measure_times(&mut self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Preset> {
+        let it = self.assignments.get(instance).filter(|_| self.preset.is_measured())?;
+        let standby = it.row.standby.filter(|node| ctx.speaks(node, WIRE_SHORT_LEASES))?;
+        let (due, last) = (it.lease.renew_at, self.preset.for_lease(it.lease.asked));
+        let sent = it.lease.sent(&standby).filter(|sent| due.since(*sent) <= last.heartbeat * 2)?;
+        let delays = self.link_delays.entry(standby).or_default();
+        delays.record(ctx.now.since(due), ctx.now);
+        let is_settled = it.run == Run::Running && it.row.ready && it.row.fill.is_none();
+        (is_settled && it.handover.is_none() && ctx.now.since(sent) <= last.heartbeat * 2)
+            .then(|| delays.times(self.preset, ctx.now))
+    }
+
+    /// Rule `sole-board-runs-on`. Grants come first, because an own lease delays a first standby.
+    fn extend_alone(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(it) = self.assignments.get_mut(instance) else { return };
+        let (before, until) = (it.lease.until(), ctx.now + self.preset.lease);
+        let is_needed = it.lease.granted_until() + self.preset.heartbeat * 2 < until;
+        if is_needed && !it.is_giving_way() && it.may_run_alone(ctx, self.started_at) {
+            (it.lease.own_until, it.sole.ungranted_until) = (until, until);
+            self.use_lease(ctx, instance, before);
+        }
+    }
+
+    /// What `why` says about the length of a lease, on the boards of the pair.
+    pub(crate) fn explain_lease(&self, row: &Row, now: Time) -> Option<String> {
+        let here = self.assignments.get(&row.instance());
+        if here.is_some_and(|it| it.lease.own_until > now.max(it.lease.granted_until())) {
+            return Some(
+                "no other board may take it, so this board extends the lease itself".to_owned(),
+            );
+        }
+        let standby =
+            row.standby.filter(|_| self.preset.is_measured() && row.ready && !row.retiring)?;
+        let (times, reason) = match here {
+            Some(it) => {
+                (self.preset.for_lease(it.lease.asked), self.link_delays.get(&standby)?.reason(now))
+            }
+            None => {
+                self.standby_watches.get(&row.instance())?;
+                (self.granted_times(row), "the active has chosen that".to_owned())
+            }
+        };
+        Some(format!("its leases last {} ms (preset `auto`): {reason}", times.lease.as_millis()))
+    }
+
+    fn request_lease(
+        &mut self,
+        ctx: &mut CallContext<'_>,
+        snapshot: &AuthoritySnapshot,
+        instance: &Instance,
+        times: Preset,
+    ) {
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        let last =
+            self.preset.for_lease(core::mem::replace(&mut assignment.lease.asked, times.lease));
+        let heartbeat = last.heartbeat;
         let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
         let is_urgent =
             standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
         let is_urgent = is_urgent || assignment.depends_on_former(ctx.now);
         let left = assignment.lease.until().since(ctx.now);
-        let is_short = !left.is_zero() && left < self.preset.lease / 2;
+        let is_short = !left.is_zero() && left < last.lease / 2;
+        // A master with a short lease grants a shorter one than this board asks for.
+        let pause = self.preset.for_lease(left).heartbeat.min(times.heartbeat);
         assignment.lease.renew_at = match is_urgent || is_short {
-            true => ctx.now + heartbeat / 4,
-            false => next_beat(ctx.now, heartbeat),
+            true => ctx.now + pause.min(heartbeat / 4),
+            false => next_beat(ctx.now, pause),
         };
         // An instance that is being given up needs no lease, and no board is to promise one.
         if assignment.is_giving_way() || assignment.handover.is_some_and(|it| !it.can_be_undone()) {
@@ -196,7 +282,7 @@ impl Failover {
         } else if is_overdue(1) {
             grantors.extend(snapshot.master);
         }
-        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
+        let lease_ms = u32::try_from(times.lease.as_millis()).unwrap_or(u32::MAX);
         let (epoch, members) = (row.epoch, &*ctx.members);
         let renews: Vec<(NodeId, Renew)> = grantors
             .into_iter()
@@ -312,6 +398,7 @@ impl Failover {
     /// lasts, so it is asked at once and often.
     pub(crate) fn on_linked(&mut self, peer: NodeId, now: Time) {
         let heartbeat = self.preset.heartbeat;
+        self.link_delays.entry(peer).and_modify(|it| it.restart());
         for assignment in self.assignments.values_mut() {
             // A peer that connects repeatedly is not asked each time.
             let is_throttled =
@@ -348,6 +435,9 @@ impl Failover {
         }
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
+        if standby {
+            self.link_delays.entry(from).or_default().record(ctx.now.since(sent), ctx.now);
+        }
         // While the standby is too old for `master-confirms-dataless`, its grants count as confirmations. So the rule
         // starts from the last such grant.
         let confirms = grant.as_master || !ctx.speaks(&from, WIRE_GRACEFUL);
@@ -393,8 +483,8 @@ impl Failover {
 }
 
 /// Whether a board that may grant leases to another board with this key has yet to admit this one (rule
-/// `witnesses-first`). Asks for the missing links.
-fn awaits_witness(ctx: &mut CallContext<'_>, row: &Row) -> bool {
+/// `grantors-first`). Asks for the missing links.
+fn awaits_grantor(ctx: &mut CallContext<'_>, row: &Row) -> bool {
     let is_new =
         ctx.links.oldest_age(ctx.now).is_some_and(|age| age < ctx.me.config().preset.lease);
     if !is_new || ctx.me.record().board.boot().is_none() {
@@ -403,8 +493,8 @@ fn awaits_witness(ctx: &mut CallContext<'_>, row: &Row) -> bool {
     let may_grant =
         |node: &NodeId| row.standby == Some(*node) || ctx.directory.voters().may_vote(node);
     let others = ctx.members.up().map(|(node, _)| *node).filter(|node| *node != ctx.me.id());
-    let witnesses = others.filter(may_grant).take(WITNESSES_MAX);
-    let missing: Vec<NodeId> = witnesses.filter(|node| !ctx.links.is_usable(node)).collect();
+    let grantors = others.filter(may_grant).take(GRANTORS_MAX);
+    let missing: Vec<NodeId> = grantors.filter(|node| !ctx.links.is_usable(node)).collect();
     for node in &missing {
         ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
     }

@@ -11,7 +11,7 @@ use core::time::Duration;
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
-use crate::parts::failover::active::trial;
+use crate::parts::failover::active::{sole, trial};
 use crate::parts::failover::{AuthoritySnapshot, Failover, FutureStandby, Notice, SkipReason};
 use crate::state::change::{Change, ChangeOf};
 use crate::state::order_id::{OrderId, has_capacity};
@@ -120,7 +120,11 @@ impl Failover {
         let granted = self.granted.get(&row.instance());
         let binds = granted.is_some_and(|granted| granted.promise.binds(ctx.now));
         let silent = ctx.now < self.restart_wait_until;
-        row.standby.unwrap_or(ctx.me.id()) == by && !binds && !silent && !snapshot.inherits
+        !sole::may_be_alone(ctx, row)
+            && row.standby.unwrap_or(ctx.me.id()) == by
+            && !binds
+            && !silent
+            && !snapshot.inherits
     }
 
     /// The master's vote about a takeover. The claim itself is the vote of the standby.

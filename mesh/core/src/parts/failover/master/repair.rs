@@ -173,7 +173,21 @@ impl Failover {
             excluded.extend(fresh);
             (ctx.speaks(&row.active, WIRE_PLACES) && can_be_spared(ctx, row)).then_some(excluded)
         };
-        let Move { instance, to, .. } = rebalance::repair(placer, &excluded)?;
+        let may_return = |shift: &&Shift| {
+            let table = ctx.directory.newest().map(|newest| &newest.table);
+            let table = table.filter(|it| !it.is_draining_or_leaving(&shift.to));
+            let row = table.and_then(|it| it.row(&shift.instance));
+            let row =
+                row.filter(|it| it.epoch == shift.epoch && it.active != shift.to && !it.retiring);
+            ctx.members.is_up(&shift.to)
+                && row.and_then(excluded).is_some_and(|all| !all.contains(&shift.to))
+        };
+        let returning = || {
+            self.returns.requested(ctx.now).find(may_return).map(|it| (it.instance.clone(), it.to))
+        };
+        let (instance, to) = rebalance::repair(placer, &excluded)
+            .map(|it| (it.instance, it.to))
+            .or_else(returning)?;
         let epoch = ctx.directory.newest()?.table.row(&instance)?.epoch;
         Some(Repair {
             shift: Shift { instance, epoch, to },
@@ -206,7 +220,7 @@ impl Failover {
             .then(|| snapshot.suspected.iter().copied().chain(skipped_boards).collect())
     }
 
-    /// As active: the master wants an instance on its standby.
+    /// As active: the master wants an instance on its standby. Otherwise: the active names the board for a return.
     pub(crate) fn on_shift(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -214,7 +228,9 @@ impl Failover {
         from: NodeId,
         shift: &Shift,
     ) {
-        let Some(assignment) = self.assignments.get(&shift.instance) else { return };
+        let Some(assignment) = self.assignments.get(&shift.instance) else {
+            return self.returns.record(ctx, from, shift);
+        };
         let matches_row = assignment.row.epoch == shift.epoch
             && assignment.row.standby == Some(shift.to)
             && !assignment.job.is_busy();

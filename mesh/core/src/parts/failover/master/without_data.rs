@@ -12,6 +12,7 @@ use crate::base::id::{Epoch, Term};
 use crate::base::machine::Time;
 use crate::base::promises::promised;
 use crate::parts::call_context::CallContext;
+use crate::parts::failover::active::sole::is_pinned;
 use crate::parts::failover::{AuthoritySnapshot, Failover};
 use crate::policy::placement::Spare;
 use crate::service::order::Instance;
@@ -114,5 +115,6 @@ fn depends_on_master(ctx: &CallContext<'_>, row: &Row) -> bool {
     let has_no_state = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
     let mut boards = [row.active].into_iter().chain(row.standby);
     (has_no_state || reported.is_some_and(|it| it.later.without_data))
+        && (row.ready || !ctx.specs.get(&row.spec).is_some_and(is_pinned))
         && boards.all(|board| ctx.speaks(&board, WIRE_GRACEFUL))
 }

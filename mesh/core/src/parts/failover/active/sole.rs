@@ -1,0 +1,74 @@
+//! An instance that no other board may take extends its own lease (rule `sole-board-runs-on`).
+//!
+//! Only a claim of the active makes a standby with data ready. So the active need not hear of a new standby in time. It
+//! only has to delay that claim until it cannot use its own lease any more.
+
+use core::time::Duration;
+
+use super::Assignment;
+use crate::base::machine::Time;
+use crate::parts::call_context::CallContext;
+use crate::service::spec::ServiceSpec;
+use crate::state::table::Row;
+use crate::wire::failover::Claimed;
+
+/// From this wire version on, actives use this rule, and masters expect it.
+const WIRE_RUNS_ALONE: u16 = 5;
+/// After its start, a board waits so long for the mesh. An operator may have recovered the service elsewhere.
+const MESH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What may remain of a row without a standby.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::parts::failover) struct Sole {
+    /// How many rows are being written.
+    unsynced_rows: u32,
+    /// Whether a power cut may bring an outdated row without a standby back.
+    pub(super) may_return: bool,
+    /// The shim may have a lease until this time that nobody has granted.
+    pub(super) ungranted_until: Time,
+}
+
+impl Sole {
+    pub(super) fn on_row(&mut self, before: Option<&Row>) {
+        self.unsynced_rows += 1;
+        self.may_return |= before.is_some_and(|row| row.standby.is_none());
+    }
+
+    pub(super) fn on_row_durable(&mut self) {
+        self.unsynced_rows = self.unsynced_rows.saturating_sub(1);
+        self.may_return &= self.unsynced_rows > 0;
+    }
+}
+
+impl Assignment {
+    /// Whether the instance needs no grant. `started_at` is the start of this process.
+    pub(super) fn may_run_alone(&self, ctx: &CallContext<'_>, started_at: Time) -> bool {
+        let stays_here = |spec| self.lease.has_data() || is_pinned(spec);
+        let has_run = self.has_shim() || self.lease.until() > started_at;
+        self.row.targets().next().is_none()
+            && self.should_run()
+            && !self.is_unused()
+            && (has_run || ctx.now.since(started_at) >= MESH_TIMEOUT)
+            && ctx.specs.get(&self.row.spec).is_some_and(stays_here)
+            && ctx.members.below(WIRE_RUNS_ALONE).next().is_none()
+    }
+
+    /// Whether this claim could let another board start while this one may still run alone.
+    pub(in crate::parts::failover) fn must_delay(&self, claim: Claimed, now: Time) -> bool {
+        let is_ungranted = self.sole.ungranted_until > now.max(self.lease.granted_until());
+        self.sole.may_return || is_ungranted && matches!(claim, Claimed::Ready | Claimed::Filled)
+    }
+}
+
+/// Whether only one board can meet the constraints. Without `state`, a standby would be ready without a claim.
+pub(in crate::parts::failover) fn is_pinned(spec: &ServiceSpec) -> bool {
+    spec.state.is_some() && spec.later.placement.constraints.iter().any(|it| it.names_board())
+}
+
+/// As master: whether the end of all promises proves nothing. The active may know only an earlier row.
+pub(in crate::parts::failover) fn may_be_alone(ctx: &CallContext<'_>, row: &Row) -> bool {
+    !row.ready
+        && ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some())
+        && ctx.speaks(&row.active, WIRE_RUNS_ALONE)
+        && !ctx.members.has_left(&row.active)
+}
