@@ -179,15 +179,20 @@ impl Note {
         let Scrubbed { damaged, repaired, lost_states, .. } = self.found;
         let found = (damaged > 0).then(|| {
             format!(
-                "a scrub found damage in its copies on this board (pieces: {damaged}, repaired: {repaired}, states \
+                "damage was found in its data on this board (pieces: {damaged}, repaired: {repaired}, states \
                  lost: {lost_states})"
             )
+        });
+        let waiting = (!self.suspects.is_empty()).then(|| {
+            "a part of its data on this board cannot be read until the other board repairs it. That board may have the \
+             only intact copy, so do not `forget` it".to_owned()
         });
         let what = self
             .damage_in_use
             .clone()
             .into_iter()
             .chain(found)
+            .chain(waiting)
             .reduce(|a, b| format!("{a}; {b}"))?;
         Some(format!(
             "{what}. Check the disk. This message ends when `{program} scrub {instance}` finds no more damage"

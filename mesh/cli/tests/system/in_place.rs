@@ -105,8 +105,13 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
     cluster.cut_power(standby);
     let read = "dd if=data of=/dev/null bs=16k count=1 iflag=direct";
     write(&cluster, active, &format!("{read} 2>&1 | grep 'output error'; {read} skip=1"));
+    let problems = |it: &Cluster| it.boards[active].status().unwrap()["problems"].to_string();
+    until("status says why", || problems(&cluster).contains("the only intact copy"));
     cluster.up(standby);
     write(&cluster, active, &format!("until {read}; do sleep 1; done"));
+    until("the damage counts once", || {
+        problems(&cluster).contains("pieces: 1, repaired: 1, states lost: 0).")
+    });
     assert!(has_equal_twins(&live));
 
     // The last capture has no file server and no log.

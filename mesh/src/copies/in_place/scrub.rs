@@ -79,7 +79,14 @@ impl StoreWorker {
         });
         found.lost_states =
             self.kept_ids().map_or(0, |left| before.len().saturating_sub(left.len())) as u64;
-        self.record_damage(found, &[]);
+        // A chunk that still waits is counted once, when its wait ends.
+        let (known, waiting) =
+            (Note::read(self.folder()).suspects(), self.damaged_suspects().unwrap_or_default());
+        let damaged = chunks.iter().filter(|it| !waiting.contains(&it.slot)).count() as u64;
+        self.record_damage(Scrubbed { damaged, ..found }, &[]);
+        if known != waiting {
+            self.forget_repaired()?;
+        }
         handled.map(|()| found)
     }
 
