@@ -11,4 +11,5 @@ pub mod power;
 pub mod record;
 pub mod remote;
 pub mod secrets;
+mod survivor;
 pub mod ticket;

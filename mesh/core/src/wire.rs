@@ -76,6 +76,8 @@ pub const WIRE_REPLACES: u16 = 5;
 pub(crate) const WIRE_COMPARES: u16 = 5;
 /// The first wire version with subscriptions, metadata, and streams of applications.
 pub const WIRE_TOPICS: u16 = 5;
+/// The first wire version in which the second of two boards takes the only vote.
+pub(crate) const WIRE_PAIRS: u16 = 5;
 /// The oldest wire version that this build speaks.
 pub const WIRE_VERSION_MIN: u16 = 1;
 

@@ -91,7 +91,10 @@ impl OneLeader {
         };
         let what = match table.rows.iter().find(is_taken) {
             Some(row) => format!("agrees to a takeover of {}", row.instance()),
-            None if table.incoming.is_some() => "changes the voters".to_owned(),
+            // The successor may end the move of the only vote, since the next voter is the successor itself.
+            None if table.incoming.is_some() && table.incoming != before.incoming => {
+                "changes the voters".to_owned()
+            }
             None => return None,
         };
         Some(format!("{what}, although leases of master n{board} may run until {}", Seconds(*end)))

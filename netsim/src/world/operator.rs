@@ -372,6 +372,12 @@ impl World {
             expires: issued + ORDER_SECONDS,
             action,
         };
+        if self.plan.boards == 2 && matches!(wanted.what, OrderKind::RecoverMesh(_)) {
+            let key = &self.boards[usize::from(board)].keypair;
+            let order = Order { operator: key.public(), ..order };
+            return SignedOrder::seal_as_survivor(&order, key, random.into())
+                .expect("a small order fits");
+        }
         let Operator { key, credential, .. } = &self.operator;
         let mut signed = SignedOrder::seal(&order, key, credential.clone());
         if matches!(wanted.what, OrderKind::Update(..)) && is_tried(&wanted.subject) {

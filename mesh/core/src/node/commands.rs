@@ -116,7 +116,11 @@ impl Node {
             return Some(CommandError::Refused(why.to_owned()).into());
         }
         let (Parts { authority, membership, .. }, mut ctx) = self.ctx(now, out);
-        Some(match ctx.timely(order) {
+        let checked = match order.order.peek().is_ok_and(|it| it.is_of_survivor()) {
+            true => ctx.own_recovery(order),
+            false => ctx.timely(order).map_err(|why| why.to_string()),
+        };
+        Some(match checked {
             Ok(decoded @ Order { action: Action::RecoverMesh { .. }, .. }) => {
                 match authority.recover_by_force(&mut ctx, order, &decoded) {
                     Ok(()) => {
@@ -127,7 +131,7 @@ impl Node {
                 }
             }
             Ok(_) => CommandError::NotHere.into(),
-            Err(why) => CommandError::Refused(why.to_string()).into(),
+            Err(why) => CommandError::Refused(why).into(),
         })
     }
 

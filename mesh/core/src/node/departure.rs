@@ -344,7 +344,7 @@ impl Node {
     fn is_alone(&self) -> bool {
         let me = self.me.id();
         let electorate = self.authority.table().electorate();
-        let decides_for_others = electorate.iter().any(|voter| *voter != me);
+        let decides_for_others = electorate.len() > 1;
         let awaited = |(node, member): (&NodeId, &Member)| {
             *node != me && member.standing != Liveness::Left && electorate.contains(&me)
         };

@@ -12,7 +12,7 @@ use crate::interface::reason::{
 };
 use crate::interface::views::{BoardState, LinkState};
 use crate::state::members::Member;
-use crate::state::table::Row;
+use crate::state::table::{Row, Table};
 use crate::trust::ticket::Revoked;
 use crate::wire::gossip::Liveness;
 use crate::wire::hello::Refusal;
@@ -21,6 +21,11 @@ use crate::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
 /// An unverifiable placement table is reported after this time. Missed updates arrive earlier, if any member still has
 /// them.
 const UNVERIFIED_REPORT_DELAY: Duration = Duration::from_secs(60);
+
+/// The boards of which a majority must be up. While the only vote moves, both of its boards are needed.
+fn needed_voters(table: &Table) -> Vec<NodeId> {
+    table.moving_vote().map_or_else(|| table.voters.to_vec(), Vec::from)
+}
 
 impl Node {
     pub(super) fn status(&self, now: Time) -> StatusView<Reason> {
@@ -84,7 +89,7 @@ impl Node {
             voters: voters.iter().map(|voter| self.name_of(voter)).collect(),
             voters_up: voters_up as u32,
             reigns: has_lease,
-            why: self.master_why(&newest.master, voters, voters_up),
+            why: self.master_why(&newest.master, &newest.table),
         })
     }
 
@@ -97,7 +102,7 @@ impl Node {
         let missing = |node: &&NodeId| **node != me && !self.links.is_usable(node);
         let named =
             |nodes: Vec<&NodeId>| nodes.into_iter().map(|node| self.name_of(node)).collect();
-        let voters = &self.authority.table().voters;
+        let voters = needed_voters(self.authority.table());
         if voters.contains(&me) {
             let down: Vec<&NodeId> = voters.iter().filter(missing).collect();
             let too_few = (voters.len() - down.len()) * 2 <= voters.len();
@@ -115,7 +120,11 @@ impl Node {
         alone.then(|| MasterReason::NoVoteHere(named(others)))
     }
 
-    fn master_why(&self, master: &NodeId, voters: &[NodeId], up: usize) -> Reason {
+    fn master_why(&self, master: &NodeId, announced: &Table) -> Reason {
+        let own = self.authority.table();
+        let is_moving = own.version > announced.version && own.moving_vote().is_some();
+        let voters = needed_voters(if is_moving { own } else { announced });
+        let up = voters.iter().filter(|voter| self.members.is_up(voter)).count();
         let missing = voters.iter().filter(|voter| !self.members.is_up(voter));
         let (left, down): (Vec<&NodeId>, Vec<&NodeId>) =
             missing.partition(|voter| self.members.has_left(voter));

@@ -6,7 +6,9 @@
 //! ```
 //!
 //! The role of the master comes first: a service that moves must not wait for a new master. The vote comes last,
-//! since every other step needs it. Each step has a time limit, and is left out if no other board can take the
+//! since every other step needs it. The only vote of two boards moves with the role of the master.
+//!
+//! Each step has a time limit, and is left out if no other board can take the
 //! role. So a withdrawal never fails. At worst the board stops as in a crash.
 
 use core::time::Duration;
@@ -30,6 +32,8 @@ use crate::wire::authority::{Clearance, Withdraw, Withdrawal as Answer};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A board that has just started connects within this time. Until then, the other boards regard it as absent.
 const CONNECTS_WITHIN: Duration = Duration::from_millis(300);
+/// How long the only vote may take to move, after the silence of a restarted board: seven writes on slow disks.
+const VOTE_MOVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a master may take to find another standby, once the row of the placement table says that one is needed.
 const FIND_STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the new standby may take to get the state.
@@ -170,6 +174,7 @@ impl Node {
         let waits_for_voters =
             now.since(withdrawal.busy_at) < promised(preset.lease) + preset.heartbeat * 2;
         match withdrawal.step {
+            Step::Master if self.move_vote(now, withdrawal, out) => true,
             Step::Master => {
                 let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
                 let may_get_successor =
@@ -201,6 +206,22 @@ impl Node {
                 is_being_replaced || waits_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
+    }
+
+    /// Moves the only vote of two boards to the other one. Returns whether to wait for that.
+    fn move_vote(&mut self, now: Time, withdrawal: &Withdrawal, out: &mut Effects) -> bool {
+        let (lasted, table) = (now.since(withdrawal.began), self.authority.table());
+        // Without services, nothing depends on the master while an agent restarts.
+        let is_needed = withdrawal.move_within.is_some() || !table.rows.is_empty();
+        if !is_needed || lasted >= promised(self.me.config().preset.lease) + VOTE_MOVE_TIMEOUT {
+            return false;
+        }
+        let is_absent = |node: NodeId| !self.links.is_usable(&node);
+        let may_connect = lasted < CONNECTS_WITHIN
+            && table.voters[..] == [self.me.id()]
+            && self.members.only_other(&self.me.id()).is_some_and(is_absent);
+        let (Parts { authority, .. }, mut ctx) = self.ctx(now, out);
+        authority.give_vote_away(&mut ctx) || may_connect
     }
 
     /// Whether a service of this board stops, or is being handed over.

@@ -16,6 +16,7 @@
 //! - `departure`: whether a board may leave. The remaining boards must keep a quorum.
 //! - `withdrawal`: whether a board can stop for a while without costing the master its lease.
 //! - `succession`: a master hands its role to another voter.
+//! - `partner`: with two boards, the only vote moves before its board stops.
 //! - `support`: while no master answers, a majority of the voters extends the leases of services.
 //! - `govern`: how many voters there are, and which boards. It replaces a voter that stays away.
 //! - `fitness`: a board that is sick, or that stores no table, gives up its vote and its role as master.
@@ -32,6 +33,7 @@ mod departure;
 mod fitness;
 mod govern;
 mod leadership;
+mod partner;
 pub mod rank;
 mod recovery;
 mod setback;
@@ -332,6 +334,7 @@ impl Authority {
         self.persisting_since.get_or_insert(ctx.now);
         self.holders.follow(&self.table);
         ctx.set_own_voters(&self.table.voters);
+        ctx.directory.set_own_pair(&self.table);
         let record = Record::Table(Box::new(self.table.clone()));
         ctx.persist(record, Purpose::Authority(DurableVote::Table(self.table.version)));
     }

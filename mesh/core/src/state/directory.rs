@@ -48,6 +48,8 @@ pub struct Directory {
     voters: KnownVoters,
     /// The voters of this board's own table, if it is a voter.
     own: Voters,
+    /// The boards that have a role in this board's own table, if they are two.
+    own_pair: Option<[NodeId; 2]>,
     /// A newer table that this board cannot verify.
     doubted: Option<Doubted>,
     /// When this board last asked for the proof of an unverified table.
@@ -155,6 +157,18 @@ impl Directory {
         let changed = newest.as_ref().is_some_and(|newest| self.follow(newest));
         self.newest = newest;
         changed
+    }
+
+    /// Notes which boards this board's own table names.
+    pub(crate) fn set_own_pair(&mut self, table: &Table) {
+        let mut named = table.electorate();
+        named.extend(table.rows.iter().flat_map(Row::boards));
+        self.own_pair = Vec::from_iter(named).try_into().ok();
+    }
+
+    /// If this board's own table names only `me` and one other board: that board.
+    pub(crate) fn paired_with(&self, me: &NodeId) -> Option<NodeId> {
+        self.own_pair.filter(|pair| pair.contains(me))?.into_iter().find(|node| node != me)
     }
 
     /// Takes a change of the voters, if the ones that this board knows have signed it. Returns whether it did.

@@ -285,6 +285,13 @@ impl Members {
         left || self.is_revoked(&Revoked::Node(*node))
     }
 
+    /// If the mesh has two members: the one that is not `me`.
+    pub(crate) fn only_other(&self, me: &NodeId) -> Option<NodeId> {
+        let mut others =
+            self.iter().map(|(node, _)| *node).filter(|it| it != me && !self.has_left(it));
+        others.next().filter(|_| others.next().is_none())
+    }
+
     /// All revocations.
     pub fn revocations(&self) -> impl Iterator<Item = (&Revoked, &Signed<Revocation>)> {
         self.revoked.iter()

@@ -244,6 +244,14 @@ impl Table {
         self.voters.iter().chain(self.incoming.iter().flatten()).copied().collect()
     }
 
+    /// While the only vote moves: the board that gives it, and the board that gets it.
+    pub(crate) fn moving_vote(&self) -> Option<[NodeId; 2]> {
+        match (&self.voters[..], &self.incoming.as_ref()?[..]) {
+            ([from], [to]) if from != to => Some([*from, *to]),
+            _ => None,
+        }
+    }
+
     /// This table as the first one of a later generation, with one voter. Everything else stays.
     pub fn recovered(self, version: Version, voter: NodeId) -> Self {
         let mut rows = self.rows;

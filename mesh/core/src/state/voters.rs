@@ -244,6 +244,11 @@ impl KnownVoters {
         self.is_open() || self.of(table.version.generation).is_some_and(same)
     }
 
+    /// The voter, if there is only one.
+    pub(crate) fn only_voter(&self) -> Option<NodeId> {
+        self.newest.voters.first().copied().filter(|_| self.newest.voters.len() == 1)
+    }
+
     /// Whether that board may be a voter, as far as this node knows.
     pub fn may_vote(&self, node: &NodeId) -> bool {
         self.all().any(|known| known.is_open() || known.voters.contains(node))
@@ -313,6 +318,10 @@ impl KnownVoters {
         let before = core::mem::replace(&mut self.newest, GenerationVoters { since, voters });
         let earlier = core::mem::take(&mut self.earlier);
         self.earlier = List::capped([before].into_iter().chain(earlier));
+        if order.is_of_survivor() {
+            // A board that joins later cannot check this order. The changes would bind it to the old generation.
+            self.changes = List::default();
+        }
         self.recovery = Some(Box::new(signed.clone()));
         true
     }

@@ -32,7 +32,9 @@ impl Explain for MasterReason {
                 [voter] => write!(
                     f,
                     "waiting for {voter}, the only voter: until it is up, nothing can be changed or \
-                     started here"
+                     started here. If it is switched off or broken, continue without it: `{} recover --dead {} --force`",
+                    terms.hedgerow,
+                    quote(voter)
                 ),
                 _ => write!(
                     f,
@@ -54,9 +56,10 @@ fn too_few_voters(
     let wait = format!("Wait for {all_down}: after a power cut, a board may need some minutes");
     let (until, gone) = match (down, left) {
         ([], _) => (String::new(), format!("{all_left} left")),
-        ([one], []) => {
-            (format!(" until {one} returns"), format!("{wait}. If it is gone permanently"))
-        }
+        ([one], []) => (
+            format!(" until {one} returns"),
+            format!("{wait}. If it is switched off or broken, continue without it"),
+        ),
         (_, []) => (
             format!(" until one of {all_down} returns"),
             format!("{wait}. If they are gone permanently"),

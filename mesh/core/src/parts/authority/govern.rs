@@ -26,6 +26,10 @@ const SERVICES_MOVE_MAX: Duration = Duration::from_secs(20);
 impl Authority {
     /// Checks whether the voters should change, and starts the change as soon as it can succeed.
     pub(super) fn govern(&mut self, ctx: &mut CallContext<'_>) {
+        if self.vote_receiver(ctx).is_some() {
+            self.hand_over(ctx);
+            return;
+        }
         let settled = self.committed == self.table.version && self.table.incoming.is_none();
         if !settled || self.leadership(ctx.now).is_none() {
             return;
@@ -43,6 +47,9 @@ impl Authority {
         // New voters have made no promise to earlier masters, and could elect a master that ignores the inherited
         // leases. New voters do not know the leases that this board has extended as a voter either.
         if self.forget_departed(ctx) || self.inherits(ctx.now) || self.supports_any(ctx.now) {
+            return;
+        }
+        if self.table.is_drained(&ctx.me.id()) && self.give_vote_away(ctx) {
             return;
         }
         let wanted = self.wanted_voters(ctx);
@@ -85,6 +92,11 @@ impl Authority {
     /// A joint table (old and new voters) was committed. From now on only the new voters count.
     pub(super) fn finish_voter_change(&mut self, ctx: &mut CallContext<'_>) {
         let Some(incoming) = self.table.incoming.clone() else { return };
+        // With the last table only here, this board could not be elected, and would refuse its vote to the other one.
+        if self.vote_receiver(ctx).is_some() {
+            self.hand_over(ctx);
+            return;
+        }
         let names = incoming.iter().map(|node| ctx.name_of(node)).collect();
         ctx.event(Event::VotersChanged { voters: names });
         self.propose(ctx, |table| {

@@ -45,7 +45,9 @@ pub(super) struct Leadership {
     pub(super) drained_or_leaving_since: Option<Time>,
     /// Boards that get the table now, so that they can become voters.
     pub(super) learners: Vec<NodeId>,
-    /// When each of these boards became a learner. Boards that were slow are remembered for some time.
+    /// The second of two boards. It gets the tables like a learner.
+    pub(super) partner: Option<NodeId>,
+    /// When each learner became one. Boards that were slow are remembered for some time.
     learning_since: BTreeMap<NodeId, Time>,
 }
 
@@ -111,6 +113,7 @@ impl Leadership {
             own_progress: Progress::default(),
             drained_or_leaving_since: None,
             learners: Vec::new(),
+            partner: None,
             learning_since: BTreeMap::new(),
         }
     }
@@ -305,6 +308,7 @@ impl Authority {
         if !self.table.is_majority(durable) {
             return;
         }
+        let has_partner = leadership.partner.is_some();
         self.committed = version;
         ctx.event(Event::TableChosen {
             term: version.term.0,
@@ -324,6 +328,9 @@ impl Authority {
         ctx.follow(&announced);
         self.announcement = Some(announced);
         self.settle_changes();
+        if has_partner {
+            self.send_heartbeats(ctx);
+        }
         self.finish_voter_change(ctx);
         self.propose_waiting(ctx);
     }
@@ -348,7 +355,9 @@ impl Authority {
             let due = peer.table_sent.is_none_or(|(version, sent)| {
                 peer.durable >= version || ctx.now.since(sent) >= RESEND
             });
-            let lacks = peer.durable < self.table.version && due;
+            // If a power cut left the last table of a move only with the former voter, neither board could be elected.
+            let is_early = leadership.partner == Some(*node) && self.durable < self.table.version;
+            let lacks = peer.durable < self.table.version && due && !is_early;
             if lacks && ctx.links.is_usable(node) {
                 peer.table_sent = Some((self.table.version, ctx.now));
             }
@@ -371,9 +380,10 @@ impl Authority {
     /// Keeps one entry for each voter and each learner, and for no other board.
     fn update_peers(&mut self, ctx: &CallContext<'_>) {
         let me = ctx.me.id();
-        let mut wanted = self.table.electorate();
+        let (mut wanted, partner) = (self.table.electorate(), self.partner(ctx));
         let Role::Leader(leadership) = &mut self.role else { return };
-        wanted.extend(leadership.learners.iter().copied());
+        leadership.partner = partner;
+        wanted.extend(leadership.learners.iter().copied().chain(partner));
         wanted.remove(&me);
         leadership.peers.retain(|node, _| wanted.contains(node));
         for node in wanted {

@@ -68,6 +68,11 @@ impl Authority {
     pub(super) fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
         let Role::Leader(leadership) = &self.role else { return None };
         self.leadership(ctx.now)?;
+        if let Some(receiver) = self.vote_receiver(ctx) {
+            // Only that board can end the move, even if it has become unfit since.
+            return (self.committed == self.table.version && self.supports(ctx, &receiver))
+                .then_some(receiver);
+        }
         if self.committed != self.table.version || self.table.incoming.is_some() {
             return None;
         }
@@ -87,7 +92,7 @@ impl Authority {
     }
 
     /// Whether `node` may become the successor.
-    fn could_inherit(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    pub(super) fn could_inherit(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let board = ctx.members.get(node).map(|member| &member.record.board);
         *node != ctx.me.id()
             && board.is_some_and(|board| board.durable && board.wire.1 >= WIRE_HANDS_OVER)

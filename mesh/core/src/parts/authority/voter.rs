@@ -276,7 +276,8 @@ impl Authority {
 
     /// Whether this node is master and prepares that board to become a voter.
     pub(crate) fn is_learner(&self, node: &NodeId) -> bool {
-        matches!(&self.role, Role::Leader(leadership) if leadership.learners.contains(node))
+        matches!(&self.role, Role::Leader(leadership)
+            if leadership.learners.contains(node) || leadership.partner == Some(*node))
     }
 
     /// Whether an answer counts: it comes from a voter or a learner, and its term is plausible.

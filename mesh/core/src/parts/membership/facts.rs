@@ -440,9 +440,9 @@ pub(super) fn request_voter_proof(ctx: &mut CallContext<'_>) {
     ctx.request_voter_changes(voters);
 }
 
-/// An operator recovered the mesh by force. From now on the board that the order names decides.
+/// The mesh was recovered by force. From now on the board that the order names decides.
 fn on_recovered(ctx: &mut CallContext<'_>, signed: &SignedOrder) {
-    if let Ok(order) = ctx.authorised(signed)
+    if let Some(order) = ctx.authorised(signed).ok().or_else(|| ctx.partners_recovery(signed))
         && ctx.directory.recover(signed, &order)
     {
         ctx.remember_voters();
