@@ -60,6 +60,12 @@ pub(crate) enum Fault {
     ReadyWithAnyState,
     /// During a switch, an fsync needs only the filled board (rule `both-while-switching`).
     SwitchDropsTheStandby,
+    /// The board that gives the only vote away writes the last table itself (rule `vote-moves-first`, like the next two).
+    GiverEndsTheMove,
+    /// The only voter sends a table before its own disk has it.
+    PartnerStoresFirst,
+    /// The board that gets the only vote ignores the leases of the other one.
+    PartnerInheritsNothing,
 }
 
 impl Fault {
@@ -97,6 +103,9 @@ impl Fault {
             | Self::ClaimsBeforeDurable
             | Self::ReadyWithAnyState
             | Self::SwitchDropsTheStandby => super::FSYNCS,
+            Self::GiverEndsTheMove | Self::PartnerStoresFirst | Self::PartnerInheritsNothing => {
+                super::PAIR
+            }
         }
     }
 }

@@ -54,6 +54,8 @@
 //! older release. The fourth has both kinds of lease. In the fifth, master and standby are one board that dies, and
 //! the service must be able to run on without a stop.
 //!
+//! **The run `pair`** moves the only vote of two boards: see `pair.rs`.
+//!
 //! **The run `fsyncs`** has a model of its own, with `ready` and the replacement of a standby: see `fsyncs.rs`. The rest of this
 //! text is about the first model.
 //!
@@ -89,6 +91,7 @@
 mod explain;
 mod faults;
 mod fsyncs;
+mod pair;
 mod properties;
 mod rules;
 mod state;
@@ -103,11 +106,14 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
 use faults::Fault;
 use fsyncs::Fsyncs;
+use pair::Pair;
 use properties::Mesh;
 use rules::{Bounds, Leases, Rules};
 
 /// The name of the one run of the second model.
 const FSYNCS: &str = "fsyncs";
+/// The name of the run with two boards.
+const PAIR: &str = "pair";
 /// The runs of the first model. Each one explores all states within its bounds.
 const RUNS: [(&str, Bounds); 10] = [
     ("election", Bounds { workers: false, terms: 3, epochs: 1, master_crashes: 1, ..DELAYED }),
@@ -226,6 +232,12 @@ fn explore_fsyncs(fault: Option<Fault>) -> Outcome {
     })
 }
 
+fn explore_pair(fault: Option<Fault>) -> Outcome {
+    explore(Pair { fault }, fault, |path| {
+        path.into_actions().iter().map(|(board, step)| format!("board {board}: {step:?}")).collect()
+    })
+}
+
 /// The properties of one kind.
 fn names(model: &impl Model, expectation: &Expectation) -> BTreeSet<&'static str> {
     let all = model.properties().into_iter();
@@ -238,7 +250,8 @@ fn verify(large: bool) -> ExitCode {
     let runs = RUNS.into_iter().chain(LARGE_RUNS.into_iter().filter(|_| large));
     let runs = runs.map(|(name, bounds)| (name, describe(&bounds), explore_mesh(bounds, None)));
     let first = (FSYNCS, Fsyncs::describe(), explore_fsyncs(None));
-    for (name, bounds, outcome) in [first].into_iter().chain(runs) {
+    let pair = (PAIR, Pair::describe(), explore_pair(None));
+    for (name, bounds, outcome) in [first, pair].into_iter().chain(runs) {
         let Outcome { unique: states, depth, seconds: took, violated, found } = outcome;
         println!("{name}: {bounds}");
         if let Some((property, steps)) = violated {
@@ -253,7 +266,12 @@ fn verify(large: bool) -> ExitCode {
     }
     println!("together: {unique} states, {seconds:.1} s");
     let mesh = Mesh { rules: Rules { bounds: PROMPT, fault: None } };
-    let all = |kind| &names(&mesh, &kind) | &names(&Fsyncs { fault: None }, &kind);
+    let all = |kind| {
+        let mut all = names(&mesh, &kind);
+        all.extend(names(&Fsyncs { fault: None }, &kind));
+        all.extend(names(&Pair { fault: None }, &kind));
+        all
+    };
     for property in all(Expectation::Always) {
         println!("  always     held   {property}");
     }
@@ -286,6 +304,7 @@ fn describe(bounds: &Bounds) -> String {
 fn broken(fault: Fault) -> Outcome {
     match RUNS.into_iter().chain(LARGE_RUNS).find(|(name, _)| *name == fault.run()) {
         Some((_, bounds)) => explore_mesh(bounds, Some(fault)),
+        None if fault.run() == PAIR => explore_pair(Some(fault)),
         None => explore_fsyncs(Some(fault)),
     }
 }
