@@ -12,4 +12,5 @@ mod run;
 mod scaling;
 mod scenarios;
 mod scenarios_page;
+mod two_boards;
 mod words;
