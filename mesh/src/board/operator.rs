@@ -103,16 +103,21 @@ impl Operator {
     }
 
     fn order(&self, nonce: [u8; 16], action: Action) -> Order {
-        let issued = unix_now();
-        Order {
-            mesh: self.mesh,
-            cell: CellId::default(),
-            operator: self.key.public(),
-            nonce,
-            issued,
-            expires: issued + VALID_SECONDS,
-            action,
-        }
+        new_order(self.mesh, &self.key, nonce, action)
+    }
+}
+
+/// An order for `key` to sign. It is valid for a minute.
+pub(crate) fn new_order(mesh: MeshId, key: &Keypair, nonce: [u8; 16], action: Action) -> Order {
+    let issued = unix_now();
+    Order {
+        mesh,
+        cell: CellId::default(),
+        operator: key.public(),
+        nonce,
+        issued,
+        expires: issued + VALID_SECONDS,
+        action,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Keypair;
-use hedgerow_core::service::order::{Action, Pace};
+use hedgerow_core::service::order::{Action, Pace, SignedOrder};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 use hedgerow_sys::clock::unix_now;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::{Error, Orders, Result};
 use crate::board::home::{Home, HomeError, KeyFile};
-use crate::board::operator::{CREDENTIAL, CredentialError, Operator, random_nonce};
+use crate::board::operator::{CREDENTIAL, CredentialError, Operator, new_order, random_nonce};
 use crate::board::tickets::TicketEntry;
 use crate::notes::sign_note;
 
@@ -59,6 +59,21 @@ impl Orders {
     /// This folder has no operator's key, the board does not answer, or the order is refused.
     pub async fn order(&self, action: Action) -> Result<()> {
         self.order_at(Pace::Graceful, action).await
+    }
+
+    /// Signs [`Action::RecoverMesh`] with the key of the board in this folder. Only the survivor of two boards accepts
+    /// that.
+    ///
+    /// # Errors
+    /// The key cannot be read, the board does not answer, or the order is refused.
+    #[doc(hidden)]
+    pub async fn order_as_survivor(&self, action: Action) -> Result<()> {
+        let mesh = self.board.status().await?.mesh;
+        let key = Home::open(&self.home)?.key(KeyFile::Identity)?;
+        let order = new_order(mesh, &key, random_nonce(), action);
+        let signed = SignedOrder::seal_as_survivor(&order, &key, random_seed())
+            .map_err(|error| Error::Failed(format!("cannot sign the order: {error}")))?;
+        self.board.submit(signed).await
     }
 
     pub(super) async fn order_at(&self, pace: Pace, action: Action) -> Result<()> {

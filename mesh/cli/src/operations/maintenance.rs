@@ -1,6 +1,7 @@
 //! Maintenance by an operator: `drain`, `undrain`, `forget`, `checkpoint` and `recover`.
 
 use hedgerow::control::schema::{BoardState, NodeView, Status};
+use hedgerow::orders::Error;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Incarnation, NodeId};
 use hedgerow_core::service::order::Action;
@@ -148,13 +149,14 @@ pub(crate) async fn recover(
     if !force {
         let message = "a recovery may lose changes that only the missing boards have, and if these \
                        boards are still running, a service may run twice. If you are sure that they \
-                       are gone permanently, repeat the command with --force";
+                       are switched off or gone permanently, repeat the command with --force";
         return Err(Failure::new(Exit::Usage, "not-forced", message.to_owned()));
     }
-    let (action, object) = match (service, from) {
+    let (object, risk) = match (service, from) {
         (Some(service), Some(from)) => {
             let from = board_lookup::board(context, from).await?.node;
-            (Action::Recover { service: service.to_name(), from }, service.to_string())
+            context.orders().order(Action::Recover { service: service.to_name(), from }).await?;
+            (service.to_string(), "")
         }
         (Some(service), None) => {
             let message = format!(
@@ -165,28 +167,44 @@ pub(crate) async fn recover(
             return Err(Failure::new(Exit::Usage, "no-source", message));
         }
         (None, _) => {
-            let mut gone: Vec<NodeId> = Vec::new();
-            for board in dead {
-                gone.push(board_lookup::board(context, board).await?.node);
-            }
-            let status: Status = context.client().get("/v1/status").await?;
-            if context.is_client() {
-                context.note(&format!("The entry board {} decides alone at first.", status.name));
-            }
-            let action = Action::RecoverMesh {
-                dead: List::capped(gone),
-                begins: status.recoveries + 1,
-                alone: Some(status.node),
-            };
-            (action, "the mesh".to_owned())
+            recover_mesh(context, dead).await?;
+            let risk = "\nIf a missing board still runs, services run twice until the boards meet. What it has written \
+                        meanwhile is then set aside.";
+            ("the mesh".to_owned(), risk)
         }
     };
-    context.orders().order(action).await?;
     let done = Done { done: "recovered".to_owned(), object };
     let sentence = format!(
-        "{} is recovered by force. It may take ten seconds until everything runs again{}.",
+        "{} is recovered by force. It may take ten seconds until everything runs again{}.{risk}",
         done.object,
         context.hint("; `{}` shows it", "status")
     );
     Ok(OrderResult { value: done, sentence })
+}
+
+/// Lets this board decide alone.
+async fn recover_mesh(context: &Context, dead: &[String]) -> Outcome {
+    let mut gone: Vec<NodeId> = Vec::new();
+    for board in dead {
+        gone.push(board_lookup::board(context, board).await?.node);
+    }
+    let status: Status = context.client().get("/v1/status").await?;
+    if context.is_client() {
+        context.note(&format!("The entry board {} decides alone at first.", status.name));
+    }
+    let action = Action::RecoverMesh {
+        dead: List::capped(gone),
+        begins: status.recoveries + 1,
+        alone: Some(status.node),
+    };
+    let is_pair =
+        status.nodes.iter().filter(|it| it.board_state() != BoardState::Left).count() == 2;
+    // A token of the API must not get the rights of the folder's owner.
+    let is_owner = context.is_command_line() && !context.is_client();
+    match context.orders().order(action.clone()).await {
+        Err(Error::NoOperator { .. }) if is_pair && is_owner => {
+            Ok(context.orders().order_as_survivor(action).await?)
+        }
+        result => Ok(result?),
+    }
 }

@@ -330,22 +330,45 @@ fn shown_as(name: &str) -> impl Iterator<Item = Instance> + use<> {
     further.into_iter().chain(service.map(|service| Instance { service, ordinal: 0 }))
 }
 
-/// The rows whose epoch began on another board with a chosen state, and continues no earlier epoch.
+/// The rows of other boards that may not continue the last run on this board.
 fn rewound(node: &Node) -> impl Iterator<Item = &Row> {
     let (me, rows) = (node.id(), table_of(node).into_iter().flat_map(|table| &table.rows));
-    rows.filter(move |row| row.active != me && row.previous == Epoch::default() && !row.is_first())
+    rows.filter(move |row| row.active != me && (is_restored(row) || first_cut_off(row).is_some()))
 }
 
-/// Whether such a row directly follows the last run on this board. That is a recovery: a restore and a failed trial
-/// stay on their board.
+/// Whether the epoch began with a chosen state, and continues no earlier epoch.
+fn is_restored(row: &Row) -> bool {
+    row.previous == Epoch::default() && !row.is_first()
+}
+
+/// If the row stems from before a forced recovery of the mesh: the first epoch in which a board that was declared dead
+/// may have written on its own (rule `survivor-continues`).
+fn first_cut_off(row: &Row) -> Option<Epoch> {
+    let first = row.generation.first_epoch();
+    if row.epoch < first {
+        return Some(Epoch(row.epoch.0 + 1));
+    }
+    (Epoch(1)..first)
+        .contains(&row.previous)
+        .then(|| Epoch(row.previous.0 + u64::from(row.released)))
+}
+
+/// Whether a recovery has dropped the last run on this board. A restored row that directly follows that run is a
+/// recovery: a restore and a failed trial stay on their board.
 fn abandons(row: &Row, last_run: Epoch) -> bool {
     let next = Row { epoch: last_run, ..row.clone() }.next_epoch(row.generation);
-    next == row.epoch && last_run >= row.base.epoch
+    let is_cut_off = |from| (from..row.generation.first_epoch()).contains(&last_run);
+    is_restored(row) && next == row.epoch && last_run >= row.base.epoch
+        || first_cut_off(row).is_some_and(is_cut_off)
 }
 
 /// Whether the active of this row should have all fsyncs of the former active.
 fn continues_fsyncs(row: &Row, fsync: Option<Fsync>) -> bool {
-    row.previous != Epoch::default() && !row.lost && (row.released || fsync != Some(Fsync::Local))
+    let is_forced = first_cut_off(row) == Some(row.previous);
+    row.previous != Epoch::default()
+        && !row.lost
+        && !is_forced
+        && (row.released || fsync != Some(Fsync::Local))
 }
 
 fn table_of(node: &Node) -> Option<&Table> {
@@ -402,5 +425,11 @@ mod tests {
         let forced = Row { generation, epoch: generation.first_epoch(), ..row };
         assert_eq!(abandoned(&forced), [4, 5, 6, 7]);
         assert!(!abandons(&forced, forced.epoch));
+
+        let taken = Row { previous: Epoch(5), ..forced };
+        assert_eq!(abandoned(&taken), [5, 6, 7]);
+        assert!(!continues_fsyncs(&taken, Some(Fsync::Standby)));
+        assert_eq!(abandoned(&Row { released: true, ..taken.clone() }), [6, 7]);
+        assert_eq!(abandoned(&Row { epoch: Epoch(6), ..taken }), [7], "the survivor was active");
     }
 }
