@@ -3,6 +3,7 @@
 mod candidate;
 mod fitness;
 mod master;
+mod partner;
 mod recovery;
 mod setback;
 mod support;
