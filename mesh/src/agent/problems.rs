@@ -8,6 +8,7 @@
 
 mod absence;
 mod services;
+mod size;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -200,6 +201,7 @@ impl Facts<'_> {
         if self.status.outdated != Reason::Nothing {
             diagnosis.add(false, self.about_mesh("outdated", &self.status.outdated));
         }
+        self.size(&mut diagnosis);
         diagnosis
     }
 
@@ -321,12 +323,6 @@ impl Facts<'_> {
             let entry = self.about_mesh("no-capacity", &self.status.survives_why);
             let next = "add a board, or stop a service".to_owned();
             diagnosis.add(!lacks_boards, entry.with_next(next));
-        } else if self.status.survives == Some(false)
-            && (self.status.up, self.status.suspect) == (2, 0)
-            && !lacks_boards
-        {
-            let text = "one of its two boards decides alone; with a third one, any board may die";
-            diagnosis.add(false, MeshProblem::new("two-boards", &self.status.mesh_name, text));
         }
     }
 

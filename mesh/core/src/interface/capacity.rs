@@ -76,3 +76,7 @@ impl Survival {
         are_protected && self.needed_voters.is_empty() && self.shortages.is_empty()
     }
 }
+
+/// The reason for a missing standby if there was no board to refuse.
+#[doc(hidden)]
+pub const NO_OTHER_BOARD: &str = "no other board is up";

@@ -217,7 +217,7 @@ impl Facts<'_> {
             .filter(|it| it.board_state() == BoardState::Down && !self.is_rebooting(&it.node));
         let fits = |it: &&NodeView<Reason>| match name {
             Some(name) => it.name == name,
-            None => !self.drained.contains(&it.node),
+            None => !self.drained.contains(&it.node) && !self.is_witness(&it.node),
         };
         down.find(fits).map(|it| it.node)
     }
@@ -234,12 +234,12 @@ impl Facts<'_> {
             .nodes
             .iter()
             .filter(|it| view.standby.as_ref().is_none_or(|name| *name == it.name));
-        named.map(|it| it.node).find(|it| self.is_rebooting(it))
+        named.map(|it| it.node).find(|it| self.is_rebooting(it) && !self.is_witness(it))
     }
 
     fn boards_for_services(&self) -> usize {
         let present = self.status.nodes.iter().filter(|it| it.board_state() != BoardState::Left);
-        present.filter(|it| !self.drained.contains(&it.node)).count()
+        present.filter(|it| !self.drained.contains(&it.node) && !self.is_witness(&it.node)).count()
     }
 }
 

@@ -262,3 +262,20 @@ fn one_of_two_boards_names_the_other_and_its_own_doubt() {
     assert_eq!(fixture.problems(), ["board-down b1"]);
     assert!(fixture.diagnose().problems[0].text.contains("or b0 is cut off"));
 }
+
+#[test]
+fn a_witness_does_not_count_as_a_board_for_services() {
+    let with_witness = |boards| {
+        let mut all = Fixture::of(boards + 1).with(
+            "web",
+            "running",
+            ServiceReason::NoRoomForStandby(String::new()),
+        );
+        all.instances[0].view.standby = None;
+        all.findings.push(BoardFinding::notice(BoardFinding::WITNESS, id(boards), String::new()));
+        all
+    };
+    assert_eq!(with_witness(1).problems(), [""; 0]);
+    assert_eq!(with_witness(1).diagnose().notices[1].code, "alone");
+    assert_eq!(with_witness(2).without(2).problems(), ["board-down b2", "unprotected web web"]);
+}

@@ -6,7 +6,9 @@ use hedgerow::client::Contact;
 use hedgerow::control::schema::{
     ContainerState, ContainerView, Detail, FsyncState, InstanceView, ResolvedView, Status,
 };
+use hedgerow_core::interface::capacity::NO_OTHER_BOARD;
 use hedgerow_core::interface::io::PublishedView;
+use hedgerow_core::interface::reason::ServiceReason;
 use hedgerow_core::policy::paths::ip_in;
 use hedgerow_core::trust::ticket::host_in;
 use serde::Serialize;
@@ -61,6 +63,13 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|it| it.instance == name);
     status.workloads.retain(|it| is_wanted(&it.instance));
     status.not_copied.retain(|name, _| is_wanted(name));
+    // Without advice, the notice is about other boards that are down.
+    let only_board = status.notices.iter().find(|it| it.code == "alone" && !it.next.is_empty());
+    let only_board = only_board.filter(|_| !context.json && !status.workloads.is_empty());
+    let only_board = only_board.map(|it| format!("{}: {}.", it.subject, it.text));
+    if only_board.is_some() {
+        status.workloads.iter_mut().for_each(omit_missing_standby);
+    }
     let instances = &status.workloads;
     let listed = instances.iter().map(|view| Listed {
         view,
@@ -86,7 +95,7 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
             (true, None) => "No master has told this board yet what runs.\n".to_owned(),
         };
         let waits = Some(&status.waits_for).filter(|why| !why.is_empty());
-        let warnings = waits.into_iter().chain(&status.warnings);
+        let warnings = waits.into_iter().chain(&status.warnings).chain(&only_board);
         let warnings = warnings.map(|warning| wrap(warning, 2) + "\n");
         let not_copied = status.not_copied.iter().map(|(name, paths)| {
             let paths = paths.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -94,6 +103,23 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
         });
         services + &not_copied.chain(warnings).collect::<String>()
     })
+}
+
+/// Removes what would be said about each instance of a single board. One line below the table says it.
+fn omit_missing_standby(it: &mut InstanceView) {
+    let sentence = ServiceReason::NoRoomForStandby(NO_OTHER_BOARD.to_owned()).to_string();
+    it.why = it
+        .why
+        .replace(&format!("; {sentence}"), "")
+        .replace(&sentence, "")
+        .trim_start_matches("; ")
+        .to_owned();
+    if matches!(
+        it.fsync_state(),
+        Some(FsyncState::Protected | FsyncState::Unprotected | FsyncState::Local)
+    ) {
+        it.fsync.clear();
+    }
 }
 
 /// Prints where a service can be reached: only `host:port`, for scripts.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::NoCapacity;
+use crate::interface::capacity::NO_OTHER_BOARD;
 use crate::policy::capacity::{BOARD_INSTANCES_MAX, Resource};
 use crate::service::placement::Need;
 use crate::state::members::Member;
@@ -50,9 +51,7 @@ impl<'a> Refusals<'a> {
         });
         let unfit = self.unfit.iter().map(|(why, count)| format!("{count} {why}"));
         let reasons = full.chain(unfit).collect::<Vec<_>>().join(", ");
-        NoCapacity {
-            reasons: if reasons.is_empty() { "no other board is up".to_owned() } else { reasons },
-        }
+        NoCapacity { reasons: if reasons.is_empty() { NO_OTHER_BOARD.to_owned() } else { reasons } }
     }
 
     fn memory(&self, need: Need) -> String {
