@@ -18,6 +18,7 @@ mod planner;
 #[cfg(feature = "net")]
 mod problems;
 mod recorder;
+mod refusal;
 pub(crate) mod remote;
 mod restart;
 mod routes;

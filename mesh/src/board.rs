@@ -10,6 +10,8 @@ pub(crate) mod faults;
 pub(crate) mod health;
 pub(crate) mod home;
 pub(crate) mod journal;
+#[cfg(feature = "net")]
+mod key_copy;
 #[cfg_attr(not(feature = "net"), expect(unreachable_pub, reason = "`orders` publishes its types"))]
 pub(crate) mod operator;
 #[cfg(feature = "containers")]
@@ -27,3 +29,4 @@ pub(crate) mod statements;
     expect(unreachable_pub, reason = "`orders` publishes its types")
 )]
 pub(crate) mod tickets;
+mod witness;

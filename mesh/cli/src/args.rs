@@ -109,6 +109,9 @@ pub(crate) enum Command {
         /// On a clone of another board: become a new member with this name and a new key. The copied data is set aside.
         #[arg(long, value_name = "NAME", conflicts_with = "client")]
         as_new: Option<crate::base::names::ShortName>,
+        /// Join as a witness: the third vote for two boards. It needs no root, and gets no service or data.
+        #[arg(long, conflicts_with_all = ["client", "as_new"])]
+        witness: bool,
         /// Start the board at once, as `up` does.
         #[arg(long)]
         up: bool,

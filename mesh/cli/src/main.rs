@@ -99,9 +99,9 @@ fn run(context: &Context, command: Command) -> Outcome {
             let starter = Starter::of(context, then_up, &flags)?;
             start(context, join::clone::join(context, &ticket, &name, starter)?, flags)
         }
-        Command::Join { ticket, up: then_up, flags, .. } => {
+        Command::Join { ticket, witness, up: then_up, flags, .. } => {
             let starter = Starter::of(context, then_up, &flags)?;
-            join::join(context, &ticket, starter)?;
+            join::join(context, &ticket, witness, starter)?;
             start(context, starter, flags)
         }
         Command::Up(flags) => daemon(context, flags),

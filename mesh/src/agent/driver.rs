@@ -198,7 +198,7 @@ impl Driver {
             let now = Time(clock::now_ns());
             if self.node.poll_timeout().is_none_or(|timeout| timeout.at > now) {
                 self.planner.plan(&self.node);
-                if self.services.is_gateway() {
+                if self.services.is_passive() {
                     return;
                 }
                 if std::mem::take(&mut self.state.members_changed)
@@ -407,7 +407,7 @@ impl Driver {
             | SwarmEvent::Bulk { .. }
             | SwarmEvent::Log { .. }
             | SwarmEvent::Parts { .. }
-                if self.services.is_gateway() => {}
+                if self.services.is_passive() => {}
             SwarmEvent::Tunnel { peer, stream } => self.planner.tunnels.accept(peer, stream),
             SwarmEvent::Asked { .. } => {}
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),

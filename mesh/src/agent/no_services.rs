@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hedgerow_core::base::id::{Keypair, NodeId};
-use hedgerow_core::interface::io::{Effect, Exit, Input, NotFetched, PublishedView, Report};
+use hedgerow_core::interface::io::{Effect, Input, PublishedView};
 use hedgerow_core::node::Node;
 use hedgerow_core::state::holdings::Held;
 use hedgerow_core::trust::record::Board;
@@ -35,6 +35,10 @@ pub(super) enum ServiceEvent {}
 
 impl Services {
     pub(super) fn is_gateway(&self) -> bool {
+        false
+    }
+
+    pub(super) fn is_passive(&self) -> bool {
         false
     }
 
@@ -76,21 +80,7 @@ impl Services {
     }
 
     pub(super) fn execute(&mut self, effect: Effect, _: &Node, _: &Swarm) -> Option<Input> {
-        let why = NO_SERVICES.to_owned();
-        Some(match effect {
-            Effect::Start { instance, epoch, .. } => {
-                let report = Report::Ended { epoch, exit: Exit::Failed { why } };
-                Input::Workload { instance, report }
-            }
-            Effect::Check { instance, order, .. } => {
-                Input::Workload { instance, report: Report::Checked { order, result: Err(why) } }
-            }
-            Effect::Fetch { instance, id, from, .. } => {
-                let result = Err(NotFetched { own_disk: true, why });
-                Input::Fetched { instance, id, from, result }
-            }
-            _ => return None,
-        })
+        super::refusal::refuse(effect, NO_SERVICES)
     }
 
     pub(super) fn use_swarm(&self, _: &Swarm) {}

@@ -228,6 +228,12 @@ impl Remote {
         if self.is_gateway && !matches!(task, Task::Status | Task::Control) {
             return Err(Failure::new("refused", "a federation gives no orders to its gateways"));
         }
+        if carries_data(&task)
+            && node.members().get(&node.id()).is_some_and(|me| me.record.board.is_witness())
+        {
+            // After the code `refused`, a client would not try the other boards.
+            return Err(Failure::new("witness", "a witness serves no clients, and takes no data"));
+        }
         // Boards need this task for orders. For an operator, it would be a way around the setting to read a state.
         let reads_state = matches!((&request.by, &task), (Principal::Operator(_), Task::Service(it)) if it.verb == Verb::GetUpload);
         match self.access.allows(&task) && !(reads_state && self.access == Access::Off) {
@@ -236,6 +242,16 @@ impl Remote {
                 Err(Failure::new("remote-off", "the board's setting `remote` forbids this command"))
             }
         }
+    }
+}
+
+/// Whether a task shows files or secrets to the board. The entry board of a client derives the keys of its secrets.
+fn carries_data(task: &Task) -> bool {
+    match task {
+        Task::Service(it) => {
+            matches!(it.verb, Verb::PutFiles | Verb::PutRevision | Verb::PutState | Verb::PutPart)
+        }
+        task => *task == Task::Control,
     }
 }
 

@@ -116,6 +116,7 @@ pub(super) struct Services {
     _names: Option<Names>,
     name_conflicts: Conflicts,
     is_gateway: bool,
+    is_witness: bool,
 }
 
 /// Something that the driver must pass to [`Services::on_event`].
@@ -186,12 +187,18 @@ impl Services {
             _names: names,
             name_conflicts,
             is_gateway,
+            is_witness: board.is_witness(),
         })
     }
 
     /// The second node of a gateway does nothing for a service, whatever its mesh orders.
     pub(super) fn is_gateway(&self) -> bool {
         self.is_gateway
+    }
+
+    /// Whether this node neither publishes ports nor accepts the streams of services. A witness may have a public address.
+    pub(super) fn is_passive(&self) -> bool {
+        self.is_gateway || self.is_witness
     }
 
     /// An input that the node must get before it starts.
@@ -308,6 +315,9 @@ impl Services {
 
     /// Executes an effect about an instance or its states. Returns the result if it is known at once.
     pub(super) fn execute(&mut self, effect: Effect, node: &Node, swarm: &Swarm) -> Option<Input> {
+        if self.is_witness && !matches!(effect, Effect::Switch(_)) {
+            return super::refusal::refuse(effect, "this member is a witness");
+        }
         self.sweeper.before(&effect, node);
         match effect {
             Effect::Start { instance, epoch, until, kill_bound, spec, begin } => {

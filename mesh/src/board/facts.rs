@@ -44,14 +44,17 @@ pub(crate) fn read(home: &Home, configured: Hardware) -> Board {
         cores,
         class: configured.class.unwrap_or_else(|| Class::of(memory_bytes, cores)),
         durable: outlives_power_cut(home.path()),
-        runtimes: List::capped([
-            #[cfg(not(feature = "net"))]
-            (Name::capped(Board::NO_RUNTIME), Fidelity::DiskOnly),
-            #[cfg(feature = "net")]
-            (Name::capped("process"), Fidelity::AppState),
-            #[cfg(feature = "containers")]
-            (Name::capped("oci"), container_fidelity(home)),
-        ]),
+        runtimes: match home.is_witness() {
+            true => Board::witness_runtimes(),
+            false => List::capped([
+                #[cfg(not(feature = "net"))]
+                (Name::capped(Board::NO_RUNTIME), Fidelity::DiskOnly),
+                #[cfg(feature = "net")]
+                (Name::capped("process"), Fidelity::AppState),
+                #[cfg(feature = "containers")]
+                (Name::capped("oci"), container_fidelity(home)),
+            ]),
+        },
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) async fn warn(orders: &Orders, spec: &ServiceSpec, is_everywhere: boo
     let nodes = orders.board.extended_nodes().await.unwrap_or_default();
     let instances = orders.instances_of(&spec.name).await.unwrap_or_default();
     let is_used = |node: &&ExtendedNodeView| match is_everywhere {
-        true => node.board_state() == BoardState::Up,
+        true => node.board_state() == BoardState::Up && !node.witness,
         false => instances
             .iter()
             .any(|it| it.active == node.name || it.standby.as_ref() == Some(&node.name)),

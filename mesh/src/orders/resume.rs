@@ -197,7 +197,9 @@ impl Orders {
             search.unasked.push("the boards (update all of them first)".to_owned());
             return Ok(search);
         }
-        let members = status.nodes.into_iter().filter(|it| it.board_state() != BoardState::Left);
+        let mut nodes = status.nodes;
+        self.remove_witnesses(&mut nodes).await;
+        let members = nodes.into_iter().filter(|it| it.board_state() != BoardState::Left);
         let lists: Vec<_> = members.map(|board| self.list_on(board, spec, new)).collect();
         let mut answers = stream::iter(lists).buffered(BOARDS_AT_ONCE);
         let last = if let Resume::UpTo(epoch) = resume { epoch } else { u64::MAX };

@@ -325,7 +325,9 @@ impl Orders {
             }
         }
         let json = sealed(revision, &self.operator().await?)?;
-        let boards = boards_of(&self.board.status().await?, &views);
+        let mut status = self.board.status().await?;
+        self.remove_witnesses(&mut status.nodes).await;
+        let boards = boards_of(&status, &views);
         let put = async |board: NodeId| {
             let task = service_task(&revision.service, Verb::PutRevision, &());
             let channel = self.begin(board, task.map_err(Error::Refused)?).await?;

@@ -185,6 +185,12 @@ impl Orders {
         }
     }
 
+    /// Removes the witnesses from a list of members. They neither have nor take data.
+    pub(super) async fn remove_witnesses(&self, nodes: &mut Vec<NodeView>) {
+        let all = self.board.extended_nodes().await.unwrap_or_default();
+        nodes.retain(|node| !all.iter().any(|it| it.witness && it.node == node.node));
+    }
+
     pub(super) async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
         let mut up = self.board.status().await?.nodes;
         up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));

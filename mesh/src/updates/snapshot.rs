@@ -53,7 +53,10 @@ impl MeshSnapshot {
         let cost =
             |peer: &NodeId| plan.source_cost(seen.routes.get(peer), is_metered(members, peer));
         let links = node.linked().map(|record| (Id(record.node.0), cost(&record.node)));
-        fleet.links = links.filter(|(id, _)| fleet.members.contains_key(id)).collect();
+        // Releases and the orders of services that run everywhere are not encrypted, so a witness asks nobody for them.
+        let is_witness = members.get(&me).is_some_and(|it| it.record.board.is_witness());
+        fleet.links =
+            links.filter(|(id, _)| !is_witness && fleet.members.contains_key(id)).collect();
         let revoked = members.revocations().map(|(target, _)| *target).collect();
         Self {
             fleet,
@@ -64,7 +67,10 @@ impl MeshSnapshot {
                 unix: node.ticket_time(Time(clock::now_ns())),
             },
             swarm: swarm.clone(),
-            me: members.get(&me).filter(|_| node.takes_part()).map(|it| it.record.clone()),
+            me: members
+                .get(&me)
+                .filter(|_| node.takes_part() && !is_witness)
+                .map(|it| it.record.clone()),
             is_drained: table.is_some_and(|table| table.is_draining_or_leaving(&me)),
         }
     }

@@ -11,6 +11,7 @@ use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use hedgerow::net::Home;
 use hedgerow::orders::Board as _;
 use hedgerow_backup::{Error, Keep, Repository};
 use indicatif::HumanBytes;
@@ -156,6 +157,9 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         );
     }
     remember(list_dir, &dir);
+    if report.keys && !context.is_client() {
+        record_key_copy(context, &dir);
+    }
     context.show(&report, |report| to_text(report, &dir))?;
     let has_content = report.keys || report.services.iter().any(|it| it.failure.is_none());
     if let Some(cluster) = args.copy_to.as_ref().filter(|_| has_content) {
@@ -190,6 +194,15 @@ fn check_new(
         ));
     }
     Ok(())
+}
+
+/// Ends the notice `keys-in-one-place`. The backup has succeeded, so a failure is only a note.
+fn record_key_copy(context: &Context, dir: &Path) {
+    match Home::at(&context.home).record_key_copy(dir) {
+Ok(true) => {}
+Ok(false) => context.note("This copy of the keys would be lost with this board. Also save them on another disk or a share."),
+Err(error) => context.note(&format!("warning: cannot record that the keys have a copy: {error}")),
+}
 }
 
 fn is_known(list_dir: &Path, dir: &Path) -> bool {

@@ -42,6 +42,9 @@ const CHECKS: [(&str, Check); 12] = [
     ("power", power::settings),
 ];
 
+/// The checks that matter without services.
+const WITNESS_CHECKS: [&str; 6] = ["board", "clock", "disk", "addresses", "ports", "firewall"];
+
 /// The width of the column with the results.
 const INDENT: usize = 8;
 
@@ -162,8 +165,10 @@ impl Board {
     }
 
     fn run_checks(&self) -> Vec<Line> {
+        let is_witness = Home::at(&self.context.home).is_witness();
         CHECKS
             .iter()
+            .filter(|(check, _)| !is_witness || WITNESS_CHECKS.contains(check))
             .flat_map(|(check, run_checks)| {
                 run_checks(self).into_iter().map(|found| Line { check, found })
             })

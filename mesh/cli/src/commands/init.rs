@@ -77,6 +77,9 @@ fn refuse_if_taken(context: &Context, home: &Home) -> Outcome {
         (membership.mesh, "up")
     } else if let Some(ticket) = folder::pending_ticket(home)? {
         (ticket.body().mesh, "up")
+    } else if home.is_witness() {
+        let message = "a witness cannot create a mesh: give --home another folder";
+        return Err(Failure::new(Exit::Folder, "witness", message));
     } else {
         return Ok(());
     };

@@ -18,7 +18,7 @@ use crate::base::folder;
 use crate::base::output::Prepared;
 use crate::base::text::{self, print_stderr};
 use crate::commands::starter::Starter;
-use crate::operations::join::keep;
+use crate::operations::join::{keep, witness};
 
 /// If a ticket seems to come from further in the future, one of the two clocks is wrong.
 const CLOCK_SLACK_SECONDS: u64 = 3_600;
@@ -27,7 +27,12 @@ const CLOCK_SLACK_SECONDS: u64 = 3_600;
 ///
 /// # Errors
 /// The text is not a ticket, the folder belongs to another mesh, or the folder cannot be written.
-pub(crate) fn join(context: &Context, ticket_arg: &str, starter: Starter) -> Outcome {
+pub(crate) fn join(
+    context: &Context,
+    ticket_arg: &str,
+    as_witness: bool,
+    starter: Starter,
+) -> Outcome {
     let ticket = read(ticket_arg)?;
     let body = ticket.body();
     let home = Home::open(&context.home)?;
@@ -44,6 +49,9 @@ pub(crate) fn join(context: &Context, ticket_arg: &str, starter: Starter) -> Out
         }
         failure
     })?;
+    if as_witness {
+        witness::mark(&home, &body)?;
+    }
     keep(&home, &ticket)?;
     let is_member = folder::membership(&home)?.is_some_and(|it| it.admitted && !it.left);
     let node = home.node_id()?;
@@ -60,6 +68,10 @@ pub(crate) fn join(context: &Context, ticket_arg: &str, starter: Starter) -> Out
             "The ticket for the mesh {} ({}) is stored.",
             prepared.mesh_name, prepared.mesh
         )];
+if home.is_witness() {
+let what = "This computer is a witness. It sees the names and settings of services, but not their data, their `secrets`, or the environment of containers.";
+lines.push(text::wrap(what, 0));
+}
         if is_member {
             let what = "This board is a member already. At its next start it will try to reach the \
                         boards that the ticket names, in case it has lost their addresses.";

@@ -62,9 +62,12 @@ pub(crate) async fn up(context: &Context, mut flags: UpArgs) -> Outcome {
         return launcher::run(&context.home, &mut signals).await;
     }
     memory::lock_heap();
-    memory::lock_program(|error| {
-        tracing::info!(target: LOG_TARGET, %error, "the program is not locked in memory, so a slow disk can delay leases: run it as root, or raise `ulimit -l`");
-    });
+    // A witness uses a small part of the program, and is a guest on its computer.
+    if !Home::at(&context.home).is_witness() {
+        memory::lock_program(|error| {
+            tracing::info!(target: LOG_TARGET, %error, "the program is not locked in memory, so a slow disk can delay leases: run it as root, or raise `ulimit -l`");
+        });
+    }
     if launcher::parent().is_some() {
         // Otherwise `top` and the journal would show the file name of the update slot.
         let _ = std::fs::write("/proc/self/comm", "hedgerow");

@@ -1,6 +1,7 @@
 //! Prepares a data folder to join a mesh at the next start.
 
 pub(crate) mod clone;
+pub(crate) mod witness;
 
 use hedgerow::net::Home;
 use hedgerow::orders::Operator;
@@ -15,6 +16,9 @@ use crate::base::{folder, settings};
 /// The folder belongs to another mesh, or it cannot be written.
 pub(crate) fn keep(home: &Home, ticket: &Ticket) -> Outcome {
     refuse_if_taken(home, &ticket.body())?;
+    if home.is_witness() {
+        witness::refuse_operator(&ticket.body())?;
+    }
     folder::refuse_if_unfit(home)?;
     home.node_id()?;
     settings::write_template(home)?;

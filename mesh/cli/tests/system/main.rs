@@ -87,4 +87,5 @@ mod versions;
 mod web;
 mod web_orders;
 mod without_data;
+mod witness;
 mod write_log;

@@ -14,12 +14,12 @@ use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::members::MEMBERS_MAX;
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::words::Explain as _;
 use hedgerow_core::words::plain::{clean, date};
+use hedgerow_core::words::{Explain as _, Terms};
 use hedgerow_sys::clock::unix_now;
 
 use super::memory_limits::Unlimited;
-use crate::agent::problems::{Diagnosis, Examined, Facts, Remark, UNDO};
+use crate::agent::problems::{Diagnosis, Examined, Facts, MeshProblem, Remark, UNDO};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
 use crate::board::home::Home;
@@ -38,6 +38,13 @@ fn nearly_full(members: usize) -> Option<Remark> {
          that reboots often. A full mesh must be created again, and restored from a backup"
     );
     (members > MEMBERS_MAX / 4 * 3).then(|| Remark::problem("members", text))
+}
+
+/// It is a notice, because scripts rely on `status --check` for a new mesh.
+fn keys_in_one_place(board: &str) -> MeshProblem {
+    let text = "it has the only known copy of the mesh's keys";
+    let next = "on that board, to another disk: `hedgerow backup DIR --keys`".to_owned();
+    MeshProblem { next, ..MeshProblem::new("keys-in-one-place", board, text) }
 }
 
 impl Client {
@@ -137,7 +144,9 @@ impl Client {
         .flatten()
         .collect();
         own.extend(self.query(|_, node| node.members().len()).await.ok().and_then(nearly_full));
-        own.extend(self.read_disk(Self::data_folder_remarks).await.unwrap_or_default());
+        let read = |it: &Self| (it.data_folder_remarks(), Home::at(&it.home).has_only_root_key());
+        let (remarks, has_only_root_key) = self.read_disk(read).await.unwrap_or_default();
+        own.extend(remarks);
         if status.master.is_some() {
             own.extend(
                 self.undeclared(&views).into_iter().map(|it| Remark::problem("undeclared", it)),
@@ -158,6 +167,10 @@ impl Client {
         };
         let mut diagnosis = facts.diagnose();
         self.services.alerts.complete(&mut diagnosis);
+        // An application has no command for backups.
+        if has_only_root_key && self.terms.hedgerow == Terms::COMMANDS.hedgerow {
+            diagnosis.notices.push(keys_in_one_place(&status.name));
+        }
         Ok((views, diagnosis))
     }
 

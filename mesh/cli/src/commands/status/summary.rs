@@ -22,7 +22,8 @@ const NAMED_MAX: usize = 4;
 /// With more boards, only their numbers are shown.
 const BOARDS_NAMED_MAX: usize = 6;
 /// The advice for these problems is a command to run on the affected board, so it must not get the options of this computer.
-const FIXED_ON_THEIR_BOARD: [&str; 5] = ["disk", "settings", "board-sick", "has-clone", "is-clone"];
+const FIXED_ON_THEIR_BOARD: [&str; 7] =
+    ["disk", "settings", "board-sick", "has-clone", "is-clone", "keys-in-one-place", "two-boards"];
 
 const TOO_OLD: &str =
     "the board runs an older version of Hedgerow, which does not check what is wrong: update it";

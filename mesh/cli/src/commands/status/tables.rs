@@ -159,7 +159,7 @@ pub(super) fn nodes(nodes: &[ExtendedNodeView], problems: &[MeshProblem]) -> Str
             format!("{}{}", node.name, mark(node.me, " *")),
             node.node.short(),
             state.to_owned(),
-            format!("{:?}", node.class),
+            if node.witness { "witness".to_owned() } else { format!("{:?}", node.class) },
             node.version.clone(),
             node.addresses.join("\n"),
         ]);

@@ -1,0 +1,37 @@
+//! Whether the root key in a data folder has a copy. The root key can make new keys for operators, so it alone counts.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use hedgerow_sys::files::write_durably;
+
+use super::facts::outlives_power_cut;
+use super::home::{FEDERATION, Home, KeyFile};
+
+/// An operator who has copied the keys by hand creates this file, so its content does not matter.
+const MARK: &str = ".hedgerow-keys-saved";
+
+impl Home {
+    /// Whether this folder has the root key of a mesh, and knows of no copy. Backups do not hold the key of a federation.
+    pub(crate) fn has_only_root_key(&self) -> bool {
+        self.key_path(KeyFile::Root).exists()
+            && !self.path().join(MARK).exists()
+            && !self.path().ends_with(FEDERATION)
+    }
+
+    /// Records that `folder` has a copy of the keys. Returns false, and records nothing, if that copy would be lost
+    /// with this folder or at a reboot.
+    ///
+    /// # Errors
+    /// One of the folders cannot be used.
+    #[doc(hidden)]
+    pub fn record_key_copy(&self, folder: &Path) -> io::Result<bool> {
+        if folder.metadata()?.dev() == self.path().metadata()?.dev() || !outlives_power_cut(folder)
+        {
+            return Ok(false);
+        }
+        write_durably(&self.path().join(MARK), format!("{}\n", folder.display()).as_bytes())?;
+        Ok(true)
+    }
+}
