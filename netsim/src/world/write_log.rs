@@ -294,8 +294,8 @@ impl World {
         let state = self.board(peer);
         let node = state.node.as_ref().filter(|node| same_agent && node.id() == batch.target)?;
         let accepts = node.takes_log(instance, batch.epoch, sender);
-        let newest = state.host.store.ids(instance).next_back();
-        let held = newest.filter(|id| accepts && id.epoch == batch.epoch)?;
+        // After a forced recovery, the store may also have states of a later epoch that was dropped.
+        let held = state.host.store.ids(instance).rfind(|id| accepts && id.epoch == batch.epoch)?;
         if self.write_error(peer).is_some() {
             return None;
         }

@@ -80,6 +80,7 @@ mod states;
 mod telemetry;
 mod trials;
 mod tutorial;
+mod two_boards;
 mod unattended;
 mod undo;
 mod update;
