@@ -25,6 +25,8 @@ pub(crate) enum Extended {
     },
     /// The board's sensors say that its processes wait for memory most of the time.
     MemoryPressure { node: BoardIndex },
+    /// The computer shuts down, and its agent starts again `ms` later.
+    Reboot { node: BoardIndex, ms: u32 },
     /// An image of the whole card is taken.
     TakeImage { node: BoardIndex },
     /// The board loses power, and its newest image is written to its card. It starts when the fault ends.
@@ -57,9 +59,10 @@ pub(crate) enum Sickness {
 
 impl Extended {
     /// The names in scenario files.
-    pub(crate) const NAMES: [&str; 7] = [
+    pub(crate) const NAMES: [&str; 8] = [
         "sick-disk",
         "memory-pressure",
+        "reboot",
         "take-image",
         "boot-image",
         "clone",
@@ -71,6 +74,7 @@ impl Extended {
         match self {
             Self::SickDisk { .. } => "sick-disk",
             Self::MemoryPressure { .. } => "memory-pressure",
+            Self::Reboot { .. } => "reboot",
             Self::TakeImage { .. } => "take-image",
             Self::BootImage { .. } => "boot-image",
             Self::Clone { .. } => "clone",
@@ -97,6 +101,7 @@ impl Extended {
             Self::SickDisk { node, .. }
             | Self::MemoryPressure { node }
             | Self::Stream { node, .. }
+            | Self::Reboot { node, .. }
             | Self::TakeImage { node }
             | Self::BootImage { node } => vec![node],
             Self::Clone { node, onto } => vec![node, onto],
@@ -154,6 +159,7 @@ mod tests {
         let faults = [
             Extended::SickDisk { node: 1, how: Sickness::ReadOnly, unreported: true },
             Extended::MemoryPressure { node: 1 },
+            Extended::Reboot { node: 1, ms: 5 },
             Extended::TakeImage { node: 1 },
             Extended::BootImage { node: 1 },
             Extended::Clone { node: 1, onto: 2 },

@@ -298,7 +298,11 @@ impl Fault {
         ) || self.service().is_some()
             || matches!(
                 self.extended(),
-                Some(Extended::TakeImage { .. } | Extended::Subscribe { .. })
+                Some(
+                    Extended::Reboot { .. }
+                        | Extended::TakeImage { .. }
+                        | Extended::Subscribe { .. }
+                )
             )
             || self.template().is_some_and(|it| it.is_moment())
     }

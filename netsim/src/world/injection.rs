@@ -59,6 +59,13 @@ impl World {
             Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
                 self.update_condition(node)
             }
+            Extended::Reboot { node, .. } => {
+                self.wake(
+                    node,
+                    Wake::Command(OpId(SHUTDOWN_OPS + u64::from(number)), Command::Vacate),
+                );
+                self.runs(node)
+            }
             Extended::TakeImage { node } => self.save_card(node),
             Extended::BootImage { node } => self.restore_card(node),
             Extended::Clone { node, onto } => self.clone_running_board(node, onto),
@@ -79,7 +86,8 @@ impl World {
             Extended::SickDisk { node, .. } | Extended::MemoryPressure { node } => {
                 self.update_condition(node);
             }
-            Extended::TakeImage { .. }
+            Extended::Reboot { .. }
+            | Extended::TakeImage { .. }
             | Extended::Subscribe { .. }
             | Extended::Stream { .. }
             | Extended::ByRole(_) => {}
@@ -185,10 +193,13 @@ impl World {
     pub(super) fn shutdown_answered(&mut self, board: BoardIndex, op: OpId) {
         let number = op.0.checked_sub(SHUTDOWN_OPS).and_then(|it| usize::try_from(it).ok());
         let fault = number.and_then(|number| self.plan.schedule.get(number));
-        if let Some(Fault::Shutdown { ms, .. }) = fault.map(|timed| &timed.fault) {
-            let process = self.boards[usize::from(board)].process;
-            self.later(self.now, Task::Fail(board, process, "it was shut down", ms * MILLI));
-        }
+        let ms = match fault.map(|timed| (&timed.fault, timed.fault.extended())) {
+            Some((Fault::Shutdown { ms, .. }, _)) => *ms,
+            Some((_, Some(Extended::Reboot { ms, .. }))) => ms.into(),
+            _ => return,
+        };
+        let process = self.boards[usize::from(board)].process;
+        self.later(self.now, Task::Fail(board, process, "it was shut down", ms * MILLI));
     }
 
     /// Pauses or suspends a running process, or schedules its crash.

@@ -149,7 +149,9 @@ impl Node {
     }
 
     pub(super) fn lineage_timeout(&self) -> Option<Timeout> {
-        self.notes.poll_at.map(|at| Timeout { at, reason: "lineage" })
+        // A board without any link must decide its proofs, too.
+        let first = (!self.holdings.lineages.is_empty()).then(|| self.started_at + STORE_INTERVAL);
+        self.notes.poll_at.or(first).map(|at| Timeout { at, reason: "lineage" })
     }
 
     pub(super) fn run_lineages(&mut self, now: Time, out: &mut Effects) {

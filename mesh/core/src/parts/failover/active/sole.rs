@@ -72,3 +72,26 @@ pub(in crate::parts::failover) fn may_be_alone(ctx: &CallContext<'_>, row: &Row)
         && ctx.speaks(&row.active, WIRE_RUNS_ALONE)
         && !ctx.members.has_left(&row.active)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::NodeId;
+    use crate::parts::call_context::samples::{at, board};
+    use crate::state::table::samples::row;
+
+    #[test]
+    fn a_first_standby_gets_ready_only_when_the_active_cannot_run_alone_any_more() {
+        let [me, other]: [NodeId; 2] = [1, 2].map(|it| board(it, |_| ()).id());
+        let mut it = Assignment::new(row("kv", me, Some(other)), at(0));
+        it.sole.ungranted_until = at(5000);
+        assert_eq!([4999, 5000].map(|now| it.must_delay(Claimed::Ready, at(now))), [true, false]);
+
+        it.sole.on_row(None);
+        it.sole.on_row(Some(&row("kv", me, None)));
+        for is_delayed in [true, false] {
+            it.record_assigned_durable(it.row.epoch);
+            assert_eq!(it.must_delay(Claimed::Ready, at(9000)), is_delayed);
+        }
+    }
+}
