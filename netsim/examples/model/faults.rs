@@ -66,6 +66,12 @@ pub(crate) enum Fault {
     PartnerStoresFirst,
     /// The board that gets the only vote ignores the leases of the other one.
     PartnerInheritsNothing,
+    /// A first standby gets ready while the active's own lease runs (rule `sole-board-runs-on`, like the next one).
+    ReadyOnOwnLease,
+    /// A first standby gets ready while the active's disk has a row without it.
+    ReadyBeforeRowIsDurable,
+    /// An active counts the longest lease, whatever was granted (rule `measured-lease`).
+    CountsTheLongestLease,
 }
 
 impl Fault {
@@ -103,6 +109,9 @@ impl Fault {
             | Self::ClaimsBeforeDurable
             | Self::ReadyWithAnyState
             | Self::SwitchDropsTheStandby => super::FSYNCS,
+            Self::ReadyOnOwnLease | Self::ReadyBeforeRowIsDurable | Self::CountsTheLongestLease => {
+                super::SOLE
+            }
             Self::GiverEndsTheMove | Self::PartnerStoresFirst | Self::PartnerInheritsNothing => {
                 super::PAIR
             }

@@ -54,7 +54,8 @@
 //! older release. The fourth has both kinds of lease. In the fifth, master and standby are one board that dies, and
 //! the service must be able to run on without a stop.
 //!
-//! **The run `pair`** moves the only vote of two boards: see `pair.rs`.
+//! **The run `pair`** moves the only vote of two boards: see `pair.rs`. **The run `sole`** gives an active its first
+//! standby: see `sole.rs`.
 //!
 //! **The run `fsyncs`** has a model of its own, with `ready` and the replacement of a standby: see `fsyncs.rs`. The rest of this
 //! text is about the first model.
@@ -94,6 +95,7 @@ mod fsyncs;
 mod pair;
 mod properties;
 mod rules;
+mod sole;
 mod state;
 
 use std::collections::BTreeSet;
@@ -109,11 +111,14 @@ use fsyncs::Fsyncs;
 use pair::Pair;
 use properties::Mesh;
 use rules::{Bounds, Leases, Rules};
+use sole::Sole;
 
 /// The name of the one run of the second model.
 const FSYNCS: &str = "fsyncs";
 /// The name of the run with two boards.
 const PAIR: &str = "pair";
+/// The name of the run with a first standby.
+const SOLE: &str = "sole";
 /// The runs of the first model. Each one explores all states within its bounds.
 const RUNS: [(&str, Bounds); 10] = [
     ("election", Bounds { workers: false, terms: 3, epochs: 1, master_crashes: 1, ..DELAYED }),
@@ -238,6 +243,12 @@ fn explore_pair(fault: Option<Fault>) -> Outcome {
     })
 }
 
+fn explore_sole(fault: Option<Fault>) -> Outcome {
+    explore(Sole { fault }, fault, |path| {
+        path.into_actions().iter().map(|it| format!("{it:?}")).collect()
+    })
+}
+
 /// The properties of one kind.
 fn names(model: &impl Model, expectation: &Expectation) -> BTreeSet<&'static str> {
     let all = model.properties().into_iter();
@@ -251,7 +262,8 @@ fn verify(large: bool) -> ExitCode {
     let runs = runs.map(|(name, bounds)| (name, describe(&bounds), explore_mesh(bounds, None)));
     let first = (FSYNCS, Fsyncs::describe(), explore_fsyncs(None));
     let pair = (PAIR, Pair::describe(), explore_pair(None));
-    for (name, bounds, outcome) in [first, pair].into_iter().chain(runs) {
+    let sole = (SOLE, Sole::describe(), explore_sole(None));
+    for (name, bounds, outcome) in [first, pair, sole].into_iter().chain(runs) {
         let Outcome { unique: states, depth, seconds: took, violated, found } = outcome;
         println!("{name}: {bounds}");
         if let Some((property, steps)) = violated {
@@ -270,6 +282,7 @@ fn verify(large: bool) -> ExitCode {
         let mut all = names(&mesh, &kind);
         all.extend(names(&Fsyncs { fault: None }, &kind));
         all.extend(names(&Pair { fault: None }, &kind));
+        all.extend(names(&Sole { fault: None }, &kind));
         all
     };
     for property in all(Expectation::Always) {
@@ -305,6 +318,7 @@ fn broken(fault: Fault) -> Outcome {
     match RUNS.into_iter().chain(LARGE_RUNS).find(|(name, _)| *name == fault.run()) {
         Some((_, bounds)) => explore_mesh(bounds, Some(fault)),
         None if fault.run() == PAIR => explore_pair(Some(fault)),
+        None if fault.run() == SOLE => explore_sole(Some(fault)),
         None => explore_fsyncs(Some(fault)),
     }
 }
