@@ -533,7 +533,8 @@ impl World {
         let shim = self.board(board).host.shims.get_mut(&instance);
         let Some(run) = shim.and_then(|shim| shim.run.as_mut()) else { return };
         let Some(writes) = run.asked.remove(&commit_id) else { return };
-        if matches!(outcome, CommitOutcome::Ok(_)) {
+        // A paused service tells no client. If it continues, its next commit covers these writes.
+        if matches!(outcome, CommitOutcome::Ok(_)) && run.pause.is_none() {
             let point = Point { run: run.number, writes };
             self.see(board, SimEvent::Service(&ServiceEvent::Acknowledged { instance, point }));
         }

@@ -350,7 +350,9 @@ impl World {
         };
         let shim = self.board(board).host.shims.get(instance);
         let is_local = shim.is_some_and(|it| it.fsync == Some(Fsync::Local));
-        if !is_local && self.condition(board).can_write() {
+        // A paused service tells no client. If it continues, its next fsync covers these writes.
+        let is_paused = shim.is_some_and(crate::host::Shim::is_paused);
+        if !is_local && !is_paused && self.condition(board).can_write() {
             let (instance, point) = (instance.clone(), Point { run, writes });
             self.see(board, SimEvent::Service(&ServiceEvent::Synced { instance, point }));
         }
