@@ -8,7 +8,7 @@ use crate::state::table::Row;
 impl Node {
     /// The instances with networks whose active is this board, and all instances that share a network with them.
     pub fn neighbours(&self) -> Vec<Neighbour> {
-        let rows = || self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
+        let rows = || self.directory.rows().iter();
         let own = rows().filter(|row| row.active == self.me.id());
         let own: Vec<_> = own.filter_map(|row| self.specs.members(&row.spec)).collect();
         let shares_network =

@@ -48,7 +48,7 @@ impl Node {
 
     /// All instances that may get clients, also those without a port.
     pub fn running_instances(&self) -> Vec<ResolvedView> {
-        let rows = self.directory.newest().into_iter().flat_map(|newest| &newest.table.rows);
+        let rows = self.directory.rows().iter();
         rows.filter_map(|row| self.place_of(&row.instance())).collect()
     }
 
@@ -138,8 +138,8 @@ impl Node {
         (scope.protocol, scope.host) = (Some(binding.protocol), binding.host);
         scope.http = scope.http.filter(|_| binding.protocol == Protocol::Tcp);
         if binding.host.is_some_and(|host| host.is_loopback()) {
-            let rows = self.directory.newest()?.table.rows_of(&instance.service);
-            scope.boards = rows.iter().flat_map(Row::boards).collect();
+            let rows = self.directory.rows().iter().filter(|row| row.service == instance.service);
+            scope.boards = rows.flat_map(Row::boards).collect();
             scope.boards.contains(&self.me.id()).then_some(())?;
         }
         Some(scope)

@@ -45,6 +45,8 @@ pub struct Directory {
     /// This board ignores tables older than this one: it acted on this version before it restarted.
     floor: Version,
     newest: Option<SignedTable>,
+    /// Until a table arrives: the rows of the instances that this board runs alone.
+    sole_rows: Vec<Row>,
     voters: KnownVoters,
     /// The voters of this board's own table, if it is a voter.
     own: Voters,
@@ -122,6 +124,17 @@ impl Statements {
 /// Whether this is a statement of the row's active, under the row's epoch.
 fn is_of_active(content: &Serving, row: Option<&Row>) -> bool {
     row.is_some_and(|row| row.active == content.node && row.epoch == content.epoch)
+}
+
+fn find_row<'a>(
+    newest: Option<&'a SignedTable>,
+    sole_rows: &'a [Row],
+    instance: &Instance,
+) -> Option<&'a Row> {
+    match newest {
+        Some(newest) => newest.announcement.table.row(instance),
+        None => sole_rows.iter().find(|row| row.instance() == *instance),
+    }
 }
 
 impl Directory {
@@ -269,15 +282,12 @@ impl Directory {
 
     /// Decides again which statements are trusted, by the newest table.
     fn judge_statements(&mut self) {
-        let Some(SignedTable { announcement: Announcement { table, .. }, .. }) = &self.newest
-        else {
-            return;
-        };
-        let is_there = |instance: &Instance| table.row(instance).is_some_and(|row| !row.retiring);
-        self.reach.retain(|instance, _| is_there(instance));
-        self.needs.retain(|instance, _| table.row(instance).is_some());
+        let row_of =
+            |instance: &Instance| find_row(self.newest.as_ref(), &self.sole_rows, instance);
+        self.reach.retain(|instance, _| row_of(instance).is_some_and(|row| !row.retiring));
+        self.needs.retain(|instance, _| row_of(instance).is_some());
         for (instance, statements) in &mut self.serving {
-            let row = table.row(instance);
+            let row = row_of(instance);
             let before = core::mem::take(statements);
             for statement in before.of_active.into_iter().chain(before.other) {
                 if is_of_active(&statement.content, row) && row.is_some_and(|row| !row.retiring) {
@@ -369,8 +379,7 @@ impl Directory {
                 return false;
             }
         }
-        let newest = self.newest.as_ref().map(|newest| &newest.announcement.table);
-        let row = newest.and_then(|table| table.row(&serving.instance));
+        let row = find_row(self.newest.as_ref(), &self.sole_rows, &serving.instance);
         self.moves += 1;
         let statements = self.serving.entry(serving.instance.clone()).or_default();
         if is_of_active(&serving, row) && row.is_some_and(|row| !row.retiring) {
@@ -391,7 +400,21 @@ impl Directory {
     }
 
     fn row(&self, instance: &Instance) -> Option<&Row> {
-        self.newest().and_then(|newest| newest.table.row(instance))
+        find_row(self.newest.as_ref(), &self.sole_rows, instance)
+    }
+
+    /// The rows by which clients find their services.
+    pub(crate) fn rows(&self) -> &[Row] {
+        self.newest().map_or(&self.sole_rows, |newest| &newest.table.rows)
+    }
+
+    /// Lets clients reach an instance that runs here before any table has arrived (rule `sole-board-runs-on`).
+    pub(crate) fn put_sole_row(&mut self, row: &Row) {
+        if self.newest.is_none() && self.row(&row.instance()).is_none() {
+            self.sole_rows.push(row.clone());
+            self.moves += 1;
+            self.judge_statements();
+        }
     }
 
     /// Differs if two boards know different tables or different statements.

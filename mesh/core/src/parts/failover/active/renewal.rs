@@ -209,6 +209,7 @@ impl Failover {
         let is_needed = it.lease.granted_until() + self.preset.heartbeat * 2 < until;
         if is_needed && !it.is_giving_way() && it.may_run_alone(ctx, self.started_at) {
             (it.lease.own_until, it.sole.ungranted_until) = (until, until);
+            ctx.directory.put_sole_row(&it.row);
             self.use_lease(ctx, instance, before);
         }
     }
