@@ -75,6 +75,7 @@ mod scheduled_backup;
 mod secrets;
 mod set_aside;
 mod sick_cards;
+mod sole_board;
 mod stacks;
 mod states;
 mod telemetry;
