@@ -496,7 +496,10 @@ impl Node {
             Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
             Message::WantKey(want) => failover.on_want_key(&mut ctx, from, want),
             Message::Key(key) => failover.on_key(&mut ctx, key),
-            Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
+            Message::Renew(renew) => {
+                authority.cover_lease(renew.lease_ms, now);
+                failover.on_renew(&mut ctx, &snapshot, from, renew);
+            }
             Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
             Message::WantSupport(want) => {
                 authority.support(&ctx, from, want).map(|support| ctx.send(from, support));

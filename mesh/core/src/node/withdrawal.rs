@@ -88,6 +88,7 @@ impl Node {
             let reply = CommandError::LeavingAlready.into();
             return out.push(Effect::Reply { op: command, reply });
         }
+        self.failover.lengthen_leases();
         self.withdrawal = Some(Withdrawal {
             command,
             move_within,
@@ -203,7 +204,9 @@ impl Node {
                 // During the previous step, a replacement that had just restarted may still have been suspected.
                 let stands_by = withdrawal.move_within.is_some() && lasted < REPLACE_TIMEOUT;
                 let is_being_replaced = stands_by && self.be_replaced(now, withdrawal, out);
-                is_being_replaced || waits_for_voters && !cleared && self.has_master_to_ask(now)
+                is_being_replaced
+                    || lasted < preset.heartbeat && self.failover.has_short_lease(now)
+                    || waits_for_voters && !cleared && self.has_master_to_ask(now)
             }
         }
     }

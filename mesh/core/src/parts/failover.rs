@@ -98,6 +98,8 @@ pub struct Failover {
     granted: BTreeMap<Instance, Granted>,
     /// For the preset `auto`, by standby.
     link_delays: BTreeMap<NodeId, LinkDelays>,
+    /// Whether the agent is about to stop, so that leases must outlast its restart.
+    needs_long_leases: bool,
     returns: returns::Returns,
     /// When this process began.
     started_at: Time,
@@ -260,6 +262,7 @@ impl Failover {
             abilities: BTreeMap::new(),
             granted: BTreeMap::new(),
             link_delays: BTreeMap::new(),
+            needs_long_leases: false,
             returns: Default::default(),
             started_at: now,
             restart_wait_until: if grants_ms > 0 { now + forgotten } else { now },

@@ -44,7 +44,7 @@ pub(crate) struct UpArgs {
     )]
     pub(crate) labels: Vec<Label>,
     /// How long leases last: `lan` for fast wired networks, `sd` for boards on SD cards, `wan` for everything
-    /// else [default: wan].
+    /// else, `auto` to measure it [default: wan].
     #[arg(long, env = "HEDGEROW_PRESET")]
     pub(crate) preset: Option<PresetName>,
     /// The class of this board: it runs 1, 2 or 4 heavy services [default: by memory and cores].

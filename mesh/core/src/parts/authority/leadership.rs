@@ -39,6 +39,8 @@ pub(super) struct Leadership {
     issued: Time,
     /// The lease that heartbeats ask for, and the time of its last change.
     asked: (Duration, Option<Time>),
+    /// The longest lease that an active has asked for lately, and until when that counts.
+    covered: (Duration, Time),
     pub(super) peers: BTreeMap<NodeId, Peer>,
     own_progress: Progress,
     /// Since when this board is listed as drained or leaving.
@@ -109,6 +111,7 @@ impl Leadership {
             deadline: now + lease * 2,
             issued: now,
             asked: (lease, None),
+            covered: (Duration::ZERO, now),
             peers: BTreeMap::new(),
             own_progress: Progress::default(),
             drained_or_leaving_since: None,
@@ -131,6 +134,8 @@ impl Leadership {
         });
         let times =
             all.max_by_key(|it| it.lease).filter(|_| table.incoming.is_none()).unwrap_or(preset);
+        let covered = if now < self.covered.1 { self.covered.0 } else { Duration::ZERO };
+        let times = preset.for_lease(times.lease.max(covered));
         if times.lease != self.asked.0 {
             self.asked = (times.lease, Some(now));
         }
@@ -200,6 +205,16 @@ impl Leadership {
 }
 
 impl Authority {
+    /// An active asks for a lease. A grant ends with the master's own lease, so that one must be as long.
+    pub(crate) fn cover_lease(&mut self, lease_ms: u32, now: Time) {
+        let lease = Duration::from_millis(lease_ms.into());
+        if let Role::Leader(it) = &mut self.role
+            && (lease >= it.covered.0 || now >= it.covered.1)
+        {
+            it.covered = (lease, now + self.preset.lease);
+        }
+    }
+
     /// Does what is due: steps down without a lease, sends heartbeats, proposes changes.
     pub(super) fn lead(&mut self, ctx: &mut CallContext<'_>) {
         self.update_peers(ctx);

@@ -181,7 +181,7 @@ impl Failover {
             .entry(instance.clone())
             .or_insert_with(|| Assignment::new(row.clone(), now));
         let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
-        assignment.sole.on_row(known.as_ref());
+        assignment.sole.on_row(known.as_ref(), changed);
         let was_saving = (changed || row.retiring) && assignment.save_again();
         let standby_spec = self.abilities.get(&instance).map(|it| it.spec);
         assignment.update_trial(ctx, &row, moved, standby_spec);
@@ -345,7 +345,7 @@ impl Failover {
         if !resumes && (bound || (silent && !assignment.row.released)) {
             return;
         }
-        if assignment.proof != Proof::Settled || assignment.sole.may_return {
+        if assignment.proof != Proof::Settled || assignment.sole.has_other_order {
             return;
         }
         if self.keys.wait(ctx, &assignment.row) {

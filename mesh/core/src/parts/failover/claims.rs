@@ -73,8 +73,11 @@ impl Failover {
         self.announce_delays(ctx, instance);
         self.request_return(ctx, snapshot, instance);
         let Some(assignment) = self.assignments.get(instance) else { return };
+        // An operator removes a service in order to make a full disk work again.
+        let frees_disk =
+            |claimed| claimed == Claimed::Stopped && ctx.disk_fault(&ctx.me.id()).is_some();
         if let Some(claimed) = self.claim_of(ctx, snapshot.master, assignment)
-            && !assignment.must_delay(claimed, ctx.now)
+            && (!assignment.must_delay(claimed, ctx.now) || frees_disk(claimed))
         {
             self.claim(ctx, snapshot, &row, claimed);
         }

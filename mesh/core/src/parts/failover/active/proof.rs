@@ -69,7 +69,7 @@ impl Assignment {
             return Some(Proof::Settled);
         }
         if row.standby.is_none() && self.lease.until() > self.lease.granted_until() {
-            // No board answers, and none has a copy (rule `sole-board-runs-on`).
+            // No board answers, and the row names none with a copy (rule `sole-board-runs-on`).
             return None;
         }
         let copy = standby.and_then(|it| lineage.compared.get(&it));

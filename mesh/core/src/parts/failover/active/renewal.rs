@@ -189,9 +189,24 @@ impl Failover {
         self.extend_alone(ctx, instance);
     }
 
+    /// From now on, this board asks only for the longest lease.
+    pub(crate) fn lengthen_leases(&mut self) {
+        self.needs_long_leases = true;
+    }
+
+    /// Whether a running instance still waits for that lease.
+    pub(crate) fn has_short_lease(&self, now: Time) -> bool {
+        let mut running = self.assignments.values().filter(|it| it.run == Run::Running);
+        self.preset.is_measured()
+            && running.any(|it| it.lease.until() <= now + self.preset.lease / 2)
+    }
+
     /// With the preset `auto`: the times for a pair that works.
     fn measure_times(&mut self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Preset> {
-        let it = self.assignments.get(instance).filter(|_| self.preset.is_measured())?;
+        let it = self
+            .assignments
+            .get(instance)
+            .filter(|_| self.preset.is_measured() && !self.needs_long_leases)?;
         let standby = it.row.standby.filter(|node| ctx.speaks(node, WIRE_SHORT_LEASES))?;
         let (due, last) = (it.lease.renew_at, self.preset.for_lease(it.lease.asked));
         let sent = it.lease.sent(&standby).filter(|sent| due.since(*sent) <= last.heartbeat * 2)?;

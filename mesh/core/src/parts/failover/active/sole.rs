@@ -23,20 +23,24 @@ pub(in crate::parts::failover) struct Sole {
     /// How many rows are being written.
     unsynced_rows: u32,
     /// Whether a power cut may bring an outdated row without a standby back.
-    pub(super) may_return: bool,
+    may_return: bool,
+    /// Whether that row has another order. A new version without data would let the master replace this board.
+    pub(super) has_other_order: bool,
     /// The shim may have a lease until this time that nobody has granted.
     pub(super) ungranted_until: Time,
 }
 
 impl Sole {
-    pub(super) fn on_row(&mut self, before: Option<&Row>) {
+    pub(super) fn on_row(&mut self, before: Option<&Row>, is_new_order: bool) {
         self.unsynced_rows += 1;
         self.may_return |= before.is_some_and(|row| row.standby.is_none());
+        self.has_other_order |= self.may_return && is_new_order;
     }
 
     pub(super) fn on_row_durable(&mut self) {
         self.unsynced_rows = self.unsynced_rows.saturating_sub(1);
         self.may_return &= self.unsynced_rows > 0;
+        self.has_other_order &= self.may_return;
     }
 }
 
@@ -87,8 +91,8 @@ mod tests {
         it.sole.ungranted_until = at(5000);
         assert_eq!([4999, 5000].map(|now| it.must_delay(Claimed::Ready, at(now))), [true, false]);
 
-        it.sole.on_row(None);
-        it.sole.on_row(Some(&row("kv", me, None)));
+        it.sole.on_row(None, false);
+        it.sole.on_row(Some(&row("kv", me, None)), false);
         for is_delayed in [true, false] {
             it.record_assigned_durable(it.row.epoch);
             assert_eq!(it.must_delay(Claimed::Ready, at(9000)), is_delayed);
