@@ -34,10 +34,8 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
     first.json(&["run", &file(&first, VAULT)]);
     for command in ["ps", "status"] {
         let text = first.text(&[command]).prose();
-        assert!(
-            text.matches("A second one").count() == 1 && !text.contains("unprotected"),
-            "{text}"
-        );
+        assert_eq!(text.matches("A second one").count(), 1, "{text}");
+        assert!(!text.contains("unprotected") && !text.contains("standby"), "{text}");
     }
     second.init_or_join(Some(&first));
     second.up_as(up(&second, "second"));
@@ -65,6 +63,9 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
             && vault["active"] == "second"
             && second.status().unwrap()["master"]["name"] == "second"
     });
+    until("the dead board is no standby", || {
+        second.text(&["status"]).prose().contains("without a standby: vault")
+    });
     assert!(!survives(&&second) && instance(&witness, "lamp").is_null());
     first.try_json(&["join", "--witness", &ticket]).failure(7, "witness");
 
@@ -73,9 +74,9 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
         Command::new("grep").args(["-rqF", text]).arg(&witness.home).status().unwrap().success()
     };
     assert!(holds("vault") && !holds("tulip") && !holds("lamp"));
-    for folder in ["services", "copies"] {
-        assert_eq!(fs::read_dir(witness.home.join(folder)).into_iter().flatten().count(), 0);
-    }
+    assert!(!witness.home.join("services").exists());
+    let mut copies = fs::read_dir(witness.home.join("copies")).unwrap();
+    assert!(copies.all(|it| it.unwrap().file_name() == ".lock"));
 }
 
 #[test]

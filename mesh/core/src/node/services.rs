@@ -469,6 +469,12 @@ impl Node {
                 let (standby, service) = (self.name_of(&standby), row.instance().to_string());
                 R::StandbyUnable { standby, service }
             }
+            // After a takeover between two boards, the dead one stays the standby.
+            Gap::Filling
+                if row.fill.is_none() && row.standby.is_some_and(|it| !self.members.is_up(&it)) =>
+            {
+                return self.gap_reason(row, Gap::Away);
+            }
             Gap::Filling => R::StandbyFilling,
             Gap::Sick(standby) => {
                 let sick = format!("its standby {} is sick", self.name_of(&standby));

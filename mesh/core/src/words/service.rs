@@ -4,6 +4,7 @@ use core::fmt;
 
 use super::{Explain, Terms};
 use crate::base::id::NodeId;
+use crate::interface::capacity::NO_OTHER_BOARD;
 use crate::interface::reason::{CommitBlocker, ServiceReason};
 use crate::policy::protection::Protection;
 use crate::service::exit::PAUSED;
@@ -142,6 +143,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
                 "the operator who ordered it was revoked later, so it runs on: check its service \
                  file and give it to `{hedgerow} run` again",
             ),
+Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unprotected: {reasons} to be its standby"),
             Self::NoRoomForStandby(reasons) => write!(
                 f,
                 "unprotected: no other board has capacity to be its standby ({reasons}); add a board, \

@@ -65,11 +65,8 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
     status.not_copied.retain(|name, _| is_wanted(name));
     // Without advice, the notice is about other boards that are down.
     let only_board = status.notices.iter().find(|it| it.code == "alone" && !it.next.is_empty());
-    let only_board = only_board.filter(|_| !context.json && !status.workloads.is_empty());
+    let only_board = only_board.filter(|_| !status.workloads.is_empty());
     let only_board = only_board.map(|it| format!("{}: {}.", it.subject, it.text));
-    if only_board.is_some() {
-        status.workloads.iter_mut().for_each(omit_missing_standby);
-    }
     let instances = &status.workloads;
     let listed = instances.iter().map(|view| Listed {
         view,
@@ -83,7 +80,13 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
         let services = match (instances.is_empty(), &status.master) {
             (false, _) => {
                 let is_brief = wanted.is_empty() && instances.len() > IN_FULL_MAX;
-                let table = detailed(instances, &status.published, &details, is_brief);
+                let table = detailed(
+                    instances,
+                    &status.published,
+                    &details,
+                    is_brief,
+                    only_board.is_some(),
+                );
                 let more = is_brief.then(|| {
                     let ps = context.command("ps SERVICE");
                     wrap(&format!("`{ps}` also shows healthy containers and ready standbys."), 2)
@@ -103,23 +106,6 @@ pub(crate) async fn ps(context: &Context, args: PsArgs) -> Outcome {
         });
         services + &not_copied.chain(warnings).collect::<String>()
     })
-}
-
-/// Removes what would be said about each instance of a single board. One line below the table says it.
-fn omit_missing_standby(it: &mut InstanceView) {
-    let sentence = ServiceReason::NoRoomForStandby(NO_OTHER_BOARD.to_owned()).to_string();
-    it.why = it
-        .why
-        .replace(&format!("; {sentence}"), "")
-        .replace(&sentence, "")
-        .trim_start_matches("; ")
-        .to_owned();
-    if matches!(
-        it.fsync_state(),
-        Some(FsyncState::Protected | FsyncState::Unprotected | FsyncState::Local)
-    ) {
-        it.fsync.clear();
-    }
 }
 
 /// Prints where a service can be reached: only `host:port`, for scripts.
@@ -190,19 +176,21 @@ const EPOCH_WIDTH: usize = 5;
 const IN_FULL_MAX: usize = 5;
 
 pub(super) fn table(instances: &[InstanceView]) -> String {
-    detailed(instances, &[], &BTreeMap::new(), false).render_dense(text::screen_width())
+    detailed(instances, &[], &BTreeMap::new(), false, false).render_dense(text::screen_width())
 }
 
 /// Endpoints and reasons can be long, so they share the last column, which is wrapped. `is_brief` omits healthy
-/// details.
+/// details. `is_only_board` omits the lack of a standby, which one line below the table explains.
 fn detailed(
     instances: &[InstanceView],
     published: &[PublishedView],
     details: &BTreeMap<String, Detail>,
     is_brief: bool,
+    is_only_board: bool,
 ) -> Table {
     let mut table =
         Table::new(&["INSTANCE", "STATE", "ACTIVE", "STANDBY", "EPOCH", "ENDPOINTS, COPY, WHY"]);
+    let no_standby = ServiceReason::NoRoomForStandby(NO_OTHER_BOARD.to_owned()).to_string();
     for instance in instances {
         let detail = details.get(&instance.instance);
         // All instances of a service are reached in the same way.
@@ -216,9 +204,11 @@ fn detailed(
         last.extend(wants_no_standby(instance).then(|| "no standby: spare = 0".to_owned()));
         if !(is_brief && has_plain_copy(instance)) {
             last.extend(Some(copy(instance)).filter(|copy| !copy.is_empty()));
-            last.extend(loss(instance));
+            let waits = instance.fsync_state() == Some(FsyncState::Waiting);
+            last.extend(loss(instance).filter(|_| !is_only_board || waits));
         }
-        last.extend((!instance.why.is_empty()).then(|| instance.why.clone()));
+        let why = instance.why.split("; ").filter(|it| !is_only_board || *it != no_standby);
+        last.extend(Some(why.collect::<Vec<_>>().join("; ")).filter(|why| !why.is_empty()));
         // After a forced recovery, epochs are long numbers.
         let mut epoch = instance.epoch.to_string();
         if epoch.len() > EPOCH_WIDTH {
@@ -330,7 +320,7 @@ mod tests {
     }
 
     fn shown(all: &[InstanceView], is_brief: bool, width: usize) -> String {
-        detailed(all, &[], &BTreeMap::new(), is_brief).render_dense(width)
+        detailed(all, &[], &BTreeMap::new(), is_brief, false).render_dense(width)
     }
 
     #[test]
