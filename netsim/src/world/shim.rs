@@ -277,8 +277,11 @@ impl World {
         let shim = self.board(board).host.shims.get_mut(instance);
         if let Some(shim) = shim.filter(|shim| shim.epoch == epoch) {
             shim.until = shim.until.max(until);
+            if shim.is_paused() {
+                // The node must get no report while its effects are being executed.
+                self.later(self.now, Task::Continue(board, instance.clone()));
+            }
             self.connected(board, instance);
-            self.continue_service(board, instance);
         }
         self.extend_program_lease(board, instance);
     }

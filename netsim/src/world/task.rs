@@ -26,6 +26,8 @@ pub(super) enum Task {
     Begin(BoardIndex, Instance, u64),
     /// The deadline of a shim may have come.
     Deadline(BoardIndex, Instance, u64),
+    /// The shim of a paused service has read an extension of its lease.
+    Continue(BoardIndex, Instance),
     /// A service that was asked to stop has stopped.
     Stopped(BoardIndex, Instance, u64),
     /// A killed service has left its last system call, and the agent's process with this number learns that.
@@ -96,6 +98,7 @@ impl Task {
             | Self::Calendar(board, ..)
             | Self::Begin(board, ..)
             | Self::Deadline(board, ..)
+            | Self::Continue(board, ..)
             | Self::Stopped(board, ..)
             | Self::Ended(board, ..)
             | Self::Exit(board, ..)
@@ -158,6 +161,7 @@ impl World {
             Some(Task::Deadline(board, instance, serial)) => {
                 self.deadline(board, &instance, serial);
             }
+            Some(Task::Continue(board, instance)) => self.continue_service(board, &instance),
             Some(Task::Stopped(board, instance, serial)) => {
                 self.service_stopped(board, &instance, serial);
             }

@@ -1,7 +1,7 @@
 //! `trial pause`: pauses processes of the board that runs the service and continues them, as happens with a
 //! virtual machine or a slow disk. Two services must never answer at once.
 //!
-//! In odd runs only the agent is paused, for three leases: the shim kills the service when its lease ends. In
+//! In odd runs only the agent is paused, for three leases: the shim freezes the service when its lease ends. In
 //! even runs agent, shim and service are paused. When they continue, the old service must die before it
 //! acknowledges anything.
 
