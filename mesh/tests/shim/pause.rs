@@ -36,7 +36,7 @@ fn paused(board: &Board, script: &str) -> Option<Handle> {
     Some(handle)
 }
 
-fn assert_stands_still(board: &Board) {
+fn assert_has_not_run(board: &Board) {
     sleep_until(clock::now_ns() + 200 * MS);
     assert!(!board.state("ran").exists());
 }
@@ -44,7 +44,7 @@ fn assert_stands_still(board: &Board) {
 fn assert_killed_without_running(board: &Board, mut handle: Handle) {
     assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().cause, Cause::Fenced);
     board.nothing_is_left_within(TIMEOUT);
-    assert_stands_still(board);
+    assert_has_not_run(board);
 }
 
 #[test]
@@ -56,14 +56,14 @@ fn the_lease_of_a_new_agent_continues_the_service_and_nothing_else_does() {
     old.freeze().unwrap();
     old.thaw().unwrap();
     assert!(old.extend(clock::now_ns()).is_err() && !lease.valid_now(7));
-    assert_stands_still(&board);
+    assert_has_not_run(&board);
 
     let Found::Running(mut new) = board.adopt() else { panic!("it has ended") };
     await_pause(&mut new);
     new.freeze().unwrap();
     new.extend(clock::now_ns() + 5 * LEASE).unwrap();
     // The capture is not over yet.
-    assert_stands_still(&board);
+    assert_has_not_run(&board);
     new.thaw().unwrap();
     assert_eq!(board.receive(), "ran");
     assert!(lease.valid_now(7));
@@ -90,7 +90,7 @@ fn a_paused_service_dies_with_its_shim() {
     let Some(mut handle) = paused(&board, SCRIPT) else { return };
     handle.connection().abort().unwrap();
     board.nothing_is_left_within(TIMEOUT);
-    assert_stands_still(&board);
+    assert_has_not_run(&board);
 }
 
 #[test]
