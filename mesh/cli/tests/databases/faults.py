@@ -2,7 +2,7 @@
 
 A round begins with a protected service. It brings a moment about, such as a takeover, lets one fault fall into it, and undoes
 the fault. Then the service must become protected and write again without help, and nothing may be left of its former runs.
-The writer itself notes lost writes, and former processes that are alive at its start.
+The writer itself notes lost writes, and former processes that run after its start.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from notes import Notes
-from testbed import AGENT_ENDED, BOARDS, PATIENCE_S, Failure, Testbed, is_alive, of_process, port_of, until
+from testbed import AGENT_ENDED, BOARDS, PATIENCE_S, Failure, Testbed, cgroups, is_alive, of_process, port_of, until
 
 # The lease L and the grace t of each preset, in seconds.
 TIMES = {"lan": (1.5, 0.3), "sd": (3.0, 0.5), "wan": (5.0, 1.0)}
@@ -178,7 +178,7 @@ class Round:
             time.sleep(0.02)
         if lived_s > self.lease_s or writers(self.boards, self.active):
             raise Failure(f"the service has outlived its lease on {self.active}")
-        self.seen.append(f"dead after {lived_s:.1f} s")
+        self.seen.append(f"stopped after {lived_s:.1f} s")
         self.last(self.outage_s())
         tool("nft", "delete table inet fault")
 
@@ -253,7 +253,16 @@ def check_remains(boards: Testbed, active: str | None) -> None:
 
 
 def writers(boards: Testbed, board: str) -> list[int]:
-    return [pid for pid in boards.processes(board) if "/writer.py\0" in of_process(pid, "cmdline")]
+    """The writers that are not frozen."""
+    return [pid for pid in boards.processes(board) if "/writer.py\0" in of_process(pid, "cmdline") and not is_frozen(pid)]
+
+
+def is_frozen(pid: int) -> bool:
+    for group in (above for own in cgroups(pid) for above in (own, *own.parents)):
+        with contextlib.suppress(OSError):
+            if (group / "cgroup.freeze").read_text() == "1\n":
+                return True
+    return False
 
 
 def kill(processes: list[int]) -> None:

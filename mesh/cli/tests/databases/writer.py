@@ -11,11 +11,10 @@ The folder NOTES lies outside of the state:
     acknowledged   the last write that the database has confirmed
     starts         a line of JSON for each start: how many writes it has found, and how many acknowledged ones are missing
     faults         what a check has found, or why the writer has ended
-    alive          locked by the writer and its server, so that the next writer sees whether they are dead
+    alive          the mark of the newest writer, so that a former one sees that it must not run
     disk-is-full   while this file exists, an error only ends the writer
 """
 
-import fcntl
 import glob
 import hashlib
 import json
@@ -252,14 +251,16 @@ def acknowledged_in(notes: Path) -> int:
 
 
 def be_alone(notes: Path) -> None:
-    """Raises if the writer before, or its server, still lives."""
-    alive = os.open(notes / "alive", os.O_RDONLY)
-    os.set_inheritable(alive, True)
-    try:
-        fcntl.flock(alive, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        (notes / "faults").write_text("the service has started while its former processes were alive\n")
-        raise
+    """Notes a fault if this writer runs after the next one has started. It may still exist then, but only paused."""
+    alive, mark = os.open(notes / "alive", os.O_RDWR), os.urandom(8).hex().encode()
+    os.pwrite(alive, mark, 0)
+
+    def watch() -> None:
+        while os.pread(alive, len(mark), 0) == mark:
+            time.sleep(0.01)
+        (notes / "faults").write_text("the service has started while its former processes ran\n")
+
+    threading.Thread(target=watch, daemon=True).start()
 
 
 def write_for_ever(name: str, state: Path, notes: Path) -> None:
