@@ -159,6 +159,7 @@ enum Phase {
 
 impl Node {
     /// Handles an input. Appends effects to `out`; the driver must carry them out in order.
+    #[expect(clippy::too_many_lines, reason = "one arm for each input")]
     pub fn handle_input(&mut self, now: Time, input: Input, out: &mut Effects) {
         if let Phase::Halted(why) = &self.phase {
             return answer_halted(input, why, out);

@@ -297,6 +297,7 @@ impl Failover {
         assignment.workload.serves = true;
         assignment.workload.runs_since = ctx.now;
         assignment.workload.started_by = assignment.row.spec;
+        assignment.workload.found_ports = Some(found.ports.clone());
         ctx.event(Event::Adopted { instance: instance.to_string(), epoch: found.epoch.0 });
         self.announce_serving(ctx, &instance, &found.ports);
         self.notify_copies(&instance);
@@ -319,6 +320,7 @@ impl Failover {
             self.renew(ctx, snapshot, &instance);
             self.start_if_allowed(ctx, &instance);
             self.hand_over(ctx, &instance);
+            self.announce_adopted(ctx, &instance);
             self.make_claim(ctx, snapshot, &instance);
         }
     }
@@ -589,6 +591,7 @@ impl Failover {
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
             assignment.workload.is_paused = false;
+            assignment.workload.found_ports = None;
             assignment.log.forget_waiting();
         }
         if self.on_job_ended(ctx, instance, &exit) {

@@ -14,6 +14,7 @@ use super::renewal::Lease;
 use super::sole::Sole;
 use super::stopped::LastCopy;
 use super::trial::Trial;
+use crate::base::bounded::List;
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
 use crate::interface::io::Exit;
@@ -22,11 +23,12 @@ use crate::parts::call_context::CallContext;
 use crate::parts::ops::{DurablePromise, Purpose};
 use crate::service::order::{Condition, Instance};
 use crate::service::placement::CLIENTS_TIME_MAX;
-use crate::service::spec::Restart;
+use crate::service::spec::{PORTS_MAX, Restart};
 use crate::state::holdings::Holdings;
 use crate::state::order_id::OrderId;
 use crate::state::specs::SpecHash;
 use crate::state::table::{CheckpointId, Row};
+use crate::trust::record::Name;
 
 /// The pause before a failed start is repeated; it doubles each time.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -114,6 +116,8 @@ pub(in crate::parts::failover) struct Workload {
     pub(super) finishes_clients: bool,
     /// Whether the shim has reported a pause, and not yet its end.
     pub(super) is_paused: bool,
+    /// The ports of an adopted instance, until its report is known to be out.
+    pub(super) found_ports: Option<List<(Name, u16), PORTS_MAX>>,
 }
 
 /// What this board knows about the instance's folder and its captured states.

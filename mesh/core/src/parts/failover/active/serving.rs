@@ -23,6 +23,8 @@ use crate::wire::failover::Drilled;
 
 /// The minimum time between two announcements that a standby can trigger.
 const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
+/// An agent has found its own addresses this long after its start.
+const ADDRESSES_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// The fault that is announced for a stalled standby.
 const STANDBY_STALLS: &str =
     "its standby makes no progress. Check the disk and the network of that board";
@@ -55,6 +57,20 @@ impl Failover {
             self.amend_serving(ctx, instance, |it| {
                 (it.later.fsync, it.why, it.stamp) = (status, Text::capped(why), stamp);
             });
+        }
+    }
+
+    /// Repeats the report about an adopted instance, if none is known. The first one is lost if it comes before this node
+    /// is a member, and a board that is alone gets no earlier one back from others.
+    pub(super) fn announce_adopted(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
+        let Some(it) = self.assignments.get_mut(instance) else { return };
+        let is_due = ctx.now.since(it.workload.runs_since) >= ADDRESSES_KNOWN_AFTER
+            && ctx.members.is_welcome(&ctx.me.id());
+        if let Some(ports) = it.workload.found_ports.take_if(|_| is_due)
+            && it.run == Run::Running
+            && ctx.directory.serving(instance).is_none()
+        {
+            self.announce_serving(ctx, instance, &ports);
         }
     }
 
