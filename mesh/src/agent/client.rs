@@ -80,7 +80,7 @@ impl Client {
 
     /// Prepares a restart of the node that leaves its services where they are. A master hands its role over, and a voter
     /// waits while the master needs it because another voter has just restarted. That takes a little more than one lease at
-    /// most.
+    /// most, and up to 8 s more if the only vote of two boards moves.
     pub async fn prepare_restart(&self) {
         // An error means that the node has no role.
         let _ = self.ask(Command::Withdraw { move_within: None }).await;

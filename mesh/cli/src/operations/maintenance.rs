@@ -168,8 +168,8 @@ pub(crate) async fn recover(
         }
         (None, _) => {
             recover_mesh(context, dead).await?;
-            let risk = "\nIf a missing board still runs, services run twice until the boards meet. What it has written \
-                        meanwhile is then set aside.";
+            let risk = "\nServices continue without what the missing boards have written since the last contact. That is \
+                        set aside when they return. If one of them still runs, services run twice: switch it off.";
             ("the mesh".to_owned(), risk)
         }
     };

@@ -49,7 +49,10 @@ impl CallContext<'_> {
     /// The order, if this board has signed it and may continue without an operator.
     pub(crate) fn own_recovery(&self, signed: &SignedOrder) -> Result<Order, String> {
         let me = self.me.id();
-        let other = self.members.only_other(&me).filter(|it| self.shares_vote_with(it));
+        let other = self
+            .members
+            .only_other(&me)
+            .filter(|it| self.shares_vote_with(it) && self.both_speak(it, WIRE_PAIRS));
         let order = self.survivors_order(signed).filter(|it| it.operator == me && other.is_some());
         let order = order.ok_or(
             "without the operator's key, only a mesh of two boards with one voter can be recovered, and both must be \
@@ -71,7 +74,6 @@ impl CallContext<'_> {
     fn shares_vote_with(&self, other: &NodeId) -> bool {
         let voter = self.directory.voters().only_voter();
         voter.is_some_and(|it| it == *other || it == self.me.id())
-            && self.both_speak(other, WIRE_PAIRS)
     }
 
     /// The order, if it is a genuine recovery by a member that could hold the only vote.

@@ -243,7 +243,8 @@ impl Explain for StayReason {
             Self::Needed => write!(
                 f,
                 "this board is needed to decide: it may leave when two other voters are up. Let more boards join, or \
-                 run {undrain} for one. To end the mesh, let the others leave first. `{hedgerow} leave --force` leaves anyway",
+                 run {undrain} for one. With two boards, drain this one first. \
+                 To end the mesh, let the others leave first. `{hedgerow} leave --force` leaves anyway",
             ),
             Self::Service(name) => write!(
                 f,

@@ -32,7 +32,8 @@ impl Explain for MasterReason {
                 [voter] => write!(
                     f,
                     "waiting for {voter}, the only voter: until it is up, nothing can be changed or \
-                     started here. If it is switched off or broken, continue without it: `{} recover --dead {} --force`",
+                     started here. After a power cut, it may need some minutes. \
+                     If it is switched off or broken, continue without it: `{} recover --dead {} --force`",
                     terms.hedgerow,
                     quote(voter)
                 ),

@@ -341,12 +341,16 @@ fn is_restored(row: &Row) -> bool {
     row.previous == Epoch::default() && !row.is_first()
 }
 
-/// If the row stems from before a forced recovery of the mesh: the first epoch in which a board that was declared dead
+/// After a forced recovery of the mesh: the first epoch in which a board that was declared dead
 /// may have written on its own (rule `survivor-continues`).
 fn first_cut_off(row: &Row) -> Option<Epoch> {
     let first = row.generation.first_epoch();
     if row.epoch < first {
         return Some(Epoch(row.epoch.0 + 1));
+    }
+    if (Epoch(1)..=row.previous).contains(&first) {
+        // The row no longer tells which run the recovered mesh has continued.
+        return Some(Epoch(1));
     }
     (Epoch(1)..first)
         .contains(&row.previous)
@@ -429,6 +433,8 @@ mod tests {
         let taken = Row { previous: Epoch(5), ..forced };
         assert_eq!(abandoned(&taken), [5, 6, 7]);
         assert!(!continues_fsyncs(&taken, Some(Fsync::Standby)));
+        let moved = Row { previous: taken.epoch, epoch: Epoch(taken.epoch.0 + 1), ..taken.clone() };
+        assert!(abandons(&moved, Epoch(5)) && !abandons(&moved, taken.epoch));
         assert_eq!(abandoned(&Row { released: true, ..taken.clone() }), [6, 7]);
         assert_eq!(abandoned(&Row { epoch: Epoch(6), ..taken }), [7], "the survivor was active");
     }

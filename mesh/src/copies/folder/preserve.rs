@@ -272,7 +272,12 @@ impl StoreWorker {
 
     /// Whether the epoch `successor` has all fsyncs of the last run here. After a run without the log, it may lack some.
     fn has_all_fsyncs(&self, successor: Epoch, mark: &EpochMarker) -> bool {
-        self.continued_by == Some(successor) && self.log_folder().last_off() < Some(mark.epoch)
+        // The upper half of an epoch is its generation. Only the first epoch after a forced recovery tells what it continues.
+        let is_traceable =
+            (successor.0 >> 32) == (mark.epoch.0 >> 32) || successor.0.trailing_zeros() >= 32;
+        is_traceable
+            && self.continued_by == Some(successor)
+            && self.log_folder().last_off() < Some(mark.epoch)
     }
 
     fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {

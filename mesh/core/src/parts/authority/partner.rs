@@ -25,12 +25,20 @@ impl Authority {
             ctx.members.up().filter(|(node, it)| **node != me && it.record.board.durable);
         let (node, member) = others.next()?;
         let is_able = member.record.board.runs_services() && ctx.both_speak(node, WIRE_PAIRS);
-        (is_able && others.next().is_none()).then_some(*node)
+        // Operators drain a board that must not get the orders of all services.
+        (is_able && !self.table.is_drained(node) && others.next().is_none()).then_some(*node)
     }
 
     /// Begins to move the only vote to the partner, if that can succeed now. Returns whether a move is in progress or
     /// may soon be possible.
     pub(crate) fn give_vote_away(&mut self, ctx: &mut CallContext<'_>) -> bool {
+        // A drained board does not store the last table of its move.
+        let announced = ctx.directory.newest().map(|newest| &newest.table);
+        let is_over =
+            announced.is_some_and(|it| it.version > self.table.version && it.incoming.is_none());
+        if is_over || !ctx.members.can_write(&ctx.me.id()) {
+            return false;
+        }
         if let Some(pair) = self.table.moving_vote() {
             return pair.iter().all(|node| *node == ctx.me.id() || ctx.links.is_usable(node));
         }

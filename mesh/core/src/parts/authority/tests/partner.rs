@@ -38,3 +38,12 @@ fn the_partner_gets_a_table_when_it_is_durable() {
     let sent = bench.sent(500, |a, ctx| a.propose(ctx, |_| ()));
     assert_eq!(sent.iter().map(has_table).collect::<Vec<_>>(), [false, true]);
 }
+
+#[test]
+fn a_drained_board_gets_no_tables_or_orders() {
+    let mut bench = pair();
+    assert!(bench.authority.is_learner(&bench.one));
+    bench.authority.table.drained = vec![bench.one];
+    assert_eq!(bench.sent(750, Authority::handle_timeout), []);
+    assert!(!bench.authority.is_learner(&bench.one));
+}
