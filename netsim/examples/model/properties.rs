@@ -40,6 +40,10 @@ impl Model for Mesh {
         vec![
             Property::always("at most one master holds a lease", |_, s: &State| leases(s) <= 1),
             Property::always("at most one container runs", |_, s: &State| containers(s) <= 1),
+            Property::always("no container continues after a later epoch", |_, s: &State| {
+                let is_newest = |epoch| s.workers.iter().all(|other| other.began <= epoch);
+                s.workers.iter().all(|it| it.runs == 0 || is_newest(it.runs))
+            }),
             Property::always("an epoch belongs to one board", |_, s: &State| !s.epoch_shared),
             Property::always("a voter votes once in a term", |_, s: &State| !s.voted_twice),
             Property::sometimes("a master holds a lease", |_, s: &State| leases(s) == 1),

@@ -51,7 +51,7 @@ impl Rules {
     }
 
     /// `start_if_allowed`. The first start under an epoch waits until the board's own promise to the former active has
-    /// expired.
+    /// expired. A later start under the same epoch also stands for the end of a pause (rule `paused-until-lease`).
     pub(super) fn start(&self, next: &mut State, worker: usize) -> Option<()> {
         let is_active = next.known_active(worker) == Some(worker);
         let board = &mut next.workers[worker];
