@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hedgerow_sys::files::write_durably;
 
@@ -27,11 +27,22 @@ impl Home {
     /// One of the folders cannot be used.
     #[doc(hidden)]
     pub fn record_key_copy(&self, folder: &Path) -> io::Result<bool> {
-        if folder.metadata()?.dev() == self.path().metadata()?.dev() || !outlives_power_cut(folder)
-        {
+        if disk_of(folder)? == disk_of(self.path())? || !outlives_power_cut(folder) {
             return Ok(false);
         }
         write_durably(&self.path().join(MARK), format!("{}\n", folder.display()).as_bytes())?;
         Ok(true)
     }
+}
+
+/// Identifies the disk of a folder. The partitions of one disk are the same, such as the boot partition of an SD card.
+fn disk_of(folder: &Path) -> io::Result<PathBuf> {
+    let device = folder.metadata()?.dev();
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let link = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
+    let mut disk = link.canonicalize().unwrap_or(link);
+    if disk.join("partition").exists() {
+        disk.pop();
+    }
+    Ok(disk)
 }

@@ -193,6 +193,7 @@ impl Orders {
 
     pub(super) async fn boards_for(&self, views: &[InstanceView]) -> Result<Boards> {
         let mut up = self.board.status().await?.nodes;
+        self.remove_witnesses(&mut up).await;
         up.retain(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect));
         let rank = |board: &NodeView| {
             let is_standby = |it: &InstanceView| {

@@ -181,6 +181,9 @@ struct File {
     /// The library reads this table at each download. It is parsed here so that a mistake is reported at the start.
     #[serde(rename = "registries")]
     _registries: Option<Registries>,
+    /// See [`exclude_older_releases`].
+    #[serde(rename = "needs_witness_support")]
+    _needs_witness_support: Option<bool>,
     /// The mistakes in the alerts and thresholds that were left out.
     #[serde(skip)]
     skipped: Vec<Mistake>,
@@ -342,6 +345,22 @@ pub(crate) fn set_name(home: &Home, name: &ShortName) -> Outcome {
         Some(old) => text.replace_range(old.span(), &format!("\"{name}\"")),
         None => text.insert_str(0, &format!("name = \"{name}\"\n\n")),
     }
+    write_durably(&path, text.as_bytes()).map_err(|e| exit::fault("write", &path, &e))
+}
+
+/// Adds a key that older releases refuse. They would run a witness as a full board.
+///
+/// # Errors
+/// The file cannot be read or written.
+pub(crate) fn exclude_older_releases(home: &Home) -> Outcome {
+    const KEY: &str = "needs_witness_support";
+    write_template(home)?;
+    let path = home.path().join(FILE);
+    let text = fs::read_to_string(&path).map_err(|e| exit::fault("read", &path, &e))?;
+    if text.contains(KEY) {
+        return Ok(());
+    }
+    let text = format!("# Keep this: older releases must not start here.\n{KEY} = true\n\n{text}");
     write_durably(&path, text.as_bytes()).map_err(|e| exit::fault("write", &path, &e))
 }
 

@@ -199,10 +199,10 @@ fn check_new(
 /// Ends the notice `keys-in-one-place`. The backup has succeeded, so a failure is only a note.
 fn record_key_copy(context: &Context, dir: &Path) {
     match Home::at(&context.home).record_key_copy(dir) {
-Ok(true) => {}
-Ok(false) => context.note("This copy of the keys would be lost with this board. Also save them on another disk or a share."),
-Err(error) => context.note(&format!("warning: cannot record that the keys have a copy: {error}")),
-}
+        Ok(true) => {}
+        Ok(false) => context.note("Also save the keys on another disk, or on a share."),
+        Err(error) => context.note(&format!("warning: cannot record the keys' copy: {error}")),
+    }
 }
 
 fn is_known(list_dir: &Path, dir: &Path) -> bool {

@@ -22,6 +22,8 @@ use crate::operations::join::{keep, witness};
 
 /// If a ticket seems to come from further in the future, one of the two clocks is wrong.
 const CLOCK_SLACK_SECONDS: u64 = 3_600;
+const WITNESS_SEES: &str = "This computer is a witness. It cannot read data, `secrets`, or the environment of \
+    containers. It can read the `command` and `env` of other services, so keep passwords in `secrets`.";
 
 /// Stores the ticket `ticket_arg`. With `-`, reads it from standard input.
 ///
@@ -68,10 +70,7 @@ pub(crate) fn join(
             "The ticket for the mesh {} ({}) is stored.",
             prepared.mesh_name, prepared.mesh
         )];
-if home.is_witness() {
-let what = "This computer is a witness. It sees the names and settings of services, but not their data, their `secrets`, or the environment of containers.";
-lines.push(text::wrap(what, 0));
-}
+        lines.extend(home.is_witness().then(|| text::wrap(WITNESS_SEES, 0)));
         if is_member {
             let what = "This board is a member already. At its next start it will try to reach the \
                         boards that the ticket names, in case it has lost their addresses.";

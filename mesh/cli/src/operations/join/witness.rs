@@ -4,7 +4,7 @@ use hedgerow::net::{Home, KeyFile, outlives_power_cut};
 use hedgerow_core::trust::ticket::{Role, TicketBody};
 
 use crate::base::exit::{Exit, Failure, Outcome, fault};
-use crate::base::folder;
+use crate::base::{folder, settings};
 
 /// Marks a new folder as that of a witness. Call it before the ticket is stored, so that no crash leaves a full board.
 ///
@@ -20,6 +20,7 @@ pub(crate) fn mark(home: &Home, ticket: &TicketBody) -> Outcome {
     } else if !outlives_power_cut(home.path()) {
         "is in memory, and a vote must outlast a reboot"
     } else {
+        settings::exclude_older_releases(home)?;
         return home.mark_as_witness().map_err(|it| fault("write to", home.path(), &it));
     };
     let message = format!(
