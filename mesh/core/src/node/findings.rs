@@ -14,7 +14,7 @@ impl Node {
             if member.record.board.is_witness() {
                 let text = match table.is_some_and(|it| it.voters.contains(node)) {
                     true => "a witness: it has a vote, and runs nothing",
-                    false => "a witness without a vote: it gets one beside exactly two boards",
+                    false => "a witness: it has no vote now, and runs nothing",
                 };
                 findings.push(BoardFinding::notice(BoardFinding::WITNESS, *node, text.to_owned()));
             }

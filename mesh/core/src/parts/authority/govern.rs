@@ -152,8 +152,8 @@ impl Authority {
             .filter(|(node, _)| votes(node) || ctx.members.fault(node).is_none())
             .map(|(node, member)| {
                 let can_sleep = member.record.can_sleep();
-                // Of two boards that are equally sick, the present voter stays.
-                let health = (fitness(node), !votes(node));
+                // Of two boards that are equally sick, the present voter stays. A witness gives way to a board.
+                let health = (fitness(node), member.record.board.is_witness(), !votes(node));
                 (
                     !can_sign(ctx.members, node),
                     is_slow(node),
@@ -172,6 +172,7 @@ impl Authority {
             .filter(|node| {
                 **node == me
                     || (fitness(node) == Fitness::Healthy
+                        && !ctx.members.is_witness(node)
                         && !self.table.is_draining_or_leaving(node))
             })
             .copied()
@@ -187,10 +188,12 @@ impl Authority {
         if wanted.len() == VOTERS_MAX {
             return wanted;
         }
-        // A crash never reduces the number of voters. A signed leave does: with two boards, one decides.
+        // The crash of a board never reduces the number of voters. A signed leave does: with two boards, one decides.
         let has_left =
             |node: &NodeId| ctx.members.get(node).is_some_and(|m| m.standing == Liveness::Left);
-        match self.table.voters.iter().any(has_left) && !ctx.members.is_witness(&me) {
+        match (self.table.voters.iter().any(has_left) || self.has_lost_witness(ctx))
+            && !ctx.members.is_witness(&me)
+        {
             true => vec![me],
             false => self.table.voters.iter().copied().collect(),
         }
@@ -203,7 +206,7 @@ impl Authority {
     }
 
     /// Whether a voter has left, or has not answered for so long that another board should take its place.
-    fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
+    pub(super) fn is_gone(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
         let left = ctx.members.get(node).is_none_or(|m| m.standing == Liveness::Left);
         let silent_since: Time = leadership.peer(node).answered_at.unwrap_or(leadership.since());

@@ -9,6 +9,14 @@ use crate::base::id::NodeId;
 use crate::parts::call_context::CallContext;
 
 impl Authority {
+    /// Whether the witness among the voters stays away, while both boards answer. With one vote, either of them can
+    /// reboot again.
+    pub(super) fn has_lost_witness(&self, ctx: &CallContext<'_>) -> bool {
+        self.table.voters.iter().any(|it| {
+            ctx.members.is_witness(it) && self.is_gone(ctx, it) && self.can_do_without(ctx, it)
+        })
+    }
+
     /// If this master is a witness, hands its role to a healthy board. Returns whether it has.
     pub(super) fn hand_over_if_witness(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
