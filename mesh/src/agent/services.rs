@@ -40,6 +40,7 @@ use hedgerow_core::interface::power::Switch;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::holdings::Held;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
@@ -357,13 +358,7 @@ impl Services {
             }
             Effect::Stop { instance, kill } => self.workloads.stop(&instance, kill),
             Effect::Capture { instance, id, freeze, unless } => {
-                self.adopt_stopped_folder(&instance, node, freeze);
-                let (folder, members) = (self.workloads.folder(&instance), node.members());
-                let freezer = self.workloads.workers().freezer(&instance, freeze);
-                let ids = (id, unless);
-                let begun = self.copies.capture(&instance, ids, folder, freeze, freezer, members);
-                let result = Err(begun.err()?.to_string());
-                return Some(Input::Captured { instance, id, result });
+                return self.capture(instance, (id, unless), freeze, node);
             }
             Effect::Switch(switch) => drop(self.switches.send(switch)),
             Effect::Thaw { instance } => self.workloads.thaw(&instance),
@@ -388,6 +383,21 @@ impl Services {
             | Effect::Event(_) => unreachable!("the driver carries these out"),
         }
         None
+    }
+
+    /// Begins a capture. Returns its result only if it cannot begin.
+    fn capture(
+        &mut self,
+        instance: Instance,
+        ids: (CheckpointId, Option<CheckpointId>),
+        freeze: bool,
+        node: &Node,
+    ) -> Option<Input> {
+        self.adopt_stopped_folder(&instance, node, freeze);
+        let (folder, members) = (self.workloads.folder(&instance), node.members());
+        let freezer = self.workloads.workers().freezer(&instance, freeze);
+        let begun = self.copies.capture(&instance, ids, folder, freeze, freezer, members);
+        Some(Input::Captured { instance, id: ids.0, result: Err(begun.err()?.to_string()) })
     }
 
     /// Tells a store which of its states are checkpoints.
