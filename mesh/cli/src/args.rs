@@ -322,7 +322,7 @@ pub(crate) enum Command {
         /// The board's name, or the beginning of its id. It must be down.
         board: String,
     },
-    /// Continue after boards are gone permanently: with one service, or with the whole mesh.
+    /// Continue after boards have died: with one service, or with the whole mesh.
     Recover {
         /// The service. Without it, the mesh is recovered: this board decides alone until other boards become
         /// voters.
@@ -330,7 +330,7 @@ pub(crate) enum Command {
         /// The board that is to run the service, from the newest state that it has.
         #[arg(long, value_name = "BOARD")]
         from: Option<String>,
-        /// A board that is gone permanently; repeat it for each board. Only to recover the mesh.
+        /// A board that is dead; repeat it for each board. Only to recover the mesh.
         #[arg(long, value_name = "BOARD")]
         dead: Vec<String>,
         /// Confirm that those boards will not come back.
