@@ -9,10 +9,16 @@ use super::in_memory;
 async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     let mut meshes = in_memory(2).await;
     let topic = |board: usize| meshes[board].topic::<(u64, String)>("burst").unwrap();
-    let (publisher, mut fast, mut late) = (topic(1), topic(0).subscribe(), topic(0).subscribe());
+    let (publisher, mut fast) = (topic(1), topic(0).subscribe());
+    // For a subscription that is still on its way, the publisher keeps less than this burst.
+    publisher.publish(&(0, String::new())).await.unwrap();
+    assert!(matches!(fast.next().await, Some(Heard::Message(..))));
+    let mut late = topic(0).subscribe();
     let publish = async {
         for number in 0..300 {
             publisher.publish(&(number, "x".repeat(16_000))).await.unwrap();
+            // Without backpressure, `publish` never waits, and the reader in this task would be late too.
+            tokio::task::yield_now().await;
         }
         meshes.shutdown(1).await;
     };
