@@ -10,11 +10,12 @@ use crate::harness::program::{HEDGEROW, assert_fits_screen};
 #[test]
 fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     let mut founder = Board::founder(HEDGEROW);
-    let mut guest = Board::joined(&founder, "guest");
     until("a master is elected", || founder.status().unwrap()["master"]["reigns"] == true);
     let file = founder.home.join("a.toml");
     fs::write(&file, "name = \"a\"\ncommand = [\"sleep\", \"999\"]\nstate = \"state\"\n").unwrap();
     founder.json(&["run", file.to_str().unwrap()]);
+    // The guest is the standby. An active would find its service again, and show it as paused.
+    let mut guest = Board::joined(&founder, "guest");
     until("it has a copy", || founder.ps()[0]["ready"] == true);
     assert_eq!(guest.status().unwrap()["waits_for"], "");
     for board in [&mut guest, &mut founder] {
@@ -23,7 +24,6 @@ fn a_board_that_starts_alone_shows_what_it_remembers_and_waits_for_the_voter() {
     }
 
     guest.up("guest");
-    // If the guest was the active board, the service keeps running until its lease expires.
     until("it is remembered", || guest.ps()[0]["state"] == "unknown");
     let ps = guest.ps();
     assert_eq!(ps[0]["instance"], "a");
