@@ -23,7 +23,7 @@
 //! D of resuming", because the service may be scheduled before the shim.
 //!
 //! **The pause.** If the agent allows it, the shim freezes the service at `until - D` instead, and a later `Extend`
-//! continues it ([`shim::pause`]).
+//! continues it (`shim::pause`).
 //!
 //! **How all processes die.** The service lives in a PID namespace. When its init dies, the kernel kills the
 //! rest, also daemonised grandchildren, and the init cannot be reaped before they are gone. So a reaped init
