@@ -210,10 +210,12 @@ impl Assignment {
     /// Whether the standby is stalled, and no other report tells the members why.
     pub(super) fn has_stalled_standby(&self, ctx: &CallContext<'_>) -> bool {
         self.row.standby.is_some_and(|node| {
-            self.is_stalled(ctx, node)
-                && ctx.members.works(&node)
-                && self.row.able != Some(false)
-                && ctx.holdings.unable_since(&self.row.instance(), &node).is_none()
+            // Only the active hears of a state that the standby cannot store.
+            let is_stalled = match ctx.holdings.unable_since(&self.row.instance(), &node) {
+                Some(since) => self.row.ready && ctx.now.since(since) > PROGRESS_TIMEOUT,
+                None => self.is_stalled(ctx, node),
+            };
+            is_stalled && ctx.members.works(&node) && self.row.able != Some(false)
         })
     }
 
