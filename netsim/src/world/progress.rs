@@ -148,7 +148,11 @@ impl World {
             healthy.contains(node)
                 && self.running(node).is_some_and(|board| {
                     // An old image may have only states from before the base, and no board starts from those.
-                    let is_recent = |id: &CheckpointId| !board.has_lost || *id >= row.base;
+                    // In a first epoch, earlier states belong to a removed service of that name.
+                    let is_recent = |id: &CheckpointId| {
+                        !board.has_lost
+                            || *id >= row.base && (!row.is_first() || id.epoch == row.epoch)
+                    };
                     !board.host.store.is_damaged()
                         && board.host.store.ids(&instance).filter(is_recent).any(is_usable)
                 })
