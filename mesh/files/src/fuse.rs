@@ -107,6 +107,8 @@ impl Filesystem for Requests {
         let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
         let reply = convert::status(id.0, reply);
         let set = move |server: &Arc<Server>, is_intact: rustix::io::Result<()>, _: &[u8]| {
+            // The verifier would stop comparing the chunks of a truncation that fails.
+            let size = size.filter(|_| is_intact.is_ok());
             let _saved = size.and_then(|size| Truncation::prepare(server, id.0, size));
             server.change(
                 &[],

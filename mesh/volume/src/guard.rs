@@ -5,6 +5,7 @@
 //! ```text
 //! removed/INODE   a hard link to a file that has lost its last name
 //! changes         the notes of the verifier, from a file server that has ended
+//! settled         generation:u64 offset:u64. The records before it are older than a state that was read at rest
 //! NUMBER          a generation: record*
 //! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
 //! ```
@@ -32,6 +33,8 @@ pub use self::writer::Guard;
 /// Empties the folder of a guard. Call it only while no file server runs, after the volume has settled.
 pub fn clear(folder: &Path) -> io::Result<()> {
     remove_links(folder, |_| Ok(true))?;
+    // The number of the next generation may be a lower one, so this mark goes first.
+    found(fs::remove_file(folder.join(SETTLED)))?;
     remove_generations(folder, u64::MAX)?;
     found(fs::remove_file(folder.join(crate::volume::verifier::SAVED)))?;
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
@@ -45,6 +48,25 @@ pub fn may_have_lost_states(folder: &Path) -> io::Result<bool> {
         }
     }
     evict::is_marked(folder)
+}
+
+/// Records that the files hold durably what the index says, in all extents up to this generation and offset.
+pub(crate) fn set_settled(folder: &Path, (number, offset): (u64, u64)) -> io::Result<()> {
+    let bytes = (u128::from(number) << 64 | u128::from(offset)).to_be_bytes();
+    let file = File::create(folder.join(SETTLED))?;
+    file.write_all_at(&[&bytes[..], blake3::hash(&bytes).as_bytes()].concat(), 0)?;
+    file.sync_all()?;
+    File::open(folder)?.sync_all()
+}
+
+/// See [`set_settled`]. Zeros if the mark is missing or damaged.
+pub(crate) fn settled(folder: &Path) -> (u64, u64) {
+    let (mut bytes, mut hash) = ([0; 16], [0; 32]);
+    let read = File::open(folder.join(SETTLED))
+        .and_then(|it| it.read_exact_at(&mut bytes, 0).and(it.read_exact_at(&mut hash, 16)));
+    let both = u128::from_be_bytes(bytes);
+    let is_valid = read.is_ok() && blake3::hash(&bytes) == hash;
+    if is_valid { ((both >> 64) as u64, both as u64) } else { (0, 0) }
 }
 
 /// An aligned part of a file, of [`EXTENT`] bytes.
@@ -186,3 +208,4 @@ const REMOVED: &str = "removed";
 const HEADER_BYTES: usize = 32;
 /// A later record must not tear a sector with a synced one.
 const SECTOR: u64 = 4096;
+const SETTLED: &str = "settled";

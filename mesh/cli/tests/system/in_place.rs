@@ -99,12 +99,14 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
     let live = live_folder(&cluster, active);
-    write(&cluster, active, TWINS);
+    // A truncation of this size is prepared in slices.
+    write(&cluster, active, "head -c 3M /dev/urandom | tee data > twin; sync data twin");
     checkpoint(&cluster.boards[0]);
     flip_bit(&live.join("data"), 9000);
     cluster.cut_power(standby);
     let read = "dd if=data of=/dev/null bs=16k count=1 iflag=direct";
     write(&cluster, active, &format!("{read} 2>&1 | grep 'output error'; {read} skip=1"));
+    write(&cluster, active, &format!("! truncate -s 9001 data && ! {read}"));
     let problems = |it: &Cluster| it.boards[active].status().unwrap()["problems"].to_string();
     until("status says why", || problems(&cluster).contains("the only intact copy"));
     cluster.up(standby);
@@ -117,14 +119,31 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
     // The last capture has no file server and no log.
     assert_eq!(protected(&cluster), (active, standby));
     flip_bit(&live.join("data"), 900_000);
-    write(
-        &cluster,
-        active,
-        "for F in data twin; do printf new | dd of=$F conv=notrunc,fsync; done",
-    );
+    let overwrite = "for F in data twin; do printf new | dd of=$F conv=notrunc,fsync; done";
+    write(&cluster, active, overwrite);
+    let attribute = r#"python3 -c 'import os; os.setxattr("data", "user.a", b"b")'"#;
+    for change in ["mv data moved; mv moved data", "ln data link; rm link", attribute] {
+        write(&cluster, active, &format!("{change}; {overwrite}; {change}"));
+    }
     cluster.boards[0].json(&["failover", "notes"]);
     until("the service has moved", || protected(&cluster).0 == standby);
     assert!(has_equal_twins(&live_folder(&cluster, standby)));
+}
+
+#[test]
+fn a_silent_change_in_a_stopped_service_is_reported_also_where_it_wrote_last() {
+    let Some(cluster) = with_notes(DEFAULT) else { return };
+    let (active, _) = protected(&cluster);
+    write(&cluster, active, TWINS);
+    checkpoint(&cluster.boards[0]);
+    write(&cluster, active, "printf new | dd of=data conv=notrunc,fsync");
+    cluster.boards[0].json(&["stop", "notes"]);
+    flip_bit(&live_folder(&cluster, active).join("data"), 20_000);
+    cluster.boards[0].json(&["start", "notes"]);
+    until("status names the file", || {
+        let status = cluster.boards[active].status().unwrap();
+        status["problems"].to_string().contains("./data differs from its checksums")
+    });
 }
 
 fn has_equal_twins(folder: &Path) -> bool {

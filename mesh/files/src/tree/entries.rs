@@ -99,7 +99,10 @@ impl Tree {
         let (fd, parent) = (self.node_fd(id)?, self.node_fd(name.parent)?);
         let from = self.logged_path(id);
         // This follows the link in `/proc`, and no other.
-        rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)?;
+        let link = || {
+            rustix::fs::linkat(CWD, proc_path(&fd), &parent, &*name.text, AtFlags::SYMLINK_FOLLOW)
+        };
+        self.change_metadata([id], |_| link())?;
         // A file without a name was not synced.
         self.writeback.mark(id, Dirty::Anything);
         let status = self.or_abandon(Status::of(&fd))?;
@@ -158,10 +161,12 @@ impl Tree {
         let (source, target) = (self.node_fd(from.parent)?, self.node_fd(to.parent)?);
         let rename = || rustix::fs::renameat_with(&source, &*from.text, &target, &*to.text, flags);
         let exchange = flags.contains(RenameFlags::EXCHANGE);
-        match other.as_ref().filter(|other| !exchange && other.id != id) {
-            Some(replaced) => self.unlink_guarded(to, &replaced.status, rename)?,
-            None => rename()?,
-        }
+        let replaced = other.as_ref().filter(|other| !exchange && other.id != id);
+        let exchanged = other.as_ref().filter(|_| exchange).map(|other| other.id);
+        self.change_metadata([id].into_iter().chain(exchanged), |tree| match replaced {
+            Some(replaced) => tree.unlink_guarded(to, &replaced.status, rename),
+            None => rename(),
+        })?;
         if other.as_ref().is_some_and(|other| other.id == id) {
             // Two names of one file: nothing has happened.
             return Ok(());

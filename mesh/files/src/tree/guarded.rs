@@ -46,6 +46,29 @@ impl Tree {
         self.guard.before_change(fd, inode, size, range);
     }
 
+    /// Runs `act`, which sets the change time of these nodes, and changes no content. A scan reads all of a file whose time the
+    /// verifier cannot explain, and then takes old damage for a write.
+    pub(super) fn change_metadata<T>(
+        &mut self,
+        ids: impl IntoIterator<Item = u64>,
+        act: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let mut files = Vec::new();
+        for id in ids {
+            if self.nodes.kind(id) == Some(NodeKind::File)
+                && let Ok(fd) = self.node_fd(id)
+            {
+                self.verifier.before_change(&fd, self.inode_map.swap(id), 0..0);
+                files.push(fd);
+            }
+        }
+        let result = act(self);
+        for status in files.iter().flat_map(|fd| Status::of(fd)) {
+            self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
+        }
+        result
+    }
+
     /// Runs `act`, which takes `name` away from the entry with this status.
     pub(super) fn unlink_guarded(
         &mut self,
@@ -64,7 +87,7 @@ impl Tree {
         }
         let is_last = status.kind() == NodeKind::File && status.links == 1;
         if !(is_last && self.guard.before_removal(&parent, &name.text, status.inode)) {
-            return act();
+            return self.change_metadata((status.links > 1).then_some(id), |_| act());
         }
         act().inspect_err(|_| self.guard.removal_failed(status.inode))?;
         if self.nodes.kind(id).is_some() {

@@ -41,6 +41,16 @@ impl Tree {
         value: Option<(&[u8], XattrFlags)>,
         caller: Caller,
     ) -> Result<()> {
+        self.change_metadata([id], |tree| tree.change_xattr(id, name, value, caller))
+    }
+
+    fn change_xattr(
+        &mut self,
+        id: u64,
+        name: &[u8],
+        value: Option<(&[u8], XattrFlags)>,
+        caller: Caller,
+    ) -> Result<()> {
         let fd = self.node_fd(id)?;
         match value {
             Some((value, flags)) => {

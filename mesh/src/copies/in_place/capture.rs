@@ -75,7 +75,7 @@ impl StoreWorker {
         } else {
             let root = self.track_at_rest()?;
             let known = known.filter(|it| it.hash().0 == root.hash());
-            self.settle(None, known.is_none().then_some(ckpt(id)))?;
+            self.settle_at_rest(known.is_none().then_some(ckpt(id)))?;
             if let Some(known) = known {
                 return Ok(unchanged(known));
             }
@@ -120,7 +120,7 @@ impl StoreWorker {
         id: CheckpointId,
     ) -> Result<(), CaptureFailure> {
         self.before_keep()?;
-        let kept = self.track_at_rest().and_then(|_| Ok(self.settle(None, Some(ckpt(id)))?));
+        let kept = self.track_at_rest().and_then(|_| Ok(self.settle_at_rest(Some(ckpt(id)))?));
         kept.map_err(|failure| self.on_capture_failure(failure))
     }
 
@@ -227,6 +227,15 @@ impl StoreWorker {
             return Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted));
         }
         Ok(self.volume()?.tracked().clone())
+    }
+
+    /// Commits the scan of [`Self::track_at_rest`].
+    fn settle_at_rest(&mut self, keep: Option<CkptId>) -> Result<(), StoreWorkerError> {
+        self.settle(None, keep)?;
+        let guard = home(self.folder()).join(GUARD);
+        // After an error, as on a full disk, the next boot reads these extents.
+        let _ = self.volume()?.end_hot_extents(&guard);
+        Ok(())
     }
 
     fn tracker(&mut self, also: &[(Number, Range<u64>)]) -> Result<Tracker, StoreWorkerError> {

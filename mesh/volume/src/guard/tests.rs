@@ -111,6 +111,27 @@ fn damage_beside_a_write_is_found_also_in_an_extent_that_is_hot() {
 }
 
 #[test]
+fn a_state_at_rest_ends_the_hot_extents_until_the_next_server_changes_them() {
+    let mut run = Run::new(0);
+    let guard = run.at("guard");
+    let hot = |run: &Run| run.volume.hot_list(&guard).unwrap().unwrap().len();
+    run.write("a", 0..2 * EXTENT);
+    run.capture();
+    run.write("a", 0..2 * EXTENT);
+    run.capture();
+    assert_eq!(hot(&run), 2);
+    run.volume.end_hot_extents(&guard).unwrap();
+    assert_eq!(hot(&run), 0, "damage there would pass for a write before the reboot");
+
+    run.volume.collect().unwrap();
+    run.guard = Guard::start(guard.clone());
+    run.write("a", 0..9);
+    assert_eq!(hot(&run), 1);
+    assert_eq!(run.capture(), []);
+    run.check();
+}
+
+#[test]
 fn a_change_of_any_size_is_saved_and_cools_down_in_a_pause() {
     let mut run = Run::new(0);
     for _ in 0..3 {

@@ -83,6 +83,20 @@ impl Volume {
         Ok(Some(list))
     }
 
+    /// Ends all hot extents. Call it after a [`Volume::settle`] whose scan has met no file server. A later server saves
+    /// each extent again. So a reboot reads none of them, and damage there does not pass for a last write.
+    pub fn end_hot_extents(&mut self, guard: &Path) -> Result<()> {
+        let Some((&number, &offset)) = self.record.live.ingested.last_key_value() else {
+            return Ok(());
+        };
+        if guard::settled(guard) != (number, offset) {
+            guard::set_settled(guard, (number, offset))?;
+        }
+        let hot = std::mem::take(&mut self.record.live.hot);
+        self.garbage_bytes += hot.range(Keys::all()).count() as u64 * EXTENT;
+        Ok(())
+    }
+
     /// Drops the states whose space the file server has [taken](evict), and adds them to `lost`.
     pub(super) fn drop_evicted(&mut self, guard: &Path, lost: &mut BTreeSet<CkptId>) -> Result<()> {
         if !evict::is_marked(guard)? {
@@ -168,13 +182,15 @@ fn first_needed(guard: &Path, all: &[u64], seen: (u64, u64)) -> Result<Option<u6
     Ok(None)
 }
 
-/// The extents of all generations, and whether there is a gap. `None` without a generation, or with too many extents.
+/// The hot extents of all generations, and whether there is a gap. `None` without a generation, or with too many extents.
 pub(super) fn hot_extents(guard: &Path) -> Result<Option<(BTreeSet<Extent>, bool)>> {
     let (all, mut extents, mut has_gap) = (guard::generations(guard)?, BTreeSet::new(), false);
+    let settled = guard::settled(guard);
     for number in &all {
         let Some(mut generation) = Generation::open(guard, *number, 0)? else { return Ok(None) };
         while let Some((extent, _)) = generation.next_record()? {
-            if extents.insert(extent) && extents.len() > HOT_LIST_MAX {
+            let is_hot = (*number, generation.offset) > settled;
+            if is_hot && extents.insert(extent) && extents.len() > HOT_LIST_MAX {
                 return Ok(None);
             }
         }
