@@ -199,6 +199,9 @@ impl Node {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 failover.on_pause(&mut ctx, instance, epoch, is_paused);
             }
+            Input::CanPause { instance, kill_bound_ms } => {
+                self.failover.on_can_pause(&instance, kill_bound_ms);
+            }
             Input::Captured { instance, id, result } => {
                 let (Parts { copies, .. }, mut ctx) = self.ctx(now, out);
                 copies.on_captured(&mut ctx, &instance, id, result);
@@ -497,10 +500,7 @@ impl Node {
             Message::Spec(spec) => keep_spec(&mut ctx, authority, from, spec.order),
             Message::WantKey(want) => failover.on_want_key(&mut ctx, from, want),
             Message::Key(key) => failover.on_key(&mut ctx, key),
-            Message::Renew(renew) => {
-                authority.cover_lease(renew.lease_ms, now);
-                failover.on_renew(&mut ctx, &snapshot, from, renew);
-            }
+            Message::Renew(renew) => failover.on_renew(&mut ctx, &snapshot, from, renew),
             Message::Grant(grant) => failover.on_grant(&mut ctx, &snapshot, from, &grant),
             Message::WantSupport(want) => {
                 authority.support(&ctx, from, want).map(|support| ctx.send(from, support));
@@ -575,6 +575,7 @@ impl Node {
                     // The journal gets the order before the placement table that answers the operator.
                     self.act_on_membership(now, out);
                 }
+                failover::Notice::CoverLease(lease) => authority.cover_lease(lease, now),
                 failover::Notice::WantSupport(want) => {
                     let me = ctx.me.id();
                     if let Some(support) = authority.support(&ctx, me, want) {

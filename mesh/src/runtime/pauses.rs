@@ -1,14 +1,14 @@
-//! Tells the node which instances their shims have paused for lack of a lease.
+//! Tells the node which instances their shims can pause, or have paused, for lack of a lease.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::OnIsolation;
 use hedgerow_shim::client::Connection;
-use hedgerow_shim::wire::Request;
+use hedgerow_shim::instance::Files;
+use hedgerow_shim::wire::{Request, Status};
 
 use super::Workers;
 use super::backend::{Job, Run};
@@ -17,24 +17,18 @@ use super::worker::Thread;
 /// How often the shim and the node are reminded of a pause.
 const REMINDER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Whether one run of an instance is paused.
+/// An input about one run of an instance.
 #[derive(Debug)]
 pub(crate) struct PauseReport {
     instance: Instance,
-    epoch: Epoch,
     run_id: u32,
-    is_paused: bool,
+    input: Input,
 }
 
 impl PauseReport {
     /// None if the run has ended. The report of that end has another queue, and may have overtaken this one.
     pub(crate) fn into_input(self, workers: &Workers) -> Option<Input> {
-        let Self { instance, epoch, run_id, is_paused } = self;
-        (workers.run_id(&instance) == Some(run_id)).then_some(Input::Paused {
-            instance,
-            epoch,
-            is_paused,
-        })
+        (workers.run_id(&self.instance) == Some(self.run_id)).then_some(self.input)
     }
 }
 
@@ -73,9 +67,22 @@ impl Reminder {
     }
 }
 
-/// Returns false if the node is gone.
+/// Tells the node if the shim with these files and this status can pause its service.
+pub(super) fn report_ability(thread: &Thread, files: &Files, status: &Status) {
+    if let Some(kill_bound_ms) = files.pause_bound_ms(&status.containment) {
+        send(thread, Input::CanPause { instance: thread.instance.clone(), kill_bound_ms });
+    }
+}
+
 fn report(thread: &Thread, is_paused: bool) -> bool {
-    let (instance, epoch, run_id) = (thread.instance.clone(), thread.epoch, thread.run_id);
-    let report = PauseReport { instance, epoch, run_id, is_paused };
+    send(
+        thread,
+        Input::Paused { instance: thread.instance.clone(), epoch: thread.epoch, is_paused },
+    )
+}
+
+/// Returns false if the node is gone.
+fn send(thread: &Thread, input: Input) -> bool {
+    let report = PauseReport { instance: thread.instance.clone(), run_id: thread.run_id, input };
     thread.pauses.as_ref().is_some_and(|node| node.blocking_send(report).is_ok())
 }

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Reported;
 use super::health::{Checks, Target, Verdict};
-use super::pauses::{PauseReport, Reminder};
+use super::pauses::{self, PauseReport, Reminder};
 use super::shims::Ports;
 use super::workers::{FreezeResult, Order, Shared};
 use crate::copies::capture::FreezeError;
@@ -178,6 +178,9 @@ impl Thread {
                     continue;
                 }
                 Ok(Some(Message::Reply { id, reply })) => {
+                    if let Reply::Status(status) = &reply {
+                        pauses::report_ability(self, handle.files(), status);
+                    }
                     if self.on_reply(&mut state, id, &reply) {
                         state.mark_thawed();
                         let _ = handle.connection().send(Request::Thaw);

@@ -1,5 +1,6 @@
 //! A shim pauses a service whose lease has ended. To the invariants, a paused service sleeps.
 
+use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::order::Instance;
 
@@ -13,13 +14,25 @@ use crate::service::ServiceEvent;
 use crate::time::{MILLI, Nanos, SECOND};
 
 impl World {
+    fn can_pause(&mut self, board: BoardIndex, instance: &Instance) -> bool {
+        // Each fourth board has no freezer, so that kills stay common.
+        !self.is_program(instance) && !self.board(board).is_older && board % 4 != 3
+    }
+
+    /// Tells the agent that a new or adopted run can be paused. Only the preset `auto` uses that.
+    pub(super) fn report_can_pause(&mut self, board: BoardIndex, instance: &Instance) {
+        let is_wanted = self.plan.preset == Preset::AUTO && self.can_pause(board, instance);
+        let shim = self.board(board).host.shims.get(instance);
+        let Some(shim) = shim.filter(|shim| is_wanted && !shim.keeps) else { return };
+        let kill_bound_ms = shim.kill_bound.as_millis() as u32;
+        let input = Input::CanPause { instance: instance.clone(), kill_bound_ms };
+        self.wake(board, Wake::Input(Box::new(input)));
+    }
+
     /// Pauses a service, or keeps it paused. False: it must be killed.
     pub(super) fn pause_service(&mut self, board: BoardIndex, instance: &Instance) -> bool {
-        let (now, is_program) = (self.now, self.is_program(instance));
-        let state = self.board(board);
-        // Each fourth board has no freezer, so that kills stay common.
-        let can_pause = !is_program && !state.is_older && board % 4 != 3;
-        let Some(shim) = state.host.shims.get_mut(instance) else { return false };
+        let (now, can_pause) = (self.now, self.can_pause(board, instance));
+        let Some(shim) = self.board(board).host.shims.get_mut(instance) else { return false };
         let Some(run) = shim.run.as_mut().filter(|_| can_pause && !shim.stopping) else {
             return false;
         };

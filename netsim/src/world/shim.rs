@@ -191,6 +191,7 @@ impl World {
         };
         let report = self.begin_trial(board, instance, serial, report);
         self.report(board, instance, report);
+        self.report_can_pause(board, instance);
         if has_log && !self.is_program(instance) {
             self.later(now, Task::Fsync(board, instance.clone(), serial));
             self.later(now + MILLI, Task::Log(board, instance.clone(), serial));
@@ -264,6 +265,7 @@ impl World {
         for (instance, epoch, spec) in found {
             let found = Found { epoch, spec: Some(spec), ports: ports() };
             self.report(board, &instance, Report::Found(found));
+            self.report_can_pause(board, &instance);
         }
     }
 

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use hedgerow_core::base::promises::Preset;
+use hedgerow_netsim::distribution::LinkModel;
 use hedgerow_netsim::expect::Expect;
 use hedgerow_netsim::observe::{Observation, Watcher};
 use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::swarm::Schedule;
-use hedgerow_netsim::time::SECOND;
+use hedgerow_netsim::time::{Nanos, SECOND};
 use hedgerow_netsim::world::World;
 use hedgerow_netsim::{campaign, event_names, scenario, swarm};
 
@@ -114,6 +116,27 @@ fn rare_schedules_with_sick_boards_pass() {
         let outcome = campaign::run(&swarm::Family::Sick.plan(seed, boards), None);
         assert!(outcome.findings.is_empty(), "seed {seed}: {:?}", outcome.findings);
     }
+}
+
+/// The faults begin when the leases are short. `HEDGEROW_SEEDS` gives more runs.
+#[test]
+#[ignore = "exhaustive"]
+fn random_faults_pass_with_the_preset_auto() {
+    const SETTLE: Nanos = 100 * SECOND;
+    let seeds = std::env::var("HEDGEROW_SEEDS").map_or(20, |it| it.parse().unwrap());
+    let mut failed = Vec::new();
+    for seed in 0..seeds {
+        let schedule = [Schedule::Swarm, Schedule::Fsync][seed as usize % 2];
+        let mut plan = swarm::plan(seed, 2 + (seed / 2 % 4) as u16, schedule);
+        (plan.preset, plan.link, plan.loss_percent) = (Preset::AUTO, LinkModel::Lan, 0);
+        plan.schedule.iter_mut().for_each(|fault| fault.at += SETTLE);
+        plan.heal_at = plan.heal_at.map(|at| at + SETTLE);
+        plan.settle_within = Some(plan.settle_bound());
+        plan.horizon += SETTLE + plan.protected_bound();
+        let findings = campaign::run(&plan, None).findings;
+        failed.extend(findings.into_iter().next().map(|it| (seed, it)));
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
 }
 
 struct NoopWatcher;

@@ -75,7 +75,7 @@ impl Preset {
     };
     /// As [`Self::WAN`], but boards ask for shorter leases where they measure short delays.
     pub const AUTO: Self =
-        Self { name: "auto", kill_bound: Duration::from_millis(100), ..Self::WAN };
+        Self { name: "auto", kill_bound: Duration::from_millis(200), ..Self::WAN };
 
     /// The preset of that name.
     pub fn named(name: &str) -> Option<Self> {

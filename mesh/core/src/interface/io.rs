@@ -212,6 +212,13 @@ pub enum Input {
         /// False: the instance continues.
         is_paused: bool,
     },
+    /// The shim will pause this run when its lease ends, and not kill it. Only such a run gets short leases.
+    CanPause {
+        /// The instance.
+        instance: Instance,
+        /// The kill bound of the shim. That of an adopted shim may come from another preset.
+        kill_bound_ms: u32,
+    },
 }
 
 /// Something that the driver must do.

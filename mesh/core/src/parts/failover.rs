@@ -197,6 +197,8 @@ pub enum Notice {
     Close(Instance, bool),
     /// Ask this board's own authority for support.
     WantSupport(WantSupport),
+    /// An active needs a lease of this length from the master.
+    CoverLease(core::time::Duration),
     /// Tell all members of this order to forget a board.
     Forget(Box<SignedOrder>),
 }

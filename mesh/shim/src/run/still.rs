@@ -7,7 +7,9 @@ use std::fs;
 use std::io::{self, Write};
 
 use super::Run;
+use crate::instance::{Extras, Files, Instance};
 use crate::tree::{self, Process};
+use crate::wire::Containment;
 
 /// The result of a freeze.
 #[derive(Clone, Copy, Debug)]
@@ -20,10 +22,26 @@ pub(crate) enum Stillness {
     Never(&'static str),
 }
 
+impl Containment {
+    /// Without a PID namespace, frozen processes would outlive a killed shim.
+    fn can_freeze(&self) -> bool {
+        self.cgroup && self.pid_namespace
+    }
+}
+
+impl Files {
+    /// The kill bound of the shim in this folder, if the end of the lease pauses its service.
+    #[doc(hidden)]
+    pub fn pause_bound_ms(&self, containment: &Containment) -> Option<u32> {
+        let can_pause = containment.can_freeze() && Extras::load(self).ok()?.pauses;
+        Some(Instance::load(self).ok().filter(|_| can_pause)?.kill_bound_ms)
+    }
+}
+
 impl Run {
-    /// Whether the end of the lease pauses this run. Without a PID namespace, frozen processes would outlive a killed shim.
+    /// Whether the end of the lease pauses this run.
     pub(crate) fn can_pause(&self) -> bool {
-        self.pauses && self.cgroup.is_some() && self.containment.pid_namespace
+        self.pauses && self.containment.can_freeze()
     }
 
     /// Begins to freeze. That waits for a lock that the whole board shares. So the init ends the service at `limit` if

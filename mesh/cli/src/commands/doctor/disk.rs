@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hedgerow::net::faults;
+use hedgerow_core::base::promises::Preset;
 use rustix::fs::{Mode, OFlags};
 
 use super::{Board, Finding};
@@ -39,9 +40,13 @@ pub(super) fn folder(board: &Board) -> Vec<Finding> {
     );
     let preset = board.settings.as_ref().ok().map(|settings| settings.preset);
     let mut found = vec![match preset.filter(|preset| preset.stall_max() < worst) {
+        // No preset allows more.
+        Some(preset) if preset.lease >= Preset::WAN.lease => Finding::weak(format!(
+            "{speed}. That can stop the services of this board: use a better card"
+        )),
         Some(preset) => Finding::weak(format!(
             "{speed}. That is longer than the preset `{}` allows ({} ms): choose one with longer leases \
-             in hedgerow.toml (`sd`, `wan`), or use a better card",
+             in hedgerow.toml (`auto`, `wan`), or use a better card",
             preset.name,
             preset.stall_max().as_millis()
         )),

@@ -206,8 +206,7 @@ impl Leadership {
 
 impl Authority {
     /// An active asks for a lease. A grant ends with the master's own lease, so that one must be as long.
-    pub(crate) fn cover_lease(&mut self, lease_ms: u32, now: Time) {
-        let lease = Duration::from_millis(lease_ms.into());
+    pub(crate) fn cover_lease(&mut self, lease: Duration, now: Time) {
         if let Role::Leader(it) = &mut self.role
             && (lease >= it.covered.0 || now >= it.covered.1)
         {

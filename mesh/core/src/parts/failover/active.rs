@@ -590,7 +590,7 @@ impl Failover {
 
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
-            assignment.workload.is_paused = false;
+            (assignment.workload.is_paused, assignment.workload.can_pause) = (false, false);
             assignment.workload.found_ports = None;
             assignment.log.forget_waiting();
         }

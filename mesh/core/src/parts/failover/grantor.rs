@@ -93,10 +93,14 @@ impl Failover {
         // `batched-changes`).
         let moves = snapshot.changing.get(&renew.instance).is_some_and(|moves| *moves);
         let is_standby = row.standby == Some(me);
+        // A grant as standby may outlive this board's leadership, so that role is preferred. But while the standby
+        // is being replaced, the active needs grants of a master.
+        let stays_standby = is_standby && row.fill.is_none() && ctx.keeps_standby(&row);
+        if self.preset.is_measured() && !stays_standby {
+            self.notices.push(super::Notice::CoverLease(asked));
+        }
         let (lease, as_master) = match snapshot.reign {
-            // A grant as standby may outlive this board's leadership, so that role is preferred. But while the standby
-            // is being replaced, the active needs grants of a master.
-            _ if is_standby && row.fill.is_none() && ctx.keeps_standby(&row) => (asked, false),
+            _ if stays_standby => (asked, false),
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
             _ if is_standby => (asked, false),
             _ => return,

@@ -116,6 +116,8 @@ pub(in crate::parts::failover) struct Workload {
     pub(super) finishes_clients: bool,
     /// Whether the shim has reported a pause, and not yet its end.
     pub(super) is_paused: bool,
+    /// Whether the shim would pause this run, within the kill bound of the preset.
+    pub(super) can_pause: bool,
     /// The ports of an adopted instance, until its report is known to be out.
     pub(super) found_ports: Option<List<(Name, u16), PORTS_MAX>>,
 }

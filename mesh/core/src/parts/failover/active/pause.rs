@@ -12,6 +12,13 @@ use crate::service::exit::PAUSED;
 use crate::service::order::Instance;
 
 impl Failover {
+    /// Handles [`Input::CanPause`](crate::interface::io::Input::CanPause). It may overtake the report of the start.
+    pub(crate) fn on_can_pause(&mut self, instance: &Instance, kill_bound_ms: u32) {
+        if let Some(it) = self.assignments.get_mut(instance) {
+            it.workload.can_pause = u128::from(kill_bound_ms) <= self.preset.kill_bound.as_millis();
+        }
+    }
+
     /// Handles [`Input::Paused`](crate::interface::io::Input::Paused).
     pub(crate) fn on_pause(
         &mut self,
@@ -88,6 +95,17 @@ mod tests {
     fn a_pause_is_reported_once() {
         assert!(matches!(pause(|_| ())[..], [Effect::Event(Event::Ended { .. })]));
         assert!(pause(|it| it.workload.epoch.0 += 1).is_empty());
+    }
+
+    #[test]
+    fn a_shim_with_the_kill_bound_of_another_preset_gets_no_short_lease() {
+        let row = row("kv", TestBoard::new().ctx(0).me.id(), None);
+        let mut failover = Failover::new(Preset::AUTO, 0, at(0));
+        failover.assignments.insert(row.instance(), Assignment::new(row.clone(), at(0)));
+        for (preset, expected) in [(Preset::AUTO, true), (Preset::WAN, false)] {
+            failover.on_can_pause(&row.instance(), preset.kill_bound.as_millis() as u32);
+            assert_eq!(failover.assignments[&row.instance()].workload.can_pause, expected);
+        }
     }
 
     #[test]

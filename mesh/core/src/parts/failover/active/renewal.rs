@@ -4,7 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::Run;
+use super::{Assignment, Run};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
 use crate::base::promises::{Preset, lease_end};
@@ -203,10 +203,9 @@ impl Failover {
 
     /// With the preset `auto`: the times for a pair that works.
     fn measure_times(&mut self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Preset> {
-        let it = self
-            .assignments
-            .get(instance)
-            .filter(|_| self.preset.is_measured() && !self.needs_long_leases)?;
+        let is_measured = self.preset.is_measured() && !self.needs_long_leases;
+        let it =
+            self.assignments.get(instance).filter(|it| is_measured && it.workload.can_pause)?;
         let standby = it.row.standby.filter(|node| ctx.speaks(node, WIRE_SHORT_LEASES))?;
         let (due, last) = (it.lease.renew_at, self.preset.for_lease(it.lease.asked));
         let sent = it.lease.sent(&standby).filter(|sent| due.since(*sent) <= last.heartbeat * 2)?;
@@ -241,7 +240,16 @@ impl Failover {
             row.standby.filter(|_| self.preset.is_measured() && row.ready && !row.retiring)?;
         let (times, reason) = match here {
             Some(it) => {
-                (self.preset.for_lease(it.lease.asked), self.link_delays.get(&standby)?.reason(now))
+                let (times, delays) =
+                    (self.preset.for_lease(it.lease.asked), self.link_delays.get(&standby));
+                let reason = match delays {
+                    _ if !it.workload.can_pause => "this run cannot be paused quickly".to_owned(),
+                    Some(delays) if delays.times(self.preset, now).lease >= times.lease => {
+                        delays.reason(now)
+                    }
+                    _ => "its standby is changing, late, or of an older release".to_owned(),
+                };
+                (times, reason)
             }
             None => {
                 self.standby_watches.get(&row.instance())?;
@@ -292,30 +300,26 @@ impl Failover {
         let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
         let granting = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
         let needs_voters = is_short || !pair_holds && granting.is_none();
-        if !pair_holds || row.fill.is_some() || assignment.sheds_standby(ctx) || is_overdue(2) {
+        let needs_grant = !pair_holds || row.fill.is_some() || assignment.sheds_standby(ctx);
+        if needs_grant || is_overdue(2) {
             // The known master, or all boards that might be master if it does not grant.
             grantors.extend(granting.map_or_else(|| snapshot.masters(), |master| vec![master]));
         } else if is_overdue(1) {
             grantors.extend(snapshot.master);
         }
-        let lease_ms = u32::try_from(times.lease.as_millis()).unwrap_or(u32::MAX);
-        let (epoch, members) = (row.epoch, &*ctx.members);
-        let renews: Vec<(NodeId, Renew)> = grantors
-            .into_iter()
-            .map(|grantor| {
-                let acked = assignment.lease.sent(&grantor).map_or(0, |sent| sent.0);
-                let left = assignment.lease.left(&grantor, ctx.now).as_millis();
-                let left_ms = u32::try_from(left).unwrap_or(u32::MAX);
-                let life = members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation());
-                let (instance, sent) = (instance.clone(), ctx.now.0);
-                let is_kept = needs_master && standby == Some(grantor);
-                let confirmed = assignment.lease.confirmed.filter(|_| is_kept).map_or(0, |at| at.0);
-                (
-                    grantor,
-                    Renew { instance, epoch, sent, acked, left_ms, life, lease_ms, confirmed },
-                )
-            })
-            .collect();
+        // The master makes its own lease as long as the longest request, and its death then delays each takeover.
+        let depends_on_master = needs_grant && !assignment.may_run_alone(ctx, self.started_at);
+        let renew = |grantor: NodeId| {
+            let is_standby = standby == Some(grantor);
+            let lease = match is_standby || depends_on_master {
+                _ if !ctx.speaks(&grantor, WIRE_SHORT_LEASES) => self.preset.lease,
+                true => times.lease,
+                false => self.preset.shortest().lease,
+            };
+            (grantor, assignment.request(ctx, grantor, lease, needs_master && is_standby))
+        };
+        let (epoch, lease_ms) = (row.epoch, millis(times.lease));
+        let renews: Vec<(NodeId, Renew)> = grantors.into_iter().map(renew).collect();
         for (at, (grantor, renew)) in renews.iter().enumerate() {
             if renews[..at].iter().all(|(asked, _)| asked != grantor) {
                 self.send_renew(ctx, snapshot, *grantor, renew.clone());
@@ -496,6 +500,32 @@ impl Failover {
         }
         self.hand_over(ctx, instance);
     }
+}
+
+impl Assignment {
+    /// `keeps_confirmation`: the grantor is to remember the last grant of a master.
+    fn request(
+        &self,
+        ctx: &CallContext<'_>,
+        grantor: NodeId,
+        lease: Duration,
+        keeps_confirmation: bool,
+    ) -> Renew {
+        Renew {
+            instance: self.row.instance(),
+            epoch: self.row.epoch,
+            sent: ctx.now.0,
+            acked: self.lease.sent(&grantor).map_or(0, |sent| sent.0),
+            left_ms: millis(self.lease.left(&grantor, ctx.now)),
+            life: ctx.members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation()),
+            lease_ms: millis(lease),
+            confirmed: self.lease.confirmed.filter(|_| keeps_confirmation).map_or(0, |at| at.0),
+        }
+    }
+}
+
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Whether a board that may grant leases to another board with this key has yet to admit this one (rule
