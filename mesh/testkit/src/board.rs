@@ -167,7 +167,14 @@ impl Board {
     }
 
     /// Starts the daemon with this command, and does not wait.
+    ///
+    /// Tests stall each other, so the preset is `wan`, unless the command has `--preset`, or sets or removes
+    /// `HEDGEROW_PRESET`. `HEDGEROW_TEST_PRESET` names another one.
     pub fn spawn(&mut self, command: &mut Command) -> &mut Child {
+        if command.get_envs().all(|(name, _)| name != "HEDGEROW_PRESET") {
+            let preset = std::env::var_os("HEDGEROW_TEST_PRESET");
+            command.env("HEDGEROW_PRESET", preset.unwrap_or("wan".into()));
+        }
         let log = fs::File::create(&self.log).unwrap();
         self.daemon.insert(command.stdin(Stdio::null()).stderr(log).spawn().unwrap())
     }

@@ -36,7 +36,7 @@ pub(crate) enum Lifetime {
 }
 
 /// The presets of leases.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum PresetName {
     /// For fast wired networks.
@@ -44,7 +44,6 @@ pub(crate) enum PresetName {
     /// For boards on SD cards.
     Sd,
     /// For everything else.
-    #[default]
     Wan,
     /// As `wan`, with shorter leases where the boards measure short delays.
     Auto,

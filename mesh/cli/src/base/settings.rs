@@ -9,6 +9,7 @@ pub(crate) mod api;
 pub(crate) mod flags;
 mod lenient;
 pub(crate) mod power;
+pub(crate) mod preset;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -81,9 +82,10 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 #api_cert = "/etc/hedgerow/cert.pem"
 #api_key = "/etc/hedgerow/key.pem"
 
-# How long leases last: "lan" for fast wired networks, "sd" for boards on SD
-# cards, "wan" for everything else, "auto" to measure it.
-#preset = "wan"
+# How long leases last. "auto" measures it. "lan" (fast wired networks), "sd"
+# (boards on SD cards) and "wan" (everything else) have fixed times. In a mesh
+# that release 0.3 or older has created, the default is "wan".
+#preset = "auto"
 
 # The size of this board, for the placement of services. Default: measured. The
 # class ("Low", "Med" or "Hi") follows from memory and cores.
@@ -216,7 +218,7 @@ pub(crate) fn resolve(home: &Home, flags: UpArgs, ticket: Option<Ticket>) -> Out
         membership: MembershipTiming::default(),
         // This exact binary, see `main`.
         shim: std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into()),
-        preset: flags.preset.or(file.preset).unwrap_or_default().preset(),
+        preset: flags.preset.or(file.preset).unwrap_or_else(|| preset::of_mesh(home)).preset(),
     })
 }
 

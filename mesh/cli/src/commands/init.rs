@@ -3,7 +3,7 @@
 //! The first board joins with a ticket like every other board. Its ticket names no contacts, since there are
 //! no other boards yet. The lock of the folder is held, so no node runs meanwhile.
 
-use hedgerow::net::{Home, KeyFile, random_seed};
+use hedgerow::net::{Home, KeyFile};
 use hedgerow::orders::Operator;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::MeshId;
@@ -12,7 +12,7 @@ use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 use crate::base::clock::now;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::base::names::ShortName;
+use crate::base::names::{PresetName, ShortName};
 use crate::base::output::Prepared;
 use crate::base::{folder, settings, text};
 use crate::commands::starter::Starter;
@@ -29,7 +29,7 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
     folder::refuse_if_unfit(&home)?;
     let node = home.node_id()?;
     let old_root = home.key_path(KeyFile::Root).exists();
-    let mesh = create_mesh(&home, name)?;
+    let mesh = create_mesh(&home, name, PresetName::Auto)?;
     let mut warnings = Vec::new();
     if old_root {
         warnings.push("There was a root key already: the mesh was made with that one.".to_owned());
@@ -45,11 +45,11 @@ pub(crate) fn init(context: &Context, name: &ShortName, starter: Starter) -> Out
     context.show(&prepared, |prepared| to_text(context, prepared, starter))
 }
 
-/// Writes the keys of a new mesh, and the ticket of its first node.
+/// Writes the keys of a new mesh, and the ticket of its first node. `preset` is the default of all its nodes.
 ///
 /// # Errors
 /// The folder cannot be written.
-pub(crate) fn create_mesh(home: &Home, name: &ShortName) -> Outcome<MeshId> {
+pub(crate) fn create_mesh(home: &Home, name: &ShortName, preset: PresetName) -> Outcome<MeshId> {
     home.make_key(KeyFile::Operator)?;
     // An `init` that was interrupted left its root key here. Tickets and credentials made with that key must
     // stay valid.
@@ -62,11 +62,12 @@ pub(crate) fn create_mesh(home: &Home, name: &ShortName) -> Outcome<MeshId> {
         expires: 0,
         bootstrap: List::new(),
     };
-    let ticket = Ticket::issue(&root, request, random_seed())
+    let ticket = Ticket::issue(&root, request, settings::preset::ticket_seed(preset))
         .map_err(|error| Failure::failed(format!("cannot make the first ticket: {error}")))?;
     log::append(home, &ticket)?;
     Operator::appoint(home, &ticket)?;
     settings::write_template(home)?;
+    settings::preset::adopt(home, &ticket)?;
     // This is the last step, because the ticket marks the folder as belonging to a mesh.
     folder::keep_ticket(home, &ticket)?;
     Ok(MeshId::of_root(&root.public()))
@@ -116,4 +117,23 @@ fn to_text(context: &Context, prepared: &Prepared, starter: Starter) -> String {
         lines.push("  … and run the line that it prints on every other board.".to_owned());
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::settings::preset::of_mesh;
+    use crate::operations::join;
+
+    #[test]
+    fn a_board_takes_the_default_of_the_mesh_that_it_joins() {
+        let scratch = hedgerow_testkit::temp_dir();
+        for (name, preset) in [("new", PresetName::Auto), ("old", PresetName::Wan)] {
+            let open = |it| Home::open(&scratch.path().join(format!("{name}-{it}"))).unwrap();
+            let (founder, guest) = (open("founder"), open("guest"));
+            create_mesh(&founder, &name.parse().unwrap(), preset).unwrap();
+            join::keep(&guest, &folder::pending_ticket(&founder).unwrap().unwrap()).unwrap();
+            assert_eq!([of_mesh(&founder), of_mesh(&guest)], [preset; 2]);
+        }
+    }
 }

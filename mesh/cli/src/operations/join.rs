@@ -22,6 +22,7 @@ pub(crate) fn keep(home: &Home, ticket: &Ticket) -> Outcome {
     folder::refuse_if_unfit(home)?;
     home.node_id()?;
     settings::write_template(home)?;
+    settings::preset::adopt(home, ticket)?;
     if ticket.body().role == Role::Operator && !Operator::is_appointed(home) {
         Operator::appoint(home, ticket)?;
     }

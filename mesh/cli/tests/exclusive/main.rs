@@ -1,4 +1,4 @@
-//! Tests of the whole program that need an otherwise idle computer: floods, preset `lan`, and CRIU.
+//! Tests of the whole program that need an otherwise idle computer: floods, the presets `lan` and `auto`, and CRIU.
 //!
 //! `.config/nextest.toml` says which of them may run at the same time. With `cargo test`, pass `--test-threads 1`.
 
@@ -7,6 +7,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod auto;
 mod capacity;
 mod checkpoints;
 mod demo;

@@ -1,4 +1,4 @@
-//! An unmodified database in a container on three weak boards with default settings.
+//! An unmodified database in a container on three weak boards.
 
 mod client;
 

@@ -34,6 +34,9 @@ pub const TICKET_TEXT_BYTES_MAX: usize = 8192;
 /// Marks a Hedgerow ticket of format 1, so that a wrong paste gets an error of its own.
 const PREFIX: &str = "hedge1";
 const CHECKSUM_BYTES: usize = 4;
+/// The seed of a ticket begins with these bytes if its mesh has the preset `auto`. They are no field, because release
+/// 0.1.0 refuses a ticket with further bytes. 216 random bits stay in the seed.
+const AUTO_MARK: &[u8] = b"auto\0";
 
 /// A libp2p multiaddr in text form, without the peer id.
 pub type Address = Text<ADDRESS_BYTES_MAX>;
@@ -296,6 +299,18 @@ impl Ticket {
             return Err(ChainError::Binding.into());
         }
         Ok(ticket)
+    }
+
+    /// Changes a new random seed, so that its ticket says that the mesh has the preset `auto`.
+    #[doc(hidden)]
+    pub fn mark_as_auto(seed: &mut [u8; 32]) {
+        seed[..AUTO_MARK.len()].copy_from_slice(AUTO_MARK);
+    }
+
+    /// Whether `auto` is the default preset of a board that joins with this ticket.
+    #[doc(hidden)]
+    pub fn is_auto(&self) -> bool {
+        self.seed.starts_with(AUTO_MARK)
     }
 
     /// The public part.

@@ -43,8 +43,7 @@ pub(crate) struct UpArgs {
         value_name = "KEY=VALUE"
     )]
     pub(crate) labels: Vec<Label>,
-    /// How long leases last: `lan` for fast wired networks, `sd` for boards on SD cards, `wan` for everything
-    /// else, `auto` to measure it [default: wan].
+    /// How long leases last [default: auto; in a mesh of release 0.3 or older: wan].
     #[arg(long, env = "HEDGEROW_PRESET")]
     pub(crate) preset: Option<PresetName>,
     /// The class of this board: it runs 1, 2 or 4 heavy services [default: by memory and cores].

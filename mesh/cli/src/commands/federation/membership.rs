@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome, fault};
-use crate::base::names::ShortName;
+use crate::base::names::{PresetName, ShortName};
 use crate::base::output::Done;
 use crate::base::settings::{self, announce};
 use crate::base::{clock, folder, meshes, text};
@@ -61,7 +61,7 @@ pub(super) async fn init(context: &Context, name: &ShortName, addresses: &Addres
         return Err(already_member());
     }
     let home = prepare(folder, settings)?;
-    let mesh = init::create_mesh(&home, name)?;
+    let mesh = init::create_mesh(&home, name, PresetName::Wan)?;
     let warnings = await_node(context, 1).await?;
     let joined = Joined { federation: name.to_string(), mesh, home: home.path().into(), warnings };
     context.show(&joined, |it| {

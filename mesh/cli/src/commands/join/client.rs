@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use hedgerow::client::{self, Profile};
+use hedgerow::net::Home;
 use hedgerow_core::base::id::{MeshId, PublicKey};
 use hedgerow_core::trust::ticket::{Role, Ticket};
 use serde::Serialize;
@@ -10,6 +11,7 @@ use serde::Serialize;
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::settings::flags::UpArgs;
+use crate::base::settings::preset;
 use crate::base::text;
 
 /// The answer of the command.
@@ -44,6 +46,8 @@ pub(crate) async fn join(context: &Context, ticket_arg: &str, flags: &UpArgs) ->
         }
         joined => joined?,
     };
+    // With the root key, a client makes tickets.
+    preset::adopt(&Home::at(&home), &ticket)?;
     let operator = joined.profile.operator()?;
     let unchecked = joined.gateway.as_ref().err();
     let answer = Joined {

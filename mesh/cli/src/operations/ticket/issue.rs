@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use hedgerow::control::schema::{BoardState, LinkState, NodeView, Status};
-use hedgerow::net::{Home, random_seed};
+use hedgerow::net::Home;
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::trust::effective_time::BUILD_UNIX;
 use hedgerow_core::trust::record::Name;
@@ -14,6 +14,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::Lifetime;
 use crate::base::output::NewTicket;
+use crate::base::settings::preset;
 use crate::base::text;
 
 /// What a holder of a ticket may do.
@@ -46,9 +47,10 @@ pub(crate) async fn issue(
         expires: lifetime.end(issued),
         bootstrap: first_contacts(&status)?,
     };
-    let ticket = Ticket::issue(&root, request, random_seed())
+    let home = Home::open(&context.home)?;
+    let ticket = Ticket::issue(&root, request, preset::ticket_seed(preset::of_mesh(&home)))
         .map_err(|error| Failure::failed(format!("cannot make the ticket: {error}")))?;
-    let entry = log::append(&Home::open(&context.home)?, &ticket)?;
+    let entry = log::append(&home, &ticket)?;
     Ok((NewTicket { ticket: ticket.to_string(), entry }, status.mesh_name.clone()))
 }
 
