@@ -16,12 +16,14 @@ use crate::harness::program::hedgerow;
 
 const ADDRESS: &str = "192.0.2.50";
 const RUNS: usize = 3;
+/// The fastest setting of keepalived.
+pub(crate) const FASTEST: &str = "advert_int 0.01";
 /// An unplugged board is plugged in again after this time.
 const OUTAGE: Duration = Duration::from_secs(6);
 
 /// What happens to the board that has the address.
 #[derive(Clone, Copy)]
-enum Fault {
+pub(crate) enum Fault {
     /// All processes of the board are killed. The kernel keeps running.
     Killed,
     /// The board's cable is unplugged, and plugged in again later.
@@ -94,35 +96,35 @@ fn measure(lan: &Lan, dir: &TempDir, holder: usize, fault: Fault) -> (f64, f64) 
     (downtime, overlap)
 }
 
+/// Like [`measure`], on new boards with keepalived and these settings.
+pub(crate) fn measure_keepalived(settings: &str, fault: Fault) -> Option<(f64, f64)> {
+    let (lan, dir) = (Lan::new(5)?, temp_dir());
+    if !lan.output(PHONE, "PATH=$PATH:/usr/sbin command -v keepalived").status.success() {
+        skip("keepalived is not installed");
+        return None;
+    }
+    let _boards = keepalived(&lan, &dir, settings);
+    until("a board has the address", || has_ip(&lan, 0, ADDRESS));
+    // keepalived copies no state, so write the key on every board.
+    for board in ["192.0.2.1", "192.0.2.2", "192.0.2.3"] {
+        until("the service runs", || responds(&lan, board, PUT));
+    }
+    Some(measure(&lan, &dir, 0, fault))
+}
+
 pub(crate) fn versus_keepalived() {
     let systems = [
         ("hedgerow, preset lan", None),
         ("keepalived, default", Some("")),
-        ("keepalived, fastest", Some("advert_int 0.01")),
+        ("keepalived, fastest", Some(FASTEST)),
     ];
     for (fault, name) in [(Fault::Killed, "killed"), (Fault::Unplugged, "unplugged")] {
         for (system, settings) in systems {
             let one = |_| {
-                let dir = temp_dir();
-                fs::create_dir_all(dir.path()).unwrap();
                 if let Some(settings) = settings {
-                    let lan = Lan::new(5)?;
-                    if !lan
-                        .output(PHONE, "PATH=$PATH:/usr/sbin command -v keepalived")
-                        .status
-                        .success()
-                    {
-                        skip("keepalived is not installed");
-                        return None;
-                    }
-                    let _boards = keepalived(&lan, &dir, settings);
-                    until("a board has the address", || has_ip(&lan, 0, ADDRESS));
-                    // keepalived copies no state, so write the key on every board.
-                    for board in ["192.0.2.1", "192.0.2.2", "192.0.2.3"] {
-                        until("the service runs", || responds(&lan, board, PUT));
-                    }
-                    return Some(measure(&lan, &dir, 0, fault));
+                    return measure_keepalived(settings, fault);
                 }
+                let dir = temp_dir();
                 let (lan, boards): (Lan, Vec<Board>) = boards("lan")?;
                 run(&boards[0], STORE);
                 until("it is protected", || ps_row(&boards[0])["ready"] == true);

@@ -21,12 +21,13 @@ mod peers;
 mod power_cuts;
 mod rolling;
 mod sick_cards;
+mod takeover;
 
 use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 19] = [
+const MEASUREMENTS: [(&str, fn()); 23] = [
     ("backup", backup::versus_restic),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
@@ -44,6 +45,10 @@ const MEASUREMENTS: [(&str, fn()); 19] = [
     ("memory-move", memory::planned_move),
     ("memory-copies", memory::copies),
     ("container-peers", peers::power_cut_versus_podman_and_pacemaker),
+    ("takeover-one", takeover::one_service),
+    ("takeover-master", takeover::with_master),
+    ("takeover-eight", takeover::eight_services),
+    ("takeover-peers", takeover::peers),
     ("kills-folder", || kill_at_each_step(Package::Folder, KILLS)),
     ("kills-program", || kill_at_each_step(Package::Program, KILLS)),
 ];

@@ -8,7 +8,7 @@ use hedgerow_testkit::{Health, Lan, Speed, finish_within, until_within};
 use crate::harness::database::CardFault::{self, Errors, Full, ReadOnly, Stalled};
 use crate::harness::database::{Cluster, Engine, IMAGE, SLOW};
 
-const SOAK: Duration = Duration::from_secs(20 * 60);
+const SOAK: Duration = Duration::from_secs(30 * 60);
 /// How long a database works before its card fails. Until then, the cards are busy with its first copy.
 const WARM_UP: Duration = Duration::from_secs(20);
 
@@ -121,6 +121,13 @@ pub(crate) fn soak() {
     for (name, writer) in [("PostgreSQL", &postgres), ("SQLite", &sqlite)] {
         let (rows, gap) = (writer.assert_nothing_lost(0), writer.longest_gap(start));
         println!("{name}: 0 of {rows} rows lost, longest pause {gap:.1?}");
+    }
+    let pauses = cluster.mesh.boards.iter().map(|it| it.log().matches("so it is paused").count());
+    println!("pauses for lack of a lease: {}", pauses.sum::<usize>());
+    for name in ["postgres", "sqlite", "files"] {
+        let active = cluster.until_protected(name, 0, |_| true).active;
+        let why = cluster.mesh.boards[active].text(&["why", name]).prose();
+        why.find("its leases").into_iter().for_each(|at| println!("{name}: {}", &why[at..]));
     }
     wear_a_card(&cluster);
 }
