@@ -231,10 +231,11 @@ impl StoreWorker {
 
     /// Commits the scan of [`Self::track_at_rest`].
     fn settle_at_rest(&mut self, keep: Option<CkptId>) -> Result<(), StoreWorkerError> {
+        let scanned = self.volume()?.ingested();
         self.settle(None, keep)?;
         let guard = home(self.folder()).join(GUARD);
         // After an error, as on a full disk, the next boot reads these extents.
-        let _ = self.volume()?.end_hot_extents(&guard);
+        let _ = self.volume()?.end_hot_extents(&guard, scanned);
         Ok(())
     }
 

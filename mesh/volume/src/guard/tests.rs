@@ -120,12 +120,15 @@ fn a_state_at_rest_ends_the_hot_extents_until_the_next_server_changes_them() {
     run.write("a", 0..2 * EXTENT);
     run.capture();
     assert_eq!(hot(&run), 2);
-    run.volume.end_hot_extents(&guard).unwrap();
+    let scanned = run.volume.ingested();
+    run.volume.end_hot_extents(&guard, scanned).unwrap();
     assert_eq!(hot(&run), 0, "damage there would pass for a write before the reboot");
 
     run.volume.collect().unwrap();
     run.guard = Guard::start(guard.clone());
     run.write("a", 0..9);
+    run.volume.ingest(&guard).unwrap();
+    run.volume.end_hot_extents(&guard, scanned).unwrap();
     assert_eq!(hot(&run), 1);
     assert_eq!(run.capture(), []);
     run.check();

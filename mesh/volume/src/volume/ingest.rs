@@ -83,10 +83,17 @@ impl Volume {
         Ok(Some(list))
     }
 
+    /// How far the guard has been ingested: a generation, and an offset in it.
+    pub fn ingested(&self) -> Option<(u64, u64)> {
+        self.record.live.ingested.last_key_value().map(|(number, offset)| (*number, *offset))
+    }
+
     /// Ends all hot extents. Call it after a [`Volume::settle`] whose scan has met no file server. A later server saves
     /// each extent again. So a reboot reads none of them, and damage there does not pass for a last write.
-    pub fn end_hot_extents(&mut self, guard: &Path) -> Result<()> {
-        let Some((&number, &offset)) = self.record.live.ingested.last_key_value() else {
+    ///
+    /// `scanned` is [`Volume::ingested`] just after that scan. Further records are from a server that has started since.
+    pub fn end_hot_extents(&mut self, guard: &Path, scanned: Option<(u64, u64)>) -> Result<()> {
+        let Some((number, offset)) = scanned.filter(|_| scanned == self.ingested()) else {
             return Ok(());
         };
         if guard::settled(guard) != (number, offset) {
