@@ -38,8 +38,8 @@ pub(crate) fn adopt(home: &Home, ticket: &Ticket) -> Outcome {
     let path = mark(home);
     let stored = match ticket.is_auto() {
         true => write_durably(&path, TEXT.as_bytes()),
-        // The folder may have been a client of another mesh.
-        false if path.exists() => fs::remove_file(&path),
+        // The folder may have been a client of another mesh. A board never changes its mesh.
+        false if path.exists() && !home.journal().exists() => fs::remove_file(&path),
         false => Ok(()),
     };
     stored.map_err(|error| fault("write", &path, &error))
