@@ -63,9 +63,7 @@ pub(crate) async fn leave(context: &Context, force: bool) -> Outcome {
 fn few_boards_warning(before: &Status) -> Option<String> {
     let message = match before.up.saturating_sub(1) {
         1 => "Only one board stays, so its services have no standby.",
-        2 => {
-            "Two boards stay: until a third one joins, nothing can be changed if one of the voters dies."
-        }
+        2 => "Two boards stay: until a third one joins, a crash of the master needs an operator.",
         _ => return None,
     };
     Some(message.to_owned())

@@ -33,7 +33,7 @@ impl Explain for Finding {
                 write!(f, "it should run near `{other}`, but no service has that name")
             }
             Self::CopyAge(ms) => {
-                write!(f, "the newest state that another board confirmed is {ms} ms old")
+                write!(f, "the newest copy on another board is {ms} ms behind")
             }
             Self::Lease(None | Some(0)) => f.write_str("it has no lease now, so it must not run"),
             Self::Lease(Some(left)) => write!(f, "it has a lease for another {left} ms"),

@@ -57,7 +57,9 @@ impl Facts<'_> {
     /// Adds the one entry of a board that is cut off. It replaces those about the master and the boards that are down.
     pub(super) fn cut_off(&self, impacts: &Impacts, diagnosis: &mut Diagnosis) {
         let master = self.status.master.as_ref().map_or(&self.status.waits_for, |it| &it.why);
-        let otherwise = if matches!(master, Reason::Master(MasterReason::TooFewVoters { .. })) {
+        let lacks_voters = matches!(master, Reason::Master(MasterReason::TooFewVoters { .. }));
+        // A witness cannot recover the mesh.
+        let otherwise = if lacks_voters && !self.is_witness(&self.status.node) {
             master.in_terms(self.terms).to_string()
         } else {
             format!(

@@ -264,6 +264,15 @@ fn one_of_two_boards_names_the_other_and_its_own_doubt() {
 }
 
 #[test]
+fn a_witness_that_is_alone_does_not_advise_a_recovery() {
+    let mut fixture = Fixture::of(3).without(1).without(2).without_majority();
+    let advises = |it: &Fixture| it.diagnose().problems[0].next.contains("recover");
+    assert!(advises(&fixture));
+    fixture.findings.push(BoardFinding::notice(BoardFinding::WITNESS, id(0), String::new()));
+    assert!(!advises(&fixture));
+}
+
+#[test]
 fn a_witness_does_not_count_as_a_board_for_services() {
     let with_witness = |boards| {
         let mut all = Fixture::of(boards + 1).with(

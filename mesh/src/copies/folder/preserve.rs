@@ -44,7 +44,8 @@ use crate::copies::trial::is_unpassed;
 /// of such a state.
 const SINCE: &str = "user.hedgerow.since";
 /// Describes a folder of an epoch before [`SINCE`].
-const BEFORE_SINCE: &str = "the files that the service had here before it was removed or recovered";
+const BEFORE_SINCE: &str =
+    "the files that the service had here before it was taken over, removed or recovered";
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
 /// A state is unpacked only if the disk has this much extra free space, bytes.
