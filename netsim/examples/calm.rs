@@ -21,7 +21,6 @@ use hedgerow_netsim::service::ServiceEvent;
 use hedgerow_netsim::time::{Nanos, SECOND};
 use hedgerow_netsim::{campaign, scenario};
 
-const BOARDS: u64 = 3;
 const SHORTEST_STALL_MS: f64 = 100.0;
 /// The mesh has formed by then, and the service is protected.
 const SETTLED_MS: u64 = 30_000;
@@ -35,7 +34,7 @@ struct Options {
     /// Lost packets, per cent.
     #[arg(long, default_value_t = 5)]
     loss: u8,
-    /// How often one of the three boards stalls in an hour.
+    /// How often the active, the standby or the master stalls in an hour.
     #[arg(long, default_value_t = 18, value_parser = clap::value_parser!(u64).range(1..=600))]
     stalls: u64,
     /// The longest stall, milliseconds.
@@ -98,7 +97,7 @@ impl Options {
     fn scenario(&self, preset: &str) -> Result<String> {
         let Self { hours, loss, seed, .. } = self;
         let mut text = format!(
-            "about = 'stalls'\nnodes = {BOARDS}\nseed = {seed}\nlink = 'lan'\npreset = '{preset}'\nloss = {loss}\n\
+            "about = 'stalls'\nnodes = 3\nseed = {seed}\nlink = 'lan'\npreset = '{preset}'\nloss = {loss}\n\
              states = 'names'\nhorizon = '{}m'\n\
              [[service]]\nname = 'kv'\nat = '10s'\nevery = '60s'\ncommit = 'async'\n",
             hours * 60
@@ -110,10 +109,12 @@ impl Options {
             let ms = ((SHORTEST_STALL_MS / (1.0 - random.unit())) as u64).min(self.longest);
             let at =
                 SETTLED_MS + period * period_ms + random.below(period_ms.saturating_sub(ms).max(1));
-            let (kind, node) = (random.pick(&["clog", "pause"]), random.below(BOARDS));
+            // A takeover changes the roles. With numbers of boards, the two presets would then meet other stalls.
+            let role = random.pick(&["active", "standby", "master"]);
+            let kind = random.pick(&["clog", "pause"]);
             writeln!(
                 text,
-                "[[fault]]\nat = '{at}ms'\nfor = '{ms}ms'\ndo = '{kind}'\nnode = {node}"
+                "[[fault]]\nat = '{at}ms'\nfor = '{ms}ms'\ndo = '{kind}'\nnode = '{role}'"
             )?;
         }
         Ok(text)
