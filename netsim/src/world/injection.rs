@@ -3,6 +3,7 @@
 use hedgerow_core::base::bounded::{Blob, Text};
 use hedgerow_core::base::id::{NodeId, OpId};
 use hedgerow_core::interface::io::Command;
+use hedgerow_core::interface::power::PowerEvent;
 
 use super::World;
 use super::task::Task;
@@ -60,6 +61,7 @@ impl World {
                 self.update_condition(node)
             }
             Extended::Reboot { node, .. } => {
+                self.ask(node, Command::Power(PowerEvent::Reboots));
                 self.wake(
                     node,
                     Wake::Command(OpId(SHUTDOWN_OPS + u64::from(number)), Command::Vacate),

@@ -1,7 +1,7 @@
 //! A board announces a reboot in its record, so that the others can tell it from a failure.
 //!
-//! Only what people are told depends on this. For all decisions, the board is up or down as usual. The first record of
-//! its next process has no announcement.
+//! People are told of it, and fsyncs stop waiting for that board when its link closes. For all other decisions, the board is
+//! up or down as usual. The first record of its next process has no announcement.
 
 use core::time::Duration;
 

@@ -6,7 +6,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use super::Assignment;
+use super::{Assignment, Run};
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::base::promises::Preset;
@@ -216,6 +216,22 @@ impl Assignment {
                 None => self.is_stalled(ctx, node),
             };
             is_stalled && ctx.members.works(&node) && self.row.able != Some(false)
+        })
+    }
+
+    /// Whether the only possible standby is not ready, and answers other boards, but has long granted nothing to this one.
+    pub(in crate::parts::failover) fn is_cut_from_standby(
+        &self,
+        ctx: &CallContext<'_>,
+        preset: &Preset,
+    ) -> bool {
+        let row = &self.row;
+        let is_missed = self.run == Run::Running && !row.ready && row.fill.is_none();
+        row.standby.filter(|_| is_missed).is_some_and(|node| {
+            let heard = self.lease.sent(&node).unwrap_or_default().max(self.learnt);
+            let up_since = ctx.members.get(&node).filter(|_| ctx.members.works(&node));
+            let limit = (preset.lease + preset.grace) * 2;
+            up_since.is_some_and(|it| ctx.now.since(heard.max(it.since)) > limit)
         })
     }
 

@@ -263,7 +263,12 @@ impl Assignment {
         let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
         let is_dead =
             !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
-        let is_dead = is_dead || ctx.disk_fault(&standby).is_some();
+        let reboots =
+            || ctx.members.get(&standby).is_some_and(|it| it.record.power().reboot_began.is_some());
+        let is_dead = is_dead
+            || ctx.disk_fault(&standby).is_some()
+            || !ctx.links.is_usable(&standby) && reboots()
+            || self.lease.is_overdue(&standby, preset, ctx.now);
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
         let is_late = is_fresh && self.is_fsync_late(ctx.now, preset);

@@ -113,6 +113,14 @@ impl Lease {
         self.grants.get(grantor).map(|granted| granted.sent)
     }
 
+    /// With the preset `auto`: whether this grantor has been silent for twice the lease and grace of its last grant.
+    pub(super) fn is_overdue(&self, grantor: &NodeId, preset: &Preset, now: Time) -> bool {
+        self.grants.get(grantor).filter(|_| preset.is_measured()).is_some_and(|it| {
+            let times = preset.for_lease(it.until.since(it.sent));
+            now.since(it.sent) > (times.lease + times.grace) * 2
+        })
+    }
+
     /// Whether the grants of the standby are valid only for a limited time after the last grant of a master (rule
     /// `master-confirms-dataless`).
     fn needs_master(&mut self, ctx: &CallContext<'_>, row: &Row) -> bool {
@@ -212,6 +220,8 @@ impl Failover {
         let delays = self.link_delays.entry(standby).or_default();
         delays.record(ctx.now.since(due), ctx.now);
         let is_settled = it.run == Run::Running && it.row.ready && it.row.fill.is_none();
+        // Dropping the standby needs a long grant of the master.
+        let is_settled = is_settled && !it.sheds_standby(ctx);
         (is_settled && it.handover.is_none() && ctx.now.since(sent) <= last.heartbeat * 2)
             .then(|| delays.times(self.preset, ctx.now))
     }

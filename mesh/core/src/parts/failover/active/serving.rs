@@ -27,7 +27,10 @@ const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
 const ADDRESSES_KNOWN_AFTER: Duration = Duration::from_secs(1);
 /// The fault that is announced for a stalled standby.
 const STANDBY_STALLS: &str =
-    "its standby makes no progress. Check the disk and the network of that board";
+    "its standby makes no progress. Check the disk and the network of the standby";
+/// The fault that is announced for a standby that only other boards can reach.
+const STANDBY_IS_CUT_OFF: &str =
+    "its standby is up, but does not answer. Check the network between the two boards";
 
 impl Failover {
     /// Announces the fsync status of an instance, a pause and a stalled standby, if the members know something else.
@@ -46,11 +49,13 @@ impl Failover {
         };
         let status = assignment.fsync_status();
         let fault = assignment.reported_fault(self.is_closed);
+        let is_cut_off = assignment.is_cut_from_standby(ctx, &self.preset);
         let why = match &*reported.why {
             _ if assignment.is_paused() => PAUSED,
             PAUSED => &fault,
+            "" | STANDBY_STALLS | STANDBY_IS_CUT_OFF if is_cut_off => STANDBY_IS_CUT_OFF,
             "" | STANDBY_STALLS if assignment.has_stalled_standby(ctx) => STANDBY_STALLS,
-            STANDBY_STALLS => "",
+            STANDBY_STALLS | STANDBY_IS_CUT_OFF => "",
             other => other,
         };
         if (reported.later.fsync != status || *reported.why != *why) && is_quiet() {

@@ -52,6 +52,19 @@ fn leases_are_returned_after_the_kill_and_a_restart_needs_a_new_one() {
 }
 
 #[test]
+fn a_standby_that_is_up_but_silent_is_reported_once_it_protects_nothing() {
+    let (mut bench, _) = protected(Fsync::Standby);
+    let Fixture { failover, test_board, .. } = &mut bench;
+    let (preset, it) = (failover.preset, failover.assignments.get_mut(&kv()).unwrap());
+    for (is_ready, ms, expected) in
+        [(true, 60_000, false), (false, 3_000, false), (false, 60_000, true)]
+    {
+        it.row.ready = is_ready;
+        assert_eq!(it.is_cut_from_standby(&test_board.ctx(ms), &preset), expected, "{ms}");
+    }
+}
+
+#[test]
 fn an_active_stays_if_a_takeover_is_impossible_or_worse_than_its_fault() {
     assert!(gives_way(&mut protected(Fsync::Standby).0, HealthFault::Full));
     assert!(gives_way(&mut protected(Fsync::Local).0, HealthFault::Stalled));
