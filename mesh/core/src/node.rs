@@ -553,6 +553,9 @@ impl Node {
         }
         self.act_on_membership(now, out);
         self.act_on_copies(now, out);
+        if let Some(lease) = self.failover.lease_to_cover.take() {
+            self.authority.cover_lease(lease, now);
+        }
         for notice in self.failover.take_notices() {
             let (Parts { membership, authority, failover, copies, .. }, mut ctx) =
                 self.ctx(now, out);
@@ -575,7 +578,6 @@ impl Node {
                     // The journal gets the order before the placement table that answers the operator.
                     self.act_on_membership(now, out);
                 }
-                failover::Notice::CoverLease(lease) => authority.cover_lease(lease, now),
                 failover::Notice::WantSupport(want) => {
                     let me = ctx.me.id();
                     if let Some(support) = authority.support(&ctx, me, want) {

@@ -121,7 +121,6 @@ pub(super) struct Services {
 }
 
 /// Something that the driver must pass to [`Services::on_event`].
-#[expect(clippy::large_enum_variant, reason = "it is handled at once, and never stored")]
 pub(super) enum ServiceEvent {
     Pause(PauseReport),
     Input(Input),

@@ -129,7 +129,7 @@ mod tests {
     fn a_board_takes_the_default_of_the_mesh_that_it_joins() {
         let scratch = hedgerow_testkit::temp_dir();
         for (name, preset) in [("new", PresetName::Auto), ("old", PresetName::Wan)] {
-            let open = |it| Home::open(&scratch.path().join(format!("{name}-{it}"))).unwrap();
+            let open = |it| Home::open(scratch.path().join(format!("{name}-{it}"))).unwrap();
             let (founder, guest) = (open("founder"), open("guest"));
             create_mesh(&founder, &name.parse().unwrap(), preset).unwrap();
             join::keep(&guest, &folder::pending_ticket(&founder).unwrap().unwrap()).unwrap();

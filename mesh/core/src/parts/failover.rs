@@ -100,6 +100,8 @@ pub struct Failover {
     link_delays: BTreeMap<NodeId, LinkDelays>,
     /// Whether the agent is about to stop, so that leases must outlast its restart.
     needs_long_leases: bool,
+    /// The longest lease that an active has asked of this board as master, until the node takes it.
+    pub(crate) lease_to_cover: Option<core::time::Duration>,
     returns: returns::Returns,
     /// When this process began.
     started_at: Time,
@@ -197,8 +199,6 @@ pub enum Notice {
     Close(Instance, bool),
     /// Ask this board's own authority for support.
     WantSupport(WantSupport),
-    /// An active needs a lease of this length from the master.
-    CoverLease(core::time::Duration),
     /// Tell all members of this order to forget a board.
     Forget(Box<SignedOrder>),
 }
@@ -265,6 +265,7 @@ impl Failover {
             granted: BTreeMap::new(),
             link_delays: BTreeMap::new(),
             needs_long_leases: false,
+            lease_to_cover: None,
             returns: Default::default(),
             started_at: now,
             restart_wait_until: if grants_ms > 0 { now + forgotten } else { now },

@@ -97,7 +97,7 @@ impl Failover {
         // is being replaced, the active needs grants of a master.
         let stays_standby = is_standby && row.fill.is_none() && ctx.keeps_standby(&row);
         if self.preset.is_measured() && !stays_standby {
-            self.notices.push(super::Notice::CoverLease(asked));
+            self.lease_to_cover = self.lease_to_cover.max(Some(asked));
         }
         let (lease, as_master) = match snapshot.reign {
             _ if stays_standby => (asked, false),
