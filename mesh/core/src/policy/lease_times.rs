@@ -10,8 +10,9 @@ use crate::base::promises::Preset;
 
 /// The possible times, shortest first. Each heartbeat is a multiple of the shorter ones, so a board wakes up once for all.
 const STEPS: [Preset; 4] = [step(125, 25), step(250, 150), step(500, 400), Preset::AUTO];
-/// A lease must survive this multiple of the longest recent delay.
-const MARGIN: u32 = 3;
+/// The longest recent delay that allows each step but the last. The margin grows from threefold to ninefold, because a link
+/// that has shown one long delay tends to have much longer ones.
+const DELAYS_MS_MAX: [u128; 3] = [100, 150, 200];
 /// A delay counts half after this time. A nightly backup must not meet the shortest lease again and again.
 const HALF_LIFE: Duration = Duration::from_secs(3600);
 /// A new link begins with the longest lease, and needs this time for each shorter one.
@@ -60,9 +61,9 @@ impl LinkDelays {
 
     /// The times for the next request of a board with this preset.
     pub(crate) fn times(&self, preset: Preset, now: Time) -> Preset {
-        let survives =
-            |it: &Preset| it.lease - it.heartbeat - it.kill_bound >= self.worst(now) * MARGIN;
-        preset.steps().skip(self.shortest_by_age(now)).find(survives).unwrap_or(preset)
+        let worst_ms = self.worst(now).as_millis();
+        let by_delay = DELAYS_MS_MAX.iter().filter(|max| worst_ms > **max).count();
+        preset.steps().nth(by_delay.max(self.shortest_by_age(now))).unwrap_or(preset)
     }
 
     /// Why the lease is not shorter, for people.
@@ -109,7 +110,7 @@ mod tests {
         assert_eq!([0, 20, 40, 60].map(|s| lease_ms(link, s)), [5000, 2500, 1250, 625]);
         assert_eq!(link.times(Preset::SD, at(60_000)), Preset::SD);
         link.record(Duration::from_millis(700), at(100_000));
-        assert_eq!([100, 3699, 3700, 11_000].map(|s| lease_ms(link, s)), [5000, 5000, 2500, 625]);
+        assert_eq!([100, 7299, 7300, 11_000].map(|s| lease_ms(link, s)), [5000, 5000, 2500, 625]);
         link.restart();
         assert_eq!(lease_ms(link, 11_000), 5000);
     }
