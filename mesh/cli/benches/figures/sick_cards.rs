@@ -127,7 +127,8 @@ pub(crate) fn soak() {
     for name in ["postgres", "sqlite", "files"] {
         let active = cluster.until_protected(name, 0, |_| true).active;
         let why = cluster.mesh.boards[active].text(&["why", name]).prose();
-        why.find("its leases").into_iter().for_each(|at| println!("{name}: {}", &why[at..]));
+        let leases = why.split(" - ").filter(|it| it.starts_with("its leases"));
+        leases.for_each(|it| println!("{name}: {it}"));
     }
     wear_a_card(&cluster);
 }

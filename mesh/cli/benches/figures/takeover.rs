@@ -30,15 +30,17 @@ const SERVE: &str =
 type Addresses = Vec<String>;
 
 pub(crate) fn one_service() {
-    report("Hedgerow", 1, false);
+    report("Hedgerow", measure(RUNS, 1, false));
 }
 
 pub(crate) fn with_master() {
-    report("Hedgerow, the master dies too", 1, true);
+    report("Hedgerow, the master dies too", measure(RUNS, 1, true));
 }
 
 pub(crate) fn eight_services() {
-    report("Hedgerow, the last of eight services", 8, false);
+    // So many starts would stall the other meshes, which then lengthen their leases.
+    let runs: Option<Vec<_>> = (0..3).map(|_| measure(1, 8, false)).collect();
+    report("Hedgerow, the last of eight services", runs.map(|it| it.concat()));
 }
 
 pub(crate) fn peers() {
@@ -57,14 +59,17 @@ fn summary(seconds: Vec<f64>) -> String {
     format!("median {:.2} s of {seconds:.2?}", median(seconds.clone()))
 }
 
+fn report(name: &str, seconds: Option<Vec<f64>>) {
+    seconds.into_iter().for_each(|it| println!("{name}: {}", summary(it)));
+}
+
 /// All meshes settle together, and then lose a board one after the other.
-fn report(name: &str, services: u16, is_master: bool) {
-    let started = (0..RUNS).map(|_| start(services, is_master));
-    let Some(sites) = started.collect::<Option<Vec<_>>>() else { return };
+fn measure(meshes: u32, services: u16, is_master: bool) -> Option<Vec<f64>> {
+    let sites: Vec<_> = (0..meshes).map(|_| start(services, is_master)).collect::<Option<_>>()?;
     sleep(SETTLE);
     let times = sites.into_iter().zip(0..).map(|((site, active), run)| {
         let why = site.boards[active].text(&["why", "web0"]).prose();
-        eprintln!("{}", &why[why.find("its leases").unwrap_or(0)..]);
+        why.split(" - ").filter(|it| it.starts_with("its leases")).for_each(|it| eprintln!("{it}"));
         assert_eq!(master(&site) == active, is_master, "another master was elected");
         let rows = site.boards[active].ps();
         let on_standby = |(row, port): (&Value, u16)| {
@@ -81,7 +86,7 @@ fn report(name: &str, services: u16, is_master: bool) {
         sleep(Duration::from_secs(1));
         seconds
     });
-    println!("{name}: {}", summary(times.collect()));
+    Some(times.collect())
 }
 
 /// A mesh whose services run on one board, and the number of that board.
@@ -103,8 +108,9 @@ fn start(services: u16, is_master: bool) -> Option<(Site, usize)> {
             "name: {name}\nvolumes: {{ data: }}\nservices: {{ web: {{ image: '127.0.0.1:5000/tools', \
              command: [sh, -c, '{SERVE}'], stop_signal: SIGKILL, ports: ['{port}:80'], volumes: [data:/data] }} }}"
         );
-        fs::write(site.path("compose.yaml"), file).unwrap();
-        site.run("compose.yaml --drill off").json();
+        fs::create_dir(site.path(&name)).unwrap();
+        fs::write(site.path(&name).join("compose.yaml"), file).unwrap();
+        site.run(&format!("{name}/compose.yaml --drill off")).json();
         until_protected();
         if host(&site.boards[active].ps()[usize::from(number)]["active"]) != active {
             site.boards[0].json(&["failover", &name, "--to", &format!("pi-{active}")]);
