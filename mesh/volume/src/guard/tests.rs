@@ -119,6 +119,9 @@ fn a_state_at_rest_ends_the_hot_extents_until_the_next_server_changes_them() {
     run.capture();
     run.write("a", 0..2 * EXTENT);
     run.capture();
+    // A scan at rest has no cut, whose generation would list the extents again.
+    run.track(false);
+    assert_eq!(run.settle(None), []);
     assert_eq!(hot(&run), 2);
     let scanned = run.volume.ingested();
     run.volume.end_hot_extents(&guard, scanned).unwrap();
