@@ -84,6 +84,10 @@ impl Connection {
                 self.server.with_tree(|_| ());
                 return self.send(&self.server.verifier.next_change(inode, ctime_ns, from), false);
             }
+            Request::IsEdited(inode, mtime_ns, ctime_ns) => {
+                let ask = |_: &mut _| self.server.verifier.is_edited(inode, mtime_ns, ctime_ns);
+                return self.send(&self.server.with_tree(ask), false);
+            }
             Request::Committed => self.server.verifier.on_commit(),
             Request::Cut(_) if self.held_until.is_none() => {
                 return self.refuse("a cut needs a hold");

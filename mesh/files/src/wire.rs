@@ -53,6 +53,8 @@ pub enum Request {
     Committed,
     /// Asks for the [next change](hedgerow_volume::volume::Verifier::next_change) of a file: inode, change time, index.
     NextChange(u64, i64, u64),
+    /// Asks whether a file [was edited](hedgerow_volume::volume::Verifier::is_edited): inode, modification time, change time.
+    IsEdited(u64, i64, i64),
     /// The repair of a chunk has ended. If the chunk is still damaged, its requests fail. Has no reply.
     Tried(Suspect),
 }
@@ -188,6 +190,12 @@ impl Control {
     ) -> Option<std::ops::Range<u64>> {
         let (packet, _) = self.exchange(Request::NextChange(inode, ctime_ns, from)).ok()?;
         serde_json::from_slice(&packet).ok()
+    }
+
+    /// See [`Request::IsEdited`]. True after an error, and false from an older server.
+    pub fn is_edited(&self, inode: u64, mtime_ns: i64, ctime_ns: i64) -> bool {
+        let reply = self.exchange(Request::IsEdited(inode, mtime_ns, ctime_ns));
+        reply.ok().is_none_or(|(packet, _)| packet == b"true")
     }
 
     fn accepts(&self, request: Request) -> io::Result<bool> {

@@ -5,6 +5,7 @@
 //! ```text
 //! removed/INODE   a hard link to a file that has lost its last name
 //! changes         the notes of the verifier, from a file server that has ended
+//! lost-changes    empty. A file server has ended without its notes
 //! settled         generation:u64 offset:u64. The records before it are older than a state that was read at rest
 //! NUMBER          a generation: record*
 //! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use self::writer::Guard;
+use crate::volume::verifier;
 
 /// Empties the folder of a guard. Call it only while no file server runs, after the volume has settled.
 pub fn clear(folder: &Path) -> io::Result<()> {
@@ -36,7 +38,9 @@ pub fn clear(folder: &Path) -> io::Result<()> {
     // The number of the next generation may be a lower one, so this mark goes first.
     found(fs::remove_file(folder.join(SETTLED)))?;
     remove_generations(folder, u64::MAX)?;
-    found(fs::remove_file(folder.join(crate::volume::verifier::SAVED)))?;
+    for name in [verifier::SAVED, verifier::LOST] {
+        found(fs::remove_file(folder.join(name)))?;
+    }
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
 }
 

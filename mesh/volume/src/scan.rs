@@ -30,7 +30,7 @@ use hedgerow_replication::log::Touched;
 
 pub use self::inodes::Inodes;
 use crate::Result;
-use crate::fs::{Fs, NOTED_MAX, Spot};
+use crate::fs::{Fs, NOTED_MAX, Spot, Status};
 use crate::state::{Link, Number, Numbers, Queue, ROOT, Rebuild, View, diff_from};
 use crate::tree::{Root, Trees};
 use crate::volume::Slot;
@@ -47,6 +47,8 @@ pub struct Scan<'a> {
     pub touched: Option<&'a Touched>,
     /// Asked for a file with new times that no log covers, as [`next_change`](crate::volume::Verifier::next_change).
     pub next_change: NextChange<'a>,
+    /// Asked for a file with new times that would be read in part, as [`is_edited`](crate::volume::Verifier::is_edited).
+    pub is_edited: &'a dyn Fn(&Status) -> bool,
     /// The folder may change meanwhile. The result is then a *draft*: it may have entries without a path, and is good
     /// only as the input of the next scan.
     pub is_open: bool,
@@ -71,6 +73,7 @@ impl Default for Scan<'_> {
             full: false,
             touched: None,
             next_change: &|_, _, _| None,
+            is_edited: &|_| false,
             is_open: false,
             by_name: true,
             on_chunk: &|_, _, _, _| Ok(()),

@@ -146,6 +146,56 @@ fn a_silent_change_in_a_stopped_service_is_reported_also_where_it_wrote_last() {
     });
 }
 
+#[test]
+fn damage_is_reported_if_a_file_server_dies_before_the_first_state_of_its_run() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    write(&cluster, active, TWINS);
+    checkpoint(&cluster.boards[0]);
+    cluster.boards[0].json(&["stop", "notes"]);
+    // Without a standby, nothing asks for a state.
+    cluster.cut_power(standby);
+    cluster.boards[0].json(&["start", "notes"]);
+    until("it runs", || service(&cluster.boards[active])["state"] == "running");
+    flip_bit(&live_folder(&cluster, active).join("data"), 900_000);
+    write(&cluster, active, "printf new | dd of=data conv=notrunc");
+    cluster.kill(active, "hedgerow-files");
+    cluster.up(standby);
+    until("status names the file", || {
+        let status = cluster.boards[active].status().unwrap();
+        status["problems"].to_string().contains("./data differs from its checksums")
+    });
+}
+
+#[test]
+fn an_edit_behind_the_mount_is_never_undone() {
+    let Some(cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    let live = live_folder(&cluster, active);
+    write(&cluster, active, "mkdir a; head -c 4M /dev/urandom > a/data; sync a/data");
+    // Each round gives the state the new times of the file. A scrub meets the two edits in different slices.
+    let overwrite = "printf new | dd of=a/data conv=notrunc; sleep 0.1";
+    let rounds = [("", overwrite), (overwrite, ":"), ("", ""), ("", "mv a b")];
+    for (round, (before, change)) in (0..).zip(rounds) {
+        checkpoint(&cluster.boards[0]);
+        write(&cluster, active, before);
+        let path = |folder: &str| live.join(folder).join("data");
+        let file = File::options().write(true).open(path("a")).unwrap();
+        let offsets = [100_000 + round * 10, 3_900_000 + round * 10];
+        offsets.iter().for_each(|at| file.write_all_at(b"edit", *at).unwrap());
+        if !change.is_empty() {
+            write(&cluster, active, change);
+            checkpoint(&cluster.boards[0]);
+        }
+        cluster.boards[0].try_json(&["scrub"]);
+        let bytes = fs::read(path(if round < 3 { "a" } else { "b" })).unwrap();
+        assert!(offsets.iter().all(|at| bytes[*at as usize..].starts_with(b"edit")), "{round}");
+    }
+    checkpoint(&cluster.boards[0]);
+    let private = cluster.boards[standby].home.join(PRIVATE);
+    assert!(content(&private.join("b")) == content(&live.join("b")));
+}
+
 fn has_equal_twins(folder: &Path) -> bool {
     fs::read(folder.join("data")).unwrap() == fs::read(folder.join("twin")).unwrap()
 }

@@ -106,15 +106,17 @@ impl Cluster {
         all
     }
 
-    fn kill(&self, number: usize, argument: &str) {
+    pub(crate) fn kill(&self, number: usize, argument: &str) {
         self.signal(number, argument, Signal::KILL);
     }
 
-    /// Signals the processes of a board that have this argument.
+    /// Signals the processes of a board that have this argument or name.
     fn signal(&self, number: usize, argument: &str, signal: Signal) {
         let is_match = |id: &u32| {
             let line = fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
+            let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
             !line.starts_with("sh\0") && line.split('\0').any(|word| word == argument)
+                || name.trim_end() == argument
         };
         let found: Vec<u32> = self.processes(number).into_iter().filter(is_match).collect();
         assert!(!found.is_empty(), "no process has the argument {argument}");
@@ -230,7 +232,7 @@ fn no_answered_fsync_is_lost_whatever_is_killed() {
     let (active, _) = cluster.protected("count", 1);
     cluster.kill(active, "up");
     let (active, _) = cluster.protected("count", 1);
-    cluster.kill(active, "--serve-files");
+    cluster.kill(active, "hedgerow-files");
     let (active, _) = cluster.protected("count", 2);
     cluster.cut_power(active);
     cluster.up(active);

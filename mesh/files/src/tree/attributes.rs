@@ -106,7 +106,7 @@ impl Tree {
         if let Some(size) = new.size {
             self.resize(id, size)?;
         }
-        self.verifier.before_change(&fd, self.inode_map.swap(id), 0..0);
+        self.note_change(id, &fd, 0..0);
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new, self.opened.writable(id).is_some());
         let status = self.or_abandon(self.visible_status(id, &fd))?;

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use hedgerow_replication::CkptId;
+use hedgerow_replication::log::Change;
 use rustix::io::Result;
 
 use super::{Status, Tree};
@@ -41,9 +42,19 @@ impl Tree {
     }
 
     pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
+        self.note_change(id, fd, range.clone());
+        self.guard.before_change(fd, self.inode_map.swap(id), size, range);
+    }
+
+    /// Tells the verifier. If it finds an edit behind the mount, the log makes the next scan read the whole file.
+    pub(super) fn note_change(&mut self, id: u64, fd: &OwnedFd, range: Range<u64>) {
         let inode = self.inode_map.swap(id);
-        self.verifier.before_change(fd, inode, range.clone());
-        self.guard.before_change(fd, inode, size, range);
+        // The time of a folder changes with its entries.
+        if self.nodes.kind(id) != Some(NodeKind::Folder)
+            && self.verifier.before_change(fd, inode, range)
+        {
+            self.journal.append(&Change::Touch { inode });
+        }
     }
 
     /// Runs `act`, which sets the change time of these nodes, and changes no content. A scan reads all of a file whose time the
@@ -58,7 +69,7 @@ impl Tree {
             if self.nodes.kind(id) == Some(NodeKind::File)
                 && let Ok(fd) = self.node_fd(id)
             {
-                self.verifier.before_change(&fd, self.inode_map.swap(id), 0..0);
+                self.note_change(id, &fd, 0..0);
                 files.push(fd);
             }
         }

@@ -14,6 +14,7 @@ use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Position, Touched};
 use hedgerow_volume::Error;
+use hedgerow_volume::fs::Status;
 use hedgerow_volume::guard::{IDLE_AFTER, may_have_lost_states};
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::{CHUNK, Number, View as _};
@@ -259,7 +260,8 @@ impl StoreWorker {
         // The name of a scratch segment may be used again.
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
-        let was_full = may_have_lost_states(&home(self.folder()).join(GUARD)).unwrap_or(false);
+        let guard = home(self.folder()).join(GUARD);
+        let was_full = may_have_lost_states(&guard).unwrap_or(false);
         if !was_full {
             self.report_foreign_change(end)?;
         }
@@ -267,6 +269,7 @@ impl StoreWorker {
             self.report_silent_change()?;
         }
         let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
+        Verifier::on_settled(&guard);
         self.report_dropped_for(lost, was_full);
         self.end_doubt()
     }
@@ -301,8 +304,12 @@ impl Tracker {
             Some(server) => server.next_change(inode, ctime_ns, from),
             None => ended.next_change(inode, ctime_ns, from),
         };
+        let is_edited = |it: &Status| {
+            let server = self.server.as_ref();
+            server.is_some_and(|server| server.is_edited(it.inode, it.mtime_ns, it.ctime_ns))
+        };
         let mut scan = Scan::default();
-        scan.next_change = &next_change;
+        (scan.next_change, scan.is_edited) = (&next_change, &is_edited);
         (scan.touched, scan.is_open) = (touched, !is_held);
         (scan.hot, scan.full) = (doubted.as_deref().unwrap_or_default(), doubted.is_none());
         volume.track(&scan, Some(&self.guard))?;

@@ -18,10 +18,11 @@ use hedgerow_volume::Error;
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::{CHUNK, Difference, Number, View as _, diff_from};
 use hedgerow_volume::tree::Root;
-use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Volume};
+use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Verifier, Volume};
 use rustix::fs::{Advice, fadvise};
 
 use super::open::Doubt;
+use super::{GUARD, home};
 use crate::copies::pinned::Pin;
 use crate::copies::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
@@ -112,7 +113,8 @@ impl StoreWorker {
         if found.repaired > 0 {
             self.volume()?.save()?;
         }
-        self.read_again(&edited)?;
+        // The scan records the new times, and the rest of an edit would count as damage then.
+        self.read_again(edited.iter().map(|it| (it.slot.number, 0..u64::MAX)).collect())?;
         Ok((found, left))
     }
 
@@ -148,10 +150,11 @@ impl StoreWorker {
                 continue;
             }
             self.log_damage(chunk, "a damaged chunk cannot be repaired");
-            in_folder.extend(in_head.then_some(*chunk));
+            let Slot { number, index, .. } = chunk.slot;
+            in_folder.extend(in_head.then_some((number, index * CHUNK..(index + 1) * CHUNK)));
         }
         // The head comes first: a later state must not rely on its damaged chunks, also after a crash.
-        self.read_again(&in_folder)?;
+        self.read_again(in_folder)?;
         for chunk in chunks {
             let volume = self.volume()?;
             let lost = volume.states_without(chunk)?;
@@ -164,10 +167,8 @@ impl StoreWorker {
         Ok(())
     }
 
-    /// Makes the head what the folder holds in the place of these chunks.
-    fn read_again(&mut self, chunks: &[Chunk]) -> Result<()> {
-        let range = |Slot { number, index, .. }| (number, index * CHUNK..(index + 1) * CHUNK);
-        let hot: HotList = chunks.iter().map(|it| range(it.slot)).collect();
+    /// Makes the head what the folder holds in these ranges.
+    fn read_again(&mut self, hot: HotList) -> Result<()> {
         if hot.is_empty() {
             return Ok(());
         }
@@ -263,11 +264,14 @@ impl StoreWorker {
     pub(super) fn report_foreign_change(&mut self, end: Option<log::Position>) -> Result<()> {
         // After a power cut, the log may lack writes that the files have.
         let (segments, is_sure) = (self.log_folder().segments(), self.doubt()? == Doubt::Nothing);
+        let has_server = end.is_some() || matches!(self.log_folder().control(), Ok(Some(_)));
+        let has_lost_notes = Verifier::has_lost_notes(&home(self.folder()).join(GUARD), has_server);
         let volume = self.volume()?;
         let from: Option<log::Position> = serde_json::from_slice(volume.label()).ok();
         let written = || Touched::exactly_between(&segments, from.filter(|_| is_sure)?, end?);
-        // A head without a position was read while the service was stopped. Operators edit files then.
-        let changed = volume.foreign_change(from.is_some(), written)?;
+        // A head without a position was read while the service was stopped. Operators edit files then, and only the
+        // notes of the verifier tell such an edit from damage.
+        let changed = volume.foreign_change(from.is_some() || has_lost_notes, written)?;
         if let Some(file) = changed.map(|it| shown_path(volume.tracked(), it)) {
             self.record_damage_in_use(&format!(
                 "{file} differs from its checksums where the service has not written. Unless you have edited the file, new states have that damage"

@@ -49,10 +49,15 @@ impl Scanner<'_> {
             ranges.push(size.min(status.size)..u64::MAX);
         }
         let chunks = indexes(ranges, status.size);
+        let relies_on_log = !is_unchanged && chunks != whole().chunks;
+        // With its new times in the state, the edit would count as damage.
+        if relies_on_log && (self.options.is_edited)(status) {
+            return Ok(whole());
+        }
         // Attributes are read by path, so an open scan may have got those of another file.
         let must_open =
             !is_unchanged || !chunks.is_empty() || !self.rebuild.editor.xattrs(number)?.is_empty();
-        Ok(Plan { relies_on_log: !is_unchanged && chunks != whole().chunks, chunks, must_open })
+        Ok(Plan { relies_on_log, chunks, must_open })
     }
 
     fn noted_changes(&self, status: &Status) -> Option<Vec<Range<u64>>> {

@@ -22,10 +22,10 @@ use crate::tree::Keys;
 impl Volume {
     /// The first file in which [`Volume::tracked`] has changes that the service has not made. Call it after a closed
     /// scan, if the guard has no gap. `written` gives the [exact](Touched::exactly_between) changes since the head.
-    /// `was_running`: the service ran when the head was read.
+    /// `doubts_hot_files`: in a file that the service has overwritten, new times do not show an edit.
     pub fn foreign_change(
         &self,
-        was_running: bool,
+        doubts_hot_files: bool,
         written: impl FnOnce() -> Option<Touched>,
     ) -> Result<Option<Number>> {
         let (head, live, written) = (self.head(), &self.record.live, LazyCell::new(written));
@@ -50,7 +50,7 @@ impl Volume {
             let content = |it: &state::Node| (it.size, it.stamp.mtime_ns);
             // If neither holds, the times show an edit.
             let may_be_damage = change.new_file().map(content) == Some(content(node))
-                || was_running
+                || doubts_hot_files
                     && live.hot.range(Keys::prefix(&inode.to_be_bytes())).next().is_some();
             for chunk in state::chunk_diff(head, &draft.state, number, 0) {
                 let (index, old, new) = chunk?;

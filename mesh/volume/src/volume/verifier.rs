@@ -58,8 +58,22 @@ impl Verifier {
         let verifier = Self::of_ended(guard);
         let has_ended_cleanly = std::fs::remove_file(guard.join(SAVED)).is_ok();
         let hot = || hot_extents(guard).ok()?.filter(|(_, has_gap)| !has_gap).map(|it| it.0);
-        lock(&verifier.notes).unsure = has_ended_cleanly.then(BTreeSet::new).or_else(hot);
+        let unsure = has_ended_cleanly.then(BTreeSet::new).or_else(hot);
+        if unsure.as_ref().is_none_or(|it| !it.is_empty()) {
+            let _ = std::fs::File::create(guard.join(LOST));
+        }
+        lock(&verifier.notes).unsure = unsure;
         verifier
+    }
+
+    /// Whether a server may have ended without its notes since the last [`Verifier::on_settled`].
+    pub fn has_lost_notes(guard: &Path, has_server: bool) -> bool {
+        guard.join(LOST).exists() || !has_server && !guard.join(SAVED).exists()
+    }
+
+    /// Call this after the commit of a scan.
+    pub fn on_settled(guard: &Path) {
+        let _ = std::fs::remove_file(guard.join(LOST));
     }
 
     /// For a scan while no file server runs.
@@ -70,15 +84,33 @@ impl Verifier {
     }
 
     /// Call this before these bytes of a file change. For a change of metadata, the range is empty.
-    pub fn before_change(&self, file: impl AsFd, inode: u64, bytes: Range<u64>) {
+    ///
+    /// Returns whether the file was edited behind the mount. The change hides that, so the next scan must read all of it.
+    #[must_use]
+    pub fn before_change(&self, file: impl AsFd, inode: u64, bytes: Range<u64>) -> bool {
         let notes = &mut *lock(&self.notes);
         let is_full = notes.before_hold.weight() + notes.since_hold.weight() > WEIGHT_MAX;
         let Some(status) = status_of(file).filter(|_| !is_full) else {
-            return *notes = Notes { unsure: notes.unsure.take(), ..Notes::default() };
+            *notes = Notes { unsure: notes.unsure.take(), ..Notes::default() };
+            return false;
         };
-        // This change would hide an edit behind the mount.
-        let is_edited = notes.last(inode).is_some_and(|it| it.mtime_ns != status.mtime_ns);
+        let is_edited = self.differs(notes, inode, status.mtime_ns);
         notes.since_hold.add(status, if is_edited { 0..u64::MAX } else { bytes });
+        is_edited
+    }
+
+    /// Whether a file with these times was edited behind the mount. The service may have changed it again since then.
+    pub fn is_edited(&self, inode: u64, mtime_ns: i64, ctime_ns: i64) -> bool {
+        let notes = lock(&self.notes);
+        notes.last(inode).is_none_or(|it| it.ctime_ns < ctime_ns)
+            && self.differs(&notes, inode, mtime_ns)
+    }
+
+    /// Whether the service is known to have left another modification time.
+    fn differs(&self, notes: &Notes, inode: u64, mtime_ns: i64) -> bool {
+        let in_head = || notes.covers_head.then(|| self.head()?.file(inode)).flatten();
+        let known = notes.last(inode).map(|it| it.mtime_ns);
+        known.or_else(|| Some(in_head()?.1.stamp.mtime_ns)).is_some_and(|it| it != mtime_ns)
     }
 
     /// Call this after that change, with the new times.
@@ -232,5 +264,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The file with the notes of ended servers, in the folder of the guard.
 pub(crate) const SAVED: &str = "changes";
+/// An empty file beside it: a server has overwritten data, and has saved no notes.
+pub(crate) const LOST: &str = "lost-changes";
 /// The limit of the notes, in chunks: about 5 MB. Beyond it, changed files are not compared until the next scan.
 const WEIGHT_MAX: usize = if cfg!(test) { 64 } else { 1 << 18 };

@@ -44,6 +44,38 @@ fn a_written_chunk_is_compared_again_after_its_commit() {
 }
 
 #[test]
+fn an_edit_behind_the_mount_is_found_before_and_after_a_write() {
+    let mut run = Run::new();
+    let is_edited = |run: &Run| {
+        let Status { inode, mtime_ns, ctime_ns, .. } = run.status();
+        run.verifier.is_edited(inode, mtime_ns, ctime_ns)
+    };
+    run.capture();
+    for _ in 0..2 {
+        assert!(!is_edited(&run));
+        run.next_tick();
+        run.file.write_all_at(b"edit", 5 * CHUNK).unwrap();
+        assert!(is_edited(&run));
+        assert!(run.verifier.before_change(&run.file, run.status().inode, 0..9));
+        run.write(0..9);
+    }
+}
+
+#[test]
+fn a_server_that_overwrites_and_saves_no_notes_is_remembered_until_the_next_scan() {
+    let mut run = Run::new();
+    let (guard, status) = (run.top.path().join("guard"), run.status());
+    assert!(!Verifier::has_lost_notes(&guard, true));
+    Guard::start(guard.clone()).before_change(&run.file, status.inode, status.size, 0..9);
+    assert!(Verifier::has_lost_notes(&guard, false));
+    run.restart(false);
+    run.restart(true);
+    assert!(Verifier::has_lost_notes(&guard, true));
+    Verifier::on_settled(&guard);
+    assert!(!Verifier::has_lost_notes(&guard, true));
+}
+
+#[test]
 fn no_write_and_no_edit_by_hand_is_missed_or_taken_for_damage() {
     for seed in 0..8 {
         let (mut run, mut random) = (Run::new(), Edits::new(seed));
@@ -109,7 +141,7 @@ impl Run {
     }
 
     fn change(&self, bytes: Range<u64>, act: impl FnOnce(&File) -> io::Result<()>) {
-        self.verifier.before_change(&self.file, self.status().inode, bytes);
+        let _ = self.verifier.before_change(&self.file, self.status().inode, bytes);
         act(&self.file).unwrap();
         self.verifier.after_change(
             self.status().inode,
