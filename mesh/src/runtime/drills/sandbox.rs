@@ -81,7 +81,12 @@ impl Sandbox {
             }
             // The service may have run on this board. The files of that run must not show through.
             let state = top.folder(&**state)?.open_itself()?;
-            fsetxattr(state, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
+            fsetxattr(
+                state,
+                hedgerow_shim::overlay::opaque_attribute(),
+                b"y",
+                XattrFlags::empty(),
+            )?;
         }
         match job.spec.later.containers.is_empty() {
             // The program and its settings may be in the folder of the service.
