@@ -273,7 +273,7 @@ enum KeeperError {
     Lease(#[from] LeaseError),
 }
 
-/// `shim --dir FOLDER --address`: the keeper process.
+/// The main function of the keeper process.
 pub(crate) fn keeper_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-lan");
     crate::memory::lock_heap();

@@ -171,7 +171,7 @@ fn make_user_namespace() -> io::Result<()> {
     Ok(())
 }
 
-/// Lets the init keep, over `exec`, the capability (in this namespace only) to mount its `/proc`.
+/// Lets the init of a probe keep, over `exec`, the capability (in this namespace only) to mount its `/proc`.
 fn inherit_sys_admin() -> io::Result<()> {
     let mut sets = capabilities(None)?;
     sets.inheritable |= CapabilitySet::SYS_ADMIN;

@@ -165,7 +165,7 @@ impl Disk {
     }
 }
 
-/// `shim --dir FOLDER --write`: the writer.
+/// The main function of the writer.
 pub(crate) fn writer_main(dir: &Path) -> ExitCode {
     match write(dir) {
         Ok(()) => ExitCode::SUCCESS,

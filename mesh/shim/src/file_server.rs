@@ -10,16 +10,18 @@
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
+use rustix::io::retry_on_intr;
+use rustix::process::{WaitOptions, waitpid};
 use serde::{Deserialize, Serialize};
 
-use super::init::SELF;
+use super::fork::fork;
 use super::instance::{Extras, Files};
 
 /// The server's socket for the agent, in [`WriteLog::folder`].
@@ -53,8 +55,12 @@ impl FileServer {
     /// Starts the server of the instance in `files`, and waits for the mount. Call it before the shim adopts orphans.
     pub(crate) fn start(files: &Files) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
-        let (input, output) = (OwnedFd::from(theirs.try_clone()?), OwnedFd::from(theirs));
-        shim_command(files.dir(), "--files").stdin(input).stdout(output).status()?;
+        // This child ends at once, so that the server has no parent below the shim.
+        let child = fork([Some(theirs.as_fd()), Some(theirs.as_fd()), None], || {
+            fork([None; 3], || serve_main(files.dir())).map_or_else(failed, |_| ExitCode::SUCCESS)
+        })?;
+        drop(theirs);
+        retry_on_intr(|| waitpid(Some(child), WaitOptions::empty()))?;
         socket.set_read_timeout(Some(MOUNT_WAIT))?;
         let mut message = String::new();
         BufReader::new(&socket).read_line(&mut message)?;
@@ -83,20 +89,7 @@ impl FileServer {
     }
 }
 
-fn shim_command(dir: &Path, flag: &str) -> Command {
-    let mut command = Command::new(SELF);
-    command.args(["shim", "--dir"]).arg(dir).arg(flag);
-    command
-}
-
-/// `shim --dir FOLDER --files`: starts the server and ends, so that the server has no parent below the shim.
-pub(crate) fn launch_main(dir: &Path) -> ExitCode {
-    #[allow(clippy::zombie_processes, reason = "it outlives this process")]
-    shim_command(dir, "--serve-files").spawn().map_or_else(failed, |_| ExitCode::SUCCESS)
-}
-
-/// `shim --dir FOLDER --serve-files`: the server.
-pub(crate) fn serve_main(dir: &Path) -> ExitCode {
+fn serve_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-files");
     crate::memory::lock_heap();
     let extras = Files::new(dir).and_then(|files| Extras::load(&files)).map_err(io::Error::other);

@@ -34,7 +34,7 @@ use super::contain::Isolation;
 use super::frames::{Frames, frame};
 use super::owner::Owner;
 use super::view::{View, runs_containers};
-use super::{memory, program, tree};
+use super::{fork, memory, program, tree};
 
 /// This executable, also after an update has replaced it on disk.
 pub const SELF: &str = "/proc/self/exe";
@@ -118,6 +118,8 @@ pub(crate) fn exec_main(contained: bool) -> ExitCode {
 
 fn init(contained: bool) -> io::Result<()> {
     let _ = rustix::thread::set_name(c"hedgerow-init");
+    // That of the shim has the name of the service, which the service's own `pgrep -f` must not find.
+    let _ = fork::set_command_line("hedgerow-init");
     let mut shim = stdin_socket()?;
     let mut from_shim = Frames::new(GATE_BYTES_MAX);
     let Some(body) = receive(&mut shim, &mut from_shim)? else { return Ok(()) };

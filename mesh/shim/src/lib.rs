@@ -61,6 +61,7 @@ mod disk;
 mod dry_run;
 pub mod enter;
 pub mod file_server;
+mod fork;
 mod frames;
 pub mod init;
 pub mod judge;
@@ -100,12 +101,7 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         "shim" if flag("--try") => contain::try_main(),
         "shim" if flag("--rehearse") => dry_run::main(),
         "shim" => match dir() {
-            Some(dir) if flag("--serve") => shim::launch::serve_main(&dir),
-            Some(dir) if flag("--address") => address::keeper_main(&dir),
             Some(dir) if flag("--check") => check::main(&dir, rest.last()?),
-            Some(dir) if flag("--write") => disk::writer_main(&dir),
-            Some(dir) if flag("--files") => file_server::launch_main(&dir),
-            Some(dir) if flag("--serve-files") => file_server::serve_main(&dir),
             Some(dir) => shim::launch::launch_main(&dir),
             None => {
                 eprintln!("usage: shim --dir FOLDER (holding {})", instance::Files::INSTANCE);

@@ -7,10 +7,9 @@
 pub(crate) mod still;
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::process::{ChildStderr, ChildStdout, Command, Stdio};
 
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, getpid, kill_process, kill_process_group, pidfd_open,
@@ -19,8 +18,9 @@ use rustix::process::{
 
 use super::cgroup::Cgroup;
 use super::contain;
+use super::fork::fork;
 use super::frames::{Frames, frame};
-use super::init::{GATE_BYTES_MAX, Gate, Release, Report, SELF};
+use super::init::{GATE_BYTES_MAX, Gate, Release, Report, init_main};
 use super::instance::{Files, Instance, InstanceError, Limits};
 use super::peers::would_wait;
 use super::tree;
@@ -34,8 +34,8 @@ pub(crate) struct Run {
     init_fd: OwnedFd,
     gate: UnixStream,
     frames: Frames,
-    out: ChildStdout,
-    err: ChildStderr,
+    out: PipeReader,
+    err: PipeReader,
     service: Option<Pid>,
     containment: Containment,
     cgroup: Option<Cgroup>,
@@ -67,8 +67,6 @@ pub(crate) enum SpawnError {
     Socket(#[source] io::Error),
     #[error("cannot spawn shim-init: {0}")]
     Init(#[source] io::Error),
-    #[error("shim-init has no output pipes")]
-    NoPipes,
     #[error("no pidfd for shim-init (Linux 5.3 has them): {0}")]
     Pidfd(#[source] rustix::io::Errno),
     #[error("shim-init does not listen: {0}")]
@@ -120,17 +118,11 @@ impl Run {
         let mut containment =
             contain::enter(instance.isolate_pids, other_user).map_err(SpawnError::UserNamespace)?;
         let (mut gate, theirs) = UnixStream::pair().map_err(SpawnError::Socket)?;
-        let mut command = Command::new(SELF);
-        command.arg("shim-init").stdin(OwnedFd::from(theirs));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        if containment.pid_namespace {
-            command.arg("--contained");
-        }
-        let mut child = command.spawn().map_err(SpawnError::Init)?;
-        let init = Pid::from_child(&child);
-        let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
-            return Err(SpawnError::NoPipes);
-        };
+        let (out, their_out) = io::pipe().map_err(SpawnError::Init)?;
+        let (err, their_err) = io::pipe().map_err(SpawnError::Init)?;
+        let stdio = [theirs.as_fd(), their_out.as_fd(), their_err.as_fd()].map(Some);
+        let init = fork(stdio, || init_main(containment.pid_namespace, false))
+            .map_err(SpawnError::Init)?;
         let nonblocking = rustix::io::ioctl_fionbio(&out, true)
             .and_then(|()| rustix::io::ioctl_fionbio(&err, true))
             .and_then(|()| rustix::io::ioctl_fionbio(&gate, true));

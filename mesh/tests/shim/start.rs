@@ -67,6 +67,16 @@ fn a_deadline_that_passes_during_the_start_stops_the_start() {
     assert!(stopped_late > 0, "{started} started, {refused} refused, {stopped_late} held back");
 }
 
+/// The init is a fork of the shim. A health check such as `pgrep -f nginx` must not find the name of the service there.
+#[test]
+fn the_init_does_not_show_the_command_line_of_its_shim() {
+    let board = Board::new();
+    let mut handle = board.start("cat /proc/$PPID/cmdline > line");
+    assert_eq!(handle.wait_exit(TIMEOUT).unwrap().unwrap().how, Termination::Code(0));
+    let line = fs::read_to_string(board.state("line")).unwrap();
+    assert_eq!(line.trim_end_matches('\0'), "hedgerow-init");
+}
+
 /// An init process that waits for this test instead of the shim.
 fn held_init(board: &Board) -> (Child, UnixStream) {
     let (ours, theirs) = UnixStream::pair().unwrap();

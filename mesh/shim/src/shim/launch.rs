@@ -1,22 +1,21 @@
 //! Starts a shim: detaches it from the agent, locks its folder, and opens its sockets.
 //!
-//! The launcher, `shim --dir FOLDER`, creates a new session. There it starts the main shim process (`--serve`), the
-//! process that writes to the disk (`--write`), and the process that manages the floating IP addresses, if there are
-//! any (`--address`). The launcher waits until the shim listens, and exits. So the agent is not the shim's parent and
-//! need not reap it, and the exit code tells the agent whether the shim has started.
+//! The launcher, `shim --dir FOLDER`, creates a new session. There it forks the main shim process, the process that
+//! writes to the disk, and the process that manages the floating IP addresses, if there are any. The launcher waits
+//! until the shim listens, and exits. So the agent is not the shim's parent and need not reap it, and the exit code
+//! tells the agent whether the shim has started.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use hedgerow_sys::clock::{self, Timer};
 use rustix::fs::{FlockOperation, flock};
-use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{getpriority_process, setpriority_process};
 
 use super::{ABANDONED_NS, NAME, Shim, TICK_NS};
@@ -24,12 +23,12 @@ use crate::commits::Commits;
 use crate::deadline::Deadline;
 use crate::disk::{Disk, DiskError};
 use crate::file_server::FileServer;
-use crate::init::SELF;
+use crate::fork::fork;
 use crate::instance::{Extras, Files, Instance, InstanceError};
 use crate::lease::LeaseWriter;
-use crate::memory;
 use crate::peers::Peers;
 use crate::wire::Phase;
+use crate::{address, disk, memory};
 
 /// Why a shim does not start, or cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +67,8 @@ pub(crate) fn launch_main(dir: &Path) -> ExitCode {
     }
 }
 
-/// `shim --dir FOLDER --serve`: the main shim process.
-pub(crate) fn serve_main(dir: &Path) -> ExitCode {
+/// The main shim process.
+fn serve_main(dir: &Path) -> ExitCode {
     let served = Shim::open(dir).and_then(|shim| {
         println!("{READY}");
         shim.serve().map_err(LaunchError::Serve)
@@ -90,32 +89,24 @@ fn launch(dir: &Path) -> Result<(), LaunchError> {
     memory::lower_oom_score();
     let files = Files::new(dir)?;
     let failed = |source| LaunchError::Spawn { dir: dir.to_owned(), source };
-    close_on_exec().map_err(failed)?;
+    std::env::set_current_dir("/").map_err(failed)?;
     let error_log = File::create(files.complaints()).map_err(failed)?;
-    let spawn = |flag: &str, input: Stdio, out: Stdio| {
-        Command::new(SELF)
-            .args(["shim", "--dir"])
-            .arg(files.dir())
-            .arg(flag)
-            .current_dir("/")
-            .stdin(input)
-            .stdout(out)
-            .stderr(error_log.try_clone()?)
-            .spawn()
+    let null = File::options().read(true).write(true).open("/dev/null").map_err(failed)?;
+    let spawn = |main: fn(&Path) -> ExitCode, input: BorrowedFd<'_>, out: BorrowedFd<'_>| {
+        fork([input, out, error_log.as_fd()].map(Some), || main(files.dir()))
     };
     let (to_disk, from_shim) = UnixStream::pair().map_err(failed)?;
-    spawn("--write", OwnedFd::from(from_shim).into(), Stdio::null()).map_err(failed)?;
-    let mut shim =
-        spawn("--serve", OwnedFd::from(to_disk).into(), Stdio::piped()).map_err(failed)?;
+    let (out, shim_out) = io::pipe().map_err(failed)?;
+    spawn(disk::writer_main, from_shim.as_fd(), null.as_fd()).map_err(failed)?;
+    spawn(serve_main, to_disk.as_fd(), shim_out.as_fd()).map_err(failed)?;
+    drop((to_disk, from_shim, shim_out));
     let mut message = String::new();
-    if let Some(out) = shim.stdout.take() {
-        BufReader::new(out).read_line(&mut message).map_err(failed)?;
-    }
+    BufReader::new(out).read_line(&mut message).map_err(failed)?;
     match message.trim() {
         READY => {
             let extras = Extras::load(&files)?;
             if !extras.addresses.is_empty()
-                && let Err(error) = spawn("--address", Stdio::null(), Stdio::null())
+                && let Err(error) = spawn(address::keeper_main, null.as_fd(), null.as_fd())
             {
                 // The service runs anyway.
                 let _ = writeln!(&error_log, "no floating address: {error}");
@@ -185,23 +176,6 @@ impl Shim {
             owner: extras.owner,
         })
     }
-}
-
-/// Sets close-on-exec on the file descriptors that the agent has inherited without that flag. Otherwise the shim would
-/// keep them open for years: the end of a pipe for which another program waits, or a port.
-fn close_on_exec() -> io::Result<()> {
-    for entry in fs::read_dir("/proc/self/fd")? {
-        let name = entry?.file_name();
-        let Some(number) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-        if number > 2 {
-            #[expect(unsafe_code, reason = "safe Rust cannot name a descriptor it did not open")]
-            // SAFETY: borrowed for one fcntl. It was just listed as open, and this process has one thread, so
-            // no other code closes it meanwhile.
-            let fd = unsafe { BorrowedFd::borrow_raw(number) };
-            fcntl_setfd(fd, FdFlags::CLOEXEC)?;
-        }
-    }
-    Ok(())
 }
 
 fn lock(files: &Files) -> Result<File, LaunchError> {
