@@ -53,6 +53,10 @@ export function verdict({ status, problems }) {
   if (problems.length === 0 && status.suspect > 0) {
     return { title: "A board does not answer", tone: "off", sign: "unknown" };
   }
+  const awaitsStandby = status.workloads.some((it) => it.state === "running" && it.standby && !it.ready);
+  if (problems.length === 0 && status.survives === false && awaitsStandby) {
+    return { title: "A standby is not ready", tone: "off", sign: "unknown" };
+  }
   if (problems.length === 0) return { title: "All is well", tone: "good", sign: "good" };
   return { title: format.count(problems.length, "problem"), tone: "bad", sign: "bad" };
 }

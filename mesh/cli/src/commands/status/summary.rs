@@ -141,9 +141,16 @@ fn all_is_well(status: &Status) -> &'static str {
         _ if status.suspect > 0 => {
             "A board does not answer. It is not yet known whether it is down."
         }
+        Some(false) if status.workloads.iter().any(awaits_standby) => {
+            "A standby is not ready, so its service is not protected at the moment."
+        }
         Some(true) => "All is well, and the mesh survives the death of any one board.",
         _ => "All is well.",
     }
+}
+
+fn awaits_standby(it: &InstanceView) -> bool {
+    it.service_state() == ServiceState::Running && it.standby.is_some() && !it.ready
 }
 
 fn group_problems(all: &[MeshProblem]) -> Vec<ProblemGroup<'_>> {
@@ -285,6 +292,15 @@ mod tests {
         let mut status = status(&json!([]));
         status.seen.suspect = 1;
         assert!(!text(&status, false).contains("All is well"));
+    }
+
+    #[test]
+    fn all_is_not_well_while_a_standby_is_not_ready() {
+        let mut status = status(&json!([]));
+        status.seen.survives = Some(false);
+        assert!(text(&status, false).contains("All is well"), "no service has a standby");
+        status.workloads[0].standby = Some("shed".into());
+        assert!(text(&status, false).contains("is not protected"));
     }
 
     #[test]
