@@ -30,6 +30,8 @@ fn a_new_mesh_shortens_the_leases_of_services_that_it_can_pause() {
         let why = active(1).text(&["why", "wild"]).prose();
         why.contains("5000 ms (preset `auto`): this run cannot be paused")
     });
+    // It would outlive its agent.
+    boards[0].json(&["stop", "wild"]);
     if !active(0).home.join("run/live/calm.0/cgroup").exists() {
         return skip("no cgroup here");
     }
