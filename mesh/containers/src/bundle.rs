@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::service::containers::{Container, Device, Propagation, Source};
-use rustix::fs::{major, minor};
+use hedgerow_core::service::containers::{Container, Propagation, Source};
 use rustix::thread::{CapabilitySet, capability_is_in_bounding_set};
 use serde_json::{Value, json};
 
@@ -15,7 +13,7 @@ use super::error::SetupError;
 use super::mounts::Staged;
 use super::plan::Planned;
 use super::user::User;
-use super::{init, seccomp};
+use super::{devices, init, seccomp};
 
 /// The variable with the number of the instance.
 const ORDINAL: &str = "HEDGEROW_ORDINAL";
@@ -101,8 +99,6 @@ const MASKED: [&str; 11] = [
 ];
 /// The energy counters. Only some boards have this path.
 const POWERCAP: &str = "/sys/devices/virtual/powercap";
-/// Devices of which each container has its own instance.
-const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/dev/pts", "/dev/shm"];
 const READ_ONLY: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
@@ -120,14 +116,6 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
     if argv.is_empty() {
         return Err(SetupError::NoProgram);
     }
-    let mut wanted = container.devices.clone();
-    if container.privileged {
-        add_devices_below(Path::new("/dev"), &mut wanted);
-    }
-    let (devices, mut allowed) = devices(&wanted)?;
-    if container.privileged {
-        allowed = vec![json!({"allow": true, "access": "rwm"})];
-    }
     let is_masked = !container.privileged && !container.options().no_masks;
     let is_shared = env.mounts.iter().any(|it| it.propagation.is_some_and(Propagation::is_shared));
     let rlimits = container.ulimits.iter().map(|(name, (soft, hard))| {
@@ -136,7 +124,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
     let working_dir = container.working_dir.as_ref().or(planned.image.working_dir.as_ref());
     let working_dir = working_dir.filter(|folder| !folder.is_empty());
     let annotations = env.criu.as_ref().map(|path| json!({"org.criu.config": path}));
-    Ok(json!({
+    let mut config = json!({
         "ociVersion": "1.0.2",
         "annotations": annotations.unwrap_or(json!({})),
         "process": {
@@ -145,7 +133,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
             "args": init::wrap_argv(planned, argv),
             "env": environment(planned, &user),
             "cwd": working_dir.map_or("/", String::as_str),
-            "capabilities": capability_sets(planned, &user),
+            "capabilities": capability_sets(planned),
             "rlimits": rlimits.collect::<Vec<_>>(),
             "noNewPrivileges": container.no_new_privileges,
             "oomScoreAdj": hedgerow_shim::memory::workload_oom_score(),
@@ -155,8 +143,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
         "mounts": mounts(planned, env),
         "linux": {
             "namespaces": namespaces(container, env),
-            "devices": devices,
-            "resources": resources(container, allowed, env.cgroup),
+            "resources": resources(container, env.cgroup),
             "cgroupsPath": env.cgroup.group(&container.name),
             "sysctl": sysctls(container),
             "maskedPaths": is_masked.then(|| masked(env.criu.is_some())),
@@ -165,7 +152,9 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
             // Without this, runc stops all mounts from propagating back.
             "rootfsPropagation": is_shared.then_some("shared"),
         },
-    }))
+    });
+    devices::describe(&mut config, container)?;
+    Ok(config)
 }
 
 fn namespaces(container: &Container, env: &Environment<'_>) -> Vec<Value> {
@@ -225,9 +214,9 @@ fn is_filtered(container: &Container) -> bool {
     is_wanted
 }
 
-/// The rules for devices, and the limits that this board can enforce.
-fn resources(container: &Container, devices: Vec<Value>, cgroup: &Parent) -> Value {
-    let mut resources = json!({"devices": devices});
+/// The limits that this board can enforce.
+fn resources(container: &Container, cgroup: &Parent) -> Value {
+    let mut resources = json!({});
     for (controller, limit) in limits(container) {
         match cgroup.has(controller) {
             true => resources[controller] = limit,
@@ -281,13 +270,13 @@ fn capabilities(planned: &Planned) -> Vec<String> {
     wanted.map(|name| format!("CAP_{name}")).collect()
 }
 
-fn capability_sets(planned: &Planned, user: &User) -> Value {
+fn capability_sets(planned: &Planned) -> Value {
     let mut all = capabilities(planned);
     if planned.container.privileged {
         all.retain(|name| can_grant(name));
     }
-    let held = if user.uid == 0 { json!(all) } else { json!([]) };
-    json!({"bounding": all, "effective": held, "permitted": held})
+    // A user other than root loses them with the exec. With `no-new-privileges`, a file can grant only what was held before.
+    json!({"bounding": all, "effective": all, "permitted": all})
 }
 
 /// Whether this process can grant the capability. An agent that itself runs in a container may lack some capabilities.
@@ -350,55 +339,6 @@ fn mounts(planned: &Planned, env: &Environment<'_>) -> Vec<Value> {
         });
     }
     all
-}
-
-/// As with docker, a privileged container gets all devices that the board has when the container starts, such as a USB
-/// radio.
-fn add_devices_below(folder: &Path, wanted: &mut Vec<Device>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let path = entry.path().to_string_lossy().into_owned();
-        let skip = OWN_DEVICES.contains(&&*path) || wanted.iter().any(|it| it.container == path);
-        match entry.file_type().ok().filter(|_| !skip) {
-            Some(kind) if kind.is_dir() => add_devices_below(&entry.path(), wanted),
-            Some(kind) if kind.is_char_device() || kind.is_block_device() => {
-                wanted.push(Device { board: path.clone(), container: path, rights: String::new() });
-            }
-            _ => {}
-        }
-    }
-}
-
-/// The devices of the board that a container gets, and the rules that allow their use.
-fn devices(wanted: &[Device]) -> Result<(Vec<Value>, Vec<Value>), SetupError> {
-    let (mut all, mut allowed) = (Vec::new(), vec![json!({"allow": false, "access": "rwm"})]);
-    for device in wanted {
-        let missing = |source| SetupError::NoDevice { path: device.board.clone(), source };
-        let meta = fs::metadata(&device.board).map_err(missing)?;
-        let mut files = vec![(PathBuf::from(&device.board), PathBuf::from(&device.container))];
-        if meta.is_dir() {
-            let entries = fs::read_dir(&device.board).map_err(missing)?.flatten();
-            let inside = |entry: fs::DirEntry| {
-                (entry.path(), Path::new(&device.container).join(entry.file_name()))
-            };
-            files = entries.map(inside).collect();
-        }
-        for (board, container) in files {
-            let meta = fs::metadata(&board).map_err(missing)?;
-            let kind = match meta.file_type() {
-                kind if kind.is_char_device() => "c",
-                kind if kind.is_block_device() => "b",
-                _ => continue,
-            };
-            let (major, minor) = (major(meta.rdev()), minor(meta.rdev()));
-            all.push(json!({
-                "path": container, "type": kind, "major": major, "minor": minor,
-                "fileMode": meta.mode() & 0o7777, "uid": meta.uid(), "gid": meta.gid(),
-            }));
-            let rights = if device.rights.is_empty() { "rwm" } else { &device.rights };
-            allowed.push(json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": rights}));
-        }
-    }
-    Ok((all, allowed))
 }
 
 #[cfg(test)]

@@ -29,6 +29,12 @@ use super::signs::{Signs, is_crash};
 const EARLY_EXIT: Duration = Duration::from_secs(1);
 /// The maximum interval of health checks until the first pass, because other containers may wait for that pass.
 pub(super) const STARTUP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A database may need this long to set up new data on an SD card. Many images never repeat a setup that was interrupted.
+const SETUP_TIME: Duration = Duration::from_secs(600);
+/// The default `grace` of a service file. A file that asks for less gets no time for a setup.
+const DEFAULT_GRACE_MS: u64 = 30_000;
+/// The longest wait for the first health check of a container with new data.
+const FIRST_CHECK_DELAY_MAX: Duration = Duration::from_secs(45);
 /// After this time, the operator is told that a container has not passed its first health check.
 const LATE_AFTER: Duration = Duration::from_secs(5);
 /// The exit code of a container that cannot be started, as with docker.
@@ -86,11 +92,18 @@ pub(super) struct Group {
     /// Whether CRIU is saving the memory of the containers.
     pub(super) is_dumping: watch::Sender<bool>,
     stopping: watch::Sender<bool>,
+    /// The containers whose volumes were new at the start.
+    with_new_data: BTreeSet<String>,
 }
 
 impl Group {
     /// `saved` has the states at the memory checkpoint from which the containers are restored.
-    pub(super) fn new(service: &Path, plan: Plan, saved: Option<States>) -> Self {
+    pub(super) fn new(
+        service: &Path,
+        plan: Plan,
+        saved: Option<States>,
+        with_new_data: BTreeSet<String>,
+    ) -> Self {
         let names = plan.containers.iter().map(|planned| planned.container.name.clone());
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
@@ -107,7 +120,24 @@ impl Group {
             starts,
             is_dumping,
             stopping,
+            with_new_data,
         }
+    }
+
+    /// Whether this container may be setting up new data now.
+    fn sets_up(&self, name: &str) -> bool {
+        let Runs { count, last, .. } = self.runs_of(name);
+        self.with_new_data.contains(name)
+            && self.states.borrow()[name].runs()
+            && count == 1
+            && last.is_some_and(|it| it.elapsed() < SETUP_TIME)
+    }
+
+    /// Whether no failure may stop the containers now. A trial or a drill discards its data, and a job must end.
+    fn must_continue(&self) -> bool {
+        !self.signs.is_judged()
+            && !self.plan.is_job
+            && self.with_new_data.iter().any(|name| self.sets_up(name))
     }
 
     /// The containers that run.
@@ -293,8 +323,11 @@ impl Container {
             };
             failures.count(worked, healthy, code != 0);
             let is_unhealthy = matches!(end, End::Unhealthy { .. });
-            let should_restart = is_unhealthy || self.should_restart(code);
-            if should_restart || matches!(end, End::NotStarted(_)) {
+            let must_continue = self.group.must_continue();
+            // Otherwise the container that waits would end the service, which repeats this container too.
+            let is_retried = must_continue && code != 0 && self.keeps_another_waiting();
+            let should_restart = is_unhealthy || is_retried || self.should_restart(code);
+            if !must_continue && (should_restart || matches!(end, End::NotStarted(_))) {
                 self.handle_exit(&end, worked, &failures, was_unhealthy)?;
             }
             if !should_restart {
@@ -428,6 +461,10 @@ impl Container {
         });
     }
 
+    fn keeps_another_waiting(&self) -> bool {
+        self.group.dependents(&self.runc.name).any(|it| self.group.runs_of(it).count == 0)
+    }
+
     fn should_restart(&self, code: u8) -> bool {
         match self.planned.container.restart {
             RestartContainer::Always => true,
@@ -445,6 +482,9 @@ impl Container {
                     Until::Done => matches!(state, State::Ended(_)),
                 });
             if let State::Ended(code @ 1..) = reached.await {
+                while self.group.must_continue() {
+                    sleep(STARTUP_CHECK_INTERVAL).await;
+                }
                 return Err(Failure::Ended(format!(
                     "container {} waits for {}, which has failed with code {code}",
                     self.runc.name, dependency.container
@@ -504,9 +544,10 @@ impl Container {
     /// Runs health checks until the container is unhealthy. Returns the last error, and the time from the start to the
     /// last pass.
     async fn check(&self) -> (HealthError, Duration) {
+        let all = self.group.plan.containers.iter().map(|planned| &planned.container);
+        let is_awaited = is_awaited(all, &self.planned.container);
         let Some(health) = self.planned.health() else {
-            let all = self.group.plan.containers.iter().map(|planned| &planned.container);
-            if is_awaited(all, &self.planned.container) {
+            if is_awaited {
                 let name = &self.runc.name;
                 eprintln!(
                     "hedgerow: container {name} has no health check, so the others start at once"
@@ -520,10 +561,16 @@ impl Container {
         // Failures count from this time on. The quicker checks at the start must not use up the retries.
         let mut grace = Duration::from_millis(health.start_ms).max(every);
         let (began, mut failures, mut is_late) = (Instant::now(), 0, false);
-        let mut healthy = Duration::ZERO;
+        let (mut healthy, mut pause) = (Duration::ZERO, STARTUP_CHECK_INTERVAL);
+        if self.group.sets_up(&self.runc.name) {
+            // A temporary server may pass the check during the setup. Docker's first check comes after the interval.
+            pause = if is_awaited { FIRST_CHECK_DELAY_MAX } else { pause };
+            grace = if health.start_ms < DEFAULT_GRACE_MS { grace } else { grace.max(SETUP_TIME) };
+        }
         loop {
             let starts = self.state() == State::Runs;
-            sleep(if starts { every.min(STARTUP_CHECK_INTERVAL) } else { every }).await;
+            let pause = std::mem::replace(&mut pause, STARTUP_CHECK_INTERVAL);
+            sleep(if starts { every.min(pause) } else { every }).await;
             let _no_checkpoint = self.group.starts.read().await;
             match self.runc.check(&health.command, limit).await {
                 Ok(()) => {

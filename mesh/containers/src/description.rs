@@ -1,5 +1,5 @@
 //! The public description of a container, for the services in the same networks (neighbours). A description never
-//! includes the environment or the command.
+//! includes the command, and of the environment only [`PROXY_VARIABLES`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,12 +15,15 @@ use super::plan::{Plan, Planned};
 
 /// The label in which the reader of compose files puts `container_name`.
 const NAME_LABEL: &str = "hedgerow.container_name";
+/// nginx-proxy reads its routes from these variables.
+const PROXY_VARIABLES: [&str; 5] =
+    ["VIRTUAL_DEST", "VIRTUAL_HOST", "VIRTUAL_PATH", "VIRTUAL_PORT", "VIRTUAL_PROTO"];
 /// The maximum total size of the image labels of a service, bytes. Together with the labels of the compose file, they
 /// fit into one response to a neighbour.
 const IMAGE_LABELS_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of labels of a container, and of its ports.
 const ENTRIES_MAX: usize = 1024;
-/// The longest name of a container or of an image.
+/// The longest name of a container or of an image, and the longest variable.
 const NAME_BYTES_MAX: usize = 512;
 
 /// One container. Supervisors of different releases read this format, so each field has a default.
@@ -31,6 +34,8 @@ pub(super) struct Description {
     pub(super) name: Option<String>,
     pub(super) image: String,
     pub(super) labels: BTreeMap<String, String>,
+    /// `NAME=value`.
+    pub(super) env: Vec<String>,
     /// The number and the protocol of each exposed port.
     pub(super) ports: BTreeSet<(u16, String)>,
     /// The container whose network this container shares.
@@ -72,7 +77,10 @@ impl Description {
         let mut labels: BTreeMap<_, _> = of_image.take(ENTRIES_MAX / 2).collect();
         labels.remove(NAME_LABEL);
         labels.extend(options.labels);
+        let variable = |name: &&str| Some(format!("{name}={}", container.env.get(*name)?));
+        let env = PROXY_VARIABLES.iter().filter_map(variable);
         Self {
+            env: env.filter(|it| it.len() <= NAME_BYTES_MAX).collect(),
             name: labels.remove(NAME_LABEL),
             image: container.image.name.clone(),
             labels,
@@ -90,15 +98,23 @@ impl Description {
     /// Parses a description from another board. None: the value is invalid or too large.
     pub(super) fn read(value: &Value) -> Option<Self> {
         let it = Self::deserialize(value).ok()?;
-        let is_short = it.name.iter().chain([&it.image]).all(|name| name.len() <= NAME_BYTES_MAX);
-        (is_short && it.labels.len().max(it.ports.len()) <= ENTRIES_MAX).then_some(it)
+        let names = it.name.iter().chain([&it.image]).chain(&it.env);
+        let is_short = names.map(String::len).max() <= Some(NAME_BYTES_MAX);
+        let count = it.labels.len().max(it.ports.len()).max(it.env.len());
+        (is_short && count <= ENTRIES_MAX).then_some(it)
     }
 
     /// The approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         let labels = self.labels.iter().map(|(key, value)| key.len() + value.len());
         let ports = self.ports.iter().map(|(_, protocol)| protocol.len());
-        let names = self.name.iter().chain(&self.network_of).chain([&self.image]).map(String::len);
+        let names = self
+            .name
+            .iter()
+            .chain(&self.network_of)
+            .chain([&self.image])
+            .chain(&self.env)
+            .map(String::len);
         labels.chain(ports).chain(names).map(|text| text + 2 * size_of::<String>()).sum()
     }
 }

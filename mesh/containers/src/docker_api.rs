@@ -63,7 +63,11 @@ impl Sockets {
     /// Serves the API for as long as the supervisor runs.
     pub(super) fn serve(self, agent_link: &Arc<AgentLink>) {
         for (container, listener) in self.0 {
-            let api = Api::new(container.clone(), view::follow(agent_link.clone(), container));
+            let mut all = agent_link.group.plan.containers.iter();
+            let planned = all.find(|it| it.container.name == container);
+            let hostname = planned.map(|it| it.hostname().to_owned()).unwrap_or_default();
+            let views = view::follow(agent_link.clone(), container.clone());
+            let api = Api::new(container, hostname, views);
             tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumping.subscribe()));
         }
     }

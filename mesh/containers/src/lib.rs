@@ -16,6 +16,7 @@ mod cgroup;
 pub mod check;
 mod container;
 mod description;
+mod devices;
 mod docker_api;
 mod error;
 pub mod exec;

@@ -5,14 +5,19 @@ mod upstream;
 
 use std::fs;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use hedgerow_core::service::containers::Container;
 
 pub(super) use self::server::start;
+use super::container::Group;
 use super::network::{BOARD, Layout, NAME_SERVER};
 use super::plan::Plan;
+use super::runc::Runc;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 /// The first lines of `/etc/hosts`, as docker writes them.
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
     ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n";
@@ -67,6 +72,34 @@ fn names_of(container: &Container) -> impl Iterator<Item = &str> {
 /// `/etc/resolv.conf`.
 pub(super) fn resolvers(plan: &Plan, container: &Container) -> String {
     resolv_conf(owner(plan, container), &fs::read_to_string(RESOLV_CONF).unwrap_or_default())
+}
+
+/// Keeps `/etc/resolv.conf` current in the containers that have the network of the board. After a boot, DHCP may answer
+/// later than they start. As with docker, a file that the container has changed stays.
+pub(super) async fn follow_board(group: Arc<Group>) {
+    let plan = &group.plan;
+    let all = plan.containers.iter().map(|it| &it.container);
+    let mut files = Vec::new();
+    for container in all.filter(|it| owner(plan, it).host_network) {
+        let path = Runc::new(&group.service, &container.name).bundle.join("resolv.conf");
+        files.push((container, fs::read(&path).unwrap_or_default(), path));
+    }
+    while !files.is_empty() {
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        let _no_checkpoint = group.starts.read().await;
+        for (container, written, path) in &mut files {
+            let new = resolvers(plan, container).into_bytes();
+            let is_ours = || {
+                fs::metadata(&path).is_ok_and(|it| it.len() == written.len() as u64)
+                    && fs::read(&path).is_ok_and(|it| it == *written)
+            };
+            // The file is mounted, so it must keep its inode.
+            if new != *written && is_ours() {
+                // After an error the file is empty.
+                *written = fs::write(&path, &new).map(|()| new).unwrap_or_default();
+            }
+        }
+    }
 }
 
 fn resolv_conf(container: &Container, board_file: &str) -> String {

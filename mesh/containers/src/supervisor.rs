@@ -21,6 +21,7 @@ use super::ports::Ports;
 use super::reports::{Failure, Reports};
 use super::setup::Setup;
 use super::supervisor_socket::AgentLink;
+use super::volumes::Volumes;
 use super::{docker_api, mounts, names, signs, texts};
 
 /// Startup is complete when no container has started or exited for this time.
@@ -68,13 +69,15 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let api = docker_api::Sockets::bind(service, &plan)
         .map_err(|error| cannot("listen for the Docker API", error))?;
     let setup = Setup { service, plan: &plan, router: &router, cgroup, memory: memory.as_ref() };
+    let with_new_data = Volumes::of(service).map(|it| it.new_ones(&plan)).unwrap_or_default();
     setup.all().map_err(not_started)?;
     let reports = Reports::of(service);
     reports.report_address(router.address);
 
-    let group = Arc::new(Group::new(service, plan, saved));
+    let group = Arc::new(Group::new(service, plan, saved, with_new_data));
     let agent_link = AgentLink::start(group.clone(), Arc::new(router), listener, interceptor);
     names::start(&agent_link, name_sockets).map_err(|error| cannot("serve names", error))?;
+    tokio::spawn(names::follow_board(group.clone()));
     api.serve(&agent_link);
     let ports = Ports::open(&agent_link);
     // No client is served until all memory is restored, because the agent tries another state if the restore fails.

@@ -2,6 +2,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ use super::plan::{Plan, Planned};
 
 /// The temporary name of a volume during its initialization. No volume name begins with a dot.
 const NEW: &str = ".hedgerow-new";
+/// With the name of a container: an empty file, which says that this container has started on empty volumes.
+const STARTED: &str = ".hedgerow-started-";
 
 /// The state folder of a service with containers.
 pub(super) struct Volumes {
@@ -31,6 +34,29 @@ pub(super) fn state_folder(service: &Path) -> io::Result<Folder> {
 impl Volumes {
     pub(super) fn of(service: &Path) -> io::Result<Self> {
         Ok(Self { folder: state_folder(service)?, path: service.join(VOLUMES) })
+    }
+
+    /// The containers that may set up new data at their start: a volume of theirs is missing, or all volumes that their
+    /// image asks for are empty for the first time. Call it once, before the volumes are made.
+    pub(super) fn new_ones(&self, plan: &Plan) -> BTreeSet<String> {
+        let is_missing = |it: &Mount| it.source.volume().is_some_and(|it| !self.folder.has(it));
+        let is_empty = |mount: &Mount| {
+            let folder = mount.source.volume().and_then(|it| self.folder.folder(it).ok());
+            folder.is_some_and(|it| it.list().is_ok_and(|mut names| names.next().is_none()))
+        };
+        let is_new = |planned: &&Planned| {
+            let mut mounts = planned.mounts();
+            mounts.retain(|it| !it.read_only);
+            let has_missing = mounts.iter().any(is_missing);
+            mounts.retain(|it| planned.image.volumes.contains(&it.target));
+            // Some volumes stay empty, and must not delay each takeover.
+            let mark = format!("{STARTED}{}", planned.container.name);
+            let is_first = !mounts.is_empty()
+                && mounts.iter().all(|it| is_missing(it) || is_empty(it))
+                && self.folder.create(mark, 0o600).is_ok();
+            has_missing || is_first
+        };
+        plan.containers.iter().filter(is_new).map(|it| it.container.name.clone()).collect()
     }
 
     /// Makes the volumes of this container that do not exist yet.

@@ -5,6 +5,7 @@ mod confined;
 mod daily;
 mod docker_api;
 mod failing;
+mod hardware;
 mod hostile;
 mod inside;
 mod judged;

@@ -10,7 +10,7 @@ use super::view::Entry;
 pub(super) const CONTAINER_KEYS: &[&str] =
     &["ancestor", "health", "id", "label", "name", "network", "status"];
 /// The keys for events.
-pub(super) const EVENT_KEYS: &[&str] = &["container", "event", "image", "label", "type"];
+pub(super) const EVENT_KEYS: &[&str] = &["container", "event", "image", "label", "scope", "type"];
 /// The keys for lists of networks.
 pub(super) const NETWORK_KEYS: &[&str] = &["driver", "id", "name", "scope"];
 
@@ -83,6 +83,7 @@ impl Filters {
         self.matches_container(entry)
             && self.matches_all(|key, value| match key {
                 "event" => action == value || action.split(':').next() == Some(value),
+                "scope" => value == "local",
                 "type" => value == "container",
                 _ => true,
             })

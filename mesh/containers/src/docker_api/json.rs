@@ -93,7 +93,7 @@ pub(super) fn details(entry: &Entry) -> Value {
             "Image": description.image,
             "Labels": description.labels,
             "ExposedPorts": ports(json!({})),
-            "Env": [],
+            "Env": description.env,
             "Tty": false,
         },
         "HostConfig": host_config(entry),

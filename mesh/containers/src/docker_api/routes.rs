@@ -30,6 +30,7 @@ const CALL_CHARS_MAX: usize = 120;
 /// The API of one container.
 pub(super) struct Api {
     container: String,
+    hostname: String,
     views: Views,
     /// The time and the view of the last list response.
     listed: Mutex<Option<(Instant, View)>>,
@@ -45,8 +46,8 @@ struct Parameters {
 }
 
 impl Api {
-    pub(super) fn new(container: String, views: Views) -> Self {
-        Self { container, views, listed: Mutex::default(), refused: Mutex::default() }
+    pub(super) fn new(container: String, hostname: String, views: Views) -> Self {
+        Self { container, hostname, views, listed: Mutex::default(), refused: Mutex::default() }
     }
 
     pub(super) async fn answer(&self, method: &Method, uri: &Uri) -> Response {
@@ -74,7 +75,7 @@ impl Api {
             ["version"] => json::version(),
             ["info"] => json::info(&self.view().await),
             ["containers", "json"] => self.containers(query).await?,
-            ["containers", name, "json"] => match find(&self.view().await, name) {
+            ["containers", name, "json"] => match self.find(&self.view().await, name) {
                 Some(entry) => json::details(entry),
                 None => {
                     return Ok(error(StatusCode::NOT_FOUND, &format!("No such container: {name}")));
@@ -82,9 +83,23 @@ impl Api {
             },
             ["events"] => return self.events(query).await,
             ["networks"] => networks(&self.view().await, query)?,
+            ["networks", name] => match network(&self.view().await, name) {
+                Some(network) => network,
+                None => {
+                    return Ok(error(StatusCode::NOT_FOUND, &format!("network {name} not found")));
+                }
+            },
             _ => return Ok(self.refuse(method, path)),
         };
         Ok(Json(value).into_response())
+    }
+
+    /// With Docker, the host name of a container is the start of its id, so programs inspect themselves by that name.
+    fn find<'a>(&self, view: &'a [Entry], name: &str) -> Option<&'a Entry> {
+        let is_own = |it: &&Entry| {
+            it.description.labels.get("com.docker.compose.service") == Some(&self.container)
+        };
+        view.iter().find(is_own).filter(|_| name == self.hostname).or_else(|| find(view, name))
     }
 
     async fn view(&self) -> View {
@@ -176,6 +191,12 @@ fn networks(view: &[Entry], query: &Parameters) -> Result<Value, FilterError> {
     let all: BTreeMap<_, _> = view.iter().flat_map(|it| &it.networks).collect();
     let wanted = all.into_iter().filter(|(name, _)| filters.matches_network(name, &id(&[name])));
     Ok(wanted.map(|(name, net)| json::network(name, net)).collect())
+}
+
+fn network(view: &[Entry], wanted: &str) -> Option<Value> {
+    let mut all = view.iter().flat_map(|it| &it.networks);
+    let found = all.find(|(name, _)| *name == wanted || id(&[name]) == wanted);
+    found.map(|(name, net)| json::network(name, net))
 }
 
 impl IntoResponse for FilterError {

@@ -248,6 +248,7 @@ impl Entry {
             && two.condition.runs
             && (&self.name, &self.networks) == (&other.name, &other.networks)
             && (&one.image, &one.labels, &one.ports) == (&two.image, &two.labels, &two.ports)
+            && one.env == two.env
     }
 }
 

@@ -161,6 +161,11 @@ impl Server {
             let name = Name::from_ascii(format!("{}.", self.name_at(ip)?)).ok()?;
             return Some(vec![record(RData::PTR(PTR(name)))]);
         }
+        // An alias may be a public domain, whose other records a certificate client needs.
+        let is_ours = [RecordType::A, RecordType::AAAA, RecordType::MX].contains(&query.query_type);
+        if !is_ours && query.name.num_labels() > 1 {
+            return None;
+        }
         let addresses = self.addresses(query.name.to_ascii().trim_end_matches('.'));
         let wanted =
             addresses.iter().filter(|_| query.query_type == RecordType::A).take(ADDRESSES_MAX);

@@ -25,7 +25,7 @@ networks: { proxy: { external: true }, back: }
 services:
   web:
     { EACH, networks: [proxy, back], volumes: ['HERE/talk:/talk'], container_name: shopfront, labels: { a: b },
-      expose: [81], environment: { PASSWORD: sesame }, healthcheck: { test: ls, interval: 1s } }
+      expose: [81], environment: { PASSWORD: sesame, VIRTUAL_HOST: shop.test }, healthcheck: { test: ls, interval: 1s } }
   db: { EACH, networks: [back], volumes: ['HERE/talk:/talk'] }
 ";
 
@@ -53,7 +53,9 @@ fn a_container_sees_only_its_networks_and_no_secret_and_changes_nothing() {
     assert!(config.arg(shells.path("image/image:new")).status().unwrap().success());
     let stranger = "  stranger: { EACH, volumes: ['HERE/talk:/talk'] }\n";
     run(&shells, "front", &format!("{FRONT}{stranger}"), &[]);
-    let follow = format!("{CURL} -v -N http://docker/v1.24/events > /talk/events 2> /talk/head &");
+    let follow = format!(
+        "{CURL} -v -N -g 'http://docker/v1.24/events?filters={{%22scope%22:[%22local%22]}}' > /talk/events 2> /talk/head &"
+    );
     shells.inside("viewer", &follow);
     until("the viewer has subscribed", || {
         fs::read_to_string(shells.path("talk/head")).is_ok_and(|it| it.contains("< HTTP/"))
@@ -79,6 +81,10 @@ fn a_container_sees_only_its_networks_and_no_secret_and_changes_nothing() {
     );
     assert_eq!(settings["Ports"], json!({ "53/udp": null, "81/tcp": null }));
     assert_eq!(settings["Networks"].as_object().unwrap().keys().collect::<Vec<_>>(), ["proxy"]);
+    assert_eq!(web["Config"]["Env"], json!(["VIRTUAL_HOST=shop.test"]));
+    let network = settings["Networks"]["proxy"]["NetworkID"].as_str().unwrap();
+    assert_eq!(get(&shells, &format!("/networks/{network}"))["Name"], "proxy");
+    assert_eq!(get(&shells, "/containers/viewer/json")["Name"], "/front-viewer-1");
     let address = settings["Networks"]["proxy"]["IPAddress"].as_str().unwrap();
     shells.inside("web", "httpd -p 81 -h /www");
     assert_eq!(shells.inside("viewer", &format!("curl -s {address}:81")), "from the image\n");

@@ -16,7 +16,9 @@ x-all: &all
 services:
   web:
     <<: *all
-    command: sh -c "echo >> /data/web; exec sleep 600"
+    # With a new volume, no failure would stop it in any case.
+    volumes: []
+    command: sh -c "echo web begins; exec sleep 600"
     depends_on: [db]
   db:
     <<: *all
@@ -69,10 +71,40 @@ fn containers_fail_alone_and_every_board_names_them() {
         ["db has ended", "password has ended"].iter().all(|it| log.matches(it).count() >= 7)
     });
     let starts = |name| fs::read(active.home.join("services/shop/volumes/data").join(name));
-    assert_eq!(starts("web").unwrap().len(), 1);
+    assert_eq!(active.text(&["logs", "shop"]).out.matches("web begins").count(), 1);
     assert!(starts("db").unwrap().len() >= 7);
 
     let row = home.try_run("compose.yaml", SLOW, &[]).json();
     assert_eq!(row["failing"], false, "{row}");
     assert_eq!(starts("tries").unwrap().len(), 4, "`run` has waited for the recovery");
+}
+
+/// As PostgreSQL, `db` passes its check while it sets up its data, and never repeats that. `migrate` fails meanwhile.
+const FIRST_START: &str = r#"
+name: shop
+x-all: &all { image: "127.0.0.1:5000/mosquitto:2", stop_signal: SIGKILL, volumes: ["data:/data"] }
+services:
+  db:
+    <<: *all
+    command: sh -c "[ -e /data/begun ] || { touch /data/begun; sleep 3; touch /data/half; sleep 4; touch /data/whole; }; exec sleep 600"
+    healthcheck: { test: [CMD, ls], interval: 5s }
+  migrate:
+    <<: *all
+    command: sh -c "[ -e /data/half ] || touch /data/early; ls /data/whole"
+    restart: "no"
+    depends_on: { db: { condition: service_healthy } }
+  web:
+    <<: *all
+    command: sh -c "touch /data/web; exec sleep 600"
+    depends_on: { migrate: { condition: service_completed_successfully } }
+volumes: { data: }
+"#;
+
+#[test]
+fn a_database_is_not_stopped_while_it_sets_up_its_data() {
+    let Some(home) = Home::new("sd", "") else { return };
+    home.run("compose.yaml", FIRST_START, &[]);
+    let data = home.boards[home.active()].home.join("services/shop/volumes/data");
+    until("web has started", || data.join("web").exists());
+    assert!(!data.join("early").exists(), "the first check came before its interval");
 }
