@@ -230,7 +230,9 @@ impl Decider<'_> {
         for (&path, binds) in &uses {
             let is_writable = binds.iter().any(|bind| !bind.read_only);
             let outer = path.ancestors().find_map(|ancestor| all.get(ancestor));
-            let (kept, reason) = self.decide_by_path(path, outer).unwrap_or_else(|| {
+            let by_path = self.decide_by_path(path, outer);
+            let by_path = by_path.map(|it| self.unless_on_share(it, (path, binds), &disks));
+            let (kept, reason) = by_path.unwrap_or_else(|| {
                 match (self.reason_against_copy(path, is_writable, (&uses, &disks)), unused) {
                     // A volume of this name may hold the path's data, so the user is asked before the volume is
                     // dropped.
@@ -366,6 +368,19 @@ impl Decider<'_> {
             .or_else(|| inside(Kept::Local).filter(|_| shares_tree))
             .or_else(|| self.is_everywhere.then_some((Kept::Local, Reason::Everywhere)))
             .or_else(|| self.known.is_untold.then_some((Kept::Undecided, Reason::Untold)))
+    }
+
+    /// The copy of a share gets no new files, so the user is asked also in the folder of the file.
+    fn unless_on_share(
+        &self,
+        decided: (Kept, Reason),
+        (path, binds): (&Path, &[&Bind]),
+        disks: &Disks,
+    ) -> (Kept, Reason) {
+        let is_new =
+            decided.1 == Reason::Beside && !self.disk.is_pasted() && !self.had_volume(path, binds);
+        let share = disks.remote_within(self.folder, path).filter(|_| is_new);
+        share.map_or(decided, |kind| (Kept::Undecided, Reason::Remote(kind.to_owned())))
     }
 
     /// A reason not to copy the path. The slow check of the size comes last.

@@ -25,6 +25,7 @@ struct Network<'a> {
     common: Attachment,
     /// Whether the network uses LAN addresses (macvlan, ipvlan), which Hedgerow does not give to containers.
     is_lan: bool,
+    is_external: bool,
 }
 
 /// Sets the networks and host names of each container. `containers` and `services` have the same order.
@@ -100,7 +101,7 @@ fn define<'a>(
         common.subnet = Some((found.network(), found.prefix_len()));
         common.gateway = range.get("gateway").map(|it| address(it, &common)).transpose()?;
     }
-    Ok(Network { key, name, common, is_lan })
+    Ok(Network { key, name, common, is_lan, is_external })
 }
 
 fn is_ipv6(node: &Node) -> bool {
@@ -196,6 +197,11 @@ fn attach(
         let fixed = setting("ipv4_address").filter(|it| it.text() != Ok(""));
         let fixed = fixed.filter(|_| !network.is_some_and(|it| it.is_lan));
         attachment.address = fixed.map(|node| address(node, &attachment)).transpose()?;
+        if let Some(node) = fixed.filter(|_| network.is_some_and(|it| it.is_external)) {
+            let text = "`ipv4_address` is no address on the LAN, even if Docker has this network as a macvlan. For that, write \
+                        `address` below `x-hedgerow`, and publish the ports";
+            warnings.add(&node.at, text);
+        }
         if let Some(node) = setting("ipv6_address") {
             warnings.add(&node.at, "`ipv6_address` has no effect: containers have IPv4 only");
         }
@@ -300,6 +306,13 @@ fn wait_for(container: &mut Container, first: String) {
 }
 
 fn warn_of_host(services: &[(Key, Node)], containers: &[Container], warnings: &mut Warnings) {
+    let has_gateway = |it: &Container| it.hosts.values().any(|it| it == "host-gateway");
+    if let Some(((key, _), _)) = services.iter().zip(containers).find(|it| has_gateway(it.1)) {
+        let text = "`host-gateway` is the board that runs this file at the moment. A service of another file may move to \
+                    another board: use its published port or its floating address. Programs of the board see these containers \
+                    in 198.19.0.0/16, and not in Docker's range: add that range to their trusted proxies";
+        warnings.add(&key.at, text);
+    }
     for ((key, _), container) in services.iter().zip(containers).filter(|(_, it)| it.host_network) {
         let is_needed =
             |it: &&Container| container.after.iter().any(|after| after.container == it.name);

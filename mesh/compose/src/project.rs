@@ -97,7 +97,13 @@ fn explicit_name(
         return Ok(None);
     };
     variables.expand(&mut name, &mut Warnings::default())?;
-    Ok(Some(name.text()?.to_owned()))
+    let text = name.text()?;
+    if !text.is_empty() && !text.contains(|it: char| it.is_ascii_alphanumeric()) {
+        return Err(
+            name.error(format!("`{text}` cannot be a name: use the letters a to z, or digits. If an earlier release runs this file, write `compose` to keep that service"))
+        );
+    }
+    Ok(Some(text.to_owned()))
 }
 
 /// The name that Docker gives to the project.

@@ -176,9 +176,15 @@ impl Disks {
         let above = self.mounted.iter().filter(|(point, _)| real.starts_with(point));
         let own = above.max_by_key(|(point, _)| point.as_os_str().len());
         let below = self.mounted.iter().filter(|(point, _)| point.starts_with(&real));
-        let remote = ["9p", "ceph", "cifs", "fuse", "nfs", "smb"];
-        let mut types = own.into_iter().chain(below).map(|(_, kind)| &**kind);
-        types.find(|kind| remote.iter().any(|start| kind.starts_with(start)))
+        own.into_iter().chain(below).map(|(_, kind)| &**kind).find(|kind| is_remote(kind))
+    }
+
+    /// As [`Self::remote`] for a path in `folder`. A share that has the folder itself does not count.
+    pub(crate) fn remote_within(&self, folder: &Path, path: &Path) -> Option<&str> {
+        let (folder, path) = (real(folder), real(path));
+        let overlaps = |point: &Path| point.starts_with(&path) || path.starts_with(point);
+        let others = self.mounted.iter().filter(|it| !folder.starts_with(&it.0) && overlaps(&it.0));
+        others.map(|(_, kind)| &**kind).find(|kind| is_remote(kind))
     }
 
     /// The mount point above the path at which `/etc/fstab` expects a disk that is not there.
@@ -190,6 +196,10 @@ impl Disks {
             path.starts_with(&point) && self.mounted.iter().all(|(other, _)| *other != point)
         })
     }
+}
+
+fn is_remote(kind: &str) -> bool {
+    ["9p", "ceph", "cifs", "fuse", "nfs", "smb"].iter().any(|start| kind.starts_with(start))
 }
 
 /// Reads the format of `fstab`.
@@ -240,6 +250,9 @@ mod tests {
         let remote = |path: &str| disks.remote(Path::new(path));
         assert_eq!([remote("/x/My NAS/app"), remote("/x")], [Some("nfs4"); 2]);
         assert_eq!([remote("/x/My NAS/usb/app"), remote("/x/app")], [None; 2]);
+        let within = |folder: &str, path: &str| disks.remote_within(folder.as_ref(), path.as_ref());
+        assert_eq!([within("/x", "/x/My NAS/scans"), within("/x", "/x")], [Some("nfs4"); 2]);
+        assert_eq!([within("/x/My NAS", "/x/My NAS/data"), within("/x", "/x/app")], [None; 2]);
         let missing = |path: &str| disks.missing(Path::new(path));
         assert_eq!(missing("/x/usb/app"), Some(Path::new("/x/usb")));
         assert_eq!([missing("/x/old/app"), missing("/x/My NAS/app")], [None; 2]);

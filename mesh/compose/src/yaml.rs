@@ -120,6 +120,11 @@ impl<'a> Tree<'a> {
         let invalid = lines.filter_map(|(line, number)| Some((number, invalid_whitespace(line)?)));
         match invalid.last() {
             Some((line, problem)) => Place { line, column: 1, ..at }.error(problem),
+            None if self.text.lines().nth(at.line.saturating_sub(1)).is_some_and(needs_quotes) => {
+                at.error(
+                    "this value begins with `*` or `@`, so it needs quotes, as in \"*/5 * * * *\"",
+                )
+            }
             None if error.info().contains("while parsing a block") => at.error(format!(
                 "this is not YAML: {}. Check the indentation of this line and of the line above",
                 error.info()
@@ -253,6 +258,12 @@ impl<'a> Tree<'a> {
 
 fn too_deep(at: &Place) -> ComposeError {
     at.error(format!("more than {DEPTH_MAX} lists or maps are nested here"))
+}
+
+/// Whether the line has a value such as a schedule, which YAML takes for an alias or for a reserved sign.
+fn needs_quotes(line: &str) -> bool {
+    let value = line.split_once(": ").map_or("", |it| it.1.trim_start());
+    ["*/", "* ", "@"].iter().any(|start| value.starts_with(start))
 }
 
 /// Describes the whitespace in this line that YAML does not accept.

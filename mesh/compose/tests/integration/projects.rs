@@ -69,3 +69,15 @@ fn env(container: &Container) -> Vec<String> {
 fn volumes(container: &Container) -> Vec<&str> {
     container.mounts.iter().filter_map(|it| it.source.volume()).collect()
 }
+
+#[test]
+fn a_value_without_its_quotes_and_a_name_without_letters_are_explained() {
+    for (top, expected) in [
+        ("x-hedgerow:\n  schedule: */5 * * * *", "needs quotes"),
+        ("x-hedgerow:\n  schedule: @daily", "needs quotes"),
+        ("name: 商店", "cannot be a name"),
+    ] {
+        let error = read("typed", &format!("{top}\nservices: {{a: {{image: x}}}}")).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -101,3 +101,16 @@ networks: {{n: {{ipam: {{config: [{{subnet: 10.0.0.0/24}}]}}}}}}"
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn addresses_that_mean_something_else_than_with_docker_cause_a_warning() {
+    let text = "services:
+  a: {image: x, networks: {house: {ipv4_address: 192.168.1.53}}}
+  b: {image: x, extra_hosts: ['host.docker.internal:host-gateway']}
+networks: {house: {external: true}}";
+    let warnings = read("lan", text).unwrap().warnings.join("\n");
+    assert!(
+        warnings.contains("no address on the LAN") && warnings.contains("198.19."),
+        "{warnings}"
+    );
+}
