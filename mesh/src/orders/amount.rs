@@ -47,7 +47,7 @@ impl FromStr for Millis {
         let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
         let wrong =
             if text.parse::<u64>().is_ok() { AmountError::NoUnit } else { AmountError::Time };
-        let millis = scaled(text, &units).ok_or_else(|| wrong(text.to_owned()))?;
+        let millis = sum(text, &units).ok_or_else(|| wrong(text.to_owned()))?;
         u32::try_from(millis).map(Self).map_err(|_| AmountError::TooLong(text.to_owned()))
     }
 }
@@ -121,6 +121,19 @@ impl TryFrom<String> for Bytes {
     }
 }
 
+/// Several amounts in a row, as in `1h30m`.
+fn sum(mut text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let (is_digit, mut total) = (|c: char| c.is_ascii_digit(), 0_u64);
+    loop {
+        let rest = text.trim_start_matches(is_digit).trim_start_matches(|c| !is_digit(c));
+        total = total.checked_add(scaled(&text[..text.len() - rest.len()], units)?)?;
+        if rest.is_empty() {
+            return Some(total);
+        }
+        text = rest;
+    }
+}
+
 /// A whole number times one of `units`.
 fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let digits = text.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -148,6 +161,10 @@ mod tests {
         let time = |text: &str| text.parse::<Millis>().ok().map(|time| time.0);
         assert_eq!(time("500ms"), Some(500));
         assert_eq!(time("60 s"), Some(60_000));
+        assert_eq!(
+            [time("1h30m"), time("1m 500ms"), time("1h30")],
+            [Some(5_400_000), Some(60_500), None]
+        );
         let size = |text: &str| text.parse::<Bytes>().ok().map(|size| size.0);
         assert_eq!(size("256 MiB"), Some(256 << 20));
         assert_eq!(size("1GiB"), Some(1 << 30));

@@ -42,7 +42,8 @@ pub(super) fn files_of(source: &Source) -> Result<Option<Files>> {
 }
 
 pub(super) fn is_compose(path: &Path) -> bool {
-    path.extension().is_some_and(|end| end == "yaml" || end == "yml")
+    path.extension()
+        .is_some_and(|end| ["yaml", "yml"].iter().any(|it| end.eq_ignore_ascii_case(it)))
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -22,6 +22,7 @@ use super::{
     Choices, Error, FileKind, Orders, Pasted, Placing, Progress, Result, Revision, ServiceFile,
     Written, containers, everywhere, images, memory_limits, trial,
 };
+use crate::runtime::calendar;
 
 /// What to run, and how.
 #[derive(Debug)]
@@ -159,6 +160,10 @@ impl Orders {
                 let ordered = orders.order_and_wait(*encrypted, trial, record).await;
                 let started = checked.finish(self, ordered).await?;
                 memory_limits::warn(self, &spec, false).await;
+                let schedule = spec.later.job.as_ref().and_then(|it| it.schedule.as_ref());
+                if let Some(text) = schedule.and_then(|it| calendar::step_warning(&it.cron)) {
+                    self.report(Progress::Warning(&text));
+                }
                 match started {
                     Started::Running(_) if is_once && !run.is_release => {
                         let before = before.as_ref().and_then(|it| it.job.as_ref());

@@ -35,6 +35,10 @@ impl Mistake {
     /// The error of the parser about `text`, with its key and the word that was meant.
     pub fn of(text: &str, mut error: toml::de::Error) -> Self {
         let at = error.span().map_or(0, |span| span.start);
+        let line = text.lines().nth(Self::at(text, at, String::new()).line - 1);
+        if let Some(cause) = line.and_then(copied_from_page) {
+            return Self::at(text, at, cause.to_owned());
+        }
         // Without its input, the error names the key instead of printing the line.
         error.set_input(None);
         let full = error.to_string();
@@ -77,12 +81,26 @@ fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Describes what a line has brought along from a web page. A no-break space in quotes or in a comment is valid.
+fn copied_from_page(line: &str) -> Option<&'static str> {
+    if line.starts_with("```") {
+        return Some("this line is from a Markdown page: remove the lines with ```");
+    }
+    let plain = line.split(['"', '\'', '#']).next().unwrap_or_default();
+    (plain.contains('\u{a0}') || line.ends_with('\u{a0}'))
+        .then_some("this line contains a special space character: type the spaces again")
+}
+
 /// Replaces the jargon of the parser and of Rust's types with advice.
 fn without_jargon(message: String) -> String {
     let message = match message.contains("invalid float") {
         true => "text needs quotes, as in \"text\"".to_owned(),
         false => message,
     };
+    if let Some(key) = message.strip_prefix("invalid type: map, expected a sequence in `") {
+        let key = key.trim_end_matches('`');
+        return format!("`{key}` is a list: write each entry below `[[{key}]]`, with two brackets");
+    }
     if !message.contains("invalid type: string") {
         return message;
     }

@@ -25,22 +25,76 @@ pub(crate) enum CalendarError {
     )]
     Cron(String),
     #[error(
+        "`{0}` is not a valid schedule: its {1} is `{2}`. Write `*`, a number, a rising range such as `1-5`, a step such as `*/2` \
+         or `1-5/2`, or several of them with commas"
+    )]
+    Field(String, &'static str, String),
+    #[error(
         "the time zone `{0}` is unknown here: write a name such as \"Europe/Berlin\", or install the package tzdata"
     )]
     Zone(String),
+}
+
+/// The name of a field with its range, and how many values it has.
+type Field = (&'static str, u32);
+
+const FIELDS: [Field; 6] = [
+    ("second (0-59)", 60),
+    ("minute (0-59)", 60),
+    ("hour (0-23)", 24),
+    ("day (1-31)", 31),
+    ("month (1-12)", 12),
+    ("weekday (0-7)", 7),
+];
+
+/// The fields of a schedule, without its year. Nothing if it has too few or too many.
+fn fields(cron: &str) -> impl Iterator<Item = (Field, &str)> {
+    let skipped = match cron.split_whitespace().count() {
+        5 => 1,
+        6 | 7 => 0,
+        _ => FIELDS.len(),
+    };
+    FIELDS.into_iter().skip(skipped).zip(cron.split_whitespace())
+}
+
+/// The warning about a step as in `*/90`, which cron does not count across the hour.
+pub(crate) fn step_warning(cron: &str) -> Option<String> {
+    fields(cron).find_map(|((name, count), text)| {
+        text.strip_prefix("*/")?.parse().ok().filter(|step: &u32| *step > count)?;
+        Some(format!(
+            "the step of `{text}` is longer than the range of the {name}, so only the first value of that range matches"
+        ))
+    })
+}
+
+impl CalendarError {
+    /// Names the first field that is wrong by itself.
+    fn of(cron: &str) -> Self {
+        let is_wrong = |(field, text): &(Field, &str)| {
+            let alone = FIELDS.map(|it| if it == *field { *text } else { "*" });
+            CronParser::new().parse(&alone.join(" ")).is_err()
+        };
+        match fields(cron).find(is_wrong) {
+            Some(((name, _), text)) => Self::Field(cron.to_owned(), name, text.to_owned()),
+            None => Self::Cron(cron.to_owned()),
+        }
+    }
 }
 
 impl Calendar {
     /// May read a file.
     pub(crate) fn of(Schedule { cron, time_zone, .. }: &Schedule) -> Result<Self, CalendarError> {
         // As in cron, `30 2,14 * * *` runs once in a night in which the clocks change.
-        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
+        // Also as in cron: if a day field begins with a star, both day fields must match.
+        let has_star = fields(cron).any(|(it, text)| it.0.contains("day") && text.starts_with('*'));
+        let parser = parser.dom_and_dow(has_star).build();
         let zone = match &**time_zone {
             UTC => Some(TimeZone::UTC),
             name => TimeZone::get(name).ok().filter(|zone| !zone.is_unknown()),
         };
         Ok(Self {
-            cron: parser.parse(cron).map_err(|_| CalendarError::Cron(cron.to_string()))?,
+            cron: parser.parse(cron).map_err(|_| CalendarError::of(cron))?,
             zone: zone.ok_or_else(|| CalendarError::Zone(time_zone.to_string()))?,
         })
     }
@@ -121,6 +175,31 @@ mod tests {
             let minutes = (1..=180).map(|minute| night + minute * 60);
             assert!(due_times(&calendar, night).take(180).eq(minutes));
         }
+    }
+
+    #[test]
+    fn a_day_field_with_a_star_restricts_the_other_one() {
+        // The year begins on a Friday.
+        let days = |cron| {
+            let all: Vec<_> = due_times(&calendar(cron, "UTC0"), NEW_YEAR).take(2).collect();
+            [0, 1].map(|at| (all[at] - NEW_YEAR) / DAY + 1)
+        };
+        assert_eq!([days("0 3 */2 * 1"), days("0 3 1-31/2 * 1")], [[11, 25], [1, 3]]);
+    }
+
+    #[test]
+    fn a_wrong_field_and_a_long_step_are_named() {
+        for (cron, expected) in [
+            ("0/15 * * * *", "minute (0-59) is `0/15`"),
+            ("0 22-2 * * *", "hour (0-23) is `22-2`"),
+            ("0 3", "five fields"),
+        ] {
+            let schedule = Schedule::new(Text::capped(cron), Text::capped(UTC));
+            let error = Calendar::of(&schedule).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+        let warns = ["*/90 * * * *", "0 */36 * * *", "*/30 */24 * * *"].map(step_warning);
+        assert_eq!(warns.map(|it| it.is_some()), [true, true, false]);
     }
 
     #[test]

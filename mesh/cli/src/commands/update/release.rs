@@ -356,7 +356,7 @@ fn service(context: &Context, source: &Path) -> Outcome<Release> {
                 file.file_name().unwrap_or_default().to_string_lossy().into_owned(),
             )
         }
-        _ if matches!(ending, Some("yaml" | "yml"))
+        _ if matches!(ending.map(str::to_lowercase).as_deref(), Some("yaml" | "yml"))
             || ComposeFiles::at(source, &|_| None).is_ok() && source.is_dir() =>
         {
             let ReleasedProject { spec, is_everywhere, file, warnings, .. } =
