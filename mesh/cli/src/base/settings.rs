@@ -145,7 +145,7 @@ pub(crate) const TEMPLATE: &str = r#"# The settings of this board. Every line is
 # `hedgerow alert add URL` writes one. A change needs no restart.
 #[[alert]]
 #url = "https://example.org/hook"
-# "json", "ntfy" or "slack".
+# "json", "ntfy", "slack" or "discord".
 #format = "json"
 #header = "Authorization: Bearer TOKEN"
 # For how long a problem must last.
@@ -432,6 +432,13 @@ mod tests {
         assert!(bad_name.contains("in `name`"), "{bad_name}");
         let label = error_of("[labels]\nsite = \"barn\"\n\"a b\" = \"c\"\n");
         assert!(label.starts_with("3:"), "{label}");
+        for (text, cause) in [
+            ("```toml\nmdns = true\n```", "Markdown"),
+            ("mdns\u{a0}= true", "special space"),
+            ("[alert]\nurl = 'https://example.org'", "`[[alert]]`"),
+        ] {
+            assert!(error_of(text).contains(cause), "{}", error_of(text));
+        }
         let syntax = error_of("name = \n");
         assert!(syntax.starts_with("1:"), "{syntax}");
     }

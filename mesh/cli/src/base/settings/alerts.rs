@@ -57,6 +57,8 @@ pub(crate) enum Format {
     Ntfy,
     /// An incoming webhook of Slack or Mattermost.
     Slack,
+    /// A webhook of Discord.
+    Discord,
 }
 
 /// One `[[alert]]` as it is written.
@@ -67,8 +69,18 @@ struct Entry {
     url: Option<String>,
     format: Option<Format>,
     header: Option<String>,
-    command: Option<Vec<String>>,
+    command: Option<Command>,
     after: Option<Millis>,
+}
+
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "write a line for the shell, or a list with a program and its arguments"
+)]
+enum Command {
+    Line(String),
+    Words(Vec<String>),
 }
 
 /// `[thresholds]`.
@@ -130,6 +142,7 @@ impl Target {
             Receiver::Webhook { format: Format::Json, .. } => "webhook",
             Receiver::Webhook { format: Format::Ntfy, .. } => "ntfy",
             Receiver::Webhook { format: Format::Slack, .. } => "slack",
+            Receiver::Webhook { format: Format::Discord, .. } => "discord",
             Receiver::Command { .. } => "command",
         };
         self.name.clone().unwrap_or_else(|| format!("{kind}-{}", &id[..4]))
@@ -170,7 +183,12 @@ impl TryFrom<Entry> for Target {
     type Error = &'static str;
 
     fn try_from(entry: Entry) -> Result<Self, Self::Error> {
-        let receiver = match (entry.url, entry.command.as_deref()) {
+        let command = entry.command.map(|command| match command {
+            Command::Line(line) if line.trim().is_empty() => Vec::new(),
+            Command::Line(line) => vec!["/bin/sh".to_owned(), "-c".to_owned(), line],
+            Command::Words(words) => words,
+        });
+        let receiver = match (entry.url, command.as_deref()) {
             (Some(url), None) => webhook(&url, entry.format, entry.header.as_deref())?,
             (None, Some(_)) if entry.format.is_some() || entry.header.is_some() => {
                 return Err("`format` and `header` belong to a `url`, not to a `command`");
@@ -198,6 +216,7 @@ fn webhook(
         url.ok_or("the `url` of an alert is an address that begins with https:// or http://")?;
     let format = format.unwrap_or(match url.host_str() {
         Some("hooks.slack.com") => Format::Slack,
+        Some("discord.com" | "discordapp.com") => Format::Discord,
         Some(host) if host.starts_with("ntfy.") => Format::Ntfy,
         _ => Format::Json,
     });
@@ -255,7 +274,7 @@ impl TryFrom<Value> for Age {
 fn number(value: &Value, unit: &str, max: f64) -> Option<Threshold> {
     let number = match value {
         Value::String(text) if text == "off" => return Some(Threshold::Off),
-        Value::String(text) => text.trim_end_matches(unit).trim().parse().ok()?,
+        Value::String(text) => text.trim_end_matches(|it| unit.contains(it)).trim().parse().ok()?,
         Value::Integer(number) => i32::try_from(*number).ok()?.into(),
         other => other.as_float()?,
     };
@@ -276,6 +295,7 @@ mod tests {
             "url = 'https://example.org/'\nheader = \"A: s3cret\\r\\nB: c\"",
             "url = 'https://example.org/s3cret'\nafter = '0s'",
             "command = []",
+            "command = ' '",
         ] {
             let error = toml::from_str::<Target>(wrong).unwrap_err();
             assert!(!error.message().contains("s3cret"), "{error}");
@@ -283,9 +303,16 @@ mod tests {
     }
 
     #[test]
+    fn a_command_may_be_a_line_for_the_shell() {
+        let read = |command| toml::from_str::<Target>(&format!("command = {command}")).unwrap();
+        assert_eq!(read("'mail root'"), read("['/bin/sh', '-c', 'mail root']"));
+    }
+
+    #[test]
     fn thresholds_are_read_as_people_write_them() {
         let read = |text| toml::from_str::<Limits>(text).map(Thresholds::from);
-        let all = read("disk = '85 %'\nmemory = 'off'\ntemperature = 70\ncopy_age = '2m'").unwrap();
+        let all =
+            read("disk = '85 %'\nmemory = 'off'\ntemperature = '70C'\ncopy_age = '2m'").unwrap();
         let expected =
             [Threshold::At(85.0), Threshold::Off, Threshold::At(70.0), Threshold::At(120.0)];
         assert_eq!([all.disk, all.memory, all.temperature, all.copy_age], expected);

@@ -11,6 +11,8 @@ use crate::base::settings::alerts::Format;
 
 /// ntfy turns a text of more than 4096 bytes into an attachment.
 const TEXT_BYTES_MAX: usize = 3500;
+/// Discord refuses more than 2,000 characters.
+const DISCORD_CHARS_MAX: usize = 1900;
 const LINE_BYTES_MAX: usize = 600;
 
 /// The JSON that a webhook or a command gets. Fields are added, never renamed.
@@ -121,6 +123,15 @@ impl Message {
                 });
                 Request { headers: json, body: body.to_string() }
             }
+            Format::Discord => {
+                // In a code block, Markdown and links stay text.
+                let text = format!("{}\n{}", self.title, self.text).replace('`', "'");
+                let text: String = text.chars().take(DISCORD_CHARS_MAX).collect();
+                let body = serde_json::json!({
+                    "content": format!("```\n{text}\n```"), "allowed_mentions": {"parse": []},
+                });
+                Request { headers: json, body: body.to_string() }
+            }
             Format::Ntfy => {
                 let (priority, tag) = match self.state {
                     "wrong" => ("high", "warning"),
@@ -206,5 +217,9 @@ mod tests {
         let message = message(vec![MeshProblem::new("disk", "pi", "é".repeat(999)); 200]);
         assert!(message.text.len() < 4096 && message.text.contains("and 195 more"));
         assert_eq!(message.title, "home: 200 problems");
+        let discord: serde_json::Value =
+            serde_json::from_str(&message.request(Format::Discord).body).unwrap();
+        let content = discord["content"].as_str().unwrap();
+        assert!(content.chars().count() <= 2000 && content.matches('`').count() == 6, "{content}");
     }
 }
