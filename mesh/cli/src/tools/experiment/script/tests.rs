@@ -89,6 +89,10 @@ fn files_are_read_as_editors_and_spreadsheets_save_them() {
     for (bytes, rows) in [
         (text.as_bytes(), "\u{feff}time,rate\r\n0,1.5\r\n30,4\r\n"),
         (&wide[..], "Zeit;Rate\r0;1,5\r30;4\r;\r"),
+        (text.as_bytes(), "sep=;\nrate;note;second\n1,500;;0\n4;peak;30"),
+        (text.as_bytes(), "time (ms),req/s\n0,1.5\n30000,4"),
+        (text.as_bytes(), "1798329600000,1.5\n#1798329610000,9\n1798329630000,4"),
+        (text.as_bytes(), "time (s) rate\n0 1.5\n30 4"),
         (text.as_bytes(), "# unix\n1798329600  1.5\n\"1798329630\",\"4\""),
     ] {
         fs::write(&script, bytes).unwrap();
@@ -103,9 +107,17 @@ fn files_are_read_as_editors_and_spreadsheets_save_them() {
 
 #[test]
 fn a_wrong_row_of_a_trace_is_named() {
-    for (rows, line) in
-        [("t,r\n", 1), ("0,x\n1,1", 1), ("0,1\n0,2", 2), ("0,1\nt,r", 2), ("0,1\n\n1,2,3", 3)]
-    {
+    for (rows, line) in [
+        ("1;25,5\n2;1.200", 2),
+        ("0\t1,200", 1),
+        ("0,1\n#DIV/0!,4", 2),
+        ("a,b,c\n1,2,3", 1),
+        ("t,r\n", 1),
+        ("0,x\n1,1", 1),
+        ("0,1\n0,2", 2),
+        ("0,1\nt,r", 2),
+        ("0,1\n\n1,2,3", 3),
+    ] {
         assert_eq!(trace::parse(rows).unwrap_err().0, line, "{rows}");
     }
 }
