@@ -109,6 +109,9 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         (Some(command), None) if args.keep.rule().is_all() => {
             return maintenance::run(context, command, file).await;
         }
+        (None, Some(dir)) if is_remote(&dir) && !Repository::exists(&dir) => {
+            return Err(no_folder(&dir));
+        }
         (None, Some(dir)) => {
             std::path::absolute(&dir).unwrap_or(dir).components().collect::<PathBuf>()
         }
@@ -167,6 +170,20 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
             .await?;
     }
     report.outcome()
+}
+
+/// As for scp, a colon before the first slash names a computer or a protocol.
+fn is_remote(target: &Path) -> bool {
+    target.to_string_lossy().split('/').next().is_some_and(|it| it.contains(':'))
+}
+
+fn no_folder(target: &Path) -> Failure {
+    let message = format!(
+        "{0} looks like another computer, but backups go only into folders: mount it, for example with sshfs or rclone, \
+         or use --copy-to. For a folder of that name, write ./{0}",
+        target.display()
+    );
+    Failure::new(Exit::Usage, "usage", message)
 }
 
 /// A folder without backups may be the mount point of a disk that is not mounted.
@@ -266,4 +283,15 @@ fn read(file: &Path) -> Outcome<Passphrase> {
 
 fn passphrase_failure(why: String) -> Failure {
     Failure::new(Exit::Failed, "passphrase", why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_computer_or_a_bucket_is_no_folder() {
+        let targets = ["me@nas:backups", "s3://bucket/a", "./me@nas:a", "/mnt/12:30", "usb"];
+        assert_eq!(targets.map(|it| is_remote(it.as_ref())), [true, true, false, false, false]);
+    }
 }
