@@ -61,6 +61,7 @@ const REPLACING_CALLS: [&str; 7] = [
     ".gc(",
 ];
 const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
+    ("containers/src/devices.rs", 2, "the description for runc"),
     ("containers/src/exec.rs", 1, "a work file"),
     ("containers/src/memory.rs", 1, "a marker"),
     ("containers/src/mounts/targets.rs", 1, "a file where the kernel needs a folder"),
