@@ -91,6 +91,7 @@ impl FileServer {
 
 fn serve_main(dir: &Path) -> ExitCode {
     let _ = rustix::thread::set_name(c"hedgerow-files");
+    crate::memory::map_large_buffers();
     crate::memory::lock_heap();
     let extras = Files::new(dir).and_then(|files| Extras::load(&files)).map_err(io::Error::other);
     let prepared = extras.and_then(|extras| {

@@ -77,6 +77,19 @@ fn is_future_lock_safe(limit_bytes: Option<u64>, mapped_bytes: u64) -> bool {
     limit_bytes.is_none_or(|limit| mapped_bytes / 2 > limit)
 }
 
+/// Makes each allocation above 8 MiB a mapping of its own. Otherwise glibc takes it from a heap, and clears the part that the
+/// heap has already: 128 KiB for the nearly unused buffer of each FUSE worker.
+pub(crate) fn map_large_buffers() {
+    #[cfg(target_env = "gnu")]
+    #[expect(unsafe_code, reason = "only the C library has these settings")]
+    // SAFETY: they affect only later allocations, and this process has one thread.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 8 << 20);
+        // A fixed threshold also ends the adjustment of this one.
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 16 << 20);
+    }
+}
+
 /// Locks each page of the present mappings from its first use. For a process that may lose its privileges later.
 pub(crate) fn lock_used_pages() {
     let _ = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT);
