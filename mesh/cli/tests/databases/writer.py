@@ -203,6 +203,10 @@ class Lmdb:
 class Redis:
     def __init__(self, state: Path, sockets: str) -> None:
         self.state, self.base = state, import_module("redis").Redis(unix_socket_path=f"{sockets}/socket")
+        self.manifest = state / "appendonlydir/appendonly.aof.manifest"
+        if self.manifest.exists():
+            # After a power cut in the first command of a transaction, the server would leave its MULTI in the file.
+            run("sh", "-c", 'echo y | redis-check-aof --fix "$0"', self.manifest)
         command = ["redis-server", "--port", "0", "--unixsocket", f"{sockets}/socket", "--dir", str(state)]
         command += ["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-min-size", "1mb"]
         serve([*command, "--auto-aof-rewrite-percentage", "30"], self.base.dbsize)
@@ -217,8 +221,7 @@ class Redis:
         return {int(slot): content for slot, content in self.base.hgetall("slots").items()}
 
     def check(self) -> None:
-        # A power cut may leave half a command. By now the server has removed that, as it does by default.
-        run("redis-check-aof", self.state / "appendonlydir/appendonly.aof.manifest")
+        run("redis-check-aof", self.manifest)
 
 
 DATABASES: dict[str, Callable[[Path, str], Database]] = {
