@@ -58,6 +58,7 @@ fn fields(cron: &str) -> impl Iterator<Item = (Field, &str)> {
 }
 
 /// The warning about a step as in `*/90`, which cron does not count across the hour.
+#[cfg(any(test, feature = "orders"))]
 pub(crate) fn step_warning(cron: &str) -> Option<String> {
     fields(cron).find_map(|((name, count), text)| {
         text.strip_prefix("*/")?.parse().ok().filter(|step: &u32| *step > count)?;
