@@ -11,6 +11,7 @@ mod history;
 mod losses;
 mod open;
 mod place;
+mod replaced;
 mod scrub;
 mod shared;
 mod space;

@@ -32,7 +32,7 @@ pub struct Leftover {
     /// How long ago that was, seconds.
     pub age: Option<u64>,
     /// Why it is left: `removed`, `restored`, `replaced`, `split`, `state-folder`, `volume`, `text`, `layer`, `damaged`,
-    /// `overwritten`, `interrupted`, `trial`, `unsent`, `write-log`, `states`, `mount` or `images`.
+    /// `overwritten`, `interrupted`, `trial`, `unsent`, `repaired`, `write-log`, `states`, `mount` or `images`.
     pub reason: String,
     /// A description, for people.
     pub about: String,

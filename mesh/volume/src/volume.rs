@@ -31,7 +31,7 @@ pub use self::read::Reader;
 pub(crate) use self::record::{Phase, Record};
 pub use self::rescan::Rescanned;
 use self::reserve::Reserve;
-pub use self::scrub::{CheckedSlice, ScrubCursor, Verdict};
+pub use self::scrub::{CheckedSlice, Replaced, ScrubCursor, Verdict};
 pub use self::verifier::Verifier;
 use crate::fold::Stage;
 use crate::fs::{Area, Fs, Spot};

@@ -58,7 +58,7 @@ pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome
     let report = Report { done: "scrubbed", copies };
     context.show(&report, to_text)?;
     let mut results = report.copies.iter().filter_map(|it| it.result);
-    if results.any(|it| it.repaired < it.damaged || it.lost_states > 0) {
+    if results.any(|it| it.repaired < it.damaged || it.damaged > 0 && it.lost_states > 0) {
         let message = format!(
             "some damage is not repaired: check the disk of that board. `{}` lists the states that are left",
             context.command("states SERVICE")
@@ -96,6 +96,9 @@ fn describe(found: &Scrubbed) -> String {
     }
     let Scrubbed { damaged, repaired, lost_states, .. } = *found;
     let damage = match damaged {
+        0 if lost_states > 0 => {
+            format!("Another program has edited files. The edits stay; states lost: {lost_states}")
+        }
         0 => "No damage".to_owned(),
         _ => format!("Damaged pieces: {damaged}, repaired: {repaired}, states lost: {lost_states}"),
     };

@@ -187,13 +187,42 @@ fn an_edit_behind_the_mount_is_never_undone() {
             write(&cluster, active, change);
             checkpoint(&cluster.boards[0]);
         }
-        cluster.boards[0].try_json(&["scrub"]);
+        let report = cluster.boards[0].try_json(&["scrub"]);
+        if (before, change) == ("", "") {
+            assert_ne!(report.json()["copies"][0]["result"]["lost_states"], 0);
+        }
         let bytes = fs::read(path(if round < 3 { "a" } else { "b" })).unwrap();
         assert!(offsets.iter().all(|at| bytes[*at as usize..].starts_with(b"edit")), "{round}");
     }
     checkpoint(&cluster.boards[0]);
     let private = cluster.boards[standby].home.join(PRIVATE);
     assert!(content(&private.join("b")) == content(&live.join("b")));
+}
+
+#[test]
+fn an_edit_that_looks_like_damage_is_set_aside_before_the_repair() {
+    let Some(cluster) = with_notes(DEFAULT) else { return };
+    let (active, _) = protected(&cluster);
+    let (live, outside) = (live_folder(&cluster, active), cluster.boards[active].home.join("link"));
+    write(&cluster, active, TWINS);
+    fs::hard_link(live.join("data"), &outside).unwrap();
+    checkpoint(&cluster.boards[0]);
+    let mut edited = fs::read(&outside).unwrap();
+    for offset in [20_000, 999_999] {
+        flip_bit(&outside, offset);
+        edited[offset as usize] ^= 1;
+        cluster.boards[0].json(&["scrub"]);
+    }
+    assert!(has_equal_twins(&live));
+
+    let listed = cluster.boards[0].json(&["prune", "notes", "--dry-run"]);
+    let [entry] = &listed["items"].as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_eq!(entry["reason"], "repaired");
+    let pieces = entry["path"].as_str().unwrap();
+    // The command of the manual.
+    let put_back = r#"do n=${p##*/}; dd if="$p" of=data bs=16k seek="${n%.*}" oflag=seek_bytes conv=notrunc; done"#;
+    write(&cluster, active, &format!("for p in {pieces}/data/*; {put_back}"));
+    assert!(fs::read(&outside).unwrap() == edited);
 }
 
 fn has_equal_twins(folder: &Path) -> bool {

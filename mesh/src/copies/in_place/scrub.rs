@@ -18,11 +18,13 @@ use hedgerow_volume::Error;
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::{CHUNK, Difference, Number, View as _, diff_from};
 use hedgerow_volume::tree::Root;
-use hedgerow_volume::volume::{Chunk, HotList, ScrubCursor, Slot, Verdict, Verifier, Volume};
+use hedgerow_volume::volume::{
+    Chunk, HotList, Replaced, ScrubCursor, Slot, Verdict, Verifier, Volume,
+};
 use rustix::fs::{Advice, fadvise};
 
 use super::open::Doubt;
-use super::{GUARD, home};
+use super::{GUARD, home, replaced};
 use crate::copies::pinned::Pin;
 use crate::copies::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
@@ -46,6 +48,8 @@ impl StoreWorker {
                 step.volume_bytes = self.volume()?.head().totals()?.bytes;
                 (step.found, step.chunks) = self.try_repairs(&slice.suspects, &[])?;
                 step.found.stored_bytes = slice.read_bytes;
+                // An edit behind the mount is no damage, but it costs the states with the old content.
+                step.found.lost_states = kept.saturating_sub(self.kept_ids()?.len() as u64);
                 step.next = slice.next.map(Position::Volume);
             }
             Err(error) => {
@@ -119,8 +123,10 @@ impl StoreWorker {
     }
 
     fn repair_files(&mut self, chunks: &[Chunk], copies: &Copies) -> Result<Vec<Verdict>> {
-        let repair = |volume: &mut Volume, is_still: Option<&dyn Fn() -> bool>| -> Vec<_> {
-            let each = |it| or_damaged(volume.repair_file(it, copy_of(it, copies), is_still));
+        let repair = |volume: &mut Volume,
+                      may_replace: Option<&dyn Fn(&Replaced<'_>) -> bool>|
+         -> Vec<_> {
+            let each = |it| or_damaged(volume.repair_file(it, copy_of(it, copies), may_replace));
             chunks.iter().map(each).collect()
         };
         if !self.is_live() {
@@ -128,13 +134,15 @@ impl StoreWorker {
         }
         let (began, log, mut verdicts) = (Instant::now(), self.log_folder(), Vec::new());
         let is_unguarded = self.in_place.unguarded_since.is_some();
+        let service = self.service.clone();
         self.catch_up_with(&[], &mut |volume, has_server| {
             let is_still = || match has_server {
                 true => began.elapsed() < HOLD_TRUSTED,
                 // A file server starts before its service.
                 false => !is_unguarded && matches!(log.control(), Ok(None)),
             };
-            verdicts = repair(volume, Some(&is_still));
+            verdicts =
+                repair(volume, Some(&|old| replaced::set_aside(&service, old) && is_still()));
         })?;
         Ok(verdicts)
     }

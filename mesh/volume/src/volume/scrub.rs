@@ -53,6 +53,20 @@ pub enum Verdict {
     Damaged,
 }
 
+/// The bytes of a live file that a repair is about to overwrite.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Replaced<'a> {
+    /// The path in the folder.
+    pub path: &'a [u8],
+    /// Their position in the file.
+    pub offset: u64,
+    /// Empty if they cannot be read.
+    pub bytes: &'a [u8],
+    /// Whether the file has further names, which may be outside of the folder.
+    pub has_links: bool,
+}
+
 impl Volume {
     /// Reads about `bytes_max` from the disk. [`Error::Damaged`](crate::Error::Damaged) is about the index.
     pub fn check_slice(&self, from: &ScrubCursor, bytes_max: u64) -> Result<CheckedSlice> {
@@ -152,13 +166,13 @@ impl Volume {
 
     /// Repairs a chunk in the folder, from `copy` or from the packs. The next commit makes that durable.
     ///
-    /// A live folder must not have changed since the last closed [`Volume::track`]. Give `is_still` only for such a folder:
-    /// it is asked just before the write whether changes are still held back.
+    /// A live folder must not have changed since the last closed [`Volume::track`]. Give `may_replace` only for such a
+    /// folder. It is asked just before the write, and must refuse unless changes are still held back.
     pub fn repair_file(
         &mut self,
         chunk: &Chunk,
         copy: Option<&[u8]>,
-        is_still: Option<&dyn Fn() -> bool>,
+        may_replace: Option<&dyn Fn(&Replaced<'_>) -> bool>,
     ) -> Result<Verdict> {
         self.check_head()?;
         let (state, number) = (self.tracked().clone(), chunk.slot.number);
@@ -172,15 +186,24 @@ impl Volume {
         let mut inodes = Inodes::new(&self.trees, table);
         let known = (inodes.inode(number)?, file(&state, number)?.map(|it| it.size), meta.mtime_ns);
         let status = self.fs.status(&at)?;
-        if is_still.is_some()
+        if may_replace.is_some()
             && status.is_none_or(|it| (Some(it.inode), Some(it.size), it.mtime_ns) != known)
         {
             return Ok(Verdict::Edited);
         }
         let Some((status, copy)) = status.zip(copy) else { return Ok(Verdict::Damaged) };
         let (has_proof, file) = (inodes.is_unchanged(number, &status)?, self.fs.edit(&at)?);
-        if is_still.is_some_and(|is_still| !is_still()) {
-            return Ok(Verdict::Damaged);
+        if let Some(may_replace) = may_replace {
+            let (offset, mut bytes) = (chunk.slot.offset(), vec![0; chunk.len]);
+            let len = file.read_at(offset, &mut bytes).unwrap_or(0);
+            let (path, has_links) = (at.path(), status.links > 1);
+            if !may_replace(&Replaced { path, offset, bytes: &bytes[..len], has_links }) {
+                return Ok(Verdict::Damaged);
+            }
+            // That call may have waited for the disk, and the hold does not stop other programs.
+            if file.status()?.ctime_ns != status.ctime_ns {
+                return Ok(Verdict::Edited);
+            }
         }
         self.unsynced = true;
         file.write_at(chunk.slot.offset(), &copy).and(self.fs.set_meta(&at, &meta))?;
@@ -189,7 +212,7 @@ impl Volume {
             inodes.record(number, &file.status()?)?;
             *table = inodes.finish()?;
         }
-        if is_still.is_some() {
+        if may_replace.is_some() {
             // The guard may have saved the damaged bytes, and saves a hot chunk only once.
             pack_hot(&mut self.packs, &*self.fs, &chunk.id, &copy)?;
         }

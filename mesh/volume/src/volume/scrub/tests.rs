@@ -63,7 +63,7 @@ fn a_live_file_is_repaired_only_with_the_right_bytes_and_under_the_hold() {
     let [chunk] = suspects(&volume)[..] else { panic!("one suspect") };
     assert_eq!(volume.states_without(&chunk).unwrap(), [OLD]);
     let verdicts = [(4, true), (5, false), (5, true), (5, true)].map(|(fill, is_held)| {
-        volume.repair_file(&chunk, Some(&content(fill)), Some(&|| is_held)).unwrap()
+        volume.repair_file(&chunk, Some(&content(fill)), Some(&|_| is_held)).unwrap()
     });
     assert_eq!(verdicts, [Verdict::Damaged, Verdict::Damaged, Verdict::Repaired, Verdict::Intact]);
     volume.save().unwrap();
@@ -80,9 +80,25 @@ fn a_repair_never_overwrites_a_newer_write() {
         if is_tracked {
             volume.track(&Scan::default(), None).unwrap();
         }
-        assert_eq!(volume.repair_file(&chunk, Some(&content(2)), Some(&|| true)).unwrap(), verdict);
+        assert_eq!(
+            volume.repair_file(&chunk, Some(&content(2)), Some(&|_| true)).unwrap(),
+            verdict
+        );
         assert_eq!(suspects(&volume), [chunk]);
     }
+}
+
+#[test]
+fn a_repair_keeps_an_edit_that_comes_while_the_old_bytes_are_saved() {
+    let (mut volume, _, fs) = volume();
+    overwrite(&fs, &Spot::live("b"), 0);
+    let chunk = suspects(&volume)[0];
+    let edit = |_: &Replaced<'_>| {
+        overwrite(&fs, &Spot::live("b"), 1);
+        true
+    };
+    let verdict = volume.repair_file(&chunk, Some(&content(5)), Some(&edit)).unwrap();
+    assert_eq!((verdict, suspects(&volume)), (Verdict::Edited, vec![chunk]));
 }
 
 #[test]
