@@ -98,6 +98,9 @@ pub struct Failover {
     granted: BTreeMap<Instance, Granted>,
     /// For the preset `auto`, by standby.
     link_delays: BTreeMap<NodeId, LinkDelays>,
+    /// When this board last took over from a board that was alive. That counts as a delay on all links, because the next
+    /// standby may be a board that was never measured.
+    needless_takeover_at: Option<Time>,
     /// Whether the agent is about to stop, so that leases must outlast its restart.
     needs_long_leases: bool,
     /// The longest lease that an active has asked of this board as master, until the node takes it.
@@ -264,6 +267,7 @@ impl Failover {
             abilities: BTreeMap::new(),
             granted: BTreeMap::new(),
             link_delays: BTreeMap::new(),
+            needless_takeover_at: None,
             needs_long_leases: false,
             lease_to_cover: None,
             returns: Default::default(),

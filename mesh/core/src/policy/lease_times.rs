@@ -38,9 +38,14 @@ pub(crate) struct LinkDelays {
 
 impl LinkDelays {
     pub(crate) fn record(&mut self, delay: Duration, now: Time) {
+        self.record_earlier(delay, now, now);
+    }
+
+    pub(crate) fn record_earlier(&mut self, delay: Duration, at: Time, now: Time) {
         self.since.get_or_insert(now);
-        if delay > self.worst(now) {
-            (self.worst, self.worst_at) = (delay.min(Preset::AUTO.lease), now);
+        let new = Self { worst: delay.min(Preset::AUTO.lease), worst_at: at, ..*self };
+        if new.worst(now) >= self.worst(now) {
+            *self = new;
         }
     }
 

@@ -81,7 +81,7 @@ impl Failover {
             }
             if row.active == me && row.is_taken_over() && renew.acked != 0 {
                 // The former active lives, so its lease was too short.
-                self.link_delays.entry(from).or_default().record(self.preset.lease, ctx.now);
+                self.needless_takeover_at = Some(ctx.now);
             }
             return;
         }

@@ -29,6 +29,9 @@ const GRANTORS_MAX: usize = 8;
 /// A grant is remembered for this many leases: the next request to that grantor must confirm it.
 const GRANTS_KEPT: u32 = 8;
 
+/// A grantor is silent only after so many requests. A board that has stalled itself has sent fewer.
+const UNANSWERED_MIN: u32 = 4;
+
 /// The lease: what each grantor has granted under this epoch.
 #[derive(Debug)]
 pub struct Lease {
@@ -52,11 +55,13 @@ pub struct Lease {
     lacks_data: Option<(SpecHash, bool)>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Granted {
     /// When the newest request that was granted was sent.
     sent: Time,
     until: Time,
+    /// The requests since the last grant arrived.
+    unanswered: u32,
 }
 
 impl Lease {
@@ -114,10 +119,13 @@ impl Lease {
     }
 
     /// With the preset `auto`: whether this grantor has been silent for twice the lease and grace of its last grant.
+    /// A grant from before the present link does not count: a restarted board grants nothing at first, but stores the log.
     pub(super) fn is_overdue(&self, grantor: &NodeId, preset: &Preset, now: Time) -> bool {
         self.grants.get(grantor).filter(|_| preset.is_measured()).is_some_and(|it| {
             let times = preset.for_lease(it.until.since(it.sent));
             now.since(it.sent) > (times.lease + times.grace) * 2
+                && it.unanswered >= UNANSWERED_MIN
+                && self.linked <= Some(it.sent)
         })
     }
 
@@ -218,6 +226,9 @@ impl Failover {
         let (due, last) = (it.lease.renew_at, self.preset.for_lease(it.lease.asked));
         let sent = it.lease.sent(&standby).filter(|sent| due.since(*sent) <= last.heartbeat * 2)?;
         let delays = self.link_delays.entry(standby).or_default();
+        if let Some(at) = self.needless_takeover_at {
+            delays.record_earlier(self.preset.lease, at, ctx.now);
+        }
         delays.record(ctx.now.since(due), ctx.now);
         let is_settled = it.run == Run::Running && it.row.ready && it.row.fill.is_none();
         // Dropping the standby needs a long grant of the master.
@@ -330,6 +341,9 @@ impl Failover {
         };
         let (epoch, lease_ms) = (row.epoch, millis(times.lease));
         let renews: Vec<(NodeId, Renew)> = grantors.into_iter().map(renew).collect();
+        if let Some(granted) = standby.and_then(|node| assignment.lease.grants.get_mut(&node)) {
+            granted.unanswered = granted.unanswered.saturating_add(1);
+        }
         for (at, (grantor, renew)) in renews.iter().enumerate() {
             if renews[..at].iter().all(|(asked, _)| asked != grantor) {
                 self.send_renew(ctx, snapshot, *grantor, renew.clone());
@@ -479,9 +493,8 @@ impl Failover {
             true => assignment.lease.confirmed.map_or(Time::default(), |at| at + CONFIRMED_FOR),
             false => Time::NEVER,
         };
-        let granted =
-            assignment.lease.grants.entry(from).or_insert(Granted { sent, until: Time::default() });
-        granted.sent = granted.sent.max(sent);
+        let granted = assignment.lease.grants.entry(from).or_default();
+        (granted.sent, granted.unanswered) = (granted.sent.max(sent), 0);
         granted.until = granted.until.max(longest.min(sent + lease));
         let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
         assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
@@ -562,4 +575,23 @@ fn awaits_grantor(ctx: &mut CallContext<'_>, row: &Row) -> bool {
 pub(crate) fn next_beat(now: Time, heartbeat: Duration) -> Time {
     let beat = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
     Time(now.0 - now.0 % beat) + heartbeat
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parts::call_context::samples::{at, board};
+
+    #[test]
+    fn a_standby_is_not_overdue_after_its_restart_or_after_a_stall_of_the_active() {
+        let standby = board(1, |_| ()).id();
+        let is_overdue = |unanswered, linked_ms| {
+            let mut lease = Lease { linked: Some(at(linked_ms)), ..Lease::new(at(0)) };
+            lease.grants.insert(standby, Granted { sent: at(1000), until: at(1625), unanswered });
+            lease.is_overdue(&standby, &Preset::AUTO, at(20_000))
+        };
+        assert!(is_overdue(9, 0));
+        assert!(!is_overdue(9, 19_000));
+        assert!(!is_overdue(1, 0));
+    }
 }
