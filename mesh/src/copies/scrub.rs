@@ -42,6 +42,8 @@ pub struct Scrubbed {
     pub repaired: u64,
     /// The states that this board no longer has.
     pub lost_states: u64,
+    /// Whether the service has a file that differs from its checksums: by an edit, or by damage. `status` names the file.
+    pub has_differing_file: bool,
 }
 
 /// A message from the board that scrubs to the command.
@@ -216,6 +218,11 @@ impl StoreWorker {
             Position::Volume(from) => return self.scrub_volume(&from),
         }
         Ok(step)
+    }
+
+    /// See [`Scrubbed::has_differing_file`].
+    pub(crate) fn has_differing_file(&self) -> bool {
+        Note::read(self.folder()).damage_in_use.is_some()
     }
 
     /// The complete states, oldest first, and the undo states.

@@ -70,6 +70,11 @@ fn to_text(found: &Pruned) -> String {
                     volume, add the name of its folder to PATH. Unpack a .tar file first.";
         lines.push(text::wrap(back, 2));
     }
+    if found.items.iter().any(|it| it.left.reason == "repaired") {
+        let pieces =
+            "A folder `pieces` has only parts of files: see \"Large volumes\" in the manual.";
+        lines.push(text::wrap(pieces, 2));
+    }
     if !found.further.is_empty() {
         let names = Vec::from_iter(found.further.iter().cloned()).join(", ");
         lines.push(text::wrap(

@@ -60,7 +60,7 @@ pub(crate) async fn scrub(context: &Context, name: Option<ShortName>) -> Outcome
     let mut results = report.copies.iter().filter_map(|it| it.result);
     if results.any(|it| it.repaired < it.damaged || it.damaged > 0 && it.lost_states > 0) {
         let message = format!(
-            "some damage is not repaired: check the disk of that board. `{}` lists the states that are left",
+            "some damage is not repaired, or has cost states: check the disk of that board. `{}` lists the states that are left",
             context.command("states SERVICE")
         );
         return Err(Failure::new(Exit::Failed, "data-damaged", message));
@@ -97,7 +97,12 @@ fn describe(found: &Scrubbed) -> String {
     let Scrubbed { damaged, repaired, lost_states, .. } = *found;
     let damage = match damaged {
         0 if lost_states > 0 => {
-            format!("Another program has edited files. The edits stay; states lost: {lost_states}")
+            format!(
+                "States lost through a full disk, or through edits by another program: {lost_states}"
+            )
+        }
+        0 if found.has_differing_file => {
+            "A file was edited or is damaged: `status` names it".to_owned()
         }
         0 => "No damage".to_owned(),
         _ => format!("Damaged pieces: {damaged}, repaired: {repaired}, states lost: {lost_states}"),

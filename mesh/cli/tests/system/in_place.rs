@@ -144,6 +144,10 @@ fn a_silent_change_in_a_stopped_service_is_reported_also_where_it_wrote_last() {
         let status = cluster.boards[active].status().unwrap();
         status["problems"].to_string().contains("./data differs from its checksums")
     });
+    assert_eq!(
+        cluster.boards[0].json(&["scrub"])["copies"][0]["result"]["has_differing_file"],
+        true
+    );
 }
 
 #[test]

@@ -178,6 +178,9 @@ impl Client {
             })
             .await?;
         }
+        let differs = |it: &mut StoreWorker| Ok(it.has_differing_file());
+        pass.found.has_differing_file =
+            pipe.keep_alive(self.scrub_job(&pass.instance, differs)).await??;
         pipe.send_json(&Message::Done(pass.found)).await
     }
 

@@ -194,15 +194,22 @@ impl Volume {
         let Some((status, copy)) = status.zip(copy) else { return Ok(Verdict::Damaged) };
         let (has_proof, file) = (inodes.is_unchanged(number, &status)?, self.fs.edit(&at)?);
         if let Some(may_replace) = may_replace {
-            let (offset, mut bytes) = (chunk.slot.offset(), vec![0; chunk.len]);
-            let len = file.read_at(offset, &mut bytes).unwrap_or(0);
-            let (path, has_links) = (at.path(), status.links > 1);
-            if !may_replace(&Replaced { path, offset, bytes: &bytes[..len], has_links }) {
+            let (path, offset, has_links) = (at.path(), chunk.slot.offset(), status.links > 1);
+            let read = || {
+                let mut bytes = vec![0; chunk.len];
+                file.read_at(offset, &mut bytes).map_or(Vec::new(), |len| bytes[..len].to_vec())
+            };
+            let bytes = read();
+            if !may_replace(&Replaced { path, offset, bytes: &bytes, has_links }) {
                 return Ok(Verdict::Damaged);
             }
             // That call may have waited for the disk, and the hold does not stop other programs.
-            if file.status()?.ctime_ns != status.ctime_ns {
+            if file.status()?.mtime_ns != status.mtime_ns {
                 return Ok(Verdict::Edited);
+            }
+            // A write through a mapping need not change the time. The next attempt sets the new bytes aside.
+            if has_links && read() != bytes {
+                return Ok(Verdict::Damaged);
             }
         }
         self.unsynced = true;
