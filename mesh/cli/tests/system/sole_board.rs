@@ -3,8 +3,9 @@
 use std::io::Read as _;
 use std::net::TcpStream;
 
-use hedgerow_testkit::{TIMEOUT, until};
+use hedgerow_testkit::{Board, TIMEOUT, until};
 
+use crate::harness::program::HEDGEROW;
 use crate::health::file;
 use crate::write_log::Cluster;
 
@@ -43,4 +44,14 @@ fn a_pinned_service_runs_and_starts_without_the_other_boards() {
     cluster.cut_power(1);
     cluster.up(1);
     until("a new process answers", || answer().is_some_and(|it| Some(it) != first));
+}
+
+#[test]
+fn run_says_what_a_pinned_process_needs_to_run_alone() {
+    let board = Board::founder(HEDGEROW);
+    for (keys, warns) in [("name = 'a'", true), ("name = 'b'\nstate = 'state'", false)] {
+        let file = file(&board, &format!("{keys}\ncommand = ['sleep', '99']"));
+        let ran = board.text(&["run", &file, "--constraint", "node.hostname == founder"]);
+        assert_eq!((ran.code, ran.err.contains("tied to one board")), (Some(0), warns), "{ran:?}");
+    }
 }

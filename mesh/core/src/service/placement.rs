@@ -75,7 +75,9 @@ enum Attribute {
 }
 
 impl Constraint {
-    pub(crate) fn names_board(&self) -> bool {
+    /// Whether only one board can meet the condition.
+    #[doc(hidden)]
+    pub fn names_board(&self) -> bool {
         self.is_equal && matches!(self.attribute, Attribute::Hostname | Attribute::Id)
     }
 
