@@ -100,6 +100,10 @@ impl Failover {
             self.lease_to_cover = self.lease_to_cover.max(Some(asked));
         }
         let (lease, as_master) = match snapshot.reign {
+            // This agent is about to stop, and a new master may need longer for its first grant than a short lease lasts.
+            _ if stays_standby && self.needs_long_leases && self.preset.is_measured() => {
+                (self.preset.lease, false)
+            }
             _ if stays_standby => (asked, false),
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
             _ if is_standby => (asked, false),

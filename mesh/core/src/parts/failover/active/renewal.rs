@@ -205,16 +205,19 @@ impl Failover {
         self.extend_alone(ctx, instance);
     }
 
-    /// From now on, this board asks only for the longest lease.
+    /// From now on, this board asks only for the longest lease, and grants only that one as a standby.
     pub(crate) fn lengthen_leases(&mut self) {
         self.needs_long_leases = true;
     }
 
-    /// Whether a running instance still waits for that lease.
+    /// Whether a running instance, or the active of this standby, still waits for that lease.
     pub(crate) fn has_short_lease(&self, now: Time) -> bool {
         let mut running = self.assignments.values().filter(|it| it.run == Run::Running);
+        let mut granted = self.standby_watches.keys().filter_map(|it| self.granted.get(it));
+        let is_short = |until: Time| until <= now + self.preset.lease / 2;
         self.preset.is_measured()
-            && running.any(|it| it.lease.until() <= now + self.preset.lease / 2)
+            && (running.any(|it| is_short(it.lease.until()))
+                || granted.any(|it| it.promise.binds(now) && is_short(it.promise.until())))
     }
 
     /// With the preset `auto`: the times for a pair that works.

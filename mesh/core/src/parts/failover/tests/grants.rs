@@ -49,6 +49,19 @@ fn a_standby_grants_only_to_the_active_of_the_present_epoch() {
 }
 
 #[test]
+fn a_standby_that_stops_waits_until_it_has_granted_the_longest_lease() {
+    let mut bench = Fixture::new();
+    let (one, short) = (bench.one, |sent_ms| Renew { lease_ms: 625, ..renew(3, sent_ms, 0) });
+    bench.failover.preset = crate::base::promises::Preset::AUTO;
+    bench.learn_table(0, vec![row("kv", one, Some(bench.me))]);
+    assert_eq!(granted(&mut bench, 100, one, short(90)), Some((625, false)));
+    bench.failover.lengthen_leases();
+    assert!(bench.failover.has_short_lease(at(150)));
+    assert_eq!(granted(&mut bench, 200, one, short(190)), Some((5_000, false)));
+    assert!(!bench.failover.has_short_lease(at(250)));
+}
+
+#[test]
 fn a_master_grants_no_longer_than_its_own_lease_and_tells_a_replaced_active() {
     let mut bench = Fixture::new();
     let (one, two) = (bench.one, bench.two);
