@@ -12,9 +12,10 @@ impl Node {
         for (node, member) in self.members.iter().filter(|(it, _)| !self.members.has_left(it)) {
             findings.extend(self.reboot_finding(node));
             if member.record.board.is_witness() {
-                let text = match table.is_some_and(|it| it.voters.contains(node)) {
-                    true => "a witness: it has a vote, and runs nothing",
-                    false => "a witness: it has no vote now, and runs nothing",
+                let text = match table.map(|it| it.voters.contains(node)) {
+                    None => "a witness: it runs nothing",
+                    Some(true) => "a witness: it has a vote, and runs nothing",
+                    Some(false) => "a witness: it has no vote now, and runs nothing",
                 };
                 findings.push(BoardFinding::notice(BoardFinding::WITNESS, *node, text.to_owned()));
             }

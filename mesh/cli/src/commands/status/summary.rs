@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hedgerow::control::schema::{
     BoardState, ExtendedStatus, InstanceView, MeshProblem, ServiceState, Status,
 };
+use hedgerow_core::interface::findings::BoardFinding;
 
 use super::tables;
 use crate::base::context::Context;
@@ -138,6 +139,12 @@ impl Screen<'_> {
 
 fn all_is_well(status: &Status) -> &'static str {
     match status.survives {
+        _ if status.suspect == 1
+            && status.notices.iter().any(|it| it.code == BoardFinding::REBOOTING)
+            && status.down == 0 =>
+        {
+            "A board is rebooting."
+        }
         _ if status.suspect > 0 => {
             "A board does not answer. It is not yet known whether it is down."
         }
