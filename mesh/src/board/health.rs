@@ -164,7 +164,7 @@ fn memory_stall_permille(pressure: &str, meminfo: impl FnOnce() -> String) -> Op
 
 /// From now on, exactly the device `home` and the disks of these folders are measured.
 fn follow_states(disks: &Disks, home: &str, folders: &[PathBuf], sampler: &Thread) {
-    let table = if folders.is_empty() { String::new() } else { mounts::table() };
+    let table = if folders.is_empty() { Vec::new() } else { mounts::table() };
     let found = folders.iter().map(|folder| (Mount::of(&table, folder), folder));
     // A state cannot be there: its own disk is not mounted.
     let found: Vec<_> = found.filter(|(mount, _)| !mount.is_read_only_root()).collect();

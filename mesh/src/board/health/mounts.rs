@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// A line of the mount table.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Mount {
     /// `MAJOR:MINOR`. All mounts of one file system have the same.
     pub(super) device: String,
@@ -13,18 +13,17 @@ pub(super) struct Mount {
     is_read_only: bool,
 }
 
-pub(super) fn table() -> String {
-    super::text("/proc/self/mountinfo")
+pub(super) fn table() -> Vec<Mount> {
+    super::text("/proc/self/mountinfo").lines().filter_map(Mount::parse).collect()
 }
 
 impl Mount {
     /// The mount that holds `folder`, a path without links. A file server over the folder does not count.
-    pub(super) fn of(table: &str, folder: &Path) -> Self {
-        let above =
-            table.lines().filter_map(Self::parse).filter(|it| folder.starts_with(&it.point));
+    pub(super) fn of(table: &[Self], folder: &Path) -> Self {
+        let above = table.iter().filter(|it| folder.starts_with(&it.point));
         let disks = above.filter(|it| !(it.is_fuse && it.point == folder));
         let unknown = || Self { source: "disk".to_owned(), point: "/".into(), ..Self::default() };
-        disks.max_by_key(|it| it.point.as_os_str().len()).unwrap_or_else(unknown)
+        disks.max_by_key(|it| it.point.as_os_str().len()).cloned().unwrap_or_else(unknown)
     }
 
     /// The name for operators.
@@ -63,6 +62,7 @@ mod tests {
         let table = "1 0 179:2 / / ro shared:1 - ext4 /dev/mmcblk0p2 ro\n\
                      2 1 8:1 / /my\\040disk rw - ext4 /dev/sda1 rw\n\
                      3 2 0:50 / /my\\040disk/db rw - fuse.hedgerow hedgerow rw\n";
+        let table = &Vec::from_iter(table.lines().filter_map(Mount::parse));
         for state in ["/my disk/db", "/my disk"].map(Path::new) {
             let mount = Mount::of(table, state);
             assert_eq!(mount.name(), "/dev/sda1 at /my disk");
