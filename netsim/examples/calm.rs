@@ -9,6 +9,7 @@
 //! half of them take at most twice the shortest time, a quarter up to four times, and so on.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::rc::Rc;
@@ -56,6 +57,8 @@ struct Outages {
     pauses: Vec<Nanos>,
     /// The lengths of those that have ended with a new process.
     restarts: Vec<Nanos>,
+    /// When each process has begun.
+    starts: Vec<Nanos>,
 }
 
 struct Recorder(Rc<RefCell<Outages>>);
@@ -63,11 +66,14 @@ struct Recorder(Rc<RefCell<Outages>>);
 impl Watcher for Recorder {
     fn see(&mut self, seen: &Observation<'_>) {
         let SimEvent::Service(event) = seen.what else { return };
-        let Outages { since, pauses, restarts } = &mut *self.0.borrow_mut();
+        let Outages { since, pauses, restarts, starts } = &mut *self.0.borrow_mut();
         match event {
             ServiceEvent::Sleeps { .. } => *since = Some(seen.at),
             ServiceEvent::Wakes { .. } => pauses.extend(since.take().map(|it| seen.at - it)),
-            ServiceEvent::Begins { .. } => restarts.extend(since.take().map(|it| seen.at - it)),
+            ServiceEvent::Begins { .. } => {
+                restarts.extend(since.take().map(|it| seen.at - it));
+                starts.push(seen.at);
+            }
             _ => {}
         }
     }
@@ -76,11 +82,12 @@ impl Watcher for Recorder {
 fn main() -> Result<()> {
     let options = Options::parse();
     for preset in &options.preset {
-        let plan = scenario::parse(Path::new("calm.toml"), &options.scenario(preset)?)?;
+        let (text, stalls) = options.scenario(preset)?;
+        let plan = scenario::parse(Path::new("calm.toml"), &text)?;
         let outages = Rc::new(RefCell::new(Outages::default()));
         let outcome = campaign::run(&plan, Some(Box::new(Recorder(outages.clone()))));
         ensure!(outcome.findings.is_empty(), "{preset}: {:?}", outcome.findings);
-        let Outages { pauses, restarts, .. } = outages.take();
+        let Outages { pauses, restarts, starts, .. } = outages.take();
         let seconds = |all: &[Nanos]| all.iter().sum::<Nanos>() as f64 / SECOND as f64;
         println!(
             "{preset}: {} needless takeovers, {:.1} s in all; {} further pauses, {:.1} s in all",
@@ -89,12 +96,16 @@ fn main() -> Result<()> {
             pauses.len(),
             seconds(&pauses)
         );
+        let cause = |at: Nanos| stalls.range(..=at / (SECOND / 1000)).next_back().map(|it| *it.1);
+        println!("  after stalls of {:?} ms", Vec::from_iter(starts.into_iter().filter_map(cause)));
     }
     Ok(())
 }
 
 impl Options {
-    fn scenario(&self, preset: &str) -> Result<String> {
+    /// Also returns the begin and the length of each stall, milliseconds.
+    fn scenario(&self, preset: &str) -> Result<(String, BTreeMap<u64, u64>)> {
+        let mut stalls = BTreeMap::new();
         let Self { hours, loss, seed, .. } = self;
         let mut text = format!(
             "about = 'stalls'\nnodes = 3\nseed = {seed}\nlink = 'lan'\npreset = '{preset}'\nloss = {loss}\n\
@@ -112,11 +123,12 @@ impl Options {
             // A takeover changes the roles. With numbers of boards, the two presets would then meet other stalls.
             let role = random.pick(&["active", "standby", "master"]);
             let kind = random.pick(&["clog", "pause"]);
+            stalls.insert(at, ms);
             writeln!(
                 text,
                 "[[fault]]\nat = '{at}ms'\nfor = '{ms}ms'\ndo = '{kind}'\nnode = '{role}'"
             )?;
         }
-        Ok(text)
+        Ok((text, stalls))
     }
 }
