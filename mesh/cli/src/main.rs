@@ -201,6 +201,7 @@ fn start(context: &Context, starter: Starter, flags: UpArgs) -> Outcome {
 }
 
 fn daemon(context: &Context, flags: UpArgs) -> Outcome {
+    hedgerow::workload::memory::share_heaps();
     let runtime = Builder::new_multi_thread().worker_threads(DAEMON_THREADS).enable_all().build();
     runtime.map_err(|error| runtime_failure(&error))?.block_on(up::up(context, flags))
 }

@@ -77,6 +77,17 @@ fn is_future_lock_safe(limit_bytes: Option<u64>, mapped_bytes: u64) -> bool {
     limit_bytes.is_none_or(|limit| mapped_bytes / 2 > limit)
 }
 
+/// Lets all threads share a few heaps. Otherwise glibc gives the threads of each service their own, and each heap keeps about
+/// 1 MB of freed buffers. Call it before the first thread starts.
+pub fn share_heaps() {
+    #[cfg(target_env = "gnu")]
+    #[expect(unsafe_code, reason = "only the C library has this setting")]
+    // SAFETY: it only sets a number, which a thread reads at its first allocation.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 4);
+    }
+}
+
 /// Makes each allocation above 8 MiB a mapping of its own. Otherwise glibc takes it from a heap, and clears the part that the
 /// heap has already: 128 KiB for the nearly unused buffer of each FUSE worker.
 pub(crate) fn map_large_buffers() {
