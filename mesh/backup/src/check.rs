@@ -9,11 +9,11 @@ use serde::de::IgnoredAny;
 
 use crate::error::if_intact;
 use crate::inventory::{INVENTORY, Inventory};
-use crate::key::KeyFiles;
+use crate::key::{KEYS, KeyFiles};
 use crate::pack::{DATA, Pack, PackReader};
 use crate::pack_set::Health;
-use crate::repository::{BACKUPS, KEYS};
-use crate::{Backup, PackSet, Repository, Result};
+use crate::repository::BACKUPS;
+use crate::{Backup, PackSet, Repository, Result, Target};
 
 /// The result of a check.
 #[derive(Debug, Default, Serialize)]
@@ -68,7 +68,7 @@ impl Repository {
         let (listing, inventory) = (self.list()?, Inventory::read(self)?);
         let mut faults = listing.faults;
         let mut add_fault = |file, kind| faults.push(Fault { file, kind, affected: Vec::new() });
-        let keys = KeyFiles::read(&self.path().join(KEYS))?;
+        let keys = KeyFiles::read(self.target())?;
         keys.damaged.iter().for_each(|it| add_fault(format!("{KEYS}/{it}"), FaultKind::Damaged));
         keys.missing.iter().for_each(|it| add_fault(format!("{KEYS}/{it}"), FaultKind::Missing));
         inventory.damaged.iter().for_each(|it| add_fault(it.clone(), FaultKind::Damaged));
@@ -80,8 +80,7 @@ impl Repository {
         folders.extend(self.pack_set_folders()?);
         let (mut bytes, mut total) = (0, 0);
         for folder in &folders {
-            let size = |it: &Pack| self.path().join(it.file()).metadata().map_or(0, |it| it.len());
-            total += Pack::list(self, folder)?.iter().map(size).sum::<u64>();
+            total += Pack::list(self, folder)?.iter().filter_map(|it| it.bytes).sum::<u64>();
         }
         for folder in &folders {
             faults.extend(self.check_folder(
@@ -119,15 +118,14 @@ impl Repository {
     /// Whether `path` has the intact content of `file`, which is a path in the repository. A key file is verified in
     /// its place.
     pub fn is_intact(&self, file: &str, path: &Path) -> Result<bool> {
+        let folder = Target::folder(path.parent().unwrap_or(path));
+        let place = (&folder, &*path.file_name().unwrap_or_default().to_string_lossy());
         let read = match file.split_once('/') {
             Some((KEYS, name)) => {
-                return Ok(KeyFiles::read(&self.path().join(KEYS))?
-                    .damaged
-                    .iter()
-                    .all(|it| it != name));
+                return Ok(KeyFiles::read(self.target())?.damaged.iter().all(|it| it != name));
             }
-            Some((DATA, _)) => PackReader::verify(self, file, path),
-            _ => self.read_document_at(file, path.to_owned()).map(|_: IgnoredAny| ()),
+            Some((DATA, _)) => PackReader::verify(self, file, place),
+            _ => self.read_document_at(file, place).map(|_: IgnoredAny| ()),
         };
         Ok(if_intact(read)?.is_some())
     }

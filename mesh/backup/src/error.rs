@@ -49,6 +49,9 @@ pub enum Error {
     /// A limit of the format is reached.
     #[error("the backup is too large: {0}")]
     TooLarge(&'static str),
+    /// The address of a [`Target`](crate::Target) is wrong, or its credentials are missing.
+    #[error("cannot use {0}: {1}")]
+    Target(PathBuf, String),
     /// A file system operation failed.
     #[error("cannot {doing} {path}: {source}")]
     Io {
@@ -74,6 +77,7 @@ impl Error {
             Self::Full(_) => "disk-full",
             Self::GivenUp => "given-up",
             Self::TooLarge(_) => "too-large",
+            Self::Target(..) => "usage",
             Self::Io { .. } => "backup-folder",
         }
     }
@@ -91,7 +95,6 @@ impl Error {
     pub(crate) fn reading(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| match source.kind() {
             io::ErrorKind::NotFound => Self::Missing(path.to_owned()),
-            io::ErrorKind::UnexpectedEof => Self::Damaged(path.to_owned()),
             _ if source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) => {
                 Self::Damaged(path.to_owned())
             }

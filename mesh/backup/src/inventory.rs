@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::key::{NAME_DIGITS, random_name};
+use crate::key::random_name;
 use crate::marker::Marker;
 use crate::pack::Pack;
-use crate::{Backup, Repository, Result, folder};
+use crate::{Backup, Error, Repository, Result};
 
 pub(crate) const INVENTORY: &str = "inventory";
 
@@ -32,16 +32,17 @@ pub(crate) struct Inventory {
 impl Inventory {
     pub(crate) fn read(repository: &Repository) -> Result<Self> {
         let mut all = Self::default();
-        for name in folder::hex_names(&repository.path().join(INVENTORY), NAME_DIGITS)? {
+        for name in repository.target().own_names(INVENTORY)? {
             let file = format!("{INVENTORY}/{name}");
-            match repository.intact_document::<Self>(&file)? {
-                Some(one) => {
+            match repository.read_document::<Self>(&file) {
+                Ok(one) => {
                     all.backups.extend(one.backups);
                     all.packs.extend(one.packs);
                     all.number = all.number.max(one.number);
                 }
-                None if repository.path().join(&file).exists() => all.damaged.push(file.clone()),
-                None => {}
+                Err(Error::Damaged(_)) => all.damaged.push(file.clone()),
+                Err(Error::Missing(_)) => {}
+                Err(error) => return Err(error),
             }
             all.files.push(file);
         }
@@ -67,8 +68,6 @@ impl Inventory {
     }
 
     pub(crate) fn remove_files(&mut self, repository: &Repository) -> Result<()> {
-        self.files
-            .drain(..)
-            .try_for_each(|it| folder::remove(&repository.path().join(it)).map(drop))
+        self.files.drain(..).try_for_each(|it| repository.target().remove(&it))
     }
 }

@@ -11,7 +11,10 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::error::if_intact;
-use crate::{Error, Result, folder};
+use crate::{Error, Result, Target};
+
+/// The folder with the key files.
+pub(crate) const KEYS: &str = "keys";
 
 /// The version of the format.
 const FORMAT: u32 = 1;
@@ -24,7 +27,7 @@ const KEY_FILES_MAX: usize = 16;
 const MEMORY_KIB_MAX: u32 = 1 << 20;
 const PASSES_MAX: u32 = 16;
 /// The number of hexadecimal digits in the name of a file or pack set.
-pub(crate) const NAME_DIGITS: usize = 32;
+const NAME_DIGITS: usize = 32;
 
 /// The name of a blob.
 pub(crate) type BlobId = [u8; 16];
@@ -88,8 +91,8 @@ impl MasterKey {
         Zeroizing::new(blake3::keyed_hash(&key, name.as_bytes()).into())
     }
 
-    /// Writes the two files that hold this key under a passphrase, and returns their names.
-    pub(crate) fn store(&self, keys: &Path, passphrase: &str) -> Result<[String; 2]> {
+    /// Writes the two files that hold this key under a passphrase.
+    pub(crate) fn store(&self, target: &Target, folder: &str, passphrase: &str) -> Result<()> {
         if passphrase.is_empty() {
             return Err(Error::EmptyPassphrase);
         }
@@ -97,12 +100,11 @@ impl MasterKey {
         let mut wrapped =
             Wrapped { format: FORMAT, memory_kib: 64 << 10, passes: 3, lanes: 4, salt, key };
         let mut secret = Zeroizing::new(self.secret.to_vec());
-        wrapped.cipher(keys, passphrase)?.seal(0, &[], &mut secret);
+        wrapped.cipher(target.path(), passphrase)?.seal(0, &[], &mut secret);
         wrapped.key = HEXLOWER.encode(&secret);
         let bytes = serde_json::to_vec(&wrapped).expect("all fields are texts and numbers");
         let names = COPIES.map(|suffix| checksum(&bytes) + suffix);
-        names.iter().try_for_each(|name| write(keys, name, &bytes))?;
-        Ok(names)
+        names.iter().try_for_each(|name| write(target, folder, name, &bytes))
     }
 }
 
@@ -130,12 +132,12 @@ impl FileKey {
 
 impl KeyFiles {
     /// The name of a key file is its checksum. This distinguishes damage from a wrong passphrase.
-    pub(crate) fn read(keys: &Path) -> Result<Self> {
-        let (mut found, names) = (Self::default(), folder::names(keys)?);
+    pub(crate) fn read(target: &Target) -> Result<Self> {
+        let (mut found, names) = (Self::default(), target.names(KEYS)?);
         for name in &names {
             let stem = COPIES.iter().find_map(|suffix| name.strip_suffix(suffix));
-            let Some(stem) = stem.filter(|it| folder::is_hex(it, NAME_DIGITS)) else { continue };
-            let bytes = if_intact(folder::read(&keys.join(name), FILE_BYTES_MAX))?;
+            let Some(stem) = stem.filter(|it| is_name(it)) else { continue };
+            let bytes = if_intact(target.read(&format!("{KEYS}/{name}"), 0, FILE_BYTES_MAX))?;
             match bytes.filter(|bytes| checksum(bytes) == stem) {
                 Some(_) if found.intact.iter().any(|(known, _)| known == stem) => {}
                 Some(bytes) => found.intact.push((stem.to_owned(), bytes)),
@@ -175,11 +177,11 @@ impl KeyFiles {
     }
 
     /// Writes each damaged or missing file again from its second copy.
-    pub(crate) fn repair(&self, keys: &Path) -> Result<()> {
+    pub(crate) fn repair(&self, target: &Target) -> Result<()> {
         for name in self.damaged.iter().chain(&self.missing) {
             if let Some((_, bytes)) = self.intact.iter().find(|(stem, _)| name.starts_with(stem)) {
-                folder::remove(&keys.join(name))?;
-                write(keys, name, bytes)?;
+                target.remove(&format!("{KEYS}/{name}"))?;
+                write(target, KEYS, name, bytes)?;
             }
         }
         Ok(())
@@ -216,15 +218,22 @@ pub(crate) fn random_name() -> String {
     HEXLOWER.encode(&random()[..NAME_DIGITS / 2])
 }
 
+/// Whether a name has the form that this crate gives its files. Other files are ignored.
+pub(crate) fn is_name(name: &str) -> bool {
+    name.len() == NAME_DIGITS && name.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 fn random() -> [u8; 32] {
     let random = ring::rand::generate(&ring::rand::SystemRandom::new());
     random.expect("the operating system gives random bytes").expose()
 }
 
-fn write(keys: &Path, name: &str, bytes: &[u8]) -> Result<()> {
-    let mut file = folder::NewFile::create(keys.join(format!(".{}", random_name())))?;
-    file.write(bytes)?;
-    file.finish(&keys.join(name))
+fn write(target: &Target, folder: &str, name: &str, bytes: &[u8]) -> Result<()> {
+    target.write(
+        &format!("{folder}/.{}", random_name()),
+        &format!("{folder}/{name}"),
+        bytes.to_vec(),
+    )
 }
 
 fn checksum(bytes: &[u8]) -> String {

@@ -1,6 +1,6 @@
-//! Encrypted, incremental backups of services in a folder.
+//! Encrypted, incremental backups of services in a folder, on S3 or by SFTP.
 //!
-//! The crate has no network, and knows nothing of a mesh: a [`Backup`] lists services, and each service lists items. The
+//! The crate knows nothing of a mesh: a [`Backup`] lists services, and each service lists items. The
 //! folder may be on exFAT, SMB or NFS. No file is changed or replaced, and no rule needs a lock or a clock to be right.
 //! Packs and the order of writes follow the [design of restic](https://restic.readthedocs.io/en/stable/100_references.html).
 //! `docs/reference/backup.md` has the format and its rules.
@@ -17,7 +17,6 @@
 
 mod check;
 mod error;
-mod folder;
 mod inventory;
 mod keep;
 mod key;
@@ -28,6 +27,8 @@ mod pack_set;
 mod prune;
 mod record;
 mod repository;
+mod store;
+mod target;
 mod write;
 
 pub use self::check::{Affected, Checked, Fault, FaultKind};
@@ -37,6 +38,7 @@ pub use self::pack_set::{Content, PackSet};
 pub use self::prune::Pruned;
 pub use self::record::{Backup, Item, Service};
 pub use self::repository::{Listing, Repository};
+pub use self::target::Target;
 pub use self::write::{ContentWriter, Draft, PackSetWriter};
 
 type Result<T, E = Error> = std::result::Result<T, E>;

@@ -7,14 +7,12 @@
 //! ```
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::thread::{self, JoinHandle};
 
-use crate::folder::{self, NewFile};
-use crate::key::{BlobId, FileKey, NAME_DIGITS, random_name};
+use crate::error::if_intact;
+use crate::key::{BlobId, FileKey, is_name, random_name};
 use crate::marker::Marker;
-use crate::{Error, Repository, Result};
+use crate::{Error, Repository, Result, Target};
 
 /// The folder with the pack sets.
 pub(crate) const DATA: &str = "data";
@@ -22,13 +20,20 @@ pub(crate) const DATA: &str = "data";
 pub(crate) const PACK_BYTES: u32 = 16 << 20;
 /// The longest content of a blob.
 pub(crate) const BLOB_BYTES_MAX: usize = 1 << 20;
+/// No pack is longer, with its last blob and its index.
+const FILE_BYTES_MAX: usize = PACK_BYTES as usize + 3 * BLOB_BYTES_MAX;
 /// What encryption and the first byte add to a blob, at most.
 const OVERHEAD_BYTES: usize = 17;
 const PACK_BLOBS_MAX: usize = 1 << 16;
 const ROW_BYTES: usize = 20;
 const INDEX: &[u8] = b"index";
 const RETIRED: &str = ".retired";
-const BUFFER_BYTES: usize = 1 << 20;
+/// The index of a pack with chunks that cannot be compressed fits into one read of this size.
+const TAIL_BYTES: u32 = 21 << 10;
+/// Each read that continues the last one is twice as long, up to this size.
+const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// A read still continues the last one after this gap: later backups replace single chunks of a file.
+const GAP_BYTES_MAX: usize = 64 << 10;
 
 /// One entry of a pack's index: a blob and its position.
 #[derive(Clone, Copy, Debug)]
@@ -44,14 +49,18 @@ pub(crate) struct Pack {
     /// `data/PACK_SET/NAME`.
     pub(crate) name: String,
     pub(crate) is_retired: bool,
+    pub(crate) bytes: Option<u64>,
 }
 
 /// A pack that is open to be read.
 #[derive(Debug)]
 pub(crate) struct PackReader {
-    file: File,
-    path: PathBuf,
+    target: Target,
+    file: String,
+    bytes: Option<u64>,
     key: FileKey,
+    /// The offset and the bytes of the last read.
+    buffer: (usize, Vec<u8>),
 }
 
 /// Writes blobs into new packs of one pack set.
@@ -61,15 +70,31 @@ pub(crate) struct PackWriter<'a> {
     pack_set: String,
     compressor: zstd::bulk::Compressor<'static>,
     open: Option<OpenPack>,
+    /// Stores one pack while the next one is filled.
+    upload: Upload,
     /// The names of the finished packs.
     pub(crate) written: Vec<String>,
     /// The total size of the finished packs.
     pub(crate) bytes: u64,
 }
 
+struct Upload(Option<JoinHandle<Result<()>>>);
+
+impl Upload {
+    fn wait(&mut self) -> Result<()> {
+        self.0.take().map_or(Ok(()), |it| it.join().expect("a write does not panic"))
+    }
+}
+
+impl Drop for Upload {
+    /// No write may outlive its marker.
+    fn drop(&mut self) {
+        let _ = self.wait();
+    }
+}
+
 struct OpenPack {
     name: String,
-    file: NewFile,
     key: FileKey,
     buffer: Vec<u8>,
     index: Vec<u8>,
@@ -79,13 +104,19 @@ struct OpenPack {
 impl Pack {
     /// The packs in the folder of a pack set.
     pub(crate) fn list(repository: &Repository, pack_set: &str) -> Result<Vec<Self>> {
-        let names = folder::names(&repository.path().join(DATA).join(pack_set))?;
-        let packs = names.iter().filter_map(|file| {
-            let name = file.strip_suffix(RETIRED).unwrap_or(file);
-            let pack = Self { name: format!("{DATA}/{pack_set}/{name}"), is_retired: name != file };
-            folder::is_hex(name, NAME_DIGITS).then_some(pack)
-        });
-        Ok(packs.collect())
+        let entries = repository.target().entries(&format!("{DATA}/{pack_set}"))?;
+        let mut packs = Vec::from_iter(entries.iter().filter_map(|file| {
+            let name = file.name.strip_suffix(RETIRED).unwrap_or(&file.name);
+            let (is_retired, bytes) = (name != file.name, file.bytes);
+            is_name(name).then(|| Self {
+                name: format!("{DATA}/{pack_set}/{name}"),
+                is_retired,
+                bytes,
+            })
+        }));
+        // After an interrupted rename, the pack is not retired yet, and its second name is no second copy.
+        packs.dedup_by(|a, b| a.name == b.name);
+        Ok(packs)
     }
 
     /// The path of the pack in the repository.
@@ -93,45 +124,49 @@ impl Pack {
         format!("{}{}", self.name, if self.is_retired { RETIRED } else { "" })
     }
 
-    /// Renames the pack, so that later backups do not reuse its blobs. This needs no free space, and is never undone.
+    /// Renames the pack, so that later backups do not reuse its blobs. This is never undone. Only S3 needs free space for it.
     pub(crate) fn retire(&mut self, repository: &Repository) -> Result<()> {
-        let from = repository.path().join(&self.name);
         if !self.is_retired {
-            match fs::rename(&from, repository.path().join(self.name.clone() + RETIRED)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                renamed => renamed.map_err(Error::io("rename", &from))?,
-            }
+            repository.target().rename(&self.name, &(self.name.clone() + RETIRED))?;
             self.is_retired = true;
         }
         Ok(())
     }
 
-    /// Also tries the retired name: another process may have retired the pack since it was listed.
-    pub(crate) fn open(&self, repository: &Repository) -> Result<PackReader> {
-        let mut path = repository.path().join(self.file());
-        let mut file = File::open(&path);
-        if file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-            path = repository.path().join(self.name.clone() + RETIRED);
-            file = File::open(&path);
-        }
-        let file = file.map_err(Error::reading(&path))?;
-        Ok(PackReader { file, path, key: repository.key().of_file(&self.name) })
+    pub(crate) fn open(&self, repository: &Repository) -> PackReader {
+        let (target, key) = (repository.target().clone(), repository.key().of_file(&self.name));
+        PackReader { target, file: self.file(), bytes: self.bytes, key, buffer: Default::default() }
     }
 }
 
 impl PackReader {
-    /// Reads every blob of `path`, as the pack whose path in the repository is `name`.
-    pub(crate) fn verify(repository: &Repository, name: &str, path: &Path) -> Result<()> {
-        let file = File::open(path).map_err(Error::reading(path))?;
+    /// Reads every blob of `file` in a local `folder`, as the pack whose path in the repository is `name`.
+    pub(crate) fn verify(
+        repository: &Repository,
+        name: &str,
+        (folder, file): (&Target, &str),
+    ) -> Result<()> {
+        let bytes = folder.path().join(file).metadata().ok().map(|it| it.len());
         let key = repository.key().of_file(name.strip_suffix(RETIRED).unwrap_or(name));
-        let mut pack = Self { file, path: path.to_owned(), key };
+        let mut pack = Self {
+            target: folder.clone(),
+            file: file.to_owned(),
+            bytes,
+            key,
+            buffer: Default::default(),
+        };
         pack.index()?.into_iter().try_for_each(|row| pack.blob(repository, row).map(drop))
     }
 
     pub(crate) fn index(&mut self) -> Result<Vec<Row>> {
-        let size = self.file.metadata().map_err(Error::reading(&self.path))?.len();
+        let size = match self.bytes {
+            Some(size) => size,
+            None => self.fill(0, FILE_BYTES_MAX).map(|()| self.buffer.1.len() as u64)?,
+        };
         let end = u32::try_from(size).ok().and_then(|it| it.checked_sub(4));
         let end = end.ok_or_else(|| self.damaged())?;
+        let tail = end.saturating_sub(TAIL_BYTES);
+        if_intact(self.fill(tail as usize, (end - tail) as usize + 4))?;
         let length =
             u32::from_le_bytes(self.read_at(end, 4)?.try_into().expect("4 bytes were read"));
         let is_within_limits = length as usize <= PACK_BLOBS_MAX * ROW_BYTES + OVERHEAD_BYTES;
@@ -163,14 +198,36 @@ impl PackReader {
     }
 
     fn read_at(&mut self, offset: u32, length: u32) -> Result<Vec<u8>> {
-        let mut bytes = vec![0; length as usize];
-        let found = self.file.seek(SeekFrom::Start(offset.into()));
-        found.and_then(|_| self.file.read_exact(&mut bytes)).map_err(Error::reading(&self.path))?;
-        Ok(bytes)
+        let (offset, length) = (offset as usize, length as usize);
+        if self.buffered(offset, length).is_none() {
+            let (start, last) = (self.buffer.0, self.buffer.1.len());
+            let continues = (start..=start + last + GAP_BYTES_MAX).contains(&offset);
+            let ahead = if continues { READ_AHEAD_BYTES_MAX.min(2 * last) } else { 0 };
+            // A bad sector further on says nothing about these bytes.
+            if ahead <= length || if_intact(self.fill(offset, ahead))?.is_none() {
+                self.fill(offset, length)?;
+            }
+        }
+        self.buffered(offset, length).map(<[u8]>::to_vec).ok_or_else(|| self.damaged())
+    }
+
+    fn buffered(&self, offset: usize, length: usize) -> Option<&[u8]> {
+        self.buffer.1.get(offset.checked_sub(self.buffer.0)?..)?.get(..length)
+    }
+
+    /// Also tries the retired name: another process may have retired the pack since it was listed.
+    fn fill(&mut self, offset: usize, length: usize) -> Result<()> {
+        match self.target.read(&self.file, offset as u64, length) {
+            Err(Error::Missing(_)) if !self.file.ends_with(RETIRED) => {
+                self.file += RETIRED;
+                self.fill(offset, length)
+            }
+            read => read.map(|bytes| self.buffer = (offset, bytes)),
+        }
     }
 
     fn damaged(&self) -> Error {
-        Error::Damaged(self.path.clone())
+        Error::Damaged(self.target.path().join(&self.file))
     }
 }
 
@@ -178,10 +235,19 @@ impl<'a> PackWriter<'a> {
     pub(crate) fn new(repository: &'a Repository, marker: &'a Marker, pack_set: &str) -> Self {
         let compressor = zstd::bulk::Compressor::new(3).expect("zstd has this level");
         let pack_set = pack_set.to_owned();
-        Self { repository, marker, pack_set, compressor, open: None, written: Vec::new(), bytes: 0 }
+        Self {
+            repository,
+            marker,
+            pack_set,
+            compressor,
+            open: None,
+            upload: Upload(None),
+            written: Vec::new(),
+            bytes: 0,
+        }
     }
 
-    /// After an error, the blobs since the last finished pack are lost.
+    /// After an error, the blobs since the last flush are lost.
     pub(crate) fn put(&mut self, id: BlobId, content: &[u8]) -> Result<()> {
         if content.len() > BLOB_BYTES_MAX {
             return Err(Error::TooLarge("a blob has more than 1 MiB"));
@@ -190,40 +256,49 @@ impl<'a> PackWriter<'a> {
         let mut blob = Vec::with_capacity(content.len() + OVERHEAD_BYTES);
         blob.push(u8::from(packed.is_some()));
         blob.extend_from_slice(packed.as_deref().unwrap_or(content));
-        let mut pack = self.open.take().map_or_else(|| self.begin(), Ok)?;
+        let mut pack = self.open.take().unwrap_or_else(|| self.begin());
         pack.key.seal(pack.offset, &id, &mut blob);
         let length = u32::try_from(blob.len()).expect("a blob is short");
         pack.index.extend(id.into_iter().chain(length.to_le_bytes()));
         pack.offset += length;
         pack.buffer.extend_from_slice(&blob);
-        if pack.buffer.len() >= BUFFER_BYTES {
-            pack.file.write(&pack.buffer)?;
-            pack.buffer.clear();
-        }
         let is_full = pack.offset >= PACK_BYTES || pack.index.len() >= PACK_BLOBS_MAX * ROW_BYTES;
         self.open = Some(pack);
-        if is_full { self.flush() } else { Ok(()) }
+        if is_full { self.close() } else { Ok(()) }
     }
 
     /// Makes all blobs durable.
     pub(crate) fn flush(&mut self) -> Result<()> {
+        self.close()?;
+        self.upload.wait()
+    }
+
+    fn close(&mut self) -> Result<()> {
         let Some(mut pack) = self.open.take() else { return Ok(()) };
         pack.key.seal(pack.offset, INDEX, &mut pack.index);
         let length = u32::try_from(pack.index.len()).expect("an index is short");
         pack.buffer.extend_from_slice(&pack.index);
         pack.buffer.extend_from_slice(&length.to_le_bytes());
-        pack.file.write(&pack.buffer)?;
-        folder::create(&self.repository.path().join(DATA))?;
-        pack.file.finish(&self.repository.path().join(&pack.name))?;
+        self.upload.wait()?;
+        let (target, draft, name) =
+            (self.repository.target().clone(), self.marker.draft(), pack.name.clone());
+        let upload = thread::Builder::new().spawn(move || target.write(&draft, &name, pack.buffer));
+        self.upload.0 = Some(upload.map_err(Error::io("write", self.repository.path()))?);
         self.bytes += u64::from(pack.offset + length + 4);
         self.written.push(pack.name);
         Ok(())
     }
 
-    fn begin(&self) -> Result<OpenPack> {
+    fn begin(&self) -> OpenPack {
         let name = format!("{DATA}/{}/{}", self.pack_set, random_name());
-        let (file, key) = (self.marker.new_file()?, self.repository.key().of_file(&name));
-        Ok(OpenPack { name, file, key, buffer: Vec::new(), index: Vec::new(), offset: 0 })
+        let buffer = Vec::with_capacity(FILE_BYTES_MAX);
+        OpenPack {
+            key: self.repository.key().of_file(&name),
+            name,
+            buffer,
+            index: Vec::new(),
+            offset: 0,
+        }
     }
 }
 

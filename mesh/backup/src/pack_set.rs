@@ -13,8 +13,10 @@ use crate::{Error, Item, Repository, Result, list};
 /// The maximum number of blobs that a backup leaves in one pack set: 512 GiB in chunks of 16 KiB. Older releases
 /// read no more.
 pub(crate) const PACK_SET_BLOBS_MAX: usize = 1 << 25;
-/// How many packs stay open. The chunks of a state that has changed often are spread over many packs.
+/// How many packs keep their last read. The chunks of a state that has changed often are spread over many packs.
 const OPEN_PACKS_MAX: usize = 16;
+/// Each index on another computer costs a round trip.
+const INDEXES_AT_ONCE: usize = 16;
 
 /// The blobs of one pack set.
 #[derive(Debug)]
@@ -79,8 +81,10 @@ impl PackSet {
         let mut listed = Pack::list(repository, folder)?;
         listed.sort_by_key(|pack| pack.is_retired);
         let (mut packs, mut unreadable, mut entries) = (Vec::new(), Vec::new(), Vec::new());
-        for found in listed.into_iter().filter(wanted) {
-            let rows = match found.open(repository).and_then(|mut it| it.index()) {
+        listed.retain(wanted);
+        let indexes = listed.chunks(INDEXES_AT_ONCE).flat_map(|it| read_indexes(repository, it));
+        for (found, index) in listed.iter().cloned().zip(indexes) {
+            let rows = match index {
                 Err(Error::Missing(_)) => continue,
                 rows => if_intact(rows)?,
             };
@@ -156,11 +160,10 @@ impl PackSet {
         let index = self.open.iter().position(|(open, _)| *open == pack);
         let mut reader = match index {
             Some(index) => self.open.remove(index).1,
-            None => self.packs[pack as usize].open(&self.repository)?,
+            None => self.packs[pack as usize].open(&self.repository),
         };
         let read = reader.blob(&self.repository, row);
         if let Err(Error::Damaged(_)) = read {
-            drop(reader);
             self.entries[at].is_damaged = true;
             // An error is harmless: no backup can reuse a pack on a disk that is not writable.
             let _ = self.packs[pack as usize].retire(&self.repository);
@@ -171,11 +174,6 @@ impl PackSet {
         self.open.truncate(OPEN_PACKS_MAX - 1);
         self.open.insert(0, (pack, reader));
         read
-    }
-
-    /// SMB cannot rename or remove an open file.
-    pub(crate) fn close_packs(&mut self) {
-        self.open.clear();
     }
 
     /// The entries of a blob.
@@ -227,8 +225,21 @@ impl PackSet {
     }
 
     pub(crate) fn path(&self) -> PathBuf {
-        self.repository.path().join(DATA).join(&self.folder)
+        self.repository.path().join(self.name())
     }
+
+    /// Its path in the repository.
+    pub(crate) fn name(&self) -> String {
+        format!("{DATA}/{}", self.folder)
+    }
+}
+
+fn read_indexes(repository: &Repository, packs: &[Pack]) -> Vec<Result<Vec<Row>>> {
+    std::thread::scope(|scope| {
+        let threads =
+            Vec::from_iter(packs.iter().map(|it| scope.spawn(|| it.open(repository).index())));
+        threads.into_iter().map(|it| it.join().expect("a read does not panic")).collect()
+    })
 }
 
 impl<S: std::borrow::BorrowMut<PackSet>> Content<S> {

@@ -10,7 +10,6 @@
 //! the backup. A retired pack is still readable, and the next prune continues its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 
 use serde::Serialize;
 
@@ -22,7 +21,7 @@ use crate::pack::{PACK_BYTES, Pack, PackWriter};
 use crate::pack_set::Health;
 use crate::record::short;
 use crate::repository::BACKUPS;
-use crate::{Backup, Error, Fault, Item, Keep, PackSet, Repository, Result, folder};
+use crate::{Backup, Error, Fault, Item, Keep, PackSet, Repository, Result};
 
 /// A pack is rewritten if less than this percentage of it is needed.
 const NEEDED_PERCENT_MIN: u64 = 80;
@@ -175,22 +174,20 @@ impl Prune<'_> {
         if to_remove.is_empty() {
             return Ok(());
         }
+        let target = self.repository.target();
         self.inventory.backups.retain(|id, _| !to_remove.contains(&id.as_str()));
         self.write_inventory()?;
         // If the old inventory reappeared after a power cut, it would report these backups as missing.
-        self.sync(INVENTORY)?;
-        let backups = self.repository.path().join(BACKUPS);
+        target.sync(INVENTORY)?;
+        let files = target.entries(BACKUPS)?;
         for id in to_remove {
-            self.done.removed_bytes += folder::remove(&backups.join(id))?;
+            target.remove(&format!("{BACKUPS}/{id}"))?;
+            self.done.removed_bytes +=
+                files.iter().find(|it| it.name == *id).and_then(|it| it.bytes).unwrap_or(0);
             self.done.removed.push(short(id).to_owned());
         }
         // A backup must not reappear without its data after a power cut.
-        self.sync(BACKUPS)
-    }
-
-    fn sync(&self, name: &str) -> Result<()> {
-        let path = self.repository.path().join(name);
-        if path.exists() { folder::sync(&path) } else { Ok(()) }
+        target.sync(BACKUPS)
     }
 
     /// If the disk is full, this removes the inventory: a wrong inventory is worse than none.
@@ -220,14 +217,13 @@ impl Prune<'_> {
             to_remove.append(&mut pack_set.unreadable);
             self.inventory.packs.retain(|name| !name.contains(folder));
         }
-        pack_set.close_packs();
         before_retiring();
         if !self.delete(folder, to_remove, &[])? {
             return Ok(false);
         }
         if items.is_empty() {
             // A folder that is not empty stays.
-            let _ = fs::remove_dir(pack_set.path());
+            let _ = self.repository.target().store.remove_folder(&pack_set.name());
         }
         self.repack(&mut pack_set, &sparse)
     }
@@ -239,7 +235,7 @@ impl Prune<'_> {
         let (mut to_remove, mut pending_bytes) = (Vec::new(), 0);
         for (index, at) in sparse.iter().enumerate() {
             let mut is_saved = true;
-            for row in pack_set.packs[*at].open(self.repository)?.index()? {
+            for row in pack_set.packs[*at].open(self.repository).index()? {
                 let copies = pack_set.copies(row.id);
                 if !pack_set.entries[copies.clone()].iter().any(|it| it.is_needed)
                     || copied.contains(&row.id)
@@ -261,7 +257,6 @@ impl Prune<'_> {
             if pending_bytes >= BATCH_BYTES || index + 1 == sparse.len() {
                 writer.flush()?;
                 self.done.written_bytes += std::mem::take(&mut writer.bytes);
-                pack_set.close_packs();
                 let needed: Vec<_> = relied_on.iter().chain(&writer.written).collect();
                 if !self.delete(&pack_set.folder, std::mem::take(&mut to_remove), &needed)? {
                     return Ok(false);
@@ -295,7 +290,8 @@ impl Prune<'_> {
             return Ok(false);
         }
         for pack in to_remove {
-            self.done.removed_bytes += folder::remove(&self.repository.path().join(pack.file()))?;
+            self.repository.target().remove(&pack.file())?;
+            self.done.removed_bytes += pack.bytes.unwrap_or(0);
             self.inventory.packs.remove(&pack.name);
         }
         Ok(true)

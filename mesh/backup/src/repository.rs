@@ -1,22 +1,20 @@
 //! The folder with all backups: its creation, its key, and its small files.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::Path;
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::check::{Affected, Fault, FaultKind};
-use crate::error::if_intact;
 use crate::inventory::Inventory;
-use crate::key::{BlobId, KeyFiles, MasterKey, NAME_DIGITS, random_name};
+use crate::key::{BlobId, KEYS, KeyFiles, MasterKey, random_name};
 use crate::marker::Marker;
 use crate::pack::{DATA, decompress};
 use crate::record::short;
-use crate::{Backup, Error, Result, folder};
+use crate::{Backup, Error, Result, Target};
 
-pub(crate) const KEYS: &str = "keys";
 pub(crate) const BACKUPS: &str = "backups";
 /// The longest JSON in the file of a backup or an inventory.
 const DOCUMENT_BYTES_MAX: usize = 32 << 20;
@@ -25,7 +23,7 @@ const FILE_SYSTEM_ENTRIES: [&str; 3] = ["lost+found", "System Volume Information
 
 /// A folder with backups, and its key. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Repository(Arc<(PathBuf, MasterKey)>);
+pub struct Repository(Arc<(Target, MasterKey)>);
 
 /// The backups of a repository.
 #[derive(Debug, Default)]
@@ -37,68 +35,108 @@ pub struct Listing {
     pub faults: Vec<Fault>,
 }
 
+impl Target {
+    /// Whether a repository has been created here.
+    pub fn has_repository(&self) -> Result<bool> {
+        if self.is_folder() {
+            return Ok(Repository::exists(self.path()));
+        }
+        let names = self.names("")?;
+        let has = |name| names.iter().any(|it| it == name);
+        Ok(has(KEYS) || has(BACKUPS) && has(DATA))
+    }
+
+    /// Fails unless [`Target::create`] can use this place: it is empty, or only its last part is missing.
+    pub fn check_new(&self) -> Result<()> {
+        if self.is_folder() && !self.path().parent().is_none_or(Path::is_dir) {
+            return Err(Error::NoParent(self.path().into()));
+        }
+        let is_empty = self.names("")?.iter().all(|name| FILE_SYSTEM_ENTRIES.contains(&&**name));
+        if is_empty || self.has_repository()? {
+            Ok(())
+        } else {
+            Err(Error::NotEmpty(self.path().into()))
+        }
+    }
+
+    /// Creates a repository, or opens the one that is here.
+    pub fn create(&self, passphrase: &str) -> Result<Repository> {
+        if self.has_repository()? {
+            return self.open(passphrase);
+        }
+        self.check_new()?;
+        self.store.create_folder("").map_err(|error| match error.kind() {
+            ErrorKind::NotFound => Error::NoParent(self.path().into()),
+            _ => Error::io("create", self.path())(error),
+        })?;
+        let (key, draft) = (MasterKey::random(), format!(".{}", random_name()));
+        // If two processes create the repository at once, only one rename succeeds.
+        let stored = key.store(self, &draft, passphrase).and_then(|()| {
+            self.store
+                .rename_folder(&draft, KEYS)
+                .map_err(Error::io("create", &self.path().join(KEYS)))
+        });
+        if let Err(error) = stored {
+            for name in self.names(&draft).unwrap_or_default() {
+                let _ = self.remove(&format!("{draft}/{name}"));
+            }
+            let _ = self.store.remove_folder(&draft);
+            // On S3, the other process may withdraw its key, too.
+            return if self.is_folder() && self.has_repository()? {
+                self.open(passphrase)
+            } else {
+                Err(error)
+            };
+        }
+        self.sync("")?;
+        Ok(Repository(Arc::new((self.clone(), key))))
+    }
+
+    /// Opens a repository, and writes nothing. The key derivation briefly needs 64 MiB of memory.
+    pub fn open(&self, passphrase: &str) -> Result<Repository> {
+        if !self.has_repository()? {
+            return Err(Error::NoRepository(self.path().into()));
+        }
+        let key = KeyFiles::read(self)?.unlock(&self.path().join(KEYS), passphrase)?;
+        Ok(Repository(Arc::new((self.clone(), key))))
+    }
+}
+
 impl Repository {
     /// Whether a repository has been created in this folder.
     pub fn exists(path: &Path) -> bool {
         path.join(KEYS).is_dir() || (path.join(BACKUPS).is_dir() && path.join(DATA).is_dir())
     }
 
-    /// Fails unless [`Repository::create`] can use this folder: it is empty, or only its last part is missing.
+    /// [`Target::check_new`] for a folder.
     pub fn check_new(path: &Path) -> Result<()> {
-        let path = std::path::absolute(path).map_err(Error::io("find", path))?;
-        if !path.parent().is_none_or(Path::is_dir) {
-            return Err(Error::NoParent(path));
-        }
-        let is_empty =
-            folder::names(&path)?.iter().all(|name| FILE_SYSTEM_ENTRIES.contains(&&**name));
-        if is_empty || Self::exists(&path) { Ok(()) } else { Err(Error::NotEmpty(path)) }
+        Target::folder(path).check_new()
     }
 
-    /// Creates a repository, or opens the one that is there.
+    /// [`Target::create`] for a folder.
     pub fn create(path: &Path, passphrase: &str) -> Result<Self> {
-        if Self::exists(path) {
-            return Self::open(path, passphrase);
-        }
-        Self::check_new(path)?;
-        let path = std::path::absolute(path).map_err(Error::io("find", path))?;
-        let (key, draft) = (MasterKey::random(), path.join(format!(".{}", random_name())));
-        folder::create(&path)?;
-        folder::create(&draft)?;
-        // If two processes create the repository at once, only one rename succeeds: a rename never replaces a folder
-        // that has files.
-        let stored = key.store(&draft, passphrase).and_then(|_| {
-            fs::rename(&draft, path.join(KEYS)).map_err(Error::io("create", &path.join(KEYS)))
-        });
-        if let Err(error) = stored {
-            let _ = fs::remove_dir_all(&draft);
-            return if Self::exists(&path) { Self::open(&path, passphrase) } else { Err(error) };
-        }
-        folder::sync(&path)?;
-        Ok(Self(Arc::new((path, key))))
+        Target::folder(path).create(passphrase)
     }
 
-    /// Opens a repository, and writes nothing. The key derivation briefly needs 64 MiB of memory.
+    /// [`Target::open`] for a folder.
     pub fn open(path: &Path, passphrase: &str) -> Result<Self> {
-        let path = std::path::absolute(path).map_err(Error::io("find", path))?;
-        if !Self::exists(&path) {
-            return Err(Error::NoRepository(path));
-        }
-        let keys = path.join(KEYS);
-        let key = KeyFiles::read(&keys)?.unlock(&keys, passphrase)?;
-        Ok(Self(Arc::new((path, key))))
+        Target::folder(path).open(passphrase)
     }
 
     /// Replaces the passphrase. After an interruption, the old passphrase or both passphrases work.
     pub fn change_passphrase(&self, passphrase: &str) -> Result<()> {
-        let keys = self.path().join(KEYS);
-        let old = folder::names(&keys)?;
-        self.key().store(&keys, passphrase)?;
-        old.iter().try_for_each(|name| folder::remove(&keys.join(name)).map(drop))?;
-        folder::sync(&keys)
+        let (target, old) = (self.target(), self.target().names(KEYS)?);
+        self.key().store(target, KEYS, passphrase)?;
+        old.iter().try_for_each(|name| target.remove(&format!("{KEYS}/{name}")))?;
+        target.sync(KEYS)
     }
 
-    /// The folder.
+    /// The folder, or the address of another target.
     pub fn path(&self) -> &Path {
+        self.target().path()
+    }
+
+    pub(crate) fn target(&self) -> &Target {
         &self.0.0
     }
 
@@ -152,12 +190,12 @@ impl Repository {
     }
 
     pub(crate) fn backup_ids(&self) -> Result<Vec<String>> {
-        folder::hex_names(&self.path().join(BACKUPS), NAME_DIGITS)
+        self.target().own_names(BACKUPS)
     }
 
     /// The folders of the pack sets that exist.
     pub(crate) fn pack_set_folders(&self) -> Result<Vec<String>> {
-        folder::hex_names(&self.path().join(DATA), NAME_DIGITS)
+        self.target().own_names(DATA)
     }
 
     /// Writes compressed and encrypted JSON into a new file, and returns its size.
@@ -174,29 +212,25 @@ impl Repository {
         let path = self.path().join(file);
         let mut bytes = zstd::bulk::compress(&json, 3).map_err(Error::io("compress", &path))?;
         self.key().of_file(file).seal(0, &[], &mut bytes);
-        let mut new = marker.new_file()?;
-        new.write(&bytes)?;
-        new.finish(&path).map(|()| bytes.len() as u64)
+        let size = bytes.len() as u64;
+        self.target().write(&marker.draft(), file, bytes).map(|()| size)
     }
 
     pub(crate) fn read_document<T: DeserializeOwned>(&self, file: &str) -> Result<T> {
-        self.read_document_at(file, self.path().join(file))
+        self.read_document_at(file, (self.target(), file))
     }
 
-    /// Reads `path` as the document whose path in the repository is `file`.
+    /// Reads `name` in `target` as the document whose path in the repository is `file`.
     pub(crate) fn read_document_at<T: DeserializeOwned>(
         &self,
         file: &str,
-        path: PathBuf,
+        (target, name): (&Target, &str),
     ) -> Result<T> {
-        let mut bytes = folder::read(&path, DOCUMENT_BYTES_MAX)?;
+        // A longer file fails its integrity check.
+        let mut bytes = target.read(name, 0, DOCUMENT_BYTES_MAX)?;
         let packed = self.key().of_file(file).open(0, &[], &mut bytes);
         let json = packed.and_then(|it| decompress(it, DOCUMENT_BYTES_MAX));
-        json.and_then(|it| serde_json::from_slice(&it).ok()).ok_or(Error::Damaged(path))
-    }
-
-    /// None if the file is damaged or missing.
-    pub(crate) fn intact_document<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>> {
-        if_intact(self.read_document(file))
+        json.and_then(|it| serde_json::from_slice(&it).ok())
+            .ok_or_else(|| Error::Damaged(target.path().join(name)))
     }
 }

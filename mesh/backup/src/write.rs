@@ -11,8 +11,8 @@ use crate::list::ListWriter;
 use crate::marker::Marker;
 use crate::pack::PackWriter;
 use crate::pack_set::{Health, PACK_SET_BLOBS_MAX};
-use crate::repository::{BACKUPS, KEYS};
-use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result, folder};
+use crate::repository::BACKUPS;
+use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result};
 
 /// Chunking is content-defined, so a manifest with a new entry shares its other pieces with the old one.
 const PIECE_BYTES_MIN: usize = 4 << 10;
@@ -52,8 +52,7 @@ impl Repository {
     pub fn begin(&self) -> Result<Draft> {
         let marker = Marker::set(self)?;
         marker.is_only_user()?;
-        let keys = self.path().join(KEYS);
-        KeyFiles::read(&keys)?.repair(&keys)?;
+        KeyFiles::read(self.target())?.repair(self.target())?;
         let mut inventory = Inventory::read(self)?;
         if inventory.files.is_empty() {
             inventory.write(self, &marker)?;
@@ -101,7 +100,7 @@ impl Draft {
         marker.confirm()?;
         let update_inventory = || {
             let mut inventory = Inventory::read(&repository)?;
-            let present = folder::names(&repository.path().join(BACKUPS))?;
+            let present = repository.backup_ids()?;
             let known = earlier.backups.iter().filter(|it| present.contains(&it.id));
             known.chain([&*backup]).for_each(|it| inventory.add(it));
             inventory.write(&repository, &marker)
@@ -182,7 +181,7 @@ impl<'a> PackSetWriter<'a> {
         self.packs.flush()?;
         // A process that was killed may not have synced the names of its packs.
         if self.packs.written.is_empty() && !self.pack_set.packs.is_empty() {
-            folder::sync(&self.pack_set.path())?;
+            self.pack_set.repository.target().sync(&self.pack_set.name())?;
         }
         Ok(self.packs.bytes)
     }

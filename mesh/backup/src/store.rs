@@ -1,0 +1,63 @@
+//! The few operations on files that a folder, S3 and SFTP all offer.
+//!
+//! Paths are relative to the repository, and have `/` between names.
+
+mod folder;
+mod remote;
+mod s3;
+mod sftp;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+use std::{fmt, io};
+
+use bytes::Bytes;
+
+pub(crate) use self::folder::Folder;
+pub(crate) use self::s3::{S3, VARIABLES as S3_VARIABLES};
+pub(crate) use self::sftp::Sftp;
+
+/// The maximum number of files in one folder.
+const NAMES_MAX: usize = 1 << 18;
+
+/// A place for files. All methods block. `NotFound` must never stand for a fault of the link: a prune relies on it.
+pub(crate) trait Store: Send + Sync + fmt::Debug {
+    /// The entries of a folder, in any order.
+    fn list(&self, folder: &str) -> io::Result<Vec<Entry>>;
+    /// Returns fewer bytes only at the end of the file.
+    fn read(&self, file: &str, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Makes a complete file appear, durably. It may have the name `draft` until then.
+    fn write(&self, draft: &str, file: &str, bytes: &Bytes) -> io::Result<()>;
+    /// After an interruption, both names may exist.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Fails if `to` has files.
+    fn rename_folder(&self, from: &str, to: &str) -> io::Result<()> {
+        self.rename(from, to)
+    }
+    fn remove(&self, file: &str) -> io::Result<()>;
+    /// Creates a folder if it is missing, but not its parent: a missing parent can mean that the disk is not mounted.
+    fn create_folder(&self, folder: &str) -> io::Result<()>;
+    /// Removes a folder if it is empty.
+    fn remove_folder(&self, folder: &str) -> io::Result<()>;
+    /// Makes the removals and renames in a folder durable.
+    fn sync(&self, folder: &str) -> io::Result<()>;
+}
+
+pub(crate) type Shared = Arc<dyn Store>;
+
+/// A file or folder in a listing.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) name: String,
+    /// Unknown if another process renames it during the listing.
+    pub(crate) bytes: Option<u64>,
+    pub(crate) modified: Option<SystemTime>,
+}
+
+fn push(entries: &mut Vec<Entry>, entry: Entry) -> io::Result<()> {
+    entries.push(entry);
+    match entries.len() > NAMES_MAX {
+        true => Err(io::Error::other("it has more than 262,144 files")),
+        false => Ok(()),
+    }
+}

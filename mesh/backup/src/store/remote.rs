@@ -1,0 +1,86 @@
+//! Runs the requests to another computer: with a timeout, and again after a fault of the link.
+
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{LazyLock, OnceLock};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Runtime};
+
+/// A router needs minutes for a restart. A computer that has never answered is probably misspelled or off.
+const RETRY_FOR: Duration = Duration::from_secs(300);
+const RETRY_FIRST_FOR: Duration = Duration::from_secs(5);
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A request may take this long, plus the time for its bytes at the lowest speed. Keep-alives find a dead link sooner.
+const TIMEOUT: Duration = Duration::from_secs(120);
+const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+
+static RUNTIME: LazyLock<io::Result<Runtime>> =
+    LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build());
+
+#[derive(Debug, Default)]
+pub(super) struct Retries {
+    has_answered: AtomicBool,
+    /// Why a request was given up. The clean-up that follows must not wait as long again.
+    failure: OnceLock<String>,
+}
+
+impl Retries {
+    /// Repeats a request of about so many `bytes` after each [`transient`] error.
+    pub(super) fn run<T: Send>(
+        &self,
+        bytes: usize,
+        request: impl AsyncFn() -> io::Result<T> + Sync,
+    ) -> io::Result<T> {
+        let (mut pause, mut failed_at) = (PAUSE_MIN, None);
+        loop {
+            if let Some(why) = self.failure.get() {
+                return Err(transient(why));
+            }
+            let error = match attempt(bytes, &request) {
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => error,
+                answer => {
+                    self.has_answered.store(true, Ordering::Relaxed);
+                    return answer;
+                }
+            };
+            let limit =
+                if self.has_answered.load(Ordering::Relaxed) { RETRY_FOR } else { RETRY_FIRST_FOR };
+            if failed_at.get_or_insert_with(Instant::now).elapsed() >= limit {
+                let advice = "Check the address and the link, and repeat the command";
+                self.failure.get_or_init(|| format!("{error} (tried for {limit:?}). {advice}"));
+            } else {
+                thread::sleep(pause);
+                pause = PAUSE_MAX.min(pause * 2);
+            }
+        }
+    }
+}
+
+/// It uses a thread of its own, because the caller may be inside another runtime.
+fn attempt<T: Send>(
+    bytes: usize,
+    request: &(impl AsyncFn() -> io::Result<T> + Sync),
+) -> io::Result<T> {
+    let runtime = RUNTIME.as_ref().map_err(io::Error::other)?;
+    let limit = TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN);
+    let run = || runtime.block_on(async { tokio::time::timeout(limit, request()).await });
+    thread::scope(|scope| {
+        let answer = thread::Builder::new().spawn_scoped(scope, run)?.join();
+        let answer = answer.map_err(|_| io::Error::other("the answer is malformed"))?;
+        answer.map_err(|_| transient("it does not answer"))?
+    })
+}
+
+/// An error after which the request is repeated.
+pub(super) fn transient(why: &str) -> io::Error {
+    io::Error::new(ErrorKind::ConnectionAborted, why)
+}
+
+/// The words of another computer as one line, without control characters.
+pub(super) fn one_line(text: &str) -> String {
+    let words = text.split(|it: char| it.is_control() || it == ' ').filter(|it| !it.is_empty());
+    Vec::from_iter(words).join(" ").trim_end_matches('.').chars().take(600).collect()
+}
