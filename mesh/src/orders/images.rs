@@ -184,6 +184,21 @@ pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
 /// # Errors
 /// The registry gives no digest.
 pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) -> Result<String> {
+    let (digest, needed) = ask_registry(orders, image, logins).await?;
+    save_digest(orders, &image.name, Some(&digest));
+    if digest != image.digest {
+        logins.extend(needed);
+        pull(orders, Image { digest: digest.clone(), ..image.clone() }, logins.clone()).await?;
+    }
+    Ok(digest)
+}
+
+/// The present digest of an image's tag, and the further logins that its download needs.
+pub(super) async fn ask_registry(
+    orders: &Orders,
+    image: &Image,
+    logins: &Logins,
+) -> Result<(String, Logins)> {
     let (name, known) = (image.name.clone(), logins.clone());
     let settings = registries::read(&orders.home).map_err(Error::Image)?;
     // This computer may never have logged in, and the credentials in the order may have expired.
@@ -193,13 +208,7 @@ pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) 
         Err(_) => settings.resolve_with(&name, known).map(|digest| (digest, Logins::new())),
     };
     let found = spawn_blocking(resolve).await.map_err(|error| Error::Failed(error.to_string()))?;
-    let (digest, needed) = found.map_err(Error::Image)?;
-    save_digest(orders, &image.name, Some(&digest));
-    if digest != image.digest {
-        logins.extend(needed);
-        pull(orders, Image { digest: digest.clone(), ..image.clone() }, logins.clone()).await?;
-    }
-    Ok(digest)
+    found.map_err(Error::Image)
 }
 
 async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {

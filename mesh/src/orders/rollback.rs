@@ -71,6 +71,24 @@ impl Orders {
         Ok((history, revision))
     }
 
+    /// The digest of each image that [`Orders::pull`] would change. It downloads no image, and changes nothing.
+    ///
+    /// # Errors
+    /// There is no such service, or a registry does not answer.
+    pub async fn newer_images(&self, service: &str) -> Result<BTreeMap<String, String>> {
+        let history = self.known_history(service).await?;
+        let revision = history.require_current(service)?;
+        self.check_signed(&history, revision, false)?;
+        let (all, mut newer) = (revision.spec.containers().unwrap_or_default(), BTreeMap::new());
+        for image in all.containers.iter().map(|it| &it.image) {
+            if !is_path(&image.name) && !revision.written.local_images.contains(&image.name) {
+                let (digest, _) = images::ask_registry(self, image, &all.logins).await?;
+                newer.extend((digest != image.digest).then(|| (image.name.clone(), digest)));
+            }
+        }
+        Ok(newer)
+    }
+
     /// Asks the registries for newer images with the same tags. If there are some, the service gets them through a trial.
     ///
     /// # Errors

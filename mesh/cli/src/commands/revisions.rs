@@ -62,6 +62,9 @@ pub(crate) struct PullArgs {
     /// The services [default: the project of the current folder].
     #[arg(value_name = "SERVICE")]
     names: Vec<ShortName>,
+    /// Only name the newer images. Outside of a project, the default is all services.
+    #[arg(long)]
+    check: bool,
 }
 
 /// Prints a revision, or writes its files.
@@ -124,23 +127,41 @@ pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
 ///
 /// # Errors
 /// The error of the last service that has failed.
-pub(crate) async fn pull(context: &Context, PullArgs { names }: PullArgs) -> Outcome {
+pub(crate) async fn pull(context: &Context, PullArgs { names, check }: PullArgs) -> Outcome {
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
     if names.is_empty() {
-        names.push(project()?);
+        names = match project() {
+            Err(_) if check && target::project()?.is_none() => context.orders().services().await?,
+            project => vec![project?],
+        };
     }
     let (mut all, mut failure) = (BTreeMap::new(), None::<Failure>);
     for name in names {
-        match context.orders().pull(&name).await {
-            Ok(pulled) => drop(all.insert(name, pulled.images)),
+        let images = match check {
+            true => context.orders().newer_images(&name).await,
+            false => context.orders().pull(&name).await.map(|it| it.images),
+        };
+        match images {
+            Ok(images) => drop(all.insert(name, images)),
             Err(error) => {
                 failure.replace(error.into()).iter().for_each(|it| context.note(&it.message))
             }
         }
     }
-    if !all.is_empty() {
+    let sentence = |name: &str, images: &BTreeMap<String, String>| match check {
+        true if images.is_empty() => format!("{name}: `pull` would change nothing."),
+        true => {
+            let (images, pull) = (
+                Vec::from_iter(images.keys().cloned()).join(", "),
+                context.command(&format!("pull {name}")),
+            );
+            format!("{name}: there is a newer {images}. `{pull}` tries it.")
+        }
+        false => pulled(name, images),
+    };
+    if !all.is_empty() || failure.is_none() {
         context.show(&all, |all| {
-            let lines = all.iter().map(|(name, images)| text::wrap(&pulled(name, images), 2));
+            let lines = all.iter().map(|(name, images)| text::wrap(&sentence(name, images), 2));
             lines.collect::<Vec<_>>().join("\n")
         })?;
     }

@@ -209,6 +209,9 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     assert_eq!(history(&home.boards[0], "shop"), ["1 run true", "2 pull false"]);
 
     push(&home, "two");
+    let newer = command(&home, &folder, &["pull", "--check"]).json();
+    assert!(newer["shop"]["127.0.0.1:5000/site:1"].is_string());
+    assert_eq!(history(&home.boards[0], "shop").len(), 2);
     assert!(pull().json()["shop"]["127.0.0.1:5000/site:1"].is_string());
     until("the new image serves", || home.page(0, "version") == "two");
     let before = home.service(0)["spec"].clone();
