@@ -40,6 +40,7 @@ mod folders;
 mod forget;
 mod health;
 mod http;
+mod https;
 mod images;
 mod in_place;
 mod interface;
