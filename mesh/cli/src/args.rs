@@ -224,7 +224,7 @@ pub(crate) enum Command {
     Prune(PruneArgs),
     /// Verify the stored copies of a service, and repair them from its other board.
     ///
-    /// Each board also does this monthly. The live files on the active are not checked.
+    /// Each board also does this monthly.
     Scrub {
         /// The service, or one of its instances [default: all services].
         #[arg(value_name = "SERVICE")]
@@ -289,7 +289,7 @@ pub(crate) enum Command {
     },
     /// Start a service again from an older state, or bring services back from a backup.
     Restore(RestoreArgs),
-    /// Save the services with their data and secrets in a folder: encrypted, and only what has changed.
+    /// Save the services with their data and secrets in a folder, by SFTP or on S3: encrypted, and only what has changed.
     Backup(BackupArgs),
     /// Write a state of a service to a tar archive. Without a running board or a key, it reads this board's store.
     Export {

@@ -44,7 +44,7 @@ use crate::args::{Args, Command};
 use crate::base::context::Context;
 use crate::base::exit::Outcome;
 use crate::base::output::{self, Output};
-use crate::base::runtime::{block_on, runtime_failure};
+use crate::base::runtime::{block_on, block_on_slow, runtime_failure};
 use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
@@ -155,8 +155,8 @@ fn run(context: &Context, command: Command) -> Outcome {
             show_result(context, maintenance::checkpoint(context, &name))
         }
         Command::States { name } => block_on(states::states(context, &name)),
-        Command::Restore(args) => block_on(backup::restore(context, args)),
-        Command::Backup(args) => block_on(backup::backup(context, args)),
+        Command::Restore(args) => block_on_slow(backup::restore(context, args)),
+        Command::Backup(args) => block_on_slow(backup::backup(context, args)),
         Command::Export { name, at, file } => block_on(states::export(context, &name, at, file)),
         Command::Delta(command) => delta::run(context, command),
         Command::Drain { board } => show_result(context, maintenance::drain(context, &board, true)),

@@ -26,8 +26,9 @@ impl Home {
     /// # Errors
     /// One of the folders cannot be used.
     #[doc(hidden)]
-    pub fn record_key_copy(&self, folder: &Path) -> io::Result<bool> {
-        if disk_of(folder)? == disk_of(self.path())? || !outlives_power_cut(folder) {
+    pub fn record_key_copy(&self, folder: &Path, is_remote: bool) -> io::Result<bool> {
+        if !is_remote && (disk_of(folder)? == disk_of(self.path())? || !outlives_power_cut(folder))
+        {
             return Ok(false);
         }
         write_durably(&self.path().join(MARK), format!("{}\n", folder.display()).as_bytes())?;

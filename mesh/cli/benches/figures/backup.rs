@@ -8,8 +8,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use hedgerow_testkit::{Board, finish_within, temp_dir};
+use hedgerow_testkit::{Board, TempDir, finish_within, has_programs, temp_dir};
 
+use crate::harness::offsite::{Protocol, Server};
 use crate::harness::program::HEDGEROW;
 
 const FILES: u64 = 1000;
@@ -28,13 +29,63 @@ pub(crate) fn versus_restic() {
     if Command::new("restic").arg("version").output().is_err() {
         return eprintln!("restic is not installed");
     }
-    let megabytes = std::env::args().find_map(|it| it.strip_prefix("--megabytes=")?.parse().ok());
-    let bytes = megabytes.unwrap_or(1000_u64) * 1_000_000;
+    let bytes = size_or(1000);
     measure("files", bytes, &[Change::Files]);
     measure("one file", bytes, &[16 << 10, 8 << 10, 4 << 10].map(Change::Pages));
 }
 
-fn measure(layout: &str, bytes: u64, changes: &[Change]) {
+fn size_or(megabytes: u64) -> u64 {
+    let given = std::env::args().find_map(|it| it.strip_prefix("--megabytes=")?.parse().ok());
+    given.unwrap_or(megabytes) * 1_000_000
+}
+
+/// A first backup to S3 and by SFTP, and the traffic for the last file of it.
+pub(crate) fn offsite() {
+    let (bytes, mut random) = (size_or(2000), blake3::Hasher::new().finalize_xof());
+    for protocol in [Protocol::S3, Protocol::Sftp] {
+        let disk = temp_dir();
+        let server =
+            has_programs(&["restic", "time"]).then(|| Server::start(protocol, disk.path()));
+        let Some(Some(server)) = server else { return };
+        let (board, dir) = with_service();
+        let state = board.home.join("services/db/state");
+        (0..FILES).for_each(|it| write(&state.join(it.to_string()), bytes / FILES, &mut random));
+        // A protected service has a recent state, too.
+        finish_within(board.command(&["checkpoint", "db"]), "", TIMEOUT);
+        let timed = |line: String| {
+            let mut command = Command::new("time");
+            server.set_env(command.args(["-f", "%M", "-o", "kib"]).args(line.split(' ')));
+            let seconds = run(command, dir.path(), "none").0;
+            let kib: u64 =
+                fs::read_to_string(dir.path().join("kib")).unwrap().trim().parse().unwrap();
+            (seconds, kib * 1024 / 1_000_000)
+        };
+        let restic =
+            format!("restic --repo {} -p passphrase --cache-dir cache", server.target("restic"));
+        let hedgerow = |words: &str| {
+            let (program, home, target) =
+                (board.program.display(), board.home.display(), server.target("ours"));
+            timed(format!("{program} --home {home} {words} {target} --passphrase-file passphrase"))
+        };
+        timed(format!("{restic} init"));
+        let (theirs, ours) =
+            (timed(format!("{restic} backup {}", state.display())), hedgerow("backup"));
+        let before = server.traffic();
+        hedgerow("restore db --path 999 --to one --from");
+        println!(
+            "{protocol:?}: {:.2} × restic's time; hedgerow {:.1} s, {} MB; restic {:.1} s, {} MB; one file: {:.1} MB beyond its size",
+            ours.0 / theirs.0,
+            ours.0,
+            ours.1,
+            theirs.0,
+            theirs.1,
+            (server.traffic() - before - bytes / FILES) as f64 / 1e6
+        );
+    }
+}
+
+/// A board with the service `db`, and a folder with the passphrase.
+fn with_service() -> (Board, TempDir) {
     let (board, dir) = (Board::founder(HEDGEROW), temp_dir());
     fs::write(dir.path().join("passphrase"), "tulip and aster").unwrap();
     fs::write(
@@ -43,6 +94,11 @@ fn measure(layout: &str, bytes: u64, changes: &[Change]) {
     )
     .unwrap();
     board.json(&["run", dir.path().join("db.toml").to_str().unwrap()]);
+    (board, dir)
+}
+
+fn measure(layout: &str, bytes: u64, changes: &[Change]) {
+    let (board, dir) = with_service();
     let state = board.home.join("services/db/state");
     let mut random = blake3::Hasher::new().finalize_xof();
     let count = if matches!(changes, [Change::Files]) { FILES } else { 1 };

@@ -27,8 +27,9 @@ use std::process::ExitCode;
 
 use harness::kills::{Package, kill_at_each_step};
 
-const MEASUREMENTS: [(&str, fn()); 23] = [
+const MEASUREMENTS: [(&str, fn()); 24] = [
     ("backup", backup::versus_restic),
+    ("offsite", backup::offsite),
     ("balancer", balancer::versus_haproxy),
     ("crowd", crowd::flash),
     ("floating", floating::versus_keepalived),

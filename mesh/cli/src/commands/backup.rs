@@ -1,6 +1,7 @@
 //! `backup` and `restore --from`: save the services of a mesh in a folder, and bring them back.
 
 mod copy;
+mod files;
 mod maintenance;
 mod restore;
 mod schedule;
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow::net::Home;
 use hedgerow::orders::Board as _;
-use hedgerow_backup::{Error, Keep, Repository};
+use hedgerow_backup::{Error, Keep, Repository, Target};
 use indicatif::HumanBytes;
 
 pub(crate) use self::restore::{RestoreArgs, restore};
@@ -35,7 +36,7 @@ const KNOWN_FOLDERS: &str = "backup-folders";
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     command: Option<maintenance::Command>,
-    /// The folder for the backups: on a disk, or on a share. The folder above it must exist.
+    /// Where the backups go: a folder, USER@HOST:FOLDER, or s3://BUCKET/FOLDER. The folder above it, or the bucket, must exist.
     #[arg(required = true)]
     dir: Option<PathBuf>,
     /// Only these services [default: all].
@@ -105,29 +106,25 @@ impl KeepArgs {
 pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     let file = args.passphrase_file.take();
     let file = file.as_deref();
-    let dir = match (args.command.take(), args.dir.take()) {
+    let target = match (args.command.take(), args.dir.take()) {
         (Some(command), None) if args.keep.rule().is_all() => {
             return maintenance::run(context, command, file).await;
         }
-        (None, Some(dir)) if is_remote(&dir) && !Repository::exists(&dir) => {
-            return Err(no_folder(&dir));
-        }
-        (None, Some(dir)) => {
-            std::path::absolute(&dir).unwrap_or(dir).components().collect::<PathBuf>()
-        }
+        (None, Some(dir)) => target_of(context, &dir, &args)?,
         _ => {
             let message = "write the command first, as in `hedgerow backup check DIR`";
             return Err(Failure::new(Exit::Usage, "usage", message));
         }
     };
+    let dir = target.path().to_owned();
     if args.schedule.is_given() {
-        return schedule::order(context, &args, &dir, file).await;
+        return schedule::order(context, &args, &target, file).await;
     }
     let job = args.schedule.job(context)?;
     let list_dir = job.as_ref().map_or(&*context.home, |_| Path::new(schedule::STATE));
-    let is_new = !Repository::exists(&dir);
+    let is_new = !target.has_repository()?;
     if is_new {
-        check_new(context, (&dir, list_dir), args.existing, args.new)?;
+        check_new(context, (&target, list_dir), args.existing, args.new)?;
     }
     let mesh = context.client().status().await?.mesh.to_string();
     let (orders, passphrase) = match job {
@@ -144,7 +141,7 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
         }
     };
     let options = Options {
-        dir: dir.clone(),
+        target: target.clone(),
         mesh,
         services: args.services.iter().map(ToString::to_string).collect(),
         images: args.images,
@@ -161,7 +158,7 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     }
     remember(list_dir, &dir);
     if report.keys && !context.is_client() {
-        record_key_copy(context, &dir);
+        record_key_copy(context, &target);
     }
     context.show(&report, |report| to_text(report, &dir))?;
     let has_content = report.keys || report.services.iter().any(|it| it.failure.is_none());
@@ -172,28 +169,31 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     report.outcome()
 }
 
-/// As for scp, a colon before the first slash names a computer or a protocol.
-fn is_remote(target: &Path) -> bool {
-    target.to_string_lossy().split('/').next().is_some_and(|it| it.contains(':'))
-}
-
-fn no_folder(target: &Path) -> Failure {
-    let message = format!(
-        "{0} looks like another computer, but backups go only into folders: mount it, for example with sshfs or rclone, \
-         or use --copy-to. For a folder of that name, write ./{0}",
-        target.display()
-    );
-    Failure::new(Exit::Usage, "usage", message)
+fn target_of(context: &Context, typed: &Path, args: &BackupArgs) -> Outcome<Target> {
+    let (target, text) = (Target::parse(typed)?, typed.to_string_lossy());
+    if args.copy_to.is_some() && !target.is_folder() {
+        return Err(Failure::new(
+            Exit::Usage,
+            "usage",
+            "--copy-to needs a folder of this computer",
+        ));
+    }
+    if target.is_folder() && text.split('/').next().is_some_and(|it| it.contains(':')) {
+        context.note(&format!(
+            "warning: this backup stays on this computer, because the folder ./{text} has backups. To reach the server, rename that folder."
+        ));
+    }
+    Ok(target)
 }
 
 /// A folder without backups may be the mount point of a disk that is not mounted.
 fn check_new(
     context: &Context,
-    (dir, list_dir): (&Path, &Path),
+    (target, list_dir): (&Target, &Path),
     must_exist: bool,
     begins_again: bool,
 ) -> Outcome {
-    let gone = Failure::from(Error::NoRepository(dir.to_owned()));
+    let (dir, gone) = (target.path(), no_backups(target));
     if must_exist {
         return Err(gone);
     }
@@ -202,9 +202,9 @@ fn check_new(
             format!("{} It had backups before. To begin again there, add --new", gone.message);
         return Err(Failure { message, ..gone });
     }
-    Repository::check_new(dir)?;
+    target.check_new()?;
     let disk = |path: &Path| path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev());
-    if disk(dir) == disk(&context.home) {
+    if target.is_folder() && disk(dir) == disk(&context.home) {
         context.note(&format!(
             "warning: {} is on the same disk as the data folder. If it should be on another disk, mount that one.",
             dir.display()
@@ -214,8 +214,19 @@ fn check_new(
 }
 
 /// Ends the notice `keys-in-one-place`. The backup has succeeded, so a failure is only a note.
-fn record_key_copy(context: &Context, dir: &Path) {
-    match Home::at(&context.home).record_key_copy(dir) {
+fn record_key_copy(context: &Context, target: &Target) {
+    let (address, names) = (target.path().to_string_lossy(), rustix::system::uname());
+    let host = address
+        .split(['/', ':'])
+        .find(|it| !["", "s3", "sftp", "ssh", "http", "https"].contains(it));
+    let host = host.and_then(|it| it.rsplit('@').next()).unwrap_or_default();
+    if !target.is_folder()
+        && (["localhost", &names.nodename().to_string_lossy()].contains(&host)
+            || host.starts_with("127."))
+    {
+        return context.note("Also save the keys on another computer.");
+    }
+    match Home::at(&context.home).record_key_copy(target.path(), !target.is_folder()) {
         Ok(true) => {}
         Ok(false) => context.note("Also save the keys on another disk, or on a share."),
         Err(error) => context.note(&format!("warning: cannot record the keys' copy: {error}")),
@@ -254,11 +265,20 @@ fn to_text(report: &BackupReport, dir: &Path) -> String {
 
 /// Opens a repository with the passphrase from `file` or from the terminal.
 fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
-    if !Repository::exists(dir) {
-        return Err(Error::NoRepository(dir.to_owned()).into());
+    let target = Target::parse(dir)?;
+    if !target.has_repository()? {
+        return Err(no_backups(&target));
     }
     let passphrase = old_passphrase(file, dir)?;
-    Repository::open(dir, &passphrase).map_err(|error| open_failure(error, &passphrase))
+    target.open(&passphrase).map_err(|error| open_failure(error, &passphrase))
+}
+
+fn no_backups(target: &Target) -> Failure {
+    let mut failure = Failure::from(Error::NoRepository(target.path().to_owned()));
+    if !target.is_folder() {
+        failure.message = format!("{} holds no backups.", target.path().display());
+    }
+    failure
 }
 
 fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
@@ -283,15 +303,4 @@ fn read(file: &Path) -> Outcome<Passphrase> {
 
 fn passphrase_failure(why: String) -> Failure {
     Failure::new(Exit::Failed, "passphrase", why)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_computer_or_a_bucket_is_no_folder() {
-        let targets = ["me@nas:backups", "s3://bucket/a", "./me@nas:a", "/mnt/12:30", "usb"];
-        assert_eq!(targets.map(|it| is_remote(it.as_ref())), [true, true, false, false, false]);
-    }
 }

@@ -106,6 +106,35 @@ pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
     if is_get { Ok(()) } else { confirm(context, &instance, epoch).await }
 }
 
+/// Unpacks a tar stream in a folder of a service, with its owners.
+pub(crate) async fn put_archive(
+    context: &Context,
+    (target, folder): (&Target, &str),
+    archive: io::PipeReader,
+) -> Outcome {
+    let mut details = CopyDetails::default();
+    (details.path, details.keeps_owners) = (folder.to_owned(), true);
+    let (instance, board) = find(context, target, None, &mut details).await?;
+    let task = service_task(&instance, Verb::PutFiles, &details).map_err(remote::refusal)?;
+    let epoch = context.orders().find(&instance).await?.map(|it| it.epoch);
+    let (channel, copied) = (remote::begin(context, &board, task).await?, Copied::default());
+    let input = async {
+        if remote::send_bytes(&channel, copied.counting(archive)).await? {
+            let _ = channel.send(Frame::InputEnd).await;
+        }
+        Ok(())
+    };
+    copied.show_during(context, put(context, &channel, &board, input)).await?;
+    drop(channel);
+    confirm(context, &instance, epoch).await
+}
+
+/// Unpacks a tar stream in a folder of this computer.
+pub(crate) async fn unpack_archive(folder: &str, archive: io::PipeReader) -> Outcome {
+    let (path, mut from) = (absolute(folder)?, BufReader::with_capacity(BUFFER_BYTES, archive));
+    on_thread(move |root| copy::unpack(root, &path, (Shape::Archive, true), &mut from)).await
+}
+
 /// Fails unless each board that could continue the instance has the files that were copied under `epoch`.
 async fn confirm(context: &Context, instance: &str, epoch: Option<u64>) -> Outcome {
     let Some(view) = context.orders().find(instance).await? else { return Ok(()) };

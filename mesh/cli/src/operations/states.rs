@@ -5,6 +5,7 @@ pub(crate) mod at;
 pub(crate) mod export;
 pub(crate) mod output;
 mod restore;
+pub(crate) mod selection;
 mod stored;
 mod tail;
 

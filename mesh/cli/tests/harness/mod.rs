@@ -11,6 +11,7 @@ pub(crate) mod follow;
 pub(crate) mod kills;
 pub(crate) mod loopback;
 pub(crate) mod machine;
+pub(crate) mod offsite;
 pub(crate) mod orders;
 pub(crate) mod program;
 pub(crate) mod publisher;

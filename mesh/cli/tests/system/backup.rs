@@ -20,30 +20,30 @@ use crate::revisions::operator;
 const SCRIPT: &str = "[ -e state/mark ] || head -c 5000 /dev/urandom > state/mark; echo $PASSWORD > /dev/null; exec sleep 1000";
 
 /// The files of a user, with the passphrase.
-struct UserFiles(TempDir);
+pub(crate) struct UserFiles(TempDir);
 
 impl UserFiles {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let user_files = Self(temp_dir());
         fs::write(user_files.path("passphrase"), "tulip and aster\n").unwrap();
         user_files
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    fn command(&self, board: &Board, args: &str) -> Command {
+    pub(crate) fn command(&self, board: &Board, args: &str) -> Command {
         let mut command = board.command(&args.split(' ').collect::<Vec<_>>());
         command.current_dir(self.0.path()).env("HEDGEROW_PASSPHRASE_FILE", "passphrase");
         command
     }
 
-    fn try_json(&self, board: &Board, args: &str) -> Outcome {
+    pub(crate) fn try_json(&self, board: &Board, args: &str) -> Outcome {
         finish_within(self.command(board, &format!("-o json {args}")), "", 4 * TIMEOUT)
     }
 
-    fn run(&self, board: &Board, name: &str, more: &str) {
+    pub(crate) fn run(&self, board: &Board, name: &str, more: &str) {
         let script =
             SCRIPT.replace("/dev/null", &format!("{:?}", self.path(&format!("{name}.got"))));
         let secrets = format!("secrets = {{ PASSWORD = {{ file = \"{name}.txt\" }} }}");
@@ -215,12 +215,14 @@ fn a_backup_that_is_killed_or_fills_its_disk_leaves_the_earlier_ones_intact() {
     let packs = files(&usb.join("data")).len();
     let mut child =
         user_files.command(&board, &format!("backup {}", usb.display())).spawn().unwrap();
-    while files(&usb.join("data")).len() == packs || files(&usb.join("running")).len() < 2 {
+    while files(&usb.join("data")).len() == packs {
         assert!(child.try_wait().unwrap().is_none(), "it has ended before the kill");
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
     child.kill().unwrap();
     child.wait().unwrap();
+    let marker = files(&usb.join("running")).pop_first().unwrap();
+    fs::write(marker.with_extension("half.tmp"), "a part of a pack").unwrap();
     assert_eq!(ask("backup check USB").json()["backups"], 1);
     let next = ask("backup USB").json();
     assert!(next["written_bytes"].as_u64().unwrap() < 33 << 20, "it reuses a pack: {next}");

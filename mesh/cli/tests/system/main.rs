@@ -53,6 +53,7 @@ mod model;
 mod moves;
 mod nat;
 mod networks;
+mod offsite;
 mod operators;
 mod owner;
 mod paths;

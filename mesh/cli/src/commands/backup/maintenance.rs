@@ -8,7 +8,7 @@ use hedgerow_backup::{Backup, Fault, Pruned, Repository};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::{KeepArgs, copy, new_passphrase, open};
+use super::{KeepArgs, copy, files, new_passphrase, open};
 use crate::base::context::{Context, progress};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text::{Table, print_stderr, wrap};
@@ -19,11 +19,13 @@ use crate::operations::states::local;
 /// The commands below `backup`.
 #[derive(clap::Subcommand, Debug)]
 pub(super) enum Command {
-    /// List the backups in a folder.
+    /// List the backups in a folder, or the files of a service in one of them.
     #[command(visible_alias = "ls")]
     List {
         /// The folder with the backups.
         dir: PathBuf,
+        #[command(flatten)]
+        files: files::ListArgs,
     },
     /// Read and verify all backups in a folder.
     Check {
@@ -84,7 +86,10 @@ struct Row {
 pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>) -> Outcome {
     match command {
         Command::Fetch { cluster, dir } => copy::fetch(context, &cluster, &dir).await,
-        Command::List { dir } => list(context, &open(&dir, file)?),
+        Command::List { dir, files } => match &files.service {
+            Some(name) => files::list(context, &open(&dir, file)?, name, &files).await,
+            None => list(context, &open(&dir, file)?),
+        },
         Command::Check { dir } => check(context, &open(&dir, file)?),
         Command::Prune { dir, keep, remove } => {
             let repository = open(&dir, file)?;

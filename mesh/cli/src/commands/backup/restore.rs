@@ -9,8 +9,8 @@ use hedgerow_backup::Repository;
 use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 
-use super::open;
 use super::unfinished::{Asked, Unfinished};
+use super::{files, open};
 use crate::base::context::{Context, progress};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -24,6 +24,7 @@ use crate::operations::states;
 
 /// The arguments of `restore`.
 #[derive(clap::Args, Debug)]
+#[command(group = clap::ArgGroup::new("has_files").args(["from", "path"]).multiple(true))]
 pub(crate) struct RestoreArgs {
     /// The service. With --from, any number of services [default: all].
     #[arg(value_name = "SERVICE", required_unless_present = "from")]
@@ -32,14 +33,17 @@ pub(crate) struct RestoreArgs {
     /// EPOCH.NUMBER, as `states NAME` lists them. With --from, a time or a backup [default: the newest backup].
     #[arg(long, value_name = "TIME|STATE|BACKUP", required_unless_present = "from")]
     at: Option<String>,
-    /// Take the services from the backups in this folder, with their files and secrets.
+    /// Take the services from the backups in this folder or on this server, with their files and secrets.
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Write the files and keys of the backup into this new folder. Needs no mesh.
-    #[arg(long, value_name = "FOLDER", requires = "from")]
+    /// Only this file or folder: a path in a container, or VOLUME/PATH. The service keeps running, and its other files stay.
+    #[arg(long, requires = "names", conflicts_with = "trust")]
+    path: Option<String>,
+    /// Write the files and keys of the backup into this new folder. Needs no mesh. With --path, only that path.
+    #[arg(long, value_name = "FOLDER", requires = "has_files")]
     to: Option<PathBuf>,
     /// Replace existing services without confirmation. Their files are set aside.
-    #[arg(long, short, requires = "from")]
+    #[arg(long, short, requires = "has_files")]
     yes: bool,
     /// Also restore the named services if a revoked operator has ordered them, or if no operator has signed their settings.
     #[arg(long, requires = "from", requires = "names", conflicts_with = "to")]
@@ -71,8 +75,16 @@ struct Done {
 /// # Errors
 /// The backup or the state is not there or damaged, the user does not agree, or a service does not start.
 pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
+    let usage = |message: String| Failure::new(Exit::Usage, "usage", message);
+    if let Some(path) = &args.path {
+        let [name] = &args.names[..] else {
+            return Err(usage("--path needs one service".to_owned()));
+        };
+        let repository = args.from.as_ref().map(|dir| open(dir, args.passphrase_file.as_deref()));
+        let from = (repository.transpose()?, args.at.as_deref());
+        return files::restore(context, (name, path), from, args.to.as_deref()).await;
+    }
     let Some(dir) = &args.from else {
-        let usage = |message: String| Failure::new(Exit::Usage, "usage", message);
         let ([name], Some(at)) = (&args.names[..], &args.at) else {
             return Err(usage("name one service, or a folder with backups with --from".to_owned()));
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use hedgerow::control::schema::{BoardState, READER_TOKEN};
 use hedgerow::orders::{Board as _, Orders, Revision, Run, Source, Started};
-use hedgerow_backup::Repository;
+use hedgerow_backup::Target;
 use toml::Value;
 use zeroize::Zeroizing;
 
@@ -45,7 +45,7 @@ pub(super) struct ScheduleArgs {
     /// The board that has DIR [default: this board].
     #[arg(long, value_name = "BOARD", requires = "schedule")]
     board: Option<String>,
-    /// DIR is a share that every board has, so any board can make the backup.
+    /// Every board can reach DIR, so any board can make the backup.
     #[arg(long, requires = "schedule", conflicts_with = "board")]
     any_board: bool,
     /// The name of the job that makes the backups.
@@ -96,7 +96,7 @@ fn variable(name: &str) -> Outcome<String> {
 pub(super) async fn order(
     context: &Context,
     args: &BackupArgs,
-    dir: &Path,
+    target: &Target,
     file: Option<&Path>,
 ) -> Outcome {
     let (flags, orders) = (&args.schedule, context.orders());
@@ -107,16 +107,7 @@ pub(super) async fn order(
     let seed = blake3::derive_key("hedgerow/reader-token/1", &*orders.operator().await?.key.seed());
     let existing = existing(context, &name, board.as_deref()).await?;
     let is_here = !context.is_client() && flags.board.is_none();
-    let passphrase = if is_here && Repository::exists(dir) {
-        let passphrase = old_passphrase(file, dir)?;
-        Repository::open(dir, &passphrase).map_err(|error| open_failure(error, &passphrase))?;
-        passphrase
-    } else {
-        if is_here {
-            Repository::check_new(dir)?;
-        }
-        new_passphrase(file, &format!("Passphrase for the backups in {dir:?}"))?
-    };
+    let (dir, passphrase) = (target.path(), passphrase(target, is_here, file)?);
     // The same command gives the same order.
     let token = blake3::keyed_hash(&seed, name.as_bytes()).to_string();
     let text = |it: &str| Value::from(it).to_string();
@@ -137,7 +128,9 @@ pub(super) async fn order(
             text(&token)
         ),
     ];
-    let mut run = Run::new(Source::Text(lines.join("\n")));
+    let secret = |name: &&str| Some(format!("{name} = {}\n", text(&std::env::var(name).ok()?)));
+    let secrets: String = target.variables().iter().filter_map(secret).collect();
+    let mut run = Run::new(Source::Text(lines.join("\n") + &secrets));
     if let Some(board) = board {
         (run.placing.spare, run.placing.constraints) =
             (Some(0), vec![format!("node.id == {board}")]);
@@ -168,6 +161,19 @@ pub(super) async fn order(
          The job does not save the keys of the mesh: run `hedgerow backup DIR --keys` once on the board that has them.",
     );
     show_started(context, Started::Running(Box::new(done))).await
+}
+
+/// `is_here`: this computer can check the target.
+fn passphrase(target: &Target, is_here: bool, file: Option<&Path>) -> Outcome<Passphrase> {
+    if is_here && target.has_repository()? {
+        let passphrase = old_passphrase(file, target.path())?;
+        target.open(&passphrase).map_err(|error| open_failure(error, &passphrase))?;
+        return Ok(passphrase);
+    }
+    if is_here {
+        target.check_new()?;
+    }
+    new_passphrase(file, &format!("Passphrase for the backups in {:?}", target.path()))
 }
 
 /// The existing service that has the name of the job, if any.

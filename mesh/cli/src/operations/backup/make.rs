@@ -8,6 +8,7 @@ use hedgerow::control::schema::ServiceState;
 use hedgerow::orders::{self, Orders, Part, Progress, Revision, StateAt, StateReader};
 use hedgerow_backup::{
     Backup, ContentWriter, Draft, Error, Item, Keep, PackSetWriter, Pruned, Repository, Service,
+    Target,
 };
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::service::containers::Source;
@@ -28,10 +29,9 @@ const READS_MAX: usize = 3;
 type KeyBytes = Zeroizing<Vec<u8>>;
 
 /// What to save, and where.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// The folder of the repository.
-    pub(crate) dir: PathBuf,
+    pub(crate) target: Target,
     /// The id of the mesh.
     pub(crate) mesh: String,
     /// Empty: all services.
@@ -127,9 +127,9 @@ pub(crate) async fn make(
     let mut warnings = Vec::new();
     let (names, doubt) = chosen(orders, options, &mut warnings).await?;
     let keys = options.keys.as_deref().map(read_keys).transpose()?;
-    let open = if options.must_exist { Repository::open } else { Repository::create };
-    let repository =
-        open(&options.dir, passphrase).map_err(|error| super::open_failure(error, passphrase))?;
+    let open = if options.must_exist { Target::open } else { Target::create };
+    let repository = open(&options.target, passphrase)
+        .map_err(|error| super::open_failure(error, passphrase))?;
     let written = write(orders, &repository, options, (&names, doubt, keys), progress).await;
     progress(Progress::Ended);
     if let Err(Error::Full(_)) = written {

@@ -26,7 +26,7 @@ const BLOCK: usize = 512;
 type Extensions = Vec<(String, Vec<u8>)>;
 
 /// An archive between two parts of its state.
-struct Archive<W: Write> {
+pub(super) struct Archive<W: Write> {
     /// Its `drop` writes the end of an archive. After an error, `tar` would take those zeros for the rest of a file.
     tar: ManuallyDrop<Builder<W>>,
     /// The ranges of the current file that its header has promised, and that are not written yet.
@@ -35,16 +35,33 @@ struct Archive<W: Write> {
     padding: u64,
     /// No later part may use one of them as a folder: `tar` could write through it.
     symlinks: BTreeSet<RelPath>,
+    holes_min: u64,
 }
 
 /// Writes all files of a state. The names are relative to its folder.
 ///
 /// # Errors
 /// A part of the state cannot be read, or the archive cannot be written.
-pub(super) fn write(state: &mut dyn Source, mut to: impl Write) -> io::Result<()> {
+pub(super) fn write(state: &mut dyn Source, to: impl Write) -> io::Result<()> {
+    build(to, HOLES_MIN, |archive| {
+        for_each(state, |part, chunks| {
+            if part.repeated().iter().any(|it| archive.symlinks.contains(&it.path)) {
+                return Err(inconsistent());
+            }
+            archive.add(part, part.pieces(), chunks)
+        })
+    })
+}
+
+/// Writes the archive that `fill` makes. A file with `holes_min` bytes of holes stays sparse.
+pub(super) fn build<W: Write>(
+    mut to: W,
+    holes_min: u64,
+    fill: impl FnOnce(&mut Archive<&mut W>) -> io::Result<()>,
+) -> io::Result<()> {
     let (tar, symlinks) = (ManuallyDrop::new(Builder::new(&mut to)), BTreeSet::new());
-    let mut archive = Archive { tar, runs: VecDeque::new(), padding: 0, symlinks };
-    if let Err(error) = for_each(state, |part, chunks| archive.add(part, chunks)) {
+    let mut archive = Archive { tar, runs: VecDeque::new(), padding: 0, symlinks, holes_min };
+    if let Err(error) = fill(&mut archive) {
         if archive.runs.is_empty() {
             // Between two entries, the reader of a pipe would take the archive as complete. This is an invalid header.
             let _ = archive.tar.get_mut().write_all(&[b'!'; BLOCK]);
@@ -56,17 +73,19 @@ pub(super) fn write(state: &mut dyn Source, mut to: impl Write) -> io::Result<()
 }
 
 impl<W: Write> Archive<W> {
-    fn add(&mut self, part: &Part, chunks: &dyn ChunkSource) -> io::Result<()> {
+    pub(super) fn add<'a>(
+        &mut self,
+        part: &Part,
+        pieces: impl Iterator<Item = Piece<'a>>,
+        chunks: &dyn ChunkSource,
+    ) -> io::Result<()> {
         let state = &part.manifest;
         if part.index == 0 {
             let root = header(EntryType::Directory, &state.root);
             put(&mut self.tar, root, b"./", extensions(&state.root), io::empty())?;
         }
-        if part.repeated().iter().any(|it| self.symlinks.contains(&it.path)) {
-            return Err(inconsistent());
-        }
         let offset = |index: u64| index * u64::from(state.chunk_bytes);
-        for Piece { entry, begins, ends, .. } in part.pieces() {
+        for Piece { entry, begins, ends, .. } in pieces {
             let Kind::File(body) = &entry.kind else {
                 self.put_other(part, entry)?;
                 continue;
@@ -127,7 +146,7 @@ impl<W: Write> Archive<W> {
         let (mut header, mut pax) = (header(EntryType::Regular, meta), extensions(meta));
         let mut data: u64 = self.runs.iter().map(|run| run.end - run.start).sum();
         let mut list = Vec::new();
-        if size - data < HOLES_MIN {
+        if size - data < self.holes_min {
             self.runs.clear();
             self.runs.push_back(0..size);
             data = size;

@@ -63,7 +63,7 @@ pub(crate) async fn export(
     }
 }
 
-async fn from_mesh(
+pub(crate) async fn from_mesh(
     context: &Context,
     name: &ShortName,
     wanted: Option<At>,
