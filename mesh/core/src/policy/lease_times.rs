@@ -17,6 +17,8 @@ const DELAYS_MS_MAX: [u128; 3] = [100, 150, 200];
 const HALF_LIFE: Duration = Duration::from_secs(3600);
 /// A new link begins with the longest lease, and needs this time for each shorter one.
 const TIME_PER_STEP: Duration = Duration::from_secs(20);
+/// How much longer than its grace a standby may wait for an active that is often silent.
+const EXTRA_GRACE_MAX: Duration = Duration::from_secs(3);
 
 const fn step(heartbeat_ms: u64, grace_ms: u64) -> Preset {
     Preset {
@@ -69,6 +71,15 @@ impl LinkDelays {
         let worst_ms = self.worst(now).as_millis();
         let by_delay = DELAYS_MS_MAX.iter().filter(|max| worst_ms > **max).count();
         preset.steps().nth(by_delay.max(self.shortest_by_age(now))).unwrap_or(preset)
+    }
+
+    /// If these delays are silences of an active: how much longer its standby waits. A lease cannot cover them, because it
+    /// cannot grow beyond the longest one.
+    pub(crate) fn extra_grace(&self, times: Preset, now: Time) -> Duration {
+        match times == Preset::AUTO {
+            true => self.worst(now).min(EXTRA_GRACE_MAX),
+            false => Duration::ZERO,
+        }
     }
 
     /// Why the lease is not shorter, for people.

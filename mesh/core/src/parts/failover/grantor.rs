@@ -88,6 +88,10 @@ impl Failover {
         if renew.lease_ms == 0 {
             return self.on_return(ctx, from, &renew);
         }
+        let heartbeat = self.granted_times(&row).heartbeat;
+        if let Some(watch) = self.standby_watches.get_mut(&renew.instance) {
+            watch.on_renew(heartbeat, ctx.now);
+        }
         let asked = Duration::from_millis(u64::from(renew.lease_ms)).min(self.preset.lease);
         // The epoch may be about to change. Then no board gets a longer lease for the old one (rule
         // `batched-changes`).

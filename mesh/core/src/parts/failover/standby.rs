@@ -15,6 +15,7 @@ use crate::base::machine::Time;
 use crate::base::promises::Preset;
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
+use crate::policy::lease_times::LinkDelays;
 use crate::service::order::Instance;
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::failover::Claimed;
@@ -41,6 +42,19 @@ pub struct StandbyWatch {
     pub(super) poll_at: Time,
     /// When this board last asked to take over.
     asked: Option<Time>,
+    /// When the active has last asked for a lease over its present link.
+    pub(super) renewed_at: Option<Time>,
+    /// How much later than expected its requests came.
+    silences: LinkDelays,
+}
+
+impl StandbyWatch {
+    /// The active asks for a lease. `heartbeat` belongs to its previous lease.
+    pub(super) fn on_renew(&mut self, heartbeat: Duration, now: Time) {
+        if let Some(before) = self.renewed_at.replace(now) {
+            self.silences.record(now.since(before + heartbeat), now);
+        }
+    }
 }
 
 impl Failover {
@@ -71,6 +85,8 @@ impl Failover {
                         learnt: ctx.now,
                         poll_at: ctx.now,
                         asked: None,
+                        renewed_at: None,
+                        silences: LinkDelays::default(),
                     };
                     self.standby_watches.insert(row.instance(), watch);
                     changed = true;
@@ -190,8 +206,13 @@ impl Failover {
         let granted = self.granted.get(&row.instance());
         let times = self.granted_times(row);
         // The lease of a former standby may be the longest one.
-        let learnt = self.standby_watches.get(&row.instance()).map_or(Time::NEVER, |it| it.learnt);
-        let silence = (self.last_contact(row) + times.lease + times.grace)
+        let watch = self.standby_watches.get(&row.instance());
+        let learnt = watch.map_or(Time::NEVER, |it| it.learnt);
+        let contact = self.last_contact(row);
+        let is_expected = row.lost || granted.is_some_and(|it| it.is_returned);
+        let extra =
+            watch.filter(|_| !is_expected).map(|it| it.silences.extra_grace(times, contact));
+        let silence = (contact + times.lease + times.grace + extra.unwrap_or_default())
             .max(learnt + self.preset.lease + self.preset.grace);
         let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
         silence.max(promise).max(self.restart_wait_until)

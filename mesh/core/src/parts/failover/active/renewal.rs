@@ -446,6 +446,8 @@ impl Failover {
     pub(crate) fn on_linked(&mut self, peer: NodeId, now: Time) {
         let heartbeat = self.preset.heartbeat;
         self.link_delays.entry(peer).and_modify(|it| it.restart());
+        // The restart of an agent says nothing about the link.
+        self.standby_watches.values_mut().for_each(|it| it.renewed_at = None);
         for assignment in self.assignments.values_mut() {
             // A peer that connects repeatedly is not asked each time.
             let is_throttled =
