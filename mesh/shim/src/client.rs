@@ -14,6 +14,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use hedgerow_sys::clock;
@@ -31,14 +32,56 @@ use super::wire::{
 /// A connection to one shim, after the handshake.
 #[derive(Debug)]
 pub struct Connection {
-    stream: UnixStream,
+    channel: Arc<Channel>,
     socket: PathBuf,
     shim: OwnedFd,
     frames: Frames,
-    out: Vec<u8>,
     version: u16,
     next_call: u64,
     notices: VecDeque<Notice>,
+}
+
+/// The socket, and the bytes that wait for it. The lock is held only for writes that do not block.
+#[derive(Debug)]
+struct Channel {
+    stream: UnixStream,
+    out: Mutex<Vec<u8>>,
+}
+
+impl Channel {
+    fn out(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.out.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes as much of `out` as the socket accepts.
+    fn write(&self, out: &mut Vec<u8>) -> io::Result<()> {
+        while !out.is_empty() {
+            match (&self.stream).write(out) {
+                Ok(count) => drop(out.drain(..count)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Extends the lease from another thread, so that the owner of the [`Connection`] need not wake up for each heartbeat.
+#[derive(Debug)]
+pub struct Extender(Weak<Channel>);
+
+impl Extender {
+    /// As [`Connection::extend`]. Never blocks. False: the owner of the connection must send the request.
+    pub fn extend(&self, until: u64) -> bool {
+        let Some(channel) = self.0.upgrade() else { return false };
+        let mut out = channel.out();
+        if !out.is_empty() {
+            return false;
+        }
+        out.extend(frame(&Call { id: UNANSWERED, request: Request::Extend { until } }));
+        channel.write(&mut out).is_ok() && out.is_empty()
+    }
 }
 
 /// What can go wrong with a shim.
@@ -118,11 +161,10 @@ impl Connection {
         let pid = socket_peercred(&fd).map_err(|error| io(error.into()))?.pid;
         let shim = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| io(error.into()))?;
         let mut connection = Self {
-            stream: UnixStream::from(fd),
+            channel: Arc::new(Channel { stream: UnixStream::from(fd), out: Mutex::default() }),
             socket,
             shim,
             frames: Frames::new(FRAME_BYTES_MAX),
-            out: Vec::new(),
             version: 0,
             next_call: 1,
             notices: VecDeque::new(),
@@ -162,16 +204,22 @@ impl Connection {
     fn queue(&mut self, call: &Call) -> Result<(), ClientError> {
         let bytes = frame(call);
         self.flush()?;
-        if self.out.len() + bytes.len() > OUT_BYTES_MAX {
+        let mut out = self.channel.out();
+        if out.len() + bytes.len() > OUT_BYTES_MAX {
             return Err(ClientError::Full { socket: self.socket.clone() });
         }
-        self.out.extend_from_slice(&bytes);
-        self.flush()
+        out.extend_from_slice(&bytes);
+        self.channel.write(&mut out).map_err(|error| self.io_error(error))
+    }
+
+    /// A handle that works as long as this connection.
+    pub fn extender(&self) -> Extender {
+        Extender(Arc::downgrade(&self.channel))
     }
 
     /// Whether something waits to be written.
     pub fn wants_write(&self) -> bool {
-        !self.out.is_empty()
+        !self.channel.out().is_empty()
     }
 
     /// Writes as much as the socket accepts.
@@ -179,15 +227,7 @@ impl Connection {
     /// # Errors
     /// [`ClientError::HungUp`], [`ClientError::Io`].
     pub fn flush(&mut self) -> Result<(), ClientError> {
-        while !self.out.is_empty() {
-            match self.stream.write(&self.out) {
-                Ok(count) => drop(self.out.drain(..count)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.io_error(error)),
-            }
-        }
-        Ok(())
+        self.channel.write(&mut self.channel.out()).map_err(|error| self.io_error(error))
     }
 
     /// The next message, if one is there. Notices that `call` received come first.
@@ -282,7 +322,7 @@ impl Connection {
                 Err(oversized) => return Err(self.protocol_error(&oversized)),
             }
             let mut bytes = [0; 4096];
-            match self.stream.read(&mut bytes) {
+            match (&self.channel.stream).read(&mut bytes) {
                 Ok(0) => return Err(ClientError::HungUp { socket: self.socket.clone() }),
                 Ok(count) => self.frames.push(&bytes[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
@@ -296,7 +336,7 @@ impl Connection {
         self.flush()?;
         let mut flags = PollFlags::IN;
         flags.set(PollFlags::OUT, self.wants_write());
-        ready_before(&self.stream, flags, deadline).map_err(|error| self.io_error(error))
+        ready_before(&self.channel.stream, flags, deadline).map_err(|error| self.io_error(error))
     }
 
     fn io_error(&self, source: io::Error) -> ClientError {
@@ -312,13 +352,13 @@ impl Connection {
 
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.stream.as_fd()
+        self.channel.stream.as_fd()
     }
 }
 
 impl AsRawFd for Connection {
     fn as_raw_fd(&self) -> RawFd {
-        self.stream.as_raw_fd()
+        self.channel.stream.as_raw_fd()
     }
 }
 

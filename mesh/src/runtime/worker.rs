@@ -2,7 +2,7 @@
 //!
 //! The thread never waits for a disk, nor for an answer of the shim. It sends each request at once, and handles the
 //! answers as they come. So it forwards an extension of the lease even while the service is being frozen or captured,
-//! or waits for its commits.
+//! or waits for its commits. While the socket takes all bytes, the driver writes the extensions itself.
 
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
@@ -50,8 +50,6 @@ pub(super) struct Thread {
 /// What this thread has asked of its shim.
 #[derive(Default)]
 struct ShimState {
-    /// The end of the lease that was last sent to the shim.
-    until: u64,
     /// The request to freeze the service, and the caller that waits for the answer.
     freeze: Option<(u64, sync::SyncSender<FreezeResult>)>,
     /// True as long as the service is frozen; shared with the caller that froze it.
@@ -141,6 +139,7 @@ impl Thread {
         let mut state = ShimState { checks, is_frozen, stop_grace, ..ShimState::default() };
         let _first = self.shared.ports.set(ports.clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
+        let _first = self.shared.extender.set(handle.connection().extender());
         // The answer says what this service can reach. If there is none, the shim is gone.
         let _ = handle.connection().send(Request::Status);
         loop {
@@ -210,9 +209,9 @@ impl Thread {
         let connection = handle.connection();
         connection.flush()?;
         let until = self.until();
-        if until > state.until {
+        if until > self.shared.sent_until.load(Ordering::Relaxed) {
             connection.extend(until)?;
-            state.until = until;
+            self.shared.sent_until.fetch_max(until, Ordering::Relaxed);
         }
         while let Ok(order) = self.orders.try_recv() {
             match order {

@@ -13,6 +13,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
+use hedgerow_shim::client::Extender;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
 use rustix::time::{ClockId, clock_gettime};
@@ -56,6 +57,10 @@ pub(super) struct Worker {
 pub(super) struct Shared {
     /// The newest end of the lease. It is not an `Order`, since an order could be lost in a full queue.
     pub(super) until: AtomicU64,
+    /// The newest end of the lease that the shim has been sent.
+    pub(super) sent_until: AtomicU64,
+    /// Set once the thread watches a shim.
+    pub(super) extender: OnceLock<Extender>,
     /// Whether the service may be running: from then on it can be frozen.
     pub(super) launched: AtomicBool,
     /// Whether the node lets clients reach this run, see [`super::gate`].
@@ -189,8 +194,13 @@ impl Workers {
     /// Extends a lease.
     pub(super) fn extend(&self, instance: &Instance, until: Time) {
         if let Some(worker) = self.all().get(instance) {
-            worker.shared.until.fetch_max(until.0, Ordering::Relaxed);
-            worker.wake();
+            let Shared { until: newest, sent_until, extender, .. } = &*worker.shared;
+            let until = newest.fetch_max(until.0, Ordering::Relaxed).max(until.0);
+            if extender.get().is_some_and(|it| it.extend(until)) {
+                sent_until.fetch_max(until, Ordering::Relaxed);
+            } else {
+                worker.wake();
+            }
         }
     }
 
