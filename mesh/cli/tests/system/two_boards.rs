@@ -53,6 +53,16 @@ fn the_vote_moves_before_either_board_stops() {
 }
 
 #[test]
+fn nobody_is_told_to_add_a_board_while_the_standby_reboots() {
+    let (founder, mut guest) = pair();
+    guest.signal(Signal::POWER);
+    guest.wait_exit();
+    let why = || founder.ps()[0]["why"].to_string();
+    until("`ps` names the reboot", || why().contains("while its standby is rebooting"));
+    assert!(!why().contains("add a board"), "{}", why());
+}
+
+#[test]
 fn the_survivor_continues_without_a_key_and_the_other_sets_its_writes_aside() {
     let (mut founder, guest) = pair();
     let recover = ["recover", "--dead", "founder", "--force"];

@@ -80,3 +80,5 @@ impl Survival {
 /// The reason for a missing standby if there was no board to refuse.
 #[doc(hidden)]
 pub const NO_OTHER_BOARD: &str = "no other board is up";
+/// The reason why a standby that is away is not replaced.
+pub(crate) const STANDBY_REBOOTS: &str = "its standby is rebooting";

@@ -7,6 +7,7 @@ use super::Node;
 use super::jobs::with_job;
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
+use crate::interface::capacity::STANDBY_REBOOTS;
 use crate::interface::io::InstanceView;
 use crate::interface::reason::{CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding};
 use crate::interface::views::{ServiceState, UNKNOWN};
@@ -447,6 +448,9 @@ impl Node {
             return Some(ServiceReason::StandbyReplaced);
         }
         let gap = self.protection().of(row).err();
+        if gap.is_some() && row.standby.is_some_and(|it| self.is_rebooting(&it)) {
+            return Some(ServiceReason::StandbyAwayNoRoom(STANDBY_REBOOTS.to_owned()));
+        }
         if matches!(gap, None | Some(Gap::Filling))
             && let Some((standby, reasons)) = self.stuck_standby(row)
         {

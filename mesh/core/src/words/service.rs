@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::{Explain, Terms};
 use crate::base::id::NodeId;
-use crate::interface::capacity::NO_OTHER_BOARD;
+use crate::interface::capacity::{NO_OTHER_BOARD, STANDBY_REBOOTS};
 use crate::interface::reason::{CommitBlocker, ServiceReason};
 use crate::policy::protection::Protection;
 use crate::service::exit::PAUSED;
@@ -164,6 +164,7 @@ Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unpro
             Self::StandbyAway => f.write_str(
                 "unprotected: its standby is not up; another board replaces it if it stays away",
             ),
+            Self::StandbyAwayNoRoom(why) if why == STANDBY_REBOOTS => write!(f, "unprotected while {why}"),
             Self::StandbyAwayNoRoom(reasons) => write!(
                 f,
                 "unprotected: its standby is not up, and no other board has capacity to replace it ({reasons}); add a \
