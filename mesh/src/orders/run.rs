@@ -220,7 +220,10 @@ impl Orders {
         if is_everywhere {
             return Ok((Prepared::Everywhere(spec), draft));
         }
-        let encrypt = |spec| Secrets::encrypt(self, spec, draft.written.has_secrets);
+        // A witness gets each order, and may stand in a place that the operator does not control.
+        let is_secret =
+            draft.written.has_secrets || !spec.env.is_empty() && self.has_witness().await?;
+        let encrypt = |spec| Secrets::encrypt(self, spec, is_secret);
         if let Some(plain) = containers::without_no_copy(&spec) {
             // If the service already runs without `no_copy`, its volumes exist, and a restart would change nothing.
             let digest = encrypt(plain.clone()).await?.digest();
@@ -233,8 +236,8 @@ impl Orders {
         }
         let wants_trial = spec.later.update_by_move;
         let encrypted;
-        (spec, encrypted) = match self.unchanged(&spec, &draft).await?.filter(|_| !run.drops_trial)
-        {
+        let unchanged = self.unchanged(&spec, &draft, is_secret).await?;
+        (spec, encrypted) = match unchanged.filter(|_| !run.drops_trial) {
             Some(current) => current,
             None => (spec.clone(), encrypt(spec).await?),
         };
@@ -317,13 +320,14 @@ impl Orders {
         &self,
         spec: &ServiceSpec,
         draft: &Draft,
+        is_secret: bool,
     ) -> Result<Option<(ServiceSpec, ServiceSpec)>> {
         let (Some(current), Some(ordered)) = (draft.history.current(), &draft.history.ordered)
         else {
             return Ok(None);
         };
         // A variable that becomes a secret must leave the plain order.
-        if draft.written.has_secrets && ordered.later.secrets.is_none() {
+        if is_secret && ordered.later.secrets.is_none() {
             return Ok(None);
         }
         let mut candidate = spec.clone();

@@ -185,6 +185,10 @@ impl Orders {
         }
     }
 
+    pub(super) async fn has_witness(&self) -> Result<bool> {
+        Ok(self.board.extended_nodes().await?.iter().any(|it| it.witness))
+    }
+
     /// Removes the witnesses from a list of members. They neither have nor take data.
     pub(super) async fn remove_witnesses(&self, nodes: &mut Vec<NodeView>) {
         let all = self.board.extended_nodes().await.unwrap_or_default();

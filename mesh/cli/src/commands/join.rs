@@ -22,8 +22,8 @@ use crate::operations::join::{keep, witness};
 
 /// If a ticket seems to come from further in the future, one of the two clocks is wrong.
 const CLOCK_SLACK_SECONDS: u64 = 3_600;
-const WITNESS_SEES: &str = "This computer is a witness. It cannot read data, `secrets`, or the environment of \
-    containers. It can read the `command` and `env` of other services, so keep passwords in `secrets`.";
+const WITNESS_SEES: &str = "This computer is a witness. It cannot read data, `secrets` or environment variables, \
+    with one exception: the `env` of a service without containers that runs already. Give such a file to `hedgerow run` again.";
 
 /// Stores the ticket `ticket_arg`. With `-`, reads it from standard input.
 ///

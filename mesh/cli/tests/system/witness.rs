@@ -55,6 +55,9 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
     first.json(&["run", &file(&first, LAMP)]);
     until("the lamp is on both boards", || instance(&second, "lamp")["state"] == "running");
 
+    first.json(&["run", &file(&first, &LAMP.replace("lamp", "bell").replace("everywhere", "#"))]);
+    until("the witness knows the order", || instance(&witness, "bell")["ready"] == true);
+
     let ticket = first.ticket();
     first.kill();
     until("the second board runs the service, and is master", || {
@@ -64,7 +67,7 @@ fn a_witness_without_root_gets_nothing_and_lets_the_second_board_take_over() {
             && second.status().unwrap()["master"]["name"] == "second"
     });
     until("the dead board is no standby", || {
-        second.text(&["status"]).prose().contains("without a standby: vault")
+        second.text(&["status"]).prose().contains("without a standby: bell, vault")
     });
     assert!(!survives(&&second) && instance(&witness, "lamp").is_null());
     first.try_json(&["join", "--witness", &ticket]).failure(7, "witness");

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use futures::FutureExt as _;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, Reply, ReplyError, StatusView};
+use hedgerow_core::interface::views::ExtendedNodeView;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_core::service::order::SignedOrder;
 use hedgerow_core::trust::remote::DataTask;
@@ -27,6 +28,10 @@ impl Board for Client {
                 _ => Err(AskError::bug().into()),
             }
         })
+    }
+
+    fn extended_nodes(&self) -> Answer<'_, Vec<ExtendedNodeView>> {
+        async { Ok(Client::extended_nodes(self).await?) }.boxed()
     }
 
     fn instances(&self) -> Answer<'_, Vec<InstanceView>> {
