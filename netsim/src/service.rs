@@ -137,7 +137,7 @@ impl Service {
         (placement.is_heavy, placement.spare) = (placing.is_heavy, placing.spare);
         placement.near = Text::capped(&placing.near);
         placement.constraints = List::capped(placing.constraints.iter().cloned());
-        ServiceSpec {
+        let mut spec = ServiceSpec {
             name: Text::capped(&self.name),
             command: List::capped([Text::capped("./serve")]),
             state: self.stateful.then(|| Text::capped("state")),
@@ -150,7 +150,9 @@ impl Service {
             limits: Limits::default(),
             env: List::new(),
             later,
-        }
+        };
+        spec.allow_running_alone(None);
+        spec
     }
 
     /// Its first instance.

@@ -65,7 +65,8 @@ pub const WIRE_POWER: u16 = 4;
 /// The first version whose boards offer the data of removed services, and describe images.
 pub const WIRE_RESUMES: u16 = 5;
 /// The first wire version with [extensions](crate::base::extensions) in specifications, orders and placement tables.
-pub(crate) const WIRE_EXTENSIONS: u16 = 5;
+#[doc(hidden)]
+pub const WIRE_EXTENSIONS: u16 = 5;
 /// From this version on, an active fills a new standby of a stopped service.
 pub(crate) const WIRE_COPIES_STOPPED: u16 = 5;
 /// From this version on, an active can try a new version on its own board.

@@ -4,7 +4,7 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::service::placement::{
     CONSTRAINTS_MAX, COUNT_MAX, Constraint, Placement, PlacementError, SPARE_MAX,
 };
-use hedgerow_core::service::spec::{OnIsolation, ServiceSpec, SpecError};
+use hedgerow_core::service::spec::{ServiceSpec, SpecError};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_PLACES;
 
@@ -125,25 +125,11 @@ impl Orders {
             self.report(Progress::Warning(&format!("the container runs once: {why}")));
             spec.later.placement.count = 0;
         }
-        if needs_state_to_run_alone(&spec) {
-            self.report(Progress::Warning(
-                "this process is tied to one board, but pauses while that board reaches no other one. With `state = \"state\"` \
-                 in its file, it runs on. Remove the service before you add that key",
-            ));
-        }
         match spec.check() {
             Err(SpecError::Placement(error)) => Err(usage(error.into())),
             _ => Ok(spec),
         }
     }
-}
-
-/// See rule `sole-board-runs-on`.
-fn needs_state_to_run_alone(spec: &ServiceSpec) -> bool {
-    spec.state.is_none()
-        && spec.later.job.is_none()
-        && spec.on_isolation != OnIsolation::KeepRunning
-        && spec.later.placement.constraints.iter().any(Constraint::names_board)
 }
 
 /// A number of instances that a service can have.

@@ -10,6 +10,7 @@ use hedgerow_core::policy::scaling::built_in;
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::scaling::MANUAL;
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_EXTENSIONS;
 
 use super::follow::Goal;
 use super::imports::edits;
@@ -182,19 +183,32 @@ impl Orders {
 
     /// Reads the description, imports its images and files, and encrypts it.
     pub(super) async fn prepare(&self, run: &Run) -> Result<(Prepared, Draft)> {
+        self.prepare_with(run, true).await
+    }
+
+    async fn prepare_with(&self, run: &Run, may_resume: bool) -> Result<(Prepared, Draft)> {
         let (mut spec, is_everywhere, mut written) = self.read(run).await?;
         let is_described = !is_everywhere && !matches!(run.source, Source::Revision(_));
-        let resumed =
-            if is_described { self.choose_data(&mut spec, run).await? } else { Resumed::default() };
+        let resumed = match is_described && may_resume {
+            true => self.choose_data(&mut spec, run).await?,
+            false => Resumed::default(),
+        };
         let history = self.history(&spec.name, is_everywhere).await?;
+        if let Some(resumed) = history.current().filter(|_| !may_resume) {
+            // The resumed data keeps its images, even if a tag has moved.
+            keep_images(&mut spec, &resumed.spec)?;
+        }
         if is_described {
             self.add_default_log(&mut spec, &history).await?;
+        }
+        if !is_everywhere && self.board.status().await?.wire >= WIRE_EXTENSIONS {
+            spec.allow_running_alone(history.ordered.as_ref());
         }
         self.drop_needless_refusal(&mut spec).await?;
         let large = std::mem::take(&mut written.large);
         let large = large::choose(self, &mut spec, large, (history.current(), &resumed)).await?;
         match &run.source {
-            Source::Revision(_) => {}
+            Source::Revision(_) => edits::undo_later(&mut spec, history.current())?,
             Source::Pasted(pasted) => {
                 let base = pasted.base.iter().flat_map(|it| it.written.listings.clone());
                 written.listings = base.filter(|it| written.imports.contains_key(&it.0)).collect();

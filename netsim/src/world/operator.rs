@@ -310,6 +310,9 @@ impl World {
             Release { number, fails }.put_into(&mut spec);
             let reserve = reserve.unwrap_or(service.placing.reserve_mib);
             spec.later.placement.reserve_bytes = u64::from(reserve) << 20;
+            if service.name.starts_with("unpinned") {
+                spec.later.placement.constraints = Default::default();
+            }
         }
         if let Some(programs) = &self.programs {
             programs.declare(&mut spec);

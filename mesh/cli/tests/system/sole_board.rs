@@ -3,9 +3,8 @@
 use std::io::Read as _;
 use std::net::TcpStream;
 
-use hedgerow_testkit::{Board, TIMEOUT, until};
+use hedgerow_testkit::{TIMEOUT, until};
 
-use crate::harness::program::HEDGEROW;
 use crate::health::file;
 use crate::write_log::Cluster;
 
@@ -17,7 +16,6 @@ import os, socket, time
 run, server = b"%d" % time.time_ns(), socket.create_server(("", int(os.environ["PORT_TCP"])))
 while True: server.accept()[0].sendall(run)
 """]
-state = "state"
 port = [{ name = "tcp", publish = 28631 }]
 place.constraints = ["node.hostname == 1"]
 "#;
@@ -47,11 +45,16 @@ fn a_pinned_service_runs_and_starts_without_the_other_boards() {
 }
 
 #[test]
-fn run_says_what_a_pinned_process_needs_to_run_alone() {
-    let board = Board::founder(HEDGEROW);
-    for (keys, warns) in [("name = 'a'", true), ("name = 'b'\nstate = 'state'", false)] {
-        let file = file(&board, &format!("{keys}\ncommand = ['sleep', '99']"));
-        let ran = board.text(&["run", &file, "--constraint", "node.hostname == founder"]);
-        assert_eq!((ran.code, ran.err.contains("tied to one board")), (Some(0), warns), "{ran:?}");
+fn without_its_constraint_a_pinned_service_gets_a_standby_that_takes_over() {
+    let Some(mut cluster) = Cluster::with(&[]) else { return };
+    let pinned = PINNED.replace("publish = 28631", "port = 0");
+    for text in [pinned.clone(), pinned.replace("place.constraints", "# ")] {
+        cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
     }
+    until("it is protected", || cluster.boards[0].ps()[0]["ready"] == true);
+    cluster.cut_power(1);
+    until("another board runs it", || {
+        let ps = cluster.boards[0].ps();
+        ps[0]["state"] == "running" && ps[0]["active"] != "1"
+    });
 }

@@ -363,7 +363,9 @@ impl Node {
             (ServiceState::Down, _) if row.able == Some(false) => {
                 ServiceReason::DownUnable { active: active(), service: row.instance().to_string() }
             }
-            (ServiceState::Down, _) if self.is_without_data(row, serving) => {
+            (ServiceState::Down, _)
+                if self.is_without_data(row, serving) && !self.is_pinned(row) =>
+            {
                 ServiceReason::DownWithoutData(active())
             }
             (ServiceState::Down, _) => ServiceReason::Down(active()),
@@ -414,6 +416,10 @@ impl Node {
         let spec = self.specs.get(&row.spec);
         let is_checked = spec.is_some_and(|it| it.later.health.is_given() && !it.ports.is_empty());
         is_checked && serving.is_some_and(|serving| serving.runs && serving.endpoints.is_empty())
+    }
+
+    fn is_pinned(&self, row: &Row) -> bool {
+        self.specs.get(&row.spec).is_some_and(|spec| spec.later.placement.names_board())
     }
 
     fn is_without_data(&self, row: &Row, serving: Option<&Serving>) -> bool {

@@ -55,6 +55,11 @@ impl Placement {
     pub(crate) fn wants_standby(&self) -> bool {
         self.spare != Some(0)
     }
+
+    /// Whether only one board can meet the constraints.
+    pub(crate) fn names_board(&self) -> bool {
+        self.constraints.iter().any(Constraint::names_board)
+    }
 }
 
 /// A condition on a board, written as for Docker Swarm: `node.labels.site == barn`.
@@ -75,9 +80,7 @@ enum Attribute {
 }
 
 impl Constraint {
-    /// Whether only one board can meet the condition.
-    #[doc(hidden)]
-    pub fn names_board(&self) -> bool {
+    fn names_board(&self) -> bool {
         self.is_equal && matches!(self.attribute, Attribute::Hostname | Attribute::Id)
     }
 

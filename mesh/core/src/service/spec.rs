@@ -27,6 +27,8 @@ use crate::trust::secrets::Secrets;
 /// An empty extension: the file sets `keep_states.hourly` and `keep_states.daily` to 0.
 #[doc(hidden)]
 pub const NO_HISTORY: Tag = Tag::optional(9);
+/// An empty extension: this version of a service without `state`, or an earlier one, is tied to one board.
+const WAS_PINNED: Tag = Tag::optional(10);
 /// The most words of a command line.
 pub const COMMAND_WORDS_MAX: usize = 64;
 /// The most named ports of one service.
@@ -435,6 +437,25 @@ impl ServiceSpec {
     pub(crate) fn moves_frozen(&self) -> bool {
         let commits = self.state.is_some() && self.replicate.commit == Commit::Standby;
         commits || self.is_hosted() || self.containers().is_some_and(|all| all.memory)
+    }
+
+    /// Whether the active may run without grants, or may have done so in an earlier version. Then only its claim makes a
+    /// later standby ready (rule `sole-board-runs-on`).
+    pub(crate) fn may_run_alone(&self) -> bool {
+        self.state.is_some() || self.later.extensions.get(WAS_PINNED).is_some()
+    }
+
+    /// Lets a service without `state` run without grants while a constraint names its board. `running` is the version that
+    /// this one replaces. All members must speak wire version 5.
+    #[doc(hidden)]
+    pub fn allow_running_alone(&mut self, running: Option<&Self>) {
+        let gains = self.later.job.is_none()
+            && self.on_isolation != OnIsolation::KeepRunning
+            && self.later.placement.names_board();
+        if self.state.is_none() && (gains || running.is_some_and(Self::may_run_alone)) {
+            // If the list is full, the service needs grants.
+            let _ = self.later.extensions.set(WAS_PINNED, Some(Vec::new()));
+        }
     }
 
     /// Whether the service has no data, unless one of its images asks for a volume.

@@ -143,7 +143,12 @@ write!(f, "{exit} until its board reaches the standby or a master")
                 "the operator who ordered it was revoked later, so it runs on: check its service \
                  file and give it to `{hedgerow} run` again",
             ),
-Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unprotected: {reasons} to be its standby"),
+            Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unprotected: {reasons} to be its standby"),
+            Self::NoRoomForStandby(reasons) if reasons.contains("node.hostname ==") => write!(
+                f,
+                "unprotected: no other board has capacity to be its standby ({reasons}); if it must stay on its \
+                 board, write `spare = 0` in its file"
+            ),
             Self::NoRoomForStandby(reasons) => write!(
                 f,
                 "unprotected: no other board has capacity to be its standby ({reasons}); add a board, \

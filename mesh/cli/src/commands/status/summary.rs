@@ -151,9 +151,20 @@ fn all_is_well(status: &Status) -> &'static str {
         Some(false) if status.workloads.iter().any(awaits_standby) => {
             "A standby is not ready, so its service is not protected at the moment."
         }
+        Some(true) if status.workloads.iter().any(|it| is_alone(it, status)) => {
+            "All is well. The mesh survives the death of any one board, but a service with `spare = 0` has no standby."
+        }
         Some(true) => "All is well, and the mesh survives the death of any one board.",
         _ => "All is well.",
     }
+}
+
+fn is_alone(it: &InstanceView, status: &Status) -> bool {
+    let instances = status.workloads.iter().filter(|other| other.service() == it.service());
+    it.service_state() == ServiceState::Running
+        && it.standby.is_none()
+        && !it.is_everywhere()
+        && instances.count() == 1
 }
 
 fn awaits_standby(it: &InstanceView) -> bool {

@@ -197,9 +197,10 @@ impl Failover {
             };
             is_silent || drained || unable(node) || left(node) || is_too_old
         };
+        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
         let holds = |node: &NodeId| {
             let id = ctx.holdings.confirmed(&instance, node);
-            id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
+            stateless || id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
         };
         if let Some(next_standby) = row.fill {
             // If the standby is usable again, its replacement is aborted. The future standby may never catch up, if

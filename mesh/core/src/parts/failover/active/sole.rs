@@ -1,6 +1,6 @@
 //! An instance that no other board may take extends its own lease (rule `sole-board-runs-on`).
 //!
-//! Only a claim of the active makes a standby with data ready. So the active need not hear of a new standby in time. It
+//! Only a claim of the active makes its standby ready. So the active need not hear of a new standby in time. It
 //! only has to delay that claim until it cannot use its own lease any more.
 
 use core::time::Duration;
@@ -64,15 +64,15 @@ impl Assignment {
     }
 }
 
-/// Whether only one board can meet the constraints. Without `state`, a standby would be ready without a claim.
+/// Whether the service runs without grants because only one board can meet its constraints.
 pub(in crate::parts::failover) fn is_pinned(spec: &ServiceSpec) -> bool {
-    spec.state.is_some() && spec.later.placement.constraints.iter().any(|it| it.names_board())
+    spec.may_run_alone() && spec.later.placement.names_board()
 }
 
 /// As master: whether the end of all promises proves nothing. The active may know only an earlier row.
 pub(in crate::parts::failover) fn may_be_alone(ctx: &CallContext<'_>, row: &Row) -> bool {
     !row.ready
-        && ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some())
+        && ctx.specs.get(&row.spec).is_none_or(ServiceSpec::may_run_alone)
         && ctx.speaks(&row.active, WIRE_RUNS_ALONE)
         && !ctx.members.has_left(&row.active)
 }

@@ -60,6 +60,13 @@ pub(in crate::parts::failover) fn decide_run(
         if before.is_some_and(|before| before.state.is_some() != spec.state.is_some()) {
             return Err(CommandError::StateChanged(spec.name.to_string(), spec.state.is_some()));
         }
+        if before.is_some_and(|before| before.may_run_alone() && !spec.may_run_alone()) {
+            return Err(CommandError::Refused(format!(
+                "`{}` was tied to one board, which may still run it alone. Start that board, and give the order with its version of \
+                 Hedgerow. If the board is gone for good, remove the service by force first",
+                spec.name
+            )));
+        }
         keeps_memory(row, spec, ctx.members)?;
     }
     // The same version again changes nothing, so the instances that run it are not restarted. But the order of a revoked

@@ -123,8 +123,8 @@ impl Failover {
                 .insert(row.instance(), FutureStandby { node, optional: true, able: None });
             Row { fill: Some(node), ..row.clone() }
         } else {
-            let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
-            Row { standby: Some(node), ready: stateless, ..row.clone() }
+            let needs_claim = ctx.specs.get(&row.spec).is_none_or(|spec| spec.may_run_alone());
+            Row { standby: Some(node), ready: !needs_claim, ..row.clone() }
         };
         self.change(row, Some(changed.clone()));
         changed

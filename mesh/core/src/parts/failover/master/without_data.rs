@@ -113,8 +113,10 @@ impl Failover {
 fn depends_on_master(ctx: &CallContext<'_>, row: &Row) -> bool {
     let reported = ctx.directory.serving(&row.instance()).filter(|it| it.spec == row.spec);
     let has_no_state = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+    // Until the active reports this version, it may run an earlier one that is pinned.
+    let may_be_alone = |spec| is_pinned(spec) || spec.may_run_alone() && reported.is_none();
     let mut boards = [row.active].into_iter().chain(row.standby);
     (has_no_state || reported.is_some_and(|it| it.later.without_data))
-        && (row.ready || !ctx.specs.get(&row.spec).is_some_and(is_pinned))
+        && (row.ready || !ctx.specs.get(&row.spec).is_some_and(may_be_alone))
         && boards.all(|board| ctx.speaks(&board, WIRE_GRACEFUL))
 }
