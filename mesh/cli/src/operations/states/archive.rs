@@ -255,7 +255,15 @@ fn put(
         pax.push(("path".to_owned(), name.to_vec()));
     }
     header.set_cksum();
-    archive.append_pax_extensions(pax.iter().map(|(key, value)| (&**key, &**value)))?;
+    let mut records = Builder::new(Vec::new());
+    records.append_pax_extensions(pax.iter().map(|(key, value)| (&**key, &**value)))?;
+    if let Some((first, content)) = records.get_ref().split_at_checked(BLOCK) {
+        // BusyBox takes a header without a name for the end of the archive.
+        let mut named = Header::from_byte_slice(first).clone();
+        named.set_path("PaxHeader")?;
+        named.set_cksum();
+        archive.append(&named, content.take(named.size()?))?;
+    }
     archive.append(&header, content)
 }
 
