@@ -28,6 +28,8 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause before the hook `shutdown_notice` is run again.
 const NOTICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The background tasks for `[power]`. They end when this value is dropped.
 pub(crate) struct PowerTasks {
     settings: Arc<Power>,
@@ -144,10 +146,26 @@ async fn run_hook(settings: Arc<Power>, node: Client, Switch { task, board, how,
         Hook::MagicPacket { .. } => return,
     };
     let Some(line) = line else { return };
+    let card = settings.wake_on_lan.as_ref().filter(|_| how == Hook::Suspend);
+    if let Some(card) = card.and_then(|it| it.name())
+        && let Err(why) = enable_wake_on_lan(&card).await
+    {
+        tracing::warn!(target: LOG_TARGET, "cannot enable Wake-on-LAN on {card}, so this board may not wake: ethtool: {why}");
+    }
     tracing::info!(target: LOG_TARGET, "running the hook `{key}` for {board}");
     if let Err(error) = line.run(Some(&board), Some(settings.hook_timeout.0)).await {
         node.report_power(PowerEvent::Failed { task, why: error.of(key) }).await;
     }
+}
+
+/// Many cards forget this setting at a reboot.
+async fn enable_wake_on_lan(card: &str) -> Result<(), String> {
+    let mut ethtool = tokio::process::Command::new("ethtool");
+    let ended = ethtool.args(["-s", card, "wol", "g"]).kill_on_drop(true).output();
+    let ended = tokio::time::timeout(ETHTOOL_TIMEOUT, ended).await.map_err(|it| it.to_string())?;
+    let output = ended.map_err(|it| it.to_string())?;
+    let why = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    output.status.success().then_some(()).ok_or_else(why)
 }
 
 /// Tells the node how busy the processors are.

@@ -1,7 +1,7 @@
 //! `[power]` in `hedgerow.toml`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hedgerow::orders::Millis;
@@ -20,6 +20,10 @@ const HOOK_TIMEOUT_MAX: Duration = Duration::from_secs(35);
 /// A board that only restarts is down for some seconds.
 const CYCLE_AFTER_MIN_S: u32 = 5;
 const SPAN_MIN: Duration = Duration::from_millis(100);
+
+/// Only one program can open a watchdog.
+pub(crate) const WATCHDOG_BUSY: &str = "another program uses it, usually systemd. Write `RuntimeWatchdogSec=off` \
+    below `[Manager]` in /etc/systemd/system.conf.d/99-hedgerow.conf, and reboot";
 
 /// The hooks, devices and timers of the table `[power]`.
 #[derive(Clone, Debug, Deserialize)]
@@ -119,8 +123,13 @@ impl Power {
         let card = self.wake_on_lan.as_ref().and_then(|it| it.address().err());
         // Opening the device would start its timer.
         let watchdog = self.watchdog.as_ref().and_then(|path| {
-            let error = rustix::fs::access(path, rustix::fs::Access::WRITE_OK).err()?;
-            Some(format!("`watchdog`: cannot write to {}: {error}", path.display()))
+            let why = match rustix::fs::access(path, rustix::fs::Access::WRITE_OK) {
+                Err(error) => error.to_string(),
+                Ok(()) => {
+                    is_open_in(Path::new("/proc/1"), path).then_some(WATCHDOG_BUSY)?.to_owned()
+                }
+            };
+            Some(format!("`watchdog`: cannot write to {}: {why}", path.display()))
         });
         let names = self.of.keys().map(ToString::to_string);
         let unknown = names.filter(|name| !members.is_empty() && !members.contains(name));
@@ -150,7 +159,27 @@ impl Power {
     }
 }
 
+/// Whether systemd, or another first process that is not this program, has a device open.
+fn is_open_in(process: &Path, device: &Path) -> bool {
+    // The first watchdog has two names.
+    let plain = |path: &Path| path.to_string_lossy().replace("/dev/watchdog0", "/dev/watchdog");
+    let is_own = std::fs::read_link(process.join("exe")).ok() == std::env::current_exe().ok();
+    let files = std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+    let mut targets = files.filter_map(|it| std::fs::read_link(it.path()).ok());
+    !is_own && targets.any(|it| plain(&it) == plain(device))
+}
+
 impl Card {
+    /// The name of the network interface.
+    pub(crate) fn name(&self) -> Option<String> {
+        let address = self.address().ok()?;
+        let names = std::fs::read_dir("/sys/class/net").ok()?.flatten();
+        // A bridge has the address of its card.
+        let cards = names.filter(|it| it.path().join("device").exists());
+        let mut names = cards.filter_map(|it| it.file_name().into_string().ok());
+        names.find(|name| Self::Named(name.clone()).address() == Ok(address))
+    }
+
     fn address(&self) -> Result<[u8; 6], String> {
         let name = match self {
             Self::Address(address) => return Ok(*address),
@@ -264,6 +293,17 @@ mod tests {
         for (warning, named) in warnings.iter().zip(["eht0", "/no/dog", "pi3"]) {
             assert!(warning.contains(named), "{warning}");
         }
+    }
+
+    #[test]
+    fn a_watchdog_that_the_first_process_holds_is_noticed() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        let mut holder = std::process::Command::new("sleep");
+        let mut holder = holder.arg("99").stdin(device.reopen().unwrap()).spawn().unwrap();
+        let process = PathBuf::from(format!("/proc/{}", holder.id()));
+        let found = [device.path(), Path::new("/dev/watchdog")].map(|it| is_open_in(&process, it));
+        holder.kill().and_then(|()| holder.wait()).unwrap();
+        assert_eq!(found, [true, false]);
     }
 
     #[test]

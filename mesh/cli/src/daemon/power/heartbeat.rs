@@ -10,6 +10,8 @@ use std::time::Duration;
 use rustix::fs::{Mode, OFlags};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::base::settings::power::WATCHDOG_BUSY;
+
 /// Users filter the log by this name.
 const LOG_TARGET: &str = "hedgerow::power::pulse";
 
@@ -53,7 +55,11 @@ impl Watchdog {
 
     pub(super) fn feed(&self) -> Result<(), String> {
         let fed = self.write(&mut self.device.lock().unwrap_or_else(PoisonError::into_inner));
-        fed.map_err(|error| format!("the watchdog {} cannot be fed: {error}", self.path.display()))
+        fed.map_err(|error| {
+            let is_busy = error.kind() == io::ErrorKind::ResourceBusy;
+            let why = if is_busy { WATCHDOG_BUSY.to_owned() } else { error.to_string() };
+            format!("the watchdog {} cannot be fed: {why}", self.path.display())
+        })
     }
 
     fn write(&self, device: &mut Device) -> io::Result<()> {
