@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use hedgerow_core::service::containers::{Container, ContainerPort};
-use hedgerow_core::service::networks::{BINDINGS_MAX, Binding, Protocol};
+use hedgerow_core::service::networks::{BINDINGS_MAX, Binding, Protocol, RANGE_PORTS_MAX};
 use hedgerow_core::service::spec::PORTS_MAX;
 
 use crate::Port;
@@ -37,6 +37,7 @@ struct Ports {
     /// The name of each port, with its container.
     names: BTreeMap<String, String>,
     bindings: Vec<Binding>,
+    is_full: bool,
 }
 
 /// Sets the ports of each container. Returns the ports that every board listens on, and the names of the HTTP ports.
@@ -46,7 +47,21 @@ pub(crate) fn read(
     containers: &mut [Container],
     warnings: &mut Warnings,
 ) -> Result<(Vec<Port>, BTreeSet<String>), ComposeError> {
-    let mut all = Ports::default();
+    // Boards of earlier releases know no ranges, so a file gets them only if its ports are too many otherwise.
+    let (mut all, mut tried) = (Ports::default(), containers.to_vec());
+    let _reported_below =
+        add_all(&mut all, services, (&mut tried, false), &mut Warnings::default());
+    let (has_ranges, mut all) = (all.is_full, Ports::default());
+    add_all(&mut all, services, (containers, has_ranges), warnings)?;
+    Ok((all.open, all.http))
+}
+
+fn add_all(
+    all: &mut Ports,
+    services: &[(Key, Node)],
+    (containers, has_ranges): (&mut [Container], bool),
+    warnings: &mut Warnings,
+) -> Result<(), ComposeError> {
     for ((_, service), container) in services.iter().zip(containers) {
         let list = service.get("ports").filter(|_| !container.networks("").is_empty());
         for item in list.map_or(&[][..], Node::items) {
@@ -70,15 +85,49 @@ pub(crate) fn read(
                 }
                 Some(_) => return Err(item.error("both ranges must have the same length")),
             };
+            if let Some(Some(first)) = published.first().filter(|_| has_ranges && count > 1) {
+                all.add_range(container, *first, &entry).map_err(|problem| item.error(problem))?;
+                continue;
+            }
             for pair in entry.numbers.clone().zip(published) {
                 all.add(container, pair, &entry).map_err(|problem| item.error(problem))?;
             }
         }
     }
-    Ok((all.open, all.http))
+    Ok(())
 }
 
 impl Ports {
+    /// A range counts as one port. It is reached only through the boards.
+    fn add_range(
+        &mut self,
+        container: &mut Container,
+        first: u16,
+        entry: &Entry,
+    ) -> Result<(), String> {
+        let prefix = container.name.replace(|c: char| !c.is_alphanumeric(), "_");
+        let name = Binding::range_name(&prefix, &entry.numbers);
+        let binding = Binding::new(&name, first, entry.protocol, entry.host);
+        let is_taken = |(other, owner): (&String, &String)| {
+            *owner != container.name && other.rsplit_once('_').is_some_and(|it| it.0 == prefix)
+        };
+        if *binding.name != *name || self.names.iter().any(is_taken) {
+            return Err(format!(
+                "no range of ports can be called `{name}`: rename the service `{}`",
+                container.name
+            ));
+        }
+        self.names.insert(name, container.name.clone());
+        self.bind(container, binding)?;
+        let counts = self.bindings.iter().map(|it| it.published().len());
+        if counts.filter(|count| *count > 1).sum::<usize>() > RANGE_PORTS_MAX {
+            return Err(format!(
+                "the ranges of a service have {RANGE_PORTS_MAX} ports at most: choose a smaller range, or write `network_mode: host`"
+            ));
+        }
+        self.check_count()
+    }
+
     fn add(
         &mut self,
         container: &mut Container,
@@ -107,8 +156,14 @@ impl Ports {
         if let Some(published) = published {
             self.bind(container, Binding::new(&name, published, entry.protocol, entry.host))?;
         }
+        self.check_count()
+    }
+
+    fn check_count(&mut self) -> Result<(), String> {
         let published = self.open.iter().map(|port| port.published.len()).sum();
-        match self.names.len().max(published) > PORTS_MAX || self.bindings.len() > BINDINGS_MAX {
+        self.is_full =
+            self.names.len().max(published) > PORTS_MAX || self.bindings.len() > BINDINGS_MAX;
+        match self.is_full {
             true => Err(format!(
                 "a service of the mesh has {PORTS_MAX} ports at most, for all containers together: leave out those that nobody uses, or write `network_mode: host`"
             )),
@@ -118,14 +173,16 @@ impl Ports {
 
     fn bind(&mut self, container: &mut Container, new: Binding) -> Result<(), String> {
         let overlaps = |old: &&Binding| {
-            (old.port, old.protocol) == (new.port, new.protocol)
+            old.protocol == new.protocol
+                && (old.published().contains(&new.port) || new.published().contains(&old.port))
                 && (old.host.is_none() || new.host.is_none() || old.host == new.host)
         };
         for old in self.bindings.iter().filter(overlaps) {
-            if old.name != new.name {
+            if old.name != new.name || old.port != new.port {
                 return Err(format!(
                     "port {} is already the port of `{}`: use another number before the `:`",
-                    new.port, old.name
+                    new.port.max(old.port),
+                    old.name
                 ));
             }
             if old.host.is_none() || old.host == new.host {

@@ -181,17 +181,15 @@ async fn serve_ports(
 
 /// The sockets that this board needs, and the service of each.
 fn wanted(hosts: &[IpAddr], places: &[PublishedView]) -> BTreeMap<Socket, Destination> {
-    let mut wanted = BTreeMap::new();
+    let (mut wanted, mut by_port) = (BTreeMap::new(), BTreeMap::<u16, Vec<_>>::new());
+    places.iter().for_each(|place| by_port.entry(place.port).or_default().push(place));
     let all = places.iter().flat_map(|place| [(place, Protocol::Tcp), (place, Protocol::Udp)]);
     for (place, protocol) in all.filter(|(place, protocol)| accepts_protocol(place, *protocol)) {
         let to = Destination::of(place, protocol);
         let conflicts = |other: &PublishedView| {
-            other.port == place.port
-                && other.scope.host.is_none()
-                && accepts_protocol(other, protocol)
-                && !to.includes(other)
+            other.scope.host.is_none() && accepts_protocol(other, protocol) && !to.includes(other)
         };
-        let is_shared = places.iter().any(conflicts);
+        let is_shared = by_port[&place.port].iter().copied().any(conflicts);
         // A wildcard socket also serves the floating addresses.
         let is_covered = |ip: &IpAddr| {
             let covers = |host: &IpAddr| host.is_ipv6() || host.is_ipv4() == ip.is_ipv4();

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, PublishedView, Target};
 use hedgerow_core::interface::views::{Dial, NO_EPOCH, Scope, ServiceState};
-use hedgerow_core::service::networks::{Offer, Protocol};
+use hedgerow_core::service::networks::{Binding, Offer, Protocol};
 use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -195,7 +195,7 @@ impl Everywhere {
     pub(crate) fn published(&self) -> Vec<PublishedView> {
         let mut all = Vec::new();
         for (Wanted { spec, .. }, observed) in self.all() {
-            let bindings = Offer::of(&spec).bindings;
+            let bindings = Vec::from_iter(Binding::each(&Offer::of(&spec).bindings).map(|it| it.0));
             let open = spec.later.publish.iter().filter(|_| bindings.is_empty());
             let open = open.map(|it| (&it.name, it.port, None, None));
             let bound = bindings.iter().map(|it| (&it.name, it.port, Some(it.protocol), it.host));

@@ -23,7 +23,7 @@ pub(crate) struct Home {
 
 impl Home {
     /// Starts the boards. Skips the test if they cannot run here, or if one of the additional `programs` is missing.
-    /// The image has busybox, and also mosquitto if `programs` names it.
+    /// The image has busybox, and also mosquitto or dnsmasq if `programs` names it.
     pub(crate) fn new(preset: &str, programs: &str) -> Option<Self> {
         Self::with_wrapper(preset, programs, &[])
     }
@@ -55,7 +55,8 @@ impl Home {
         let registries = start_registries(&lan, dir.path());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/containers/image.sh");
         let folder = dir.path().join("image");
-        let broker = if programs.contains("mosquitto") { "mosquitto" } else { "" };
+        let broker = ["mosquitto", "dnsmasq"].into_iter().find(|it| programs.contains(it));
+        let broker = broker.unwrap_or_default();
         let make = format!("{script} {} 127.0.0.1:5000/mosquitto:2 {broker}", folder.display());
         lan.shell(0, &make);
         let boards = start(&lan);

@@ -91,3 +91,33 @@ fn a_compose_file_runs_and_survives_the_death_of_its_board() {
     until("the next broker has the reading", || newest(standby + 1) == "21\n");
     until("the new page is there", || home.page(standby, "new.html") == "written later\n");
 }
+
+#[test]
+fn a_range_of_a_thousand_ports_answers_on_every_board_and_after_a_takeover() {
+    const RANGES: &str = r#"
+name: yard
+services:
+  web:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: sh -c 'httpd -p 30777 -h /www; exec dnsmasq -d -u root -C /dev/null -p 30999 --address=/a/10.9.8.7'
+    ports: ["20000-20999:30000-30999", "20000-20999:30000-30999/udp"]
+"#;
+    const QUERY: &str = "import socket, sys; s = socket.socket(type=socket.SOCK_DGRAM); s.settimeout(2); \
+        s.sendto(bytes.fromhex('00010100000100000000000001610000010001'), (sys.argv[1], 20999)); print(*s.recv(99)[-4:])";
+    let Some(home) = Home::new("sd", "dnsmasq") else { return };
+    home.run("compose.yaml", RANGES, &[]);
+    let answers = |board: usize| {
+        let ask =
+            format!("python3 -c \"{QUERY}\" 192.0.2.{board}; curl -sm 5 192.0.2.{board}:20777");
+        home.lan.output(PHONE, &ask).stdout == b"10 9 8 7\nfrom the image\n"
+    };
+    (1..=3).for_each(|board| until("both protocols answer", || answers(board)));
+    let other =
+        "name = 'other'\ncommand = ['sleep', '99']\nport = [{ name = 'a', publish = 20500 }]";
+    let refused = home.try_run("other.toml", other, &[]);
+    assert!(refused.code != Some(0) && refused.err.contains("20500"), "{refused:?}");
+
+    home.until(0, "it is protected", |it| it["ready"] == true);
+    let standby = home.kill_active();
+    until("the next board answers", || answers(standby + 1));
+}

@@ -62,6 +62,11 @@ fn an_error_names_the_place_and_what_to_write() {
         ("ports: [\"80:80/http\"]", "4:13: `http` is not a valid protocol"),
         ("ports: [\"80:80\", \"80:81\"]", "4:22: port 80 is already the port of `web_80`"),
         (&format!("ports:{many}"), "69:9: a service of the mesh has 64 ports at most"),
+        (
+            "ports: [1000-1999:1000-1999, \"1500:80\"]",
+            "4:34: port 1500 is already the port of `web_1000..1999`",
+        ),
+        ("ports: [1000-5999:1000-5999]", "4:13: the ranges of a service have 4096 ports at most"),
         ("volumes: [\"cache:/cache\"]", "4:15: the volume `cache` is not declared"),
         ("volumes: [\"data:cache\"]", "4:15: `cache` must be an absolute path in the container"),
         ("volumes: [\"site/html:/html\"]", "4:15: write `./site/html`"),

@@ -73,12 +73,19 @@ impl Layout {
                 all.iter().filter(|it| it.options().network_of.as_ref() == Some(&container.name));
             let mut member = Member::of(plan.service_name(), container).unwrap_or_default();
             member.name.clone_from(&container.name);
+            let mut ports = [container.ports.clone(), options.bound_ports].concat();
+            let mut bindings = Vec::new();
+            for (binding, number) in Binding::each(&options.bindings) {
+                let name = binding.name.to_string();
+                ports.extend(number.map(|number| ContainerPort { name, number }));
+                bindings.push(binding);
+            }
             layout.hosts.push(Host {
                 member,
                 addresses,
                 guests: guests.map(|it| it.name.clone()).collect(),
-                ports: [container.ports.clone(), options.bound_ports].concat(),
-                bindings: options.bindings,
+                ports,
+                bindings,
             });
         }
         Ok(layout)

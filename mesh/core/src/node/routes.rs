@@ -90,16 +90,20 @@ impl Node {
         let mut all = Vec::new();
         for (instance, reach, offer) in self.directory.exposure() {
             let open = reach.published.iter().filter(|_| offer.bindings.is_empty());
-            let open =
-                open.map(|Publish { name, port }| (name, *port, self.open_scope(instance, name)));
-            let bound_ports = offer.bindings.iter().filter_map(|binding| {
-                Some((&binding.name, binding.port, self.scope(instance, binding)?))
+            let open = open.map(|Publish { name, port }| {
+                (name.clone(), *port, self.open_scope(instance, name), false)
             });
-            for (name, port, scope) in open.chain(bound_ports) {
+            let bound_ports = Binding::each(&offer.bindings).filter_map(|(binding, number)| {
+                let scope = self.scope(instance, &binding)?;
+                // Such a port has no endpoint, so only the supervisor of the containers reaches it.
+                let is_inside = number.is_some() || scope.host.is_some();
+                Some((binding.name, binding.port, scope, is_inside))
+            });
+            for (name, port, scope, is_inside) in open.chain(bound_ports) {
                 let target = self.running(instance).and_then(|serving| {
-                    match serving.endpoints.iter().find(|endpoint| endpoint.name == *name) {
+                    match serving.endpoints.iter().find(|endpoint| endpoint.name == name) {
                         Some(endpoint) => self.target(serving, endpoint),
-                        None => scope.host.map(|_| self.target_at(serving, String::new())),
+                        None => is_inside.then(|| self.target_at(serving, String::new())),
                     }
                 });
                 all.push(PublishedView {

@@ -4,6 +4,7 @@
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use core::ops::RangeInclusive;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,9 @@ pub const NETWORKS_MAX: usize = 32;
 pub const USES_MAX: usize = 16;
 /// The most bindings of one service: each port may have one for TCP and one for UDP.
 pub const BINDINGS_MAX: usize = 2 * PORTS_MAX;
+/// The most ports in the ranges of one service. TCP and UDP count separately. Each port costs each board a socket.
+#[doc(hidden)]
+pub const RANGE_PORTS_MAX: usize = 4096;
 /// A network name with this prefix is appended to the name of its service: `_back` of `shop` is the network
 /// `shop_back`, as with docker.
 pub const OWN: char = '_';
@@ -86,6 +90,39 @@ impl Binding {
     pub fn new(name: &str, port: u16, protocol: Protocol, host: Option<IpAddr>) -> Self {
         Self { name: Name::capped(name), port, protocol, host }
     }
+
+    /// The name of a range of ports. `prefix_5..6` stands for `prefix_5` and `prefix_6`. It needs wire version 5.
+    #[doc(hidden)]
+    pub fn range_name(prefix: &str, numbers: &RangeInclusive<u16>) -> String {
+        format!("{prefix}_{}..{}", numbers.start(), numbers.end())
+    }
+
+    /// If it stands for a range: the prefix of its names, and its numbers in the container.
+    pub(crate) fn range(&self) -> Option<(&str, RangeInclusive<u16>)> {
+        let (prefix, numbers) = self.name.rsplit_once('_')?;
+        let (first, last) = numbers.split_once("..")?;
+        Some((prefix, first.parse().ok()?..=last.parse().ok()?))
+    }
+
+    /// The ports that clients use.
+    #[doc(hidden)]
+    pub fn published(&self) -> RangeInclusive<u16> {
+        let further = self.range().map_or(0, |(_, it)| it.end().saturating_sub(*it.start()));
+        self.port..=self.port.saturating_add(further)
+    }
+
+    /// One binding for each port. Those of a range come with their numbers in the container.
+    #[doc(hidden)]
+    pub fn each(all: &[Self]) -> impl Iterator<Item = (Self, Option<u16>)> {
+        let single = all.iter().filter(|it| it.range().is_none()).map(|it| (it.clone(), None));
+        let ranges = all.iter().filter_map(|it| Some((it, it.range()?)));
+        let of_ranges = ranges.flat_map(|(it, (prefix, numbers))| {
+            numbers.zip(it.published()).map(move |(number, port)| {
+                (Self::new(&format!("{prefix}_{number}"), port, it.protocol, it.host), Some(number))
+            })
+        });
+        single.chain(of_ranges.take(RANGE_PORTS_MAX))
+    }
 }
 
 /// The networks of a process, and how boards connect clients to it.
@@ -136,10 +173,12 @@ impl Offer {
         }
     }
 
-    /// The ports that answer on one address only, as `name=address:port`.
+    /// The ports that answer on one address only, and the first port of each range, as `name=address:port`.
     pub fn bound(&self) -> Vec<String> {
-        let text =
-            |it: &Binding| Some(format!("{}={}", it.name, SocketAddr::new(it.host?, it.port)));
+        let text = |it: &Binding| {
+            let host = it.host.or(it.range().map(|_| Ipv4Addr::UNSPECIFIED.into()))?;
+            Some(format!("{}={}", it.name, SocketAddr::new(host, it.port)))
+        };
         let mut all: Vec<String> = self.bindings.iter().filter_map(text).collect();
         all.dedup();
         all

@@ -381,6 +381,9 @@ impl ServiceSpec {
         let only_about = Later { about: self.later.about.clone(), ..Later::default() };
         match &self.later {
             later if !later.extensions.is_empty() => later.extensions.wire_version(),
+            later if later.containers.contains("..") && !self.port_ranges().is_empty() => {
+                crate::wire::WIRE_EXTENSIONS
+            }
             _ if self.exceeds_wire_3() => crate::wire::WIRE_NETWORKS,
             later if later.scaling.is_some() => crate::wire::WIRE_SCALES,
             later if later.log.is_some() => crate::wire::WIRE_LOG,
@@ -391,6 +394,13 @@ impl ServiceSpec {
             later if later.placement.is_empty() => 3,
             _ => crate::wire::WIRE_PLACES,
         }
+    }
+
+    /// The published ports that `publish` does not list, because they are in ranges.
+    pub(crate) fn port_ranges(&self) -> Vec<core::ops::RangeInclusive<u16>> {
+        let containers = self.containers().unwrap_or_default().containers;
+        let bindings = containers.iter().flat_map(|it| it.options().bindings);
+        bindings.filter(|it| it.range().is_some()).map(|it| it.published()).collect()
     }
 
     /// Whether boards of wire version 3 could not read this, or would give a container a network that it must not have.

@@ -12,6 +12,7 @@ use crate::base::id::{Epoch, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
 use crate::policy::placement::{NoCapacity, Placer, Spare, keeps_memory};
+use crate::service::networks::RANGE_PORTS_MAX;
 use crate::service::order::{Instance, SignedOrder};
 use crate::service::placement::{Need, PlacementError};
 use crate::service::spec::ServiceSpec;
@@ -392,11 +393,15 @@ fn port_of_another(
         // A published port is taken on all boards, and a fixed one on the board that runs its service.
         let clash = |one: &ServiceSpec, two: &ServiceSpec| {
             let wanted = one.later.publish.iter().map(|port| port.port);
+            let wanted =
+                wanted.chain(one.port_ranges().into_iter().flatten().take(RANGE_PORTS_MAX));
+            let ranges = two.port_ranges();
             // With addresses of their own, two services can publish the same number.
             let apart = !one.later.addresses.is_empty() && !two.later.addresses.is_empty();
             let has = |port: &u16| {
                 two.ports.iter().any(|it| it.port == *port)
                     || !apart && two.later.publish.iter().any(|it| it.port == *port)
+                    || !apart && ranges.iter().any(|it| it.contains(port))
             };
             wanted.into_iter().find(has)
         };
