@@ -22,6 +22,9 @@ mod channel;
 #[cfg(feature = "net")]
 pub(crate) mod confirm;
 #[cfg(feature = "containers")]
+#[cfg_attr(not(feature = "orders"), allow(dead_code, reason = "only `orders` makes edits"))]
+pub(crate) mod edits;
+#[cfg(feature = "containers")]
 pub(crate) mod imports;
 #[cfg(feature = "net")]
 pub(crate) mod pipe;

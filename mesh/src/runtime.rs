@@ -68,6 +68,8 @@ use self::checks::Checks;
 pub(crate) use self::containers::firewall;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::images::Images;
+#[cfg(feature = "containers")]
+pub(crate) use self::containers::preserve::edits::{Editable, record_listing};
 use self::drills::Drills;
 #[cfg(test)]
 pub(crate) use self::drills::Origin as DrillOrigin;

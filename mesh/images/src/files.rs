@@ -70,6 +70,43 @@ impl Packed {
     }
 }
 
+impl Packed {
+    /// Writes a blob with some `parts` at its top, and some files of a folder: each with its name in the blob, and its path.
+    /// A folder comes without its content.
+    ///
+    /// # Errors
+    /// A file cannot be read, changes meanwhile, or the files are too large.
+    #[doc(hidden)]
+    pub fn write_selected(
+        parts: Vec<(&str, fs::File)>,
+        (folder, files): (&beneath::Folder, impl Iterator<Item = (PathBuf, PathBuf)>),
+        to: &fs::File,
+    ) -> io::Result<()> {
+        let (mut archive, mut bytes) = (Builder::new(zstd::Encoder::new(to, 1)?), 0);
+        for (name, mut part) in parts {
+            part.rewind()?;
+            archive.append_data(&mut header_of(&Status::of(&part)?)?, name, part)?;
+        }
+        for (name, path) in files {
+            let of_file = |why: String| io::Error::other(format!("{}: {why}", path.display()));
+            let meta = folder.status(&path).map_err(|it| of_file(it.to_string()))?;
+            bytes += meta.len;
+            if bytes > GIGABYTES_MAX * 1_000_000_000 {
+                return Err(io::Error::other(format!(
+                    "more than {GIGABYTES_MAX} GB have changed: move some files away, and send them with the next run"
+                )));
+            }
+            // Each file gets content of its own, because the files are replaced one by one.
+            append(&mut archive, &mut HashMap::new(), (folder, &path), &meta, name)
+                .map_err(|it| of_file(it.to_string()))?;
+            if has_changed(folder, &path, &meta) {
+                return Err(of_file("a program writes into it: stop that program".to_owned()));
+            }
+        }
+        archive.into_inner()?.finish().map(drop)
+    }
+}
+
 pub(crate) fn take(folder: &Folder, mut blob: fs::File) -> Result<Packed, ImageError> {
     let temporary = folder.temporary();
     let mut file = temporary.file()?;

@@ -5,6 +5,8 @@ mod blobs;
 pub(crate) mod clients;
 #[cfg(feature = "net")]
 mod describe;
+#[cfg(feature = "containers")]
+mod edits;
 #[cfg(feature = "control")]
 pub(crate) mod gateway;
 #[cfg(feature = "containers")]

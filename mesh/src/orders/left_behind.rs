@@ -215,7 +215,7 @@ impl Orders {
             return if is_empty { Vec::new() } else { vec![part] };
         }
         let dropped = current.dropped(&new);
-        let replaced = new.seeds.keys().filter(|name| !old.can_write(name));
+        let replaced = new.seeds.keys().filter(|name| !old.can_write(name) && !name.contains('/'));
         let paths: Vec<&String> = dropped.iter().chain(replaced).chain(new.files.keys()).collect();
         let files = self.files(current, &paths).await;
         let mut parts = Vec::new();

@@ -191,7 +191,7 @@ impl Pasted {
     fn with_imports(&self, mut all: Containers) -> Option<Containers> {
         let Containers { mut seeds, files, .. } = self.containers();
         let mounts = || all.containers.iter().flat_map(|it| &it.mounts);
-        seeds.retain(|volume, _| mounts().any(|it| it.source.volume() == Some(volume.as_str())));
+        seeds.retain(|key, _| mounts().any(|it| it.source.volume() == key.split('/').next()));
         for (name, text) in files {
             if name.split_once('/').is_some_and(|(volume, _)| seeds.contains_key(volume)) {
                 all.files.entry(name).or_insert(text);

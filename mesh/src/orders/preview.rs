@@ -55,6 +55,9 @@ pub struct Preview {
     pub paths: Vec<PreviewPath>,
     /// The file or folder with which each new volume begins.
     pub imports: BTreeMap<String, PathBuf>,
+    /// The edits of mounted folders that it would send. One sentence for each volume.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub edits: Vec<String>,
     /// Its published ports.
     pub ports: Vec<PreviewPort>,
     /// Its networks, each with its members of this service.

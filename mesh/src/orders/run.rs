@@ -139,13 +139,38 @@ fn brings_files(spec: &ServiceSpec) -> bool {
     has_files && spec.later.job.is_none()
 }
 
+fn keep_images(spec: &mut ServiceSpec, of: &ServiceSpec) -> Result<()> {
+    let Some((mut all, old)) = spec.containers().zip(of.containers()) else { return Ok(()) };
+    for (container, old) in all.containers.iter_mut().zip(old.containers) {
+        container.image = old.image;
+    }
+    spec.later.containers = Text::capped(&all.to_json()?);
+    Ok(())
+}
+
 impl Orders {
     /// Orders a service, and waits until it runs. For a job that runs once, it waits for the result.
     ///
     /// # Errors
     /// The description is wrong, this folder has no operator's key, the master refuses, or the service does not run in time.
     pub async fn run(&self, run: &Run) -> Result<Started> {
-        match self.prepare(run).await? {
+        let (prepared, draft) = self.prepare(run).await?;
+        let may_lack_edits = match &prepared {
+            Prepared::Placed { spec, resumed, .. } => {
+                !resumed.is_empty() && spec.later.job.is_none() && draft.written.keeps_folders()
+            }
+            Prepared::Everywhere(_) => false,
+        };
+        let started = self.give(run, (prepared, draft)).await?;
+        if !may_lack_edits {
+            return Ok(started);
+        }
+        // The data of a removed service can be compared with the folders only when an instance has it again.
+        self.give(run, self.prepare_with(run, false).await?).await
+    }
+
+    async fn give(&self, run: &Run, prepared: (Prepared, Draft)) -> Result<Started> {
+        match prepared {
             (Prepared::Everywhere(spec), draft) => {
                 memory_limits::warn(self, &spec, true).await;
                 everywhere::run(self, spec, draft).await
@@ -160,6 +185,9 @@ impl Orders {
                 let before = if is_once { self.find(&spec.name).await? } else { None };
                 let ordered = orders.order_and_wait(*encrypted, trial, record).await;
                 let started = checked.finish(self, ordered).await?;
+                if let Started::Running(view) = &started {
+                    edits::confirm(self, &spec, view).await?;
+                }
                 memory_limits::warn(self, &spec, false).await;
                 let schedule = spec.later.job.as_ref().and_then(|it| it.schedule.as_ref());
                 if let Some(text) = schedule.and_then(|it| calendar::step_warning(&it.cron)) {

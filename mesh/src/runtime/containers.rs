@@ -18,7 +18,9 @@ use hedgerow_containers::reports::{Failure, Reports};
 use hedgerow_containers::signs::Request;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{Exit, Report};
-use hedgerow_core::service::containers::{Container, Containers, Options, Source, stop_grace};
+use hedgerow_core::service::containers::{
+    Container, Containers, EDITS, Options, Source, stop_grace,
+};
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
@@ -205,7 +207,7 @@ fn containers_of(job: &Job) -> Result<Containers, OciError> {
     let mut all = Containers::parse(&job.spec.later.containers)?;
     if (1..COUNT_MAX).contains(&job.instance.ordinal) {
         let seeds = std::mem::take(&mut all.seeds).into_iter();
-        all.seeds = seeds.filter(|(volume, _)| !all.can_write(volume)).collect();
+        all.seeds = seeds.filter(|(key, _)| !all.can_write(key) && !key.ends_with(EDITS)).collect();
     }
     for container in &mut all.containers {
         container.env.extend(job.variables.clone());

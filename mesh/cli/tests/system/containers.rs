@@ -4,6 +4,7 @@ mod as_docker;
 mod confined;
 mod daily;
 mod docker_api;
+mod edits;
 mod failing;
 mod hardware;
 mod hostile;

@@ -25,6 +25,9 @@ pub const CONTAINERS_MAX: usize = 64;
 pub const COMMAND: &str = "@containers";
 /// The state folder of a service with containers. It has one folder for each volume.
 pub const VOLUMES: &str = "volumes";
+/// Among the seeds, the name of a volume with this ending names the archive of its last edits. It needs wire version 5.
+#[doc(hidden)]
+pub const EDITS: &str = "/edits";
 /// Roughly the longest time until a container in a crash loop ends its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,
@@ -482,7 +485,8 @@ impl Containers {
         {
             return Err(ContainersError::Volume(file.clone()));
         }
-        if let Some(volume) = self.seeds.keys().find(|volume| !is_plain(volume)) {
+        let is_volume = |key: &str| is_plain(key.strip_suffix(EDITS).unwrap_or(key));
+        if let Some(volume) = self.seeds.keys().find(|key| !is_volume(key)) {
             return Err(ContainersError::Volume(volume.clone()));
         }
         self.check_networks()?;

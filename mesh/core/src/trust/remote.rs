@@ -101,6 +101,8 @@ pub enum Verb {
     GetProgress,
     /// Verify and repair its copies.
     Scrub,
+    /// Send the listing of a volume, and compare edits with its files.
+    CompareFiles,
 }
 
 impl ServiceTask {
@@ -179,7 +181,7 @@ impl Access {
                 // These belong to orders, which the setting does not limit.
                 Verb::FindRemoved | Verb::UploadRemoved | Verb::DescribeImage => true,
                 Verb::ListUndo | Verb::CheckUndo | Verb::GetProgress | Verb::Scrub => true,
-                Verb::Describe | Verb::Restart | Verb::PutState => true,
+                Verb::Describe | Verb::Restart | Verb::PutState | Verb::CompareFiles => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
             },

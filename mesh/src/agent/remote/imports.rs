@@ -63,7 +63,8 @@ fn unpack(pieces: &mut mpsc::Receiver<Vec<u8>>, state: &Path, volume: &str) -> i
     Folder::open(state)?.create_folder(volume, 0o755)?;
     let stream = Stream { pieces, piece: Some(Cursor::default()) };
     VolumeFiles::unpack(stream, &state.join(volume), (ENTRIES_MAX, CHUNKS_MAX * CHUNK))
-        .map_err(io::Error::other)
+        .map_err(io::Error::other)?;
+    crate::runtime::record_listing(&Folder::open(state)?, volume)
 }
 
 impl Read for Stream<'_> {

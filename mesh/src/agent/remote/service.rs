@@ -64,6 +64,8 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
         Verb::DescribeImage => super::blobs::describe_image(&task, client, pipe).await,
         #[cfg(feature = "containers")]
         Verb::PutPart => super::blobs::put(&task, client, pipe).await,
+        #[cfg(feature = "containers")]
+        Verb::CompareFiles => super::edits::compare(&task, client, pipe).await,
 
         _ => unknown(),
     }

@@ -1,16 +1,21 @@
-//! A summary of a mounted folder. The next `run` uses it to find the files that the user has changed.
+//! A summary of a mounted folder in a revision, for `diff` and `restart`. `run` compares with it only if the volume has no
+//! [listing](crate::remote::edits) of its own.
 
 #![warn(clippy::disallowed_methods)]
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use serde::{Deserialize, Serialize};
 
-/// A larger file is not read: its size and mtime serve as its fingerprint.
-const READ_BYTES_MAX: u64 = 256 * 1024;
+use crate::remote::edits::{Entry, Form, READ_BYTES_MAX, Walk, fingerprint};
+
+/// The largest file whose lines a revision keeps, and the size of all of them.
+const TEXT_BYTES_MAX: usize = 64 * 1024;
+const TEXTS_BYTES_MAX: usize = 256 * 1024;
 /// How the names of configuration files end.
 const ENDINGS: [&str; 10] =
     ["cfg", "cnf", "conf", "ini", "json", "properties", "toml", "xml", "yaml", "yml"];
@@ -26,10 +31,14 @@ pub(in crate::orders) struct Listing {
     pub(in crate::orders) files: Fingerprints,
     /// One fingerprint for all other files. Empty: there are none.
     pub(in crate::orders) rest: String,
-    /// The files that earlier orders have listed, and that are gone. They are still in the volume.
-    pub(super) gone: Fingerprints,
+    /// The content of some configuration files, so that a difference can show their lines.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::orders) texts: BTreeMap<String, String>,
+    /// In a preview: the files that `run` would change in the volume.
+    #[serde(skip)]
+    pub(in crate::orders) edited: Option<BTreeSet<String>>,
     /// Whether the volume keeps its data. If not, each order replaces it.
-    pub(super) is_kept: bool,
+    pub(in crate::orders) is_kept: bool,
 }
 
 /// A mounted file or folder on this computer.
@@ -53,10 +62,37 @@ impl Tree {
         Some(Self { parent_folder, last, file })
     }
 
-    /// The content of a file, if it is a text of at most `bytes_max`.
-    pub(super) fn text(&self, name: &str, bytes_max: usize) -> Option<String> {
-        let text = self.parent_folder.read_to_string(self.path(name), bytes_max as u64).ok()?;
-        (!text.contains('\0')).then_some(text)
+    /// The folder in which the paths of [`Tree::walk`] begin.
+    pub(super) fn top(&self) -> io::Result<Folder> {
+        self.parent_folder.folder(if self.file.is_some() { Path::new("") } else { &self.last })
+    }
+
+    pub(super) fn walk<'a>(&self, top: &'a Folder) -> io::Result<Walk<'a>> {
+        self.file.as_ref().map_or_else(|| Walk::of(top), |_| Ok(Walk::only(top, self.last.clone())))
+    }
+
+    /// The name in the volume of a path of the walk.
+    pub(super) fn name_of<'a>(&'a self, path: &'a Path) -> &'a Path {
+        self.file.as_ref().map_or(path, Path::new)
+    }
+
+    /// The inverse of [`Tree::name_of`].
+    pub(super) fn path_of(&self, name: &Path) -> PathBuf {
+        self.file.as_ref().map_or(name, |_| &self.last).to_owned()
+    }
+
+    /// The configuration files of a listing, those nearest to the top first. It is one of `count` listings.
+    pub(super) fn texts(&self, listing: &Listing, count: usize) -> BTreeMap<String, String> {
+        let mut names: Vec<_> = listing.files.keys().filter(|it| is_configuration(it)).collect();
+        names.sort_by_key(|name| name.matches('/').count());
+        let mut left = TEXTS_BYTES_MAX / count;
+        let read = |name: &String| {
+            let text = self.parent_folder.read_to_string(self.path(name), TEXT_BYTES_MAX as u64);
+            let text = text.ok().filter(|it| !it.contains('\0'))?;
+            left = left.checked_sub(serde_json::to_string(&(name, &text)).ok()?.len())?;
+            Some((name.clone(), text))
+        };
+        names.into_iter().filter_map(read).collect()
     }
 
     /// Names at most `files_max` files.
@@ -111,11 +147,34 @@ impl Listing {
         Self { files: files.collect(), ..Self::default() }
     }
 
+    /// Whether the folder is as in `other`.
+    pub(super) fn has_files_of(&self, other: &Self) -> bool {
+        (&self.files, &self.rest) == (&other.files, &other.rest)
+    }
+
+    /// Its files as the listing of a volume has them.
+    pub(super) fn entries(&self) -> Vec<Entry> {
+        let entry = |(name, print): (&String, &String)| {
+            let entry = Entry { form: Form::File, ..Entry::missing(Path::new(name)) };
+            match print.split_once('@') {
+                Some((len, at)) => {
+                    Entry { len: len.parse().ok(), modified: at.parse().ok(), ..entry }
+                }
+                None => Entry { hash: Some(print.clone()), ..entry },
+            }
+        };
+        let mut all: Vec<Entry> = self.files.iter().map(entry).collect();
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all
+    }
+
     /// The files that are new or have another content than in `before`.
     pub(super) fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a str> {
         let is_changed = |(name, fingerprint): &(&String, &String)| {
-            let earlier = before.files.get(*name).or(before.gone.get(*name));
-            earlier.map_or(before.rest.is_empty(), |earlier| earlier != *fingerprint)
+            before
+                .files
+                .get(*name)
+                .map_or(before.rest.is_empty(), |earlier| earlier != *fingerprint)
         };
         self.files.iter().filter(is_changed).map(|(name, _)| &**name)
     }
@@ -125,10 +184,6 @@ impl Listing {
 pub(in crate::orders) fn is_configuration(name: &str) -> bool {
     let is_hidden = name.split('/').any(|part| part.starts_with('.'));
     !is_hidden && name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
-}
-
-fn fingerprint(content: &[u8]) -> String {
-    blake3::hash(content).to_hex()[..16].to_owned()
 }
 
 /// A fingerprint from the size and the mtime. It uses whole seconds, because an archive stores no fractions.

@@ -7,6 +7,7 @@ use hedgerow_core::service::containers::{Containers, Source};
 
 use super::{Hider, Revision};
 use crate::orders::imports::edits::texts_of;
+use crate::remote::edits::version_of;
 
 /// A mounted file that differs between two revisions.
 #[non_exhaustive]
@@ -27,16 +28,25 @@ impl Revision {
         imports.extend(self.written.imports.clone());
         let mut changes = Vec::new();
         for (volume, path) in &imports {
-            let (count, texts) = (changes.len(), all.each_ref().map(|it| texts_of(it, volume)));
+            let (count, mut texts) = (changes.len(), all.each_ref().map(|it| texts_of(it, volume)));
+            for (texts, side) in texts.iter_mut().zip(sides) {
+                texts.extend(
+                    side.written.listings.get(volume).into_iter().flat_map(|it| it.texts.clone()),
+                );
+            }
+            let edited = self.written.listings.get(volume).and_then(|it| it.edited.as_ref());
             let listings = [0, 1].map(|at| match all[at].seeds.contains_key(volume) {
                 true => sides[at].listing(volume).map(|it| it.files),
                 false => Some(Default::default()),
             });
             let is_file = all.iter().any(|it| is_one_file(it, volume, path));
+            let listings = listings.map(|it| it.or(edited.map(|_| Default::default())));
             if let [Some(before), Some(after)] = &listings {
                 let names =
                     [before, after, &texts[0], &texts[1]].into_iter().flat_map(|it| it.keys());
-                for name in names.collect::<BTreeSet<_>>() {
+                let names: BTreeSet<_> =
+                    edited.map_or_else(|| names.collect(), |it| it.iter().collect());
+                for name in names {
                     let fingerprints = [before.get(name), after.get(name)];
                     let text = texts.each_ref().map(|it| it.get(name));
                     let has_both =
@@ -44,7 +54,7 @@ impl Revision {
                     let path = if is_file { path.clone() } else { path.join(name) };
                     let lines = |at: usize| hiders[at].mounted(name, text[at].map_or("", |it| it));
                     let lines = (has_both && text[0] != text[1]).then(|| [0, 1].map(lines));
-                    if lines.is_some() || fingerprints[0] != fingerprints[1] {
+                    if lines.is_some() || fingerprints[0] != fingerprints[1] || edited.is_some() {
                         // An empty file has no line that could differ.
                         let real = |all: &[(String, String)]| {
                             Vec::from_iter(all.iter().map(|it| it.0.clone()))
@@ -54,7 +64,7 @@ impl Revision {
                     }
                 }
             }
-            let [was, is] = all.each_ref().map(|it| it.seeds.get(volume).map(|it| &it.digest));
+            let [was, is] = all.each_ref().map(|it| version_of(it, volume).map(|it| &it.digest));
             if changes.len() == count && was != is {
                 changes.push(MountedChange { path: path.clone(), lines: None });
             }

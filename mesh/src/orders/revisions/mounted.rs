@@ -16,10 +16,8 @@ use tempfile::TempDir;
 
 use super::{Error, Orders, Result, Revision};
 use crate::orders::StateAt;
+use crate::remote::edits::key_of;
 use crate::remote::imports::is_streamed;
-
-/// A larger writable folder is data, and no configuration.
-const DATA_BYTES_MAX: u64 = 64 << 20;
 
 /// An archive that is on this computer already.
 struct Fetched(File);
@@ -62,11 +60,7 @@ impl Orders {
             );
             Error::refused("no-files", message)
         };
-        let bytes_max = if is_kept { DATA_BYTES_MAX } else { u64::MAX };
-        let warning = match self
-            .fetch_mounted(revision, (volume, bytes_max), (scratch.path(), &files))
-            .await
-        {
+        let warning = match self.fetch_mounted(revision, volume, (scratch.path(), &files)).await {
             Ok(doubt) => doubt.map(|why| format!("{} may be out of date: {why}.", path.display())),
             Err(why) => {
                 let is_whole = write_texts(&all, volume, &files).map_err(unwritten)?
@@ -91,7 +85,7 @@ impl Orders {
         };
         fs::create_dir_all(path.parent().unwrap_or(path)).map_err(unwritten)?;
         merge(&from, path).map_err(unwritten)?;
-        self.note_fetched(&revision.service, path, revision.written.imports.len());
+        self.note_fetched(&revision.service, path).await;
         Ok(warning)
     }
 
@@ -99,16 +93,9 @@ impl Orders {
     async fn fetch_mounted(
         &self,
         revision: &Revision,
-        (volume, bytes_max): (&str, u64),
+        volume: &str,
         (scratch, into): (&Path, &Path),
     ) -> Result<Option<String>> {
-        let check_size = |bytes: u64| match bytes > bytes_max {
-            true => Err(Error::Failed(format!(
-                "it has more than {} MiB, so use `export`",
-                bytes_max >> 20
-            ))),
-            false => Ok(()),
-        };
         let present = match revision.is_present {
             true => {
                 self.read_volume(&revision.service, StateAt::Present, Some(volume.to_owned())).await
@@ -116,9 +103,6 @@ impl Orders {
             false => Ok(None),
         };
         if let Ok(Some(reader)) = present {
-            check_size(
-                reader.manifest().files().fold(0, |sum: u64, (_, it)| sum.saturating_add(it.size)),
-            )?;
             let (doubt, into) = (reader.doubt().map(str::to_owned), into.to_owned());
             let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
             let written =
@@ -130,8 +114,10 @@ impl Orders {
             if is_streamed(seed) {
                 return Err(Error::Failed("it is large, so use `export`".to_owned()));
             }
-            check_size(seed.bytes)?;
             self.unpack(&revision.service, seed, scratch, into).await?;
+            if revision.spec.containers().is_some_and(|it| it.seeds.contains_key(&key_of(volume))) {
+                return Ok(Some("it is the first import, without later edits".to_owned()));
+            }
         }
         Ok(present.err().map(|why| why.to_string()))
     }

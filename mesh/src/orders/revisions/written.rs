@@ -130,6 +130,11 @@ impl Written {
         self.imports.iter().map(|(name, path)| (name.clone(), plain(&folder.join(path)))).collect()
     }
 
+    /// Whether a mounted folder has a volume that keeps its data.
+    pub(in crate::orders) fn keeps_folders(&self) -> bool {
+        self.listings.values().any(|it| it.is_kept)
+    }
+
     /// Keeps only the names of the files of variables.
     pub(in crate::orders) fn withhold_variables(&mut self) {
         let files = self.files.extract_if(.., |file| file.kind == FileKind::Variables);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
+use hedgerow_core::service::containers::EDITS;
 use hedgerow_core::service::order::{Action, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
@@ -303,6 +304,10 @@ fn drop_missing_archives(spec: &mut ServiceSpec, with: &Restored) -> Result<()> 
     let parts = with.parts.as_ref().map_or(&[][..], |(parts, _)| parts);
     let mut seeds = all.seeds.clone();
     seeds.retain(|volume, seed| {
+        if volume.ends_with(EDITS) {
+            // The state has the edits. An order without their digest would undo them.
+            seed.bytes = 0;
+        }
         let is_in_states = if all.can_write(volume) { has_state(0) } else { each_has_state };
         !is_in_states || is_streamed(seed) || parts.iter().any(|it| it.digest == seed.digest)
     });

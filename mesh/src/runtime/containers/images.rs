@@ -208,7 +208,9 @@ impl Images {
         run: Option<&Run>,
     ) -> Result<Vec<String>, OciError> {
         let Job { instance, folder, swarm, .. } = job;
-        let containers = super::containers_of(job)?;
+        let ordered = super::containers_of(job)?;
+        let mut containers = ordered.clone();
+        containers.seeds.retain(|key, _| !key.ends_with(containers::EDITS));
         let images = self.get(&containers, swarm)?;
         let store = self.store()?;
         let mut plan = Plan {
@@ -231,12 +233,13 @@ impl Images {
         }
         let new = volumes.as_ref().map(|it| it.set_aside(&containers, &plan)).transpose();
         let new = new.map_err(OciError::SetAside)?.unwrap_or_default();
-        seeds::populate(&containers, &folder.join(VOLUMES), &store, |packer| {
-            Peers(&self.fetcher, swarm, packer)
-        })?;
-        volumes.iter().for_each(|it| it.record_images(&containers));
-        if let Some(Err(source)) = volumes.map(|it| it.record_imports(&containers, &new)) {
-            return Err(OciError::Write { path: folder.join(VOLUMES), source });
+        let source = |packer| Peers(&self.fetcher, swarm, packer);
+        seeds::populate(&containers, &folder.join(VOLUMES), &store, source)?;
+        if let Some(volumes) = volumes {
+            volumes.record_images(&containers);
+            let recorded = volumes.record_imports(&containers, &new);
+            recorded.map_err(|source| OciError::Write { path: folder.join(VOLUMES), source })?;
+            seeds::apply_edits(&ordered, &volumes, &store, source)?;
         }
         for (read, place) in crate::runtime::jobs::reads::places(job) {
             let source = containers::Source::Board(folder.join(place).display().to_string());
@@ -318,13 +321,20 @@ impl Images {
         old: Option<&Containers>,
         swarm: &Swarm,
     ) -> Result<(), OciError> {
-        let is_due = |name: &str| old.is_none_or(|old| !old.can_write(name));
+        let is_due = |name: &str| match name.ends_with(containers::EDITS) {
+            true => old.is_none_or(|old| old.seeds.get(name) != containers.seeds.get(name)),
+            false => old.is_none_or(|old| !old.can_write(name)),
+        };
         for (name, seed) in
             containers.seeds.iter().filter(|(name, seed)| is_due(name) && !is_streamed(seed))
         {
             let packed = Packed { digest: seed.digest.clone(), bytes: seed.bytes };
             let fetched =
                 self.store()?.fetch_files(&packed, &Peers(&self.fetcher, swarm, seed.packer));
+            // A rollback needs no archive: the volume has the undo.
+            if name.ends_with(containers::EDITS) && matches!(fetched, Err(ImageError::FilesGone)) {
+                continue;
+            }
             fetched
                 .map_err(|source| OciError::Seed { name: name.clone(), source: source.into() })?;
         }

@@ -6,6 +6,8 @@
 
 #![warn(clippy::disallowed_methods)]
 
+pub(in crate::runtime) mod edits;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write as _};
 use std::ops::ControlFlow;
@@ -79,6 +81,21 @@ impl Volumes {
         let secure = move |worker: &mut StoreWorker| match path.starts_with(MARKERS) {
             true => worker.before_own_change(&path),
             false => worker.before_change(&path),
+        };
+        store.wait(secure).map_err(io::Error::other)?.map_err(io::Error::other)
+    }
+
+    /// As [`Self::before_change`], with one scan for many files. A folder that stays keeps its content.
+    fn before_changes(&self, paths: impl Iterator<Item = PathBuf>) -> io::Result<()> {
+        let is_file =
+            |path: &PathBuf| self.state.folder.status(path).is_ok_and(|it| !it.is_folder());
+        let paths: Vec<PathBuf> = paths.filter(is_file).collect();
+        let Some((store, first)) = self.store.as_ref().zip(paths.first().cloned()) else {
+            return Ok(());
+        };
+        let secure = move |worker: &mut StoreWorker| {
+            worker.before_change(&first)?;
+            paths.iter().try_for_each(|path| worker.before_own_change(path))
         };
         store.wait(secure).map_err(io::Error::other)?.map_err(io::Error::other)
     }
@@ -255,6 +272,7 @@ impl Volumes {
                 &marker,
                 0o600,
             )?;
+            self.record_import(name, all)?;
         }
         Ok(())
     }

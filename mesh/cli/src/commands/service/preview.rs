@@ -36,6 +36,7 @@ fn to_text(it: &Preview) -> String {
     section("Paths", it.paths.iter().map(|path| path.about.clone()).collect());
     let imports = it.imports.iter().map(|(name, path)| format!("{name}: {}", path.display()));
     section("Imports, which never replace the data of a writable volume", imports.collect());
+    section("Edits", it.edits.clone());
     section("Ports", it.ports.iter().map(port).collect());
     let networks = it.networks.iter().map(|(name, all)| format!("{name}: {}", all.join(", ")));
     section("Networks", networks.collect());

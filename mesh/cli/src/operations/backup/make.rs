@@ -514,8 +514,9 @@ impl Maker<'_> {
             }
         }
         let has_state = contents::states(service).any(|(ordinal, _)| ordinal == 0);
-        // A large import has no archive. Its files are in the state.
-        for (volume, seed) in all.seeds.iter().filter(|(_, seed)| seed.bytes > 0) {
+        // A large import has no archive. Its files are in the state, and so are edits.
+        let is_needed = |key: &str| !key.ends_with(hedgerow_core::service::containers::EDITS);
+        for (volume, seed) in all.seeds.iter().filter(|(key, it)| it.bytes > 0 && is_needed(key)) {
             match self.parts(service, &[Part::new(seed.digest.clone(), seed.bytes)]).await {
                 // Boards do not keep this archive: it was only the initial content of a writable volume.
                 Err(SaveError::Service(_)) if has_state && all.can_write(volume) => {}

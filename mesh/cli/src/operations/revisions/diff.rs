@@ -106,10 +106,10 @@ pub(super) fn summary(old: &Revision, new: &Revision) -> String {
     if named.is_empty() { "the same settings".to_owned() } else { named.join(", ") }
 }
 
-/// The volume whose first content a setting describes: `seeds.VOLUME.bytes` or `files.VOLUME/PATH`.
+/// The volume whose first content a setting describes: `seeds.VOLUME.bytes`, `seeds.VOLUME/edits.bytes` or `files.VOLUME/PATH`.
 fn seeded_volume(setting: &str) -> Option<&str> {
     match setting.split_once('.')? {
-        ("seeds", rest) => Some(rest.rsplit_once('.')?.0),
+        ("seeds", rest) => rest.rsplit_once('.')?.0.split('/').next(),
         ("files", rest) => rest.split('/').next(),
         _ => None,
     }

@@ -14,7 +14,10 @@ use hedgerow_core::service::containers::Containers;
 use hedgerow_images::{Blobs, Packed, Store};
 use hedgerow_sys::beneath::Folder;
 
+use crate::remote::edits::{key_of, version_of};
 use crate::remote::imports::is_streamed;
+use crate::runtime::containers::preserve::Volumes;
+use crate::runtime::containers::preserve::edits::Unpack;
 use crate::runtime::error::OciError;
 
 /// The folder of the markers, beside the volumes. No volume has a name that begins with a dot.
@@ -59,6 +62,29 @@ pub(super) fn populate<B: Blobs>(
             let written = markers.replace(&name, WRITABLE.as_bytes(), 0o600);
             written.map_err(|source| OciError::Write { path, source })?;
         }
+    }
+    Ok(())
+}
+
+/// Gives each volume the edits of the order, and no later ones. No container may run. Blocks.
+pub(super) fn apply_edits<B: Blobs>(
+    containers: &Containers,
+    volumes: &Volumes,
+    store: &Store,
+    source: impl Fn(Option<NodeId>) -> B,
+) -> Result<(), OciError> {
+    for name in volumes.names() {
+        let Some(wanted) = version_of(containers, &name) else { continue };
+        let import = containers.seeds.get(&name).map_or("", |it| &it.digest);
+        let packed = Packed { digest: wanted.digest.clone(), bytes: wanted.bytes };
+        let unpack = |into: &Path| store.unpack_files(&packed, &source(wanted.packer), into);
+        let has_archive = containers.seeds.contains_key(&key_of(&name)) && !is_streamed(wanted);
+        let unpack = has_archive.then_some(&unpack as Unpack<'_>);
+        let update = || match volumes.editable(&name)? {
+            Some(volume) => volume.update((&wanted.digest, import), unpack),
+            None => Ok(()),
+        };
+        update().map_err(|it| OciError::Seed { name: name.clone(), source: it.into() })?;
     }
     Ok(())
 }

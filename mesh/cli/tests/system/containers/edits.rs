@@ -1,0 +1,219 @@
+//! Edits of a mounted folder whose volume has data.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::PathBuf;
+
+use super::shells::Shells;
+
+const APP: [(&str, &str, &str); 1] = [("app", "'./config:/config'", "")];
+
+/// A service whose folder has a database.
+struct Home {
+    shells: Shells,
+    config: PathBuf,
+}
+
+impl Home {
+    /// Each of `names` begins with the text `first `.
+    fn new(boards: usize, names: &[&str]) -> Option<Self> {
+        let shells = Shells::new(boards, "")?;
+        let home = Self { config: shells.folder("home/config"), shells };
+        home.edit("db", "\0first ");
+        names.iter().for_each(|name| home.edit(name, "first "));
+        home.run(&[]);
+        Some(home)
+    }
+
+    fn edit(&self, name: &str, text: &str) {
+        let path = self.config.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    /// Returns the notes and warnings.
+    fn run(&self, options: &[&str]) -> String {
+        let ran = self.shells.try_run("home", &APP, options);
+        assert_eq!(ran.code, Some(0), "{ran:?}");
+        ran.err
+    }
+
+    fn inside(&self, line: &str) -> String {
+        self.shells.inside("app", &format!("cd /config; {line}; cd /"))
+    }
+
+    fn diff(&self) -> (String, String) {
+        let file = self.shells.path("home/compose.yaml");
+        let diff = self.shells.boards[0].json(&["diff", file.to_str().unwrap()]);
+        (diff["diff"].as_str().unwrap().to_owned(), diff["warnings"].to_string())
+    }
+
+    /// The content of a file in all that is set aside.
+    fn set_aside(&self, name: &str) -> Vec<String> {
+        let found = self.shells.boards[0].json(&["prune", "home", "--dry-run"]);
+        let paths = found["items"].as_array().unwrap().iter().filter_map(|it| it["path"].as_str());
+        paths.filter_map(|it| fs::read_to_string(format!("{it}/{name}")).ok()).collect()
+    }
+}
+
+#[test]
+fn edits_of_any_kind_arrive_and_what_the_service_has_changed_stays() {
+    let names = ["main.yaml", "own.json", "gone.json", "old.py", "run.sh", "was-file", "was-dir/a"];
+    let Some(home) = Home::new(3, &names) else { return };
+    home.inside("printf 'live ' | busybox tee db > own.json; busybox rm gone.json");
+    home.inside("busybox chown 70:70 main.yaml; busybox chmod 600 main.yaml");
+
+    home.edit("main.yaml", "edited ");
+    home.edit("part/deep/large.bin", &"\0x".repeat(3 << 20));
+    fs::write(home.config.join(OsStr::from_bytes(b"caf\xe9")), "latin ").unwrap();
+    symlink("main.yaml", home.config.join("link")).unwrap();
+    fs::set_permissions(home.config.join("run.sh"), fs::Permissions::from_mode(0o755)).unwrap();
+    ["old.py", "was-file"].iter().for_each(|it| fs::remove_file(home.config.join(it)).unwrap());
+    fs::remove_dir_all(home.config.join("was-dir")).unwrap();
+    ["was-file/b", "was-dir"].iter().for_each(|name| home.edit(name, "new "));
+    let (diff, warnings) = home.diff();
+    assert!(diff.contains("./config/main.yaml (here)\n-first \n+edited \n"), "{diff}");
+    assert!(diff.contains("large.bin differs") && diff.contains("old.py differs"), "{diff}");
+    assert!(!diff.contains("seeds.") && !diff.contains("own.json") && warnings == "[]", "{diff}");
+
+    let edits = home.shells.try_run("home", &APP, &["--dry-run"]).json()["edits"].to_string();
+    assert!(edits.contains("config/main.yaml") && edits.contains("loses"), "{edits}");
+    home.run(&[]);
+    let has_edits = || {
+        let read = home.inside("cat link caf* was-file/b was-dir db own.json; ls old.py gone.json");
+        assert!(read.starts_with("edited latin new new live live "), "{read}");
+        assert_eq!(read.matches("No such file").count(), 2, "{read}");
+        let rights = home.inside("busybox stat -c '%u %a %s' main.yaml run.sh part/deep/large.bin");
+        assert_eq!(rights, "70 600 7\n0 755 6\n0 644 6291456\n");
+    };
+    has_edits();
+    assert_eq!(home.set_aside("old.py"), ["first "]);
+    let (diff, warnings) = home.diff();
+    assert!(!diff.contains("config") && warnings == "[]", "{diff}{warnings}");
+
+    home.inside("word=kept");
+    home.run(&[]);
+    assert_eq!(home.inside("echo $word"), "kept\n", "the same folder restarts nothing");
+    home.shells.kill_active("home");
+    has_edits();
+}
+
+#[test]
+fn a_file_that_both_have_changed_is_named_and_nothing_changes() {
+    let Some(home) = Home::new(1, &["main.yaml", "own.json", "kept.conf"]) else { return };
+    home.inside("printf 'live ' | busybox tee db > own.json");
+    ["main.yaml", "own.json"].iter().for_each(|name| home.edit(name, "edited "));
+    let refusal = home.shells.try_run("home", &APP, &[]);
+    assert!(refusal.code != Some(0) && refusal.err.contains("config/own.json"), "{refusal:?}");
+    assert_eq!(home.inside("cat main.yaml own.json"), "first live ");
+    let (diff, warnings) = home.diff();
+    assert!(diff.contains("main.yaml") && warnings.contains("config/own.json"), "{diff}{warnings}");
+
+    home.run(&["--set-aside"]);
+    assert_eq!(home.inside("cat main.yaml own.json db"), "edited edited live ");
+    assert_eq!(home.set_aside("own.json"), ["live "]);
+
+    // The user moves the old database away. The files that the service has not changed may belong to it.
+    ["db", "kept.conf"].iter().for_each(|it| fs::remove_file(home.config.join(it)).unwrap());
+    home.edit("main.yaml", "again ");
+    assert!(home.run(&[]).contains("stay in the volume"));
+    assert_eq!(home.inside("cat main.yaml kept.conf db"), "again first live ");
+    assert!(!home.run(&[]).contains("stay in the volume"));
+}
+
+#[test]
+fn a_rollback_undoes_edits_and_a_second_one_brings_them_back() {
+    let Some(home) = Home::new(1, &["main.yaml", "own.json"]) else { return };
+    ["main.yaml", "own.json", "conf.d/added"].iter().for_each(|name| home.edit(name, "edited "));
+    fs::set_permissions(home.config.join("db"), fs::Permissions::from_mode(0o755)).unwrap();
+    home.run(&[]);
+    home.inside("printf 'live ' > own.json");
+    let board = &home.shells.boards[0];
+    board.json(&["rollback", "home"]);
+    assert_eq!(home.inside("cat main.yaml own.json; ls"), "first live db\nmain.yaml\nown.json\n");
+    assert_eq!(home.inside("busybox stat -c %a db"), "644\n");
+    assert!(home.diff().0.contains("main.yaml"));
+    board.json(&["rollback", "home"]);
+    assert_eq!(home.inside("cat main.yaml conf.d/added own.json"), "edited edited edited ");
+    assert_eq!(home.set_aside("own.json"), ["live "]);
+}
+
+#[test]
+fn what_a_rollback_cannot_bring_arrives_with_the_next_run() {
+    let Some(home) = Home::new(1, &["a", "b"]) else { return };
+    let (board, large) = (&home.shells.boards[0], "x".repeat(5 << 20));
+    for (name, text) in [("large", &*large), ("a", "edited "), ("b", "edited ")] {
+        home.edit(name, text);
+        home.run(&[]);
+    }
+    // The last revision has only the edit of `b`.
+    ["2", "4"].iter().for_each(|number| drop(board.json(&["rollback", "home", number])));
+    assert!(home.diff().0.contains("config/a differs"));
+    home.edit("large", "bad ");
+    home.run(&[]);
+    assert_eq!(home.inside("cat a b large"), "edited edited bad ");
+
+    // No undo keeps a file of this size.
+    board.json(&["rollback", "home"]);
+    assert_eq!(home.set_aside("large"), [&*large]);
+    home.edit("large", &large);
+    home.run(&[]);
+    assert_eq!(home.inside("busybox stat -c %s large"), format!("{}\n", large.len()));
+}
+
+#[test]
+fn a_large_import_keeps_its_edits_and_its_data_when_it_comes_back() {
+    let names = Vec::from_iter((0..15_000).map(|it| format!("many/{it}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str).chain(["main.yaml"]));
+    let Some(home) = Home::new(1, &names) else { return };
+    let board = &home.shells.boards[0];
+    home.inside("printf 'live ' > db");
+    ["main.yaml", "many/14999"].iter().for_each(|name| home.edit(name, "edited "));
+    home.run(&[]);
+    home.shells.try_run("home", &[("app", "'plain:/config'", "")], &["--set-aside"]).json();
+    board.json(&["rollback", "home"]);
+    home.run(&[]);
+    assert_eq!(home.inside("cat main.yaml many/14999 db"), "edited edited live ");
+
+    board.json(&["rm", "home"]);
+    home.run(&["--resume"]);
+    assert_eq!(home.inside("cat main.yaml many/14999 db"), "edited edited live ");
+    assert!(home.set_aside("main.yaml").is_empty(), "the edits were undone meanwhile");
+}
+
+#[test]
+fn shown_files_are_the_present_ones_and_are_no_edits() {
+    let Some(home) = Home::new(1, &["main.yaml", "own.json"]) else { return };
+    home.inside("printf 'second ' | busybox tee db made > own.json; busybox dd if=/dev/zero of=large bs=1M count=70");
+    let (board, copy) = (&home.shells.boards[0], home.shells.path("copy/home"));
+    board.json(&["show", "home", "--to", copy.parent().unwrap().to_str().unwrap()]);
+    assert_eq!(fs::read_to_string(copy.join("config/db")).unwrap(), "second ");
+    assert_eq!(fs::metadata(copy.join("config/large")).unwrap().len(), 70 << 20);
+
+    let archive = home.shells.path("home.tar");
+    board.json(&["export", "home", archive.to_str().unwrap()]);
+    assert_eq!(home.shells.on_board("busybox tar -xOf home.tar config/db"), "second ");
+
+    home.inside("printf 'third ' > db");
+    fs::write(copy.join("config/main.yaml"), "edited ").unwrap();
+    board.json(&["run", copy.join("compose.yaml").to_str().unwrap()]);
+    assert_eq!(home.inside("cat main.yaml db"), "edited third ");
+
+    // The import has had this text, and has not had this file.
+    fs::write(copy.join("config/own.json"), "first ").unwrap();
+    fs::remove_file(copy.join("config/made")).unwrap();
+    board.json(&["run", copy.join("compose.yaml").to_str().unwrap()]);
+    assert_eq!(home.inside("cat own.json; ls"), "first db\nlarge\nmain.yaml\nown.json\n");
+}
+
+#[test]
+fn edits_reach_the_data_of_a_removed_service() {
+    let Some(home) = Home::new(1, &["main.yaml"]) else { return };
+    home.inside("printf 'live ' > db");
+    home.shells.boards[0].json(&["rm", "home"]);
+    home.edit("main.yaml", "edited ");
+    home.run(&["--resume"]);
+    assert_eq!(home.inside("cat main.yaml db"), "edited live ");
+}
