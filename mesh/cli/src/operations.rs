@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod board_lookup;
 pub(crate) mod clusters;
+pub(crate) mod copy;
 pub(crate) mod events;
 pub(crate) mod join;
 pub(crate) mod maintenance;

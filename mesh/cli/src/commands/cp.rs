@@ -8,7 +8,6 @@ use std::os::fd::OwnedFd;
 use futures::FutureExt as _;
 use hedgerow::control::schema::NodeView;
 use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, CopyDetails, Frame, service_task};
-use hedgerow::orders::Confirmed;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_images::copy::{self, CopyError, Shape};
 use hedgerow_sys::beneath::Folder;
@@ -21,6 +20,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
 use crate::commands::exec::Signals;
+use crate::operations::copy::{confirm, put};
 use crate::operations::remote;
 use crate::operations::target::{self, Target};
 
@@ -135,23 +135,6 @@ pub(crate) async fn unpack_archive(folder: &str, archive: io::PipeReader) -> Out
     on_thread(move |root| copy::unpack(root, &path, (Shape::Archive, true), &mut from)).await
 }
 
-/// Fails unless each board that could continue the instance has the files that were copied under `epoch`.
-async fn confirm(context: &Context, instance: &str, epoch: Option<u64>) -> Outcome {
-    let Some(view) = context.orders().find(instance).await? else { return Ok(()) };
-    // The name of the first instance would mean all instances.
-    let name = format!("{}.{}", view.service(), view.ordinal);
-    let why = match context.orders().confirm_data(&name).await?.pop() {
-        Some(it) if Some(it.epoch) != epoch => "it has moved meanwhile".to_owned(),
-        Some(Confirmed { doubt: Some(doubt), .. }) => doubt,
-        _ => return Ok(()),
-    };
-    let message = format!(
-        "the files are copied, but {instance} may continue without them: {why}. Repeat the command when `{}` shows no problem",
-        context.command("ps")
-    );
-    Err(Failure::new(Exit::Failed, "not-copied", message))
-}
-
 /// As with docker, a path that begins with `/` or `.` is local, also with a colon.
 fn in_service(text: &str) -> Option<(Target, &str)> {
     let (target, path) = text.split_once(':')?;
@@ -232,34 +215,6 @@ async fn receive(
             Ok(Frame::Exit(0)) => return to.shutdown().await.map_err(pipe_error),
             other => return Err(remote::connection_lost(board, other)),
         }
-    }
-}
-
-/// Waits for the board while the input is sent. The board names the archive with the files that it has overwritten.
-async fn put(
-    context: &Context,
-    channel: &Channel,
-    board: &NodeView,
-    input: impl Future<Output = Outcome>,
-) -> Outcome {
-    let ended = async {
-        loop {
-            match channel.receive().await {
-                Ok(Frame::Output(path)) => context.note(&format!(
-                    "The overwritten files are set aside on {}, until `{}` removes them. `tar -xf` unpacks them from {}",
-                    board.name,
-                    context.command("prune"),
-                    text::clean(&String::from_utf8_lossy(&path))
-                )),
-                Ok(Frame::Exit(0)) => return Ok(()),
-                other => return Err(remote::connection_lost(board, other)),
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        Err(failure) = input => Err(failure),
-        ended = ended => ended,
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod contents;
 pub(crate) mod extract;
+pub(crate) mod files;
 pub(crate) mod job;
 pub(crate) mod make;
 pub(crate) mod plan;
