@@ -50,7 +50,7 @@ use super::observe::{Kind, Observer};
 use crate::agent::error::Gone;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Stream};
 #[cfg(feature = "containers")]
-pub use crate::runtime::inside::{CopyDetails, ExecDetails};
+pub use crate::runtime::inside::{CopyDetails, DataEntry, DataListing, ExecDetails};
 
 /// The state of remote commands in the driver. Dropping it ends all sessions.
 pub(crate) struct Remote {

@@ -12,6 +12,7 @@
 //!
 //! They speak over a socket, which is the standard input of the helper. The output goes through two pipes.
 
+mod data;
 mod details;
 pub(crate) mod helper;
 
@@ -35,7 +36,7 @@ use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
-pub use self::details::{CopyDetails, ExecDetails};
+pub use self::details::{CopyDetails, DataEntry, DataListing, ExecDetails};
 use super::Workloads;
 use super::everywhere::Ordinal;
 use crate::copies::aside::Aside;
@@ -114,6 +115,7 @@ pub(crate) enum RefusalKind {
     NoProgram,
     CannotStart,
     ReadOnly,
+    Changed,
     Failed,
 }
 
@@ -131,6 +133,7 @@ impl RefusalKind {
             Self::NoProgram => "no-program",
             Self::CannotStart => "cannot-start",
             Self::ReadOnly => "read-only",
+            Self::Changed => "changed-meanwhile",
             Self::Failed => "failed",
         }
     }
@@ -210,27 +213,28 @@ impl Site {
         let setting = self.setting(None)?;
         // The folder of a service that is starting, or that runs elsewhere, is about to be replaced.
         let is_stopped = details.is_stopped && self.spec.as_ref().is_some_and(|it| !it.is_hosted());
-        if setting.is_none() && !is_stopped {
+        // A service in a crash loop hardly ever runs, and its files may show the cause.
+        let reads_data = details.data_path.is_some() && !writes;
+        if setting.is_none() && !is_stopped && !reads_data {
             return Err(self.not_running());
         }
         let service = setting.as_ref().map_or(&self.folder, |it| &it.folder);
-        let root = match self.container(setting.as_ref(), details.container.as_deref())? {
-            Some(container) => Root {
-                folder: in_volume(service, &container, &details.path, writes),
-                container: setting.is_some().then(|| (service.clone(), container.name)),
+        let owner = || match (&setting, &self.spec) {
+            (Some(setting), _) => Ok(setting.owner.clone()),
+            (None, Some(it)) => Owner::find(&it.later.user, &it.later.group).map_err(failed),
+            (None, None) => Ok(None),
+        };
+        let root = if let Some(path) = &details.data_path {
+            self.in_data(service, path, owner)?
+        } else if let Some(it) = self.container(setting.as_ref(), details.container.as_deref())? {
+            Root {
+                folder: in_volume(service, &it, &details.path, writes),
+                container: setting.is_some().then(|| (service.clone(), it.name)),
                 owner: None,
-            },
-            None => Root {
-                folder: self.in_folder(service, &details.path),
-                container: None,
-                owner: match (&setting, &self.spec) {
-                    (Some(setting), _) => setting.owner.clone(),
-                    (None, Some(it)) => {
-                        Owner::find(&it.later.user, &it.later.group).map_err(failed)?
-                    }
-                    (None, None) => None,
-                },
-            },
+            }
+        } else {
+            let folder = self.in_folder(service, &details.path);
+            Root { folder, container: None, owner: owner()? }
         };
         if writes && let Ok((folder, path)) = &root.folder {
             self.before_copy_to(folder.join(path.trim_start_matches('/')), &details)?;
@@ -331,6 +335,30 @@ impl Site {
                 })
             }
         }
+    }
+
+    /// The root for a [`CopyDetails::data_path`]. It is the volume, so no link leads into another one.
+    fn in_data(
+        &self,
+        service: &Path,
+        path: &str,
+        owner: impl FnOnce() -> Result<Option<Owner>, Refusal>,
+    ) -> Result<Root, Refusal> {
+        let missing = |what| RefusalKind::NotFound.because(format!("{} has no {what}", self.name));
+        let spec = self.spec.as_ref().filter(|it| !it.is_hosted());
+        let spec = spec.ok_or_else(|| self.not_running())?;
+        let state = spec.state.as_deref().ok_or_else(|| missing("data".to_owned()))?;
+        let state = links::resolve(service, state).map_err(failed)?.real;
+        if spec.containers().is_none() {
+            let folder = Ok((state, format!("/{path}")));
+            return Ok(Root { folder, container: None, owner: owner()? });
+        }
+        let (volume, inside) = path.split_once('/').unwrap_or((path, ""));
+        if volume.starts_with('.') {
+            return Err(missing(format!("volume `{volume}`")));
+        }
+        let folder = state.components().chain(Path::new(volume).components()).collect();
+        Ok(Root { folder: Ok((folder, format!("/{inside}"))), container: None, owner: None })
     }
 
     /// A path of a service that is a process. Its state folder may be a link to another disk.

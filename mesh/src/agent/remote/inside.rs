@@ -45,7 +45,8 @@ pub(super) async fn run(
 
 /// Copies files into a service. The output is the path at which the overwritten files are set aside.
 async fn put(task: ServiceTask, client: &Client, channel: &Channel) -> Result<u8, Failure> {
-    let CopyDetails { path, is_stopped, .. } = details(&task)?;
+    let CopyDetails { path, data_path, is_stopped, .. } = details(&task)?;
+    let path = data_path.unwrap_or(path);
     if is_stopped && let Some(why) = client.why_not_writable(&task.service).await? {
         let message = format!("nothing is copied into {}: {why}. Start it first", task.service);
         return Err(Failure::new("not-running", message));

@@ -46,4 +46,48 @@ pub struct CopyDetails {
     pub keeps_owners: bool,
     /// Whether an operator has stopped the service on this board.
     pub is_stopped: bool,
+    /// A path in the data of the service, in place of `container` and `path`: `VOLUME/PATH`, or a path in the state folder of a
+    /// process. No container needs to run, and its mounts may be read-only. Boards before 0.4.0 ignore this field.
+    ///
+    /// The output of `Verb::GetFiles` is then a [`DataListing`] as one line of JSON, and the content of its `file`.
+    pub data_path: Option<String>,
+    /// The BLAKE3 hash, in hexadecimal, that the file at the destination must have. Otherwise nothing is written.
+    pub replaces: Option<String>,
+}
+
+/// What is at a [`CopyDetails::data_path`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DataListing {
+    /// The file at that path. None: it is a folder.
+    pub file: Option<DataEntry>,
+    /// What is in the folder, in no order.
+    pub entries: Vec<DataEntry>,
+    /// Whether the folder has more than [`DataListing::ENTRIES_MAX`] entries.
+    pub is_cut: bool,
+}
+
+/// A file, a folder or a link.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DataEntry {
+    /// Its name in its folder. Bytes that are not UTF-8 are replaced.
+    pub name: String,
+    /// Whether it is a folder.
+    pub is_folder: bool,
+    /// The length of a file. None for a folder or a link.
+    pub bytes: Option<u64>,
+    /// When it was last changed, unix seconds.
+    pub at: u64,
+    /// The permissions.
+    pub mode: u32,
+    /// The user and the group.
+    pub owner: (u32, u32),
+}
+
+impl DataListing {
+    /// The most entries in one listing.
+    pub const ENTRIES_MAX: usize = 5000;
 }

@@ -18,7 +18,7 @@ use rustix::process::{
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
-    CopyDetails, ExecDetails, HelperMessage, Host, Refusal, RefusalKind, Root, Work, failed,
+    CopyDetails, ExecDetails, HelperMessage, Host, Refusal, RefusalKind, Root, Work, data, failed,
     message_socket,
 };
 
@@ -164,6 +164,9 @@ async fn get(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Res
     agent.send(&HelperMessage::Started, None).await?;
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let output = BufWriter::with_capacity(BUFFER_BYTES, output);
+    if let Some(label) = &details.data_path {
+        return data::send(&root, (&path, label), output);
+    }
     let name = details.name.as_deref().unwrap_or(".");
     Ok(copy::pack(&root, (&path, name), details.follow, output)?)
 }
@@ -176,7 +179,8 @@ async fn put(
     saved: Option<OwnedFd>,
 ) -> Result<(), Refusal> {
     let (root, path) = open(root, details).await?;
-    let (input, theirs) = io::pipe()?;
+    let lock = details.replaces.as_ref().map(|hash| data::lock_unchanged(&root, &path, hash));
+    let (_lock, (input, theirs)) = (lock.transpose()?, io::pipe()?);
     agent.send(&HelperMessage::Started, Some(theirs.as_fd())).await?;
     drop(theirs);
     let shape = details.name.as_deref().map_or(Shape::Archive, Shape::One);
