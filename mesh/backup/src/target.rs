@@ -34,6 +34,11 @@ impl std::panic::RefUnwindSafe for Target {}
 impl Target {
     /// Reads a target as a user types it, and sends nothing. As for scp, a colon before the first slash names a computer or a protocol.
     pub fn parse(typed: &Path) -> Result<Self> {
+        Self::parse_with(typed, &|name| std::env::var(name).ok())
+    }
+
+    /// As [`Target::parse`], with other [variables](Target::variables) than those of this process.
+    pub fn parse_with(typed: &Path, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         let parts = typed.to_str().and_then(|it| it.split_once(':'));
         let parts = parts.filter(|(first, _)| !first.contains('/') && !Repository::exists(typed));
         let Some((first, rest)) = parts else { return Ok(Self::folder(typed)) };
@@ -49,7 +54,7 @@ impl Target {
         let wrong = |why: String| Error::Target(typed.to_owned(), why);
         let path = text.trim_end_matches('/').into();
         if first == "s3" {
-            let store = Arc::new(S3::new(rest, &|name| std::env::var(name).ok()).map_err(wrong)?);
+            let store = Arc::new(S3::new(rest, variable).map_err(wrong)?);
             return Ok(Self { store, path, kind: Kind::S3 });
         }
         let (host, folder) = sftp_address(&first, rest, &text).ok_or_else(|| {
