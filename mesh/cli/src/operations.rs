@@ -16,3 +16,4 @@ pub(crate) mod service;
 pub(crate) mod states;
 pub(crate) mod target;
 pub(crate) mod ticket;
+pub(crate) mod volumes;

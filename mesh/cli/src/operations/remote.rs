@@ -84,7 +84,7 @@ pub(crate) fn refusal(error: ReplyError) -> Failure {
     hedgerow::orders::Error::Refused(error).into()
 }
 
-async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
+pub(crate) async fn receive_soon(channel: &Channel) -> Result<Frame, Closed> {
     timeout(READ_TIMEOUT, channel.receive()).await.unwrap_or(Err(Closed))
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod choices;
 pub(crate) mod job;
 pub(crate) mod lifecycle;
+pub(crate) mod links;
 pub(crate) mod logs;
 pub(crate) mod placement;
 pub(crate) mod preview;

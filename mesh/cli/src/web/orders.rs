@@ -1,6 +1,9 @@
 //! The routes about services, boards and tickets. Each calls the function of its command.
 
+mod backups;
 mod boards;
+mod files;
+mod images;
 mod logs;
 mod revisions;
 mod run;
@@ -30,6 +33,9 @@ pub(super) fn routes() -> ApiRouter<Context> {
         .merge(run::routes())
         .merge(services::routes())
         .merge(revisions::routes())
+        .merge(files::routes())
+        .merge(backups::routes())
+        .merge(images::routes())
         .merge(logs::routes())
         .merge(boards::routes())
         .merge(tickets::routes())

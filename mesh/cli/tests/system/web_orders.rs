@@ -1,6 +1,7 @@
 //! Orders as JSON, over TCP.
 
 mod caller;
+mod files;
 
 use std::fs;
 use std::net::TcpListener;

@@ -18,7 +18,9 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::passphrase::Passphrase;
 use crate::commands::service::show_started;
-use crate::operations::backup::job::{ABOUT, AS_JOB, is_backup_job, looks_like_backup_job};
+use crate::operations::backup::job::{
+    ABOUT, AS_JOB, PASSPHRASE, is_backup_job, looks_like_backup_job,
+};
 use crate::operations::backup::open_failure;
 use crate::operations::service::show_stuck;
 use crate::operations::{board_lookup, clusters};
@@ -29,8 +31,6 @@ pub(super) const STATE: &str = "state";
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// The data folder, relative to the folder of a service.
 const HOME: &str = "../..";
-/// The secret of the job with the passphrase.
-const PASSPHRASE: &str = "BACKUP_PASSPHRASE";
 /// A backup that hangs must not keep the next one from running.
 const TIMEOUT: &str = "23h";
 

@@ -1,8 +1,16 @@
-//! Recognizes the job that `backup --schedule` creates.
+//! Recognizes the job that `backup --schedule` creates, and opens its backups.
+
+use std::sync::{Mutex, PoisonError};
 
 use hedgerow::control::schema::InstanceView;
 use hedgerow::orders::Revision;
+use hedgerow_backup::{Repository, Target};
 
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+
+/// The secret of the job with the passphrase.
+pub(crate) const PASSPHRASE: &str = "BACKUP_PASSPHRASE";
 pub(crate) const AS_JOB: &str = "--as-job";
 pub(crate) const ABOUT: &str = "makes backups of the mesh";
 
@@ -17,4 +25,39 @@ pub(crate) fn is_backup_job(revision: &Revision) -> bool {
     let mut words = revision.spec.command.iter();
     revision.spec.later.job.as_ref().is_some_and(|job| job.reads_all)
         && words.any(|it| **it == *AS_JOB)
+}
+
+/// Opens the backups of a job from this computer, with the passphrase and the credentials in its order. Blocks.
+///
+/// # Errors
+/// No valid operator has ordered such a job, or this computer does not reach its backups.
+pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
+    /// A passphrase takes 64 MiB to check, which a small board has only once.
+    static UNLOCKING: Mutex<()> = Mutex::new(());
+
+    let revision = context.orders().present_revision(job).await?;
+    // Otherwise a board could choose the server that this computer calls, and the data that it restores.
+    if revision.is_revoked || revision.ended_by.is_empty() {
+        let message = format!("no valid operator has ordered {job}: repeat `backup --schedule`");
+        return Err(Failure::new(Exit::Failed, "untrusted-revision", message));
+    }
+    let variable = |name: &str| {
+        let found = revision.spec.env.iter().find(|(key, _)| **key == *name);
+        found.map(|(_, value)| value.to_string())
+    };
+    let dir = revision.spec.command.iter().map(|it| &**it).skip_while(|it| *it != AS_JOB).nth(1);
+    let found = dir.zip(variable(PASSPHRASE)).filter(|_| is_backup_job(&revision));
+    let (dir, passphrase) = found.ok_or_else(|| {
+        Failure::new(Exit::NotFound, "not-found", format!("{job} is not a job that makes backups"))
+    })?;
+    let target = Target::parse_with(dir.as_ref(), &variable)?;
+    if target.is_folder() && !target.has_repository()? {
+        let board = context.orders().find(job).await?.map(|it| it.active).unwrap_or_default();
+        let message = format!(
+            "this computer has no backups in {dir}. The job {job} runs on {board}: use the dashboard of that board, and check that the disk is mounted"
+        );
+        return Err(Failure::new(Exit::NotFound, "no-repository", message));
+    }
+    let _turn = UNLOCKING.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(target.open(&passphrase)?)
 }

@@ -20,7 +20,7 @@ use crate::base::names::ShortName;
 use crate::operations::revisions::{
     Hide, Listed, Shown, between, changes, choose, previous, variable_lines,
 };
-use crate::operations::service::RecordedOptions;
+use crate::operations::service::{RecordedOptions, links};
 use crate::web::problem::{Answer, Path, Query};
 use crate::web::tokens::Role;
 
@@ -51,6 +51,8 @@ struct WhichRevision {
 #[derive(Serialize, JsonSchema)]
 struct RevisionLine {
     number: u32,
+    /// The number of the revision that it has replaced.
+    previous: Option<u32>,
     /// The time of the order, unix seconds. 0: unknown.
     at: u64,
     /// The key of the operator. Empty: unknown.
@@ -110,6 +112,7 @@ pub(super) fn routes() -> ApiRouter<Context> {
         ("revisions", get_with(list, about("revisions", "List the revisions, oldest first"))),
         ("revisions/{number}", get_with(show, about("revision", "Show one revision"))),
         ("diff", get_with(diff, about("diff", "Compare two revisions"))),
+        ("links", get_with(links, about("links", "The addresses that a proxy gives a service"))),
         (
             "source",
             post_with(source, about("source", "Get the real text of a service, to edit it")),
@@ -127,8 +130,18 @@ async fn list(
     let line = |all: &[Revision], it: &Revision| {
         let Listed { operator, cause, images, .. } = Listed::of(it);
         let (number, at, changes) = (it.number, it.at, changes(all, it).unwrap_or_default());
-        let (is_present, is_revoked) = (it.is_present, it.is_revoked);
-        RevisionLine { number, at, operator, cause, changes, is_present, is_revoked, images }
+        let (previous, is_present, is_revoked) = (it.previous, it.is_present, it.is_revoked);
+        RevisionLine {
+            number,
+            previous,
+            at,
+            operator,
+            cause,
+            changes,
+            is_present,
+            is_revoked,
+            images,
+        }
     };
     of_all(&context, path.service, move |_, all| Ok(all.iter().map(|it| line(all, it)).collect()))
         .await
@@ -197,6 +210,11 @@ async fn source(
         Ok(EditableText { kind, file: files[0].text.clone(), env, options, replaces })
     })
     .await
+}
+
+async fn links(State(context): State<Context>, Path(path): Path<Service>) -> Answer<Vec<String>> {
+    let name = path.service.to_string();
+    ask(&context, async move |it| links::behind_proxy(it, &name).await).await.map(Json)
 }
 
 /// An answer that is made from the revisions of a service.
