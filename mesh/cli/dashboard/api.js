@@ -46,6 +46,20 @@ export async function request(path, options = {}) {
 }
 
 /**
+ * Saves the answer to a POST as a file. A plain link cannot send a token, so the browser first collects all of it.
+ * @param {string} path @param {object} body @param {string} name
+ */
+export async function download(path, body, name) {
+  const response = await send(path, "application/octet-stream", { method: "POST", body });
+  const content = await response.blob().catch(() => {
+    throw new ApiError("unreachable", "the download was interrupted");
+  });
+  const href = URL.createObjectURL(content);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), READ_MS_MAX);
+}
+
+/**
  * Reads server-sent events until the stream ends. A plain JSON answer counts as one event `done`.
  * `EventSource` cannot send a token, so this uses `fetch`.
  * @param {string} path @param {Options} options @param {(name: string, data: any) => void} receive

@@ -31,6 +31,7 @@ export function boardView(mesh, name) {
     problems && h("div.card", problems),
     warnings(board),
     chartSection(url`board=${board.node}`, board, charts(board)),
+    section("Card", null, card(board)),
     board.runs.length > 0 && section("Runs", null, running(board)),
     board.standsBy.length > 0 && section("Stands by for", null, standing(board)),
     h(
@@ -106,6 +107,16 @@ function charts({ readings }) {
   ];
 }
 
+/** The SD card or disk. @param {Board} board */
+function card(board) {
+  return facts([
+    ["Health", [badge(board.card), board.card.why && h("span.why", prose(board.card.why))]],
+    ["Errors", reading(board, "disk_errors")],
+    ["Time for a request", reading(board, "disk_latency", (it) => (it ? format.span(it) : "idle"))],
+    ["Written since boot", reading(board, "disk_written")],
+  ]);
+}
+
 /** @param {Board} board */
 function running(board) {
   const measured = (/** @type {Placed} */ it) => ({
@@ -177,7 +188,6 @@ function details(board) {
     ["Version", board.version],
     ["Class", board.class.toLowerCase()],
     ["Throttled", sensor("throttled")],
-    ["Written since boot", sensor("disk_written")],
     ["Addresses", board.addresses.map((it) => h("code.block", it))],
     ["Id", h("code.block", board.node)],
   ]);

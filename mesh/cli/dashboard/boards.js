@@ -26,6 +26,7 @@ const COLUMNS = [
   { title: "CPU", kind: "meter", cell: (it) => reading(it, "cpu", meter), rank: valueOf("cpu") },
   { title: "Memory", kind: "meter", cell: (it) => filled(it, "memory"), rank: shareOf("memory") },
   { title: "Disk", kind: "meter", cell: (it) => filled(it, "disk"), rank: shareOf("disk") },
+  { title: "Card", cell: (it) => h("span", { title: it.card.why || null }, badge(it.card)) },
   { title: "Temperature", kind: "number", cell: temperature, rank: valueOf("temperature") },
   { title: "Power", kind: "number", cell: (it) => reading(it, "power"), rank: valueOf("power") },
   { title: "Runs", kind: "number", cell: (it) => it.runs.length },

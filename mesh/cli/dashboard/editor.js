@@ -17,6 +17,7 @@ import { bind, button, callout, facts, field, loading, options, prose } from "./
  */
 
 const ROWS_MIN = 14;
+const PLAIN = { spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
 /** More than the server takes. So it refuses a file that is cut here, and says its limit. */
 const READ_BYTES_MAX = 8 << 20;
 /** @type {Record<string, {label: string, example: string}>} */
@@ -165,41 +166,18 @@ function takenName({ name, kind, file }) {
 /** @param {Draft} draft @param {boolean} isNew */
 function fields(draft, isNew) {
   const { label, example } = KINDS[draft.kind] ?? KINDS.compose;
-  const plain = { spellcheck: "false", autocapitalize: "off", autocomplete: "off" };
-  const lines = draft.file.split("\n").length;
-  const rows = Math.max(lines + 1, ROWS_MIN);
-  const text = h("textarea", {
-    id: "file",
-    rows,
-    wrap: "off",
-    required: true,
-    placeholder: example,
-    // The text of an edit arrives after its dialog has opened.
-    mounted: (/** @type {HTMLTextAreaElement} */ element) => {
-      if (isNew) return;
-      element.setSelectionRange(0, 0);
-      element.focus();
-    },
-    ...plain,
-    ...bind(draft, "file"),
-  });
-  const numbers = h(
-    "div.gutter",
-    { "aria-hidden": "true" },
-    Array.from({ length: lines }, (_, index) => index + 1).join("\n"),
-  );
   const isCompose = draft.kind === "compose";
   const kinds = options([
     ["compose", "Compose (YAML)"],
     ["service", "Process (TOML)"],
   ]);
-  const env = h("textarea.mono", { rows: 4, placeholder: "PASSWORD=…", ...plain, ...bind(draft, "env") });
-  const flags = h("textarea.mono", { rows: 2, placeholder: "--local=/srv/media", ...plain, ...bind(draft, "options") });
+  const env = h("textarea.mono", { rows: 4, placeholder: "PASSWORD=…", ...PLAIN, ...bind(draft, "env") });
+  const flags = h("textarea.mono", { rows: 2, placeholder: "--local=/srv/media", ...PLAIN, ...bind(draft, "options") });
   return [
     isNew &&
       h(
         "div.fields",
-        isCompose && field("Name", h("input", { placeholder: "As in the file", ...plain, ...bind(draft, "name") })),
+        isCompose && field("Name", h("input", { placeholder: "As in the file", ...PLAIN, ...bind(draft, "name") })),
         field("Format", h("select", bind(draft, "kind"), kinds)),
       ),
     h(
@@ -209,11 +187,32 @@ function fields(draft, isNew) {
         h("label", { for: "file" }, label),
         button("Open a file", () => pick(draft), { kind: "small quiet" }),
       ),
-      h("div.editor", numbers, text),
+      textEditor(draft, { id: "file", required: true, placeholder: example }, !isNew),
     ),
     isCompose && h("details", h("summary", "Variables"), field("Content of .env", env)),
     h("details", h("summary", "Options"), field("Options of hedgerow run, one in each line", flags)),
   ];
+}
+
+/**
+ * A text area with line numbers.
+ * @param {{file: string}} draft @param {import("./dom.js").Props} props
+ * @param {boolean} takesFocus For a text that arrives after its dialog has opened.
+ */
+export function textEditor(draft, props, takesFocus) {
+  const lines = draft.file.split("\n").length;
+  const mounted = (/** @type {HTMLTextAreaElement} */ element) => {
+    if (!takesFocus) return;
+    element.setSelectionRange(0, 0);
+    element.focus();
+  };
+  const rows = Math.max(lines + 1, ROWS_MIN);
+  const numbers = Array.from({ length: lines }, (_, index) => index + 1).join("\n");
+  return h(
+    "div.editor",
+    h("div.gutter", { "aria-hidden": "true" }, numbers),
+    h("textarea", { ...props, rows, wrap: "off", mounted, ...PLAIN, ...bind(draft, "file") }),
+  );
 }
 
 /** What a run would do. @param {Preview} preview */

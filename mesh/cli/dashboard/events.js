@@ -75,7 +75,7 @@ export function eventList(events, hasDays) {
         { key: `${at} ${text}` },
         time,
         icon(SIGN_OF.get(event) ?? "note"),
-        h("span", prose(text)),
+        h("span", { title: text }, prose(format.withoutNumbers(text))),
         h("span.kind", event),
       ),
     ];

@@ -58,6 +58,14 @@ export function capital(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
+/** A sentence of the board without the numbers of epochs and states. @param {string} text */
+export function withoutNumbers(text) {
+  return text
+    .replace(/, epoch \d+/g, "")
+    .replace(/\bfrom state \d+\.\d+, of /, "from the state of ")
+    .replace(/^The checkpoint \d+\.\d+ /, "A checkpoint ");
+}
+
 const unit = (/** @type {string} */ name) => (/** @type {number} */ value) => `${number(value)}${name}`;
 const rate = (/** @type {number} */ value) => `${bytes(value)}/s`;
 
@@ -71,6 +79,7 @@ const METRICS = {
   disk_total: bytes,
   disk_written: bytes,
   disk_write: rate,
+  disk_latency: span,
   network_in: rate,
   network_out: rate,
   temperature: unit(`${SPACE}°C`),

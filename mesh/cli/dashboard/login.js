@@ -4,6 +4,7 @@ import { ApiError, hasToken, messageOf, request, setToken } from "./api.js";
 import { closeDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { dropDrafts } from "./editor.js";
+import { dropFileDraft } from "./file-editor.js";
 import { capital } from "./format.js";
 import { follow } from "./live.js";
 import { forget, redraw, store } from "./store.js";
@@ -32,7 +33,10 @@ export async function start() {
 /** @param {string} [reason] */
 export function logOut(reason = "") {
   // A token that has expired must not cost the typed text.
-  if (!reason) dropDrafts();
+  if (!reason) {
+    dropDrafts();
+    dropFileDraft();
+  }
   connection.abort();
   setToken("");
   forget();

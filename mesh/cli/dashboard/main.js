@@ -44,9 +44,9 @@ function address() {
 }
 
 /** @param {Mesh} mesh @param {string[]} parts */
-function view(mesh, [place, name = "", tab = "", item = ""]) {
+function view(mesh, [place, name = "", tab = "", ...items]) {
   if (place === "") return overview(mesh);
-  if (place === "services") return name ? serviceView(mesh, name, tab, item) : servicesView(mesh);
+  if (place === "services") return name ? serviceView(mesh, name, tab, items) : servicesView(mesh);
   if (place === "boards") return name ? boardView(mesh, name) : boardsView(mesh);
   if (place === "clusters") return clustersView();
   if (place === "rollouts") return rolloutsView();

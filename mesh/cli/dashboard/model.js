@@ -1,7 +1,7 @@
 // Joins the status and the telemetry into boards and services.
 
 import { url } from "./api.js";
-import { byName } from "./format.js";
+import { byName, count } from "./format.js";
 import { store } from "./store.js";
 
 /** @import { BoardReadings, Instance, Member, Problem, Readings, Status, Tone } from "./types.js" */
@@ -14,6 +14,7 @@ import { store } from "./store.js";
  * @property {"master" | "voter" | ""} role
  * @property {string} path `self`, `lan`, `direct`, `punched`, `relay via NAME`, or empty without a link.
  * @property {boolean} isDrained
+ * @property {{label: string, tone: Tone, why: string}} card The health of its SD card or disk.
  * @property {Placed[]} runs
  * @property {Placed[]} standsBy
  * @property {BoardReadings | undefined} readings
@@ -113,11 +114,27 @@ function boardOf(member, status, stale) {
     role: status.master?.node === member.node ? "master" : isVoter ? "voter" : "",
     path: member.me ? "self" : ["down", "asleep"].includes(member.state) ? "" : (status.paths?.[member.node]?.path ?? ""),
     isDrained,
+    card: cardOf(member, status, readings),
     runs: [],
     standsBy: [],
     readings,
     stale: stale || readings?.stale || (member.state === "down" ? `the board is ${label}` : ""),
   };
+}
+
+/** @param {Member} member @param {Status} status @param {BoardReadings | undefined} readings @returns {Board["card"]} */
+function cardOf(member, { problems = [], notices = [] }, readings) {
+  const find = (/** @type {string} */ code) =>
+    [...problems, ...notices].find((it) => it.code === code && isAboutBoard(it, member));
+  const [sick, failing, full] = ["board-sick", "disk-failing", "disk"].map(find);
+  // A board is also sick if it lacks memory.
+  if (sick && /\bdisk\b/.test(sick.text)) return { label: "sick", tone: "bad", why: sick.text };
+  if (failing) return { label: "failing", tone: "warn", why: failing.text };
+  if (full) return { label: "needs care", tone: "warn", why: full.text };
+  const errors = readings?.values.disk_errors;
+  if (errors) return { label: count(errors, "error"), tone: "warn", why: "Since the agent started." };
+  const isKnown = errors === 0 && member.state === "up" && !readings?.stale;
+  return isKnown ? { label: "healthy", tone: "good", why: "" } : { label: "unknown", tone: "off", why: "" };
 }
 
 /** The state of a board for people. @param {Member} member @param {Status} status @param {boolean} isDrained */

@@ -75,7 +75,7 @@ async function carryOut({ path, method = "POST", body = {}, then }, order) {
       if (name === "error") throw new ApiError(data.code, data.message);
       if (name === "progress") addStep(order, data);
       if (name === "done") {
-        Object.assign(order, { tone: "good", result: data.done, warnings: data.warnings ?? [] });
+        Object.assign(order, { tone: "good", result: format.withoutNumbers(data.done), warnings: data.warnings ?? [] });
         then?.(data);
       }
       redraw();
@@ -106,7 +106,7 @@ function dismiss(order) {
 }
 
 /** The steps of an order, and its end. @param {Order} order @param {Child} [sequel] */
-export function progress({ title, tone, steps, result }, sequel) {
+export function progress({ title, tone, steps, result, warnings }, sequel) {
   const shown = tone === "busy" && steps.length === 0 ? [{ kind: "step", text: title }] : steps;
   const items = shown.map((/** @type {Step} */ { kind, text, bytes = 0, of }, index) => {
     const isLast = index === shown.length - 1;
@@ -123,7 +123,7 @@ export function progress({ title, tone, steps, result }, sequel) {
     "div.stack",
     { key: "progress", role: "log", "aria-label": "Progress", updated: reveal },
     items.length > 0 && h("ol.steps", items),
-    tone !== "busy" && callout(tone, h("span.result", prose(result))),
+    tone !== "busy" && callout(warnings.length > 0 ? "warn" : tone, h("span.result", prose(result))),
     sequel,
   );
 }

@@ -29,7 +29,7 @@ export function fileTab(service, number) {
     const revision = list.find((it) => (number ? String(it.number) === number : it.is_present)) ?? list[0];
     const answer = load(url`/v1/services/${service.name}/revisions/${revision.number}`, REVISION_MS);
     const pull = (/** @type {RevisionFiles} */ { kind }) =>
-      kind === "compose" && orderButton("Pull images", () => askPull(service), { icon: "pull" });
+      kind === "compose" && orderButton("Update images", () => askPull(service), { icon: "pull" });
     return loaded(answer, (/** @type {RevisionFiles} */ it) => [
       h(
         "div.spread",
@@ -117,18 +117,18 @@ function diff({ name }, from, to) {
   });
 }
 
-/** @param {Service} service @param {Revision} revision */
-function askRollback({ name }, { number }) {
+/** @param {Service} service @param {Revision} revision @param {boolean} [isUndo] Whether an update has replaced it. */
+export function askRollback({ name }, { number }, isUndo) {
   const form = { setAside: false, withData: false };
   confirm({
-    title: `Roll ${name} back to revision ${number}?`,
-    label: "Roll back",
+    title: isUndo ? `Undo the update of ${name}?` : `Roll ${name} back to revision ${number}?`,
+    label: isUndo ? "Undo" : "Roll back",
     body: (order) => [
-      h("p", "The service starts again with the file and the images of that revision."),
+      h("p", `The service starts again with ${isUndo ? "its old images" : "the file and the images of that revision"}.`),
       h(
         "label.check",
         h("input", { type: "checkbox", ...bind(form, "withData") }),
-        "Also return to the data of that revision, and set the newer data aside",
+        `Also return to the data ${isUndo ? "from before the update" : "of that revision"}, and set the newer data aside`,
       ),
       consent(order, form),
     ],
@@ -141,11 +141,11 @@ function askRollback({ name }, { number }) {
 }
 
 /** @param {Service} service */
-function askPull({ name }) {
+export function askPull({ name }) {
   confirm({
-    title: `Pull new images for ${name}?`,
-    label: "Pull",
+    title: `Update the images of ${name}?`,
+    label: "Update",
     body: () => h("p", "It gets the newest images for its tags. If they fail their trial, the service returns to the old images."),
-    order: () => ({ title: `Pulling images for ${name}`, path: url`/v1/services/${name}/pull` }),
+    order: () => ({ title: `Updating ${name}`, path: url`/v1/services/${name}/pull` }),
   });
 }

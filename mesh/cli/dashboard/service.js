@@ -6,6 +6,8 @@ import { h } from "./dom.js";
 import { eventList } from "./events.js";
 import * as format from "./format.js";
 import { icon } from "./icons.js";
+import { imageTools, newerMark, updateOffers } from "./images.js";
+import { openButtons } from "./links.js";
 import { logsTab } from "./logs.js";
 import { isAboutService, toneOf } from "./model.js";
 import { problemList } from "./problems.js";
@@ -16,6 +18,7 @@ import { boardLink, standbyOf } from "./services.js";
 import { statesTab } from "./states.js";
 import { load, store } from "./store.js";
 import { table } from "./table.js";
+import { volumesTab } from "./volumes.js";
 import { badge, bind, callout, empty, facts, heading, muted, options, prose, reading, section } from "./widgets.js";
 
 /** @import { Chart } from "./chart.js" */
@@ -25,7 +28,8 @@ import { badge, bind, callout, empty, facts, heading, muted, options, prose, rea
 
 /** @typedef {{placed: Placed, container: Container}} ContainerRow */
 
-const TABS = { "": "Summary", logs: "Logs", file: "File", history: "History", states: "States" };
+const TABS = { "": "Summary", logs: "Logs", volumes: "Volumes", file: "File", history: "History", states: "Backups" };
+const DATA_TABS = ["volumes", "states"];
 const EVENTS_MAX = 6;
 /** @type {Chart[]} */
 const CHARTS = [
@@ -56,9 +60,10 @@ const charted = { container: "" };
  * @param {Mesh} mesh
  * @param {string} name
  * @param {string} tab
- * @param {string} item The container, revision or instance that the tab shows.
+ * @param {string[]} items The container, revision, instance or folder that the tab shows.
  */
-export function serviceView(mesh, name, tab, item) {
+export function serviceView(mesh, name, tab, items) {
+  const [item = ""] = items;
   const above = h("a.crumb", { href: "#/services" }, "Services");
   const service = mesh.services.find((it) => it.name === name);
   if (!service)
@@ -73,7 +78,7 @@ export function serviceView(mesh, name, tab, item) {
     (details[placed.instance]?.containers ?? []).map((container) => ({ placed, container })),
   );
   const containers = [...new Set(rows.map((it) => it.container.name))];
-  const tabs = Object.entries(TABS).filter(([path]) => path !== "states" || !service.instances[0].isEverywhere);
+  const tabs = Object.entries(TABS).filter(([path]) => !DATA_TABS.includes(path) || !service.instances[0].isEverywhere);
   const links = tabs.map(([path, title]) =>
     h(
       "a",
@@ -83,6 +88,7 @@ export function serviceView(mesh, name, tab, item) {
   );
   const content = () => {
     if (tab === "logs") return logsTab(service, containers, item);
+    if (tab === "volumes") return volumesTab(service, items);
     if (tab === "file") return fileTab(service, item);
     if (tab === "history") return historyTab(service, item);
     if (tab === "states") return statesTab(mesh, service, item);
@@ -98,7 +104,7 @@ export function serviceView(mesh, name, tab, item) {
     above,
     beside: badge(service),
     below: subtitle(service),
-    actions: serviceActions(mesh, service),
+    actions: [openButtons(service), serviceActions(mesh, service)],
   });
   return [
     h("div.stack", head, problems && h("div.card", problems), h("nav.tabs", { "aria-label": "Service" }, links)),
@@ -125,6 +131,7 @@ function summary(mesh, service, details, rows) {
   return [
     update === "on-trial" &&
       callout("busy", "A new version is on trial. If it fails its health check, the old one runs again."),
+    updateOffers(service),
     uncopied
       ? callout("off", "No standby has a copy of these paths of the board: ", h("code", uncopied.join(", ")))
       : null,
@@ -133,7 +140,7 @@ function summary(mesh, service, details, rows) {
     section("Instances", null, instanceTable(mesh, placedHere(mesh, service), details)),
     service.instances[0].isEverywhere &&
       callout("off", `It runs on every board that fits. The tables show ${mesh.status.name}, and the charts all boards.`),
-    rows.length > 0 && section("Containers", null, containerTable(service, rows)),
+    rows.length > 0 && section("Containers", imageTools(service), containerTable(service, rows)),
     charts(service, rows),
     routing(service),
     events.length > 0 && section("Latest events", null, eventList(events, false)),
@@ -206,7 +213,8 @@ function containerTable(service, rows) {
     {
       title: "Image",
       kind: "text",
-      cell: ({ container }) => h("code.image", { title: container.image }, container.image),
+      cell: ({ container: { image } }) =>
+        h("span.pair", h("code.image", { title: image }, image), newerMark(service, image)),
     },
     { title: "Up for", kind: "number", cell: (it) => uptime(it.container.uptime_ms) },
     { title: "Restarts", kind: "number", cell: (it) => it.container.restarts },

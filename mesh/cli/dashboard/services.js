@@ -3,6 +3,8 @@
 import { h } from "./dom.js";
 import { runButton } from "./editor.js";
 import { count } from "./format.js";
+import { newerMark } from "./images.js";
+import { openLink } from "./links.js";
 import { protection, worstFirst } from "./model.js";
 import { table } from "./table.js";
 import { badge, empty, heading, matches, muted, reading, search, segments } from "./widgets.js";
@@ -82,10 +84,12 @@ export function standbyOf(placed) {
 }
 
 /** @param {Service} service */
-function name({ name, href, instances }) {
+function name(service) {
+  const { name, href, instances } = service;
   const { job, about } = instances[0];
   const tag = job ? "job" : instances.length > 1 && `× ${instances.length}`;
-  return [h("a", { href }, name), tag && h("span.tag", tag), about && h("span.about", { title: about }, about)];
+  const marks = [openLink(service), tag && h("span.tag", tag), newerMark(service)];
+  return [h("a", { href }, name), marks, about && h("span.about", { title: about }, about)];
 }
 
 /** A service can run although a problem names it. @param {Service} service */

@@ -1,37 +1,95 @@
-// The data of a service: whether its copy starts, and the older states to which it can return.
+// The data of a service: the backups and the older states to which it can return, and whether its copy starts.
 
 import { url } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
-import { confirm, give, orderButton } from "./orders.js";
+import { confirm, give, orderButton, refusal } from "./orders.js";
 import { load } from "./store.js";
 import { table } from "./table.js";
-import { badge, callout, empty, loaded, muted, options, prose, section } from "./widgets.js";
+import { exactName, folderHref, instancePicker } from "./volumes.js";
+import { badge, callout, empty, loaded, muted, prose, section } from "./widgets.js";
 
 /** @import { Mesh, Placed, Service } from "./model.js" */
-/** @import { SavedState, UndoState } from "./types.js" */
+/** @import { Backup, BackupJob, SavedState, UndoState } from "./types.js" */
 /** @import { Column } from "./table.js" */
 
 /** A newer copy replaces a state of less than this age before anybody could restore it. */
 const PASSING_MS = 60_000;
+/** Each question opens the backups, which takes a small board some seconds. */
+const BACKUPS_MS = 300_000;
 
 /** @param {Mesh} mesh @param {Service} service @param {string} name The instance whose states are listed. */
-export function statesTab(mesh, { href, instances }, name) {
-  const { instance, ordinal } = instances.find((it) => it.instance === name) ?? instances[0];
-  const onchange = (/** @type {{target: HTMLSelectElement}} */ { target }) =>
-    (location.hash = href + url`/states/${target.value}`);
-  const choices = options(instances.map((it) => [it.instance, it.instance]));
-  const picker = instances.length > 1 && h("select", { "aria-label": "Instance", value: instance, onchange }, choices);
-  // Without its number, the name of the first instance is that of the whole service.
-  const exact = instances.length > 1 && ordinal === 0 ? `${instance}.0` : instance;
+export function statesTab(mesh, service, name) {
+  const instance = exactName(service, name);
+  const picker = instancePicker(service, instance, (it) => service.href + url`/states/${it}`);
   return [
+    section("Backups", null, backups(service, instance)),
+    section("Older states", h("div.actions", picker, saveButton(instance)), states(service, instance)),
     section(
       "Drills",
       muted("A standby starts its copy without a network, to prove that it works."),
-      drills(mesh, instances),
+      drills(mesh, service.instances),
     ),
-    section("Older states", h("div.actions", picker, saveButton(exact)), states(exact)),
   ];
+}
+
+/** @param {Service} service @param {string} instance */
+function backups(service, instance) {
+  if (refusal()) return callout("off", "The list of backups needs the right to give orders.");
+  const none = prose(
+    '`hedgerow backup DIR --schedule "0 3 * * *"` makes one each night. Only such backups are listed here.',
+  );
+  return loaded(
+    load(url`/v1/services/${service.name}/backups/list`, BACKUPS_MS, {}),
+    (/** @type {BackupJob[]} */ jobs) => {
+      const rows = jobs
+        .flatMap(({ job, backups }) => backups.map((it) => ({ ...it, job })))
+        .sort((a, b) => b.at - a.at);
+      const failures = jobs.flatMap(({ job, failure }) =>
+        failure ? [callout("warn", `${job}: `, prose(failure))] : [],
+      );
+      const restore = (/** @type {Backup & {job: string}} */ it) => [
+        filesLink(service, instance, it),
+        restoreButton(it.at, () => askRestoreBackup(service.name, it)),
+      ];
+      /** @type {Column<Backup & {job: string}>[]} */
+      const columns = [
+        {
+          title: "Saved",
+          cell: ({ at, doubt }) => [when(at), doubt && h("span.why", prose(`It may lack writes: ${doubt}`))],
+        },
+        { title: "Details", kind: "text", cell: (it) => details(`Backup ${it.id} of the job ${it.job}`) },
+        { title: "Restore", kind: "actions", cell: restore },
+      ];
+      return [
+        rows.length
+          ? h(
+              "div.saved",
+              table("Backups", columns, rows, (it) => `${it.job} ${it.id}`),
+            )
+          : failures.length === 0 && empty("No backup of this service is known", h("p", none)),
+        failures,
+      ];
+    },
+  );
+}
+
+/** @param {number | null} at */
+const when = (at) => (at ? [format.moment(at * 1000), muted(` · ${format.ago(at * 1000)}`)] : "At an unknown time");
+/** Numbers that only the command line needs. @param {string} text */
+const details = (text) => h("details", h("summary", "Details"), text);
+
+/** @param {Service} service @param {string} instance @param {import("./volumes.js").Origin} origin */
+function filesLink(service, instance, origin) {
+  return h("a.button.small", { href: folderHref({ service, instance, origin, path: "" }) }, "Files");
+}
+
+/** @param {number | null} at @param {() => void} ask */
+function restoreButton(at, ask) {
+  return orderButton("Restore all", ask, {
+    kind: "small",
+    name: at ? `Restore all from ${format.moment(at * 1000)}` : undefined,
+  });
 }
 
 /** @param {Mesh} mesh @param {Placed[]} instances */
@@ -58,8 +116,8 @@ function saveButton(instance) {
   return orderButton("Save a state now", save);
 }
 
-/** @param {string} instance */
-function states(instance) {
+/** @param {Service} service @param {string} instance */
+function states(service, instance) {
   return loaded(
     load(url`/v1/states/${instance}`, 10_000),
     (/** @type {{states: SavedState[], silent: string[], before_updates?: UndoState[]}} */ all) => {
@@ -69,14 +127,15 @@ function states(instance) {
       const restore = (/** @type {SavedState} */ it) =>
         isPassing(it)
           ? muted("current copy")
-          : orderButton("Restore", () => askRestore(instance, it), { kind: "small", name: `Restore state ${it.state}` });
+          : [
+              filesLink(service, instance, { id: it.state, at: it.at ?? 0 }),
+              restoreButton(it.at, () => askRestore(instance, it)),
+            ];
       /** @type {Column<SavedState>[]} */
       const columns = [
-        { title: "State", cell: (it) => [it.state, copies(it).some((copy) => copy.pinned) && h("span.tag", "pinned")] },
         {
           title: "Saved",
-          kind: "text",
-          cell: ({ at }) => (at ? [format.moment(at * 1000), muted(` · ${format.ago(at * 1000)}`)] : "–"),
+          cell: (it) => [when(it.at), copies(it).some((copy) => copy.pinned) && h("span.tag", "pinned")],
         },
         {
           title: "Kept on",
@@ -86,6 +145,7 @@ function states(instance) {
               .sort(format.byName)
               .join(", "),
         },
+        { title: "Details", kind: "text", cell: (it) => details(`State ${it.state}`) },
         { title: "Restore", kind: "actions", cell: restore },
       ];
       const rows = all.states.filter((it) => copies(it)[0] === it);
@@ -93,30 +153,41 @@ function states(instance) {
       return [
         all.silent.length > 0 && callout("off", `No answer from ${all.silent.join(", ")}: there may be more states.`),
         rows.length
-          ? table(`States of ${instance}`, columns, rows, (it) => it.state)
+          ? h(
+              "div.saved",
+              table(`States of ${instance}`, columns, rows, (it) => it.state),
+            )
           : !kept.length && empty("No state is kept", h("p", "The service has no data, or has not saved any yet.")),
-        kept.length > 0 && beforeUpdates(kept),
+        kept.length > 0 && beforeUpdates(service, instance, kept),
       ];
     },
   );
 }
 
-/** @param {UndoState[]} kept */
-function beforeUpdates(kept) {
+/** @param {Service} service @param {string} instance @param {UndoState[]} kept */
+function beforeUpdates(service, instance, kept) {
   /** @type {Column<UndoState>[]} */
   const columns = [
-    { title: "Before an update", cell: (it) => (it.revision ? `Data of revision ${it.revision}` : it.state) },
-    { title: "Saved", kind: "text", cell: ({ at }) => format.moment(at * 1000) },
+    { title: "Before an update", cell: (it) => [when(it.at), h("span.tag", "before an update")] },
     { title: "Kept on", cell: (it) => it.boards.join(", ") },
+    {
+      title: "Details",
+      kind: "text",
+      cell: (it) => details(`State ${it.state}${it.revision ? ` of revision ${it.revision}` : ""}`),
+    },
+    { title: "Files", kind: "actions", cell: (it) => filesLink(service, instance, { id: it.state, at: it.at }) },
   ];
-  return table("States from before updates", columns, kept, (it) => it.state);
+  return h(
+    "div.saved",
+    table("States from before updates", columns, kept, (it) => it.state),
+  );
 }
 
 /** @param {string} instance @param {SavedState} saved */
 function askRestore(instance, { state, at }) {
   const time = at ? ` from ${format.moment(at * 1000)}` : "";
   confirm({
-    title: `Restore ${instance} to state ${state}?`,
+    title: `Restore all data of ${instance}?`,
     label: "Restore",
     isDangerous: true,
     body: () => [
@@ -124,5 +195,24 @@ function askRestore(instance, { state, at }) {
       h("p", prose("Its present files are set aside until `hedgerow prune` deletes them.")),
     ],
     order: () => ({ title: `Restoring ${instance}`, path: url`/v1/services/${instance}/restore`, body: { state } }),
+  });
+}
+
+/** @param {string} name @param {Backup & {job: string}} backup */
+function askRestoreBackup(name, { job, id, at }) {
+  confirm({
+    title: `Restore ${name} from its backup?`,
+    label: "Restore",
+    isDangerous: true,
+    body: () => [
+      h("p", `It starts again with its data, its file and its images from ${format.moment(at * 1000)}.`),
+      h(
+        "p",
+        prose(
+          "It loses everything that it has written since then. Its present files are set aside until `hedgerow prune` deletes them.",
+        ),
+      ),
+    ],
+    order: () => ({ title: `Restoring ${name}`, path: url`/v1/services/${name}/backups/restore`, body: { job, id } }),
   });
 }

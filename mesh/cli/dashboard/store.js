@@ -54,19 +54,21 @@ export function redraw() {
 
 /**
  * The last answer to a GET. It is asked again while a view uses it, so nothing is polled for a view that is closed.
- * @param {string} path @param {number} everyMs @returns {Loaded<any>}
+ * @param {string} path @param {number} everyMs
+ * @param {object} [body] Makes it a POST, as for the questions that need the role `operate`.
+ * @returns {Loaded<any>}
  */
-export function load(path, everyMs) {
-  const now = Date.now();
+export function load(path, everyMs, body) {
+  const [now, key] = [Date.now(), path + (JSON.stringify(body) ?? "")];
   const fresh = { data: undefined, error: "", askedAt: 0, usedAt: 0, isLoading: false, isOutdated: true };
-  const entry = answers.get(path) ?? fresh;
-  answers.set(path, entry);
+  const entry = answers.get(key) ?? fresh;
+  answers.set(key, entry);
   entry.usedAt = now;
   const isOld = entry.isOutdated || now - entry.askedAt > (entry.error ? RETRY_MS : everyMs);
   const hasRoom = [...answers.values()].filter((it) => it.isLoading).length < LOADING_MAX;
   if (isOld && hasRoom && !entry.isLoading && !store.broken) {
     Object.assign(entry, { isLoading: true, isOutdated: false });
-    request(path)
+    request(path, body && { method: "POST", body })
       .then((data) => Object.assign(entry, { data, error: "" }))
       .catch((error) => (entry.error = messageOf(error)))
       .finally(() => {

@@ -131,6 +131,7 @@
 /**
  * @typedef {object} Revision
  * @property {number} number
+ * @property {number | null} previous
  * @property {number} at
  * @property {string} operator
  * @property {string} cause
@@ -142,6 +143,10 @@
 /** @typedef {{kind: string | null, files: {name: string, text: string}[], settings: string}} RevisionFiles */
 /** @typedef {{state: string, at: number | null, board: string, role: string, pinned: boolean}} SavedState */
 /** @typedef {{state: string, at: number, revision: number | null, boards: string[]}} UndoState */
+/** @typedef {{name: string, kind: string, bytes: number | null, at: number}} FolderEntry */
+/** @typedef {{id: string, at: number, doubt: string | null}} Backup */
+/** @typedef {{job: string, backups: Backup[], failure: string | null}} BackupJob */
+/** @typedef {{newer: string[], at: number, failure: string | null}} ImageCheck */
 /** @typedef {{kind: string, text: string, bytes?: number, of?: number}} Step */
 
 /** @typedef {"good" | "warn" | "bad" | "busy" | "off"} Tone */

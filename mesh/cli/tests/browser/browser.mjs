@@ -1,5 +1,6 @@
 // Headless Chromium, and what must hold for every page in it.
 
+import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { delimiter, join } from "node:path";
 
@@ -59,4 +60,20 @@ export async function photograph(page, folder, name) {
     // To hide the caret, Playwright would add a style, which the policy of the page refuses.
     await page.screenshot({ path: join(folder, `${name}-${look}.png`), fullPage, caret: "initial" });
   }
+}
+
+/** What axe has found, by view. */
+export const found = [];
+
+/** Checks a view in both themes. With HEDGEROW_SCREENSHOTS=FOLDER, it also saves the view. */
+export async function examine(page, view) {
+  for (const colorScheme of ["dark", "light"]) {
+    await page.emulateMedia({ colorScheme });
+    await page.locator(`html[data-theme=${colorScheme}]`).waitFor();
+    await settled(page);
+    found.push(...(await barriers(page)).map((it) => `${view}, ${colorScheme}: ${it}`));
+  }
+  const planted = await page.evaluate(() => window.planted ?? document.querySelector("body script, [onerror]")?.tagName);
+  assert.equal(planted, undefined, `${view}: text has become markup`);
+  if (process.env.HEDGEROW_SCREENSHOTS) await photograph(page, process.env.HEDGEROW_SCREENSHOTS, view);
 }

@@ -53,7 +53,7 @@ export async function furtherViews(page, { board, service }, look) {
     await page.getByRole("dialog").waitFor({ state: "detached" });
   };
   await goToRow(page, "Services", service);
-  for (const name of ["Logs", "File", "History", "States"]) {
+  for (const name of ["Logs", "Volumes", "File", "History", "Backups"]) {
     await go(page, name, "Service");
     await settled(page);
     await look(`service-${name.toLowerCase()}`);

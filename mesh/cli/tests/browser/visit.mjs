@@ -7,7 +7,7 @@ import { get } from "node:http";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { PATIENCE_MS, barriers, launch, open, photograph, settled } from "./browser.mjs";
+import { PATIENCE_MS, examine, found, launch, open } from "./browser.mjs";
 import { button, furtherViews, go, goToRow, heading, link, meshViews, row } from "./views.mjs";
 
 const PAGE_BYTES_MAX = 200_000;
@@ -29,8 +29,6 @@ volumes:
   pages:
 `;
 const gateway = scene.boards.find((it) => it.name === scene.gateway);
-/** What axe has found, by view. */
-const found = [];
 
 /** Asks the socket of the gateway until its status is so. That is the view of `hedgerow status`. */
 async function untilStatus(what, isSo) {
@@ -40,18 +38,6 @@ async function untilStatus(what, isSo) {
     if (isSo(status)) return status;
   }
   assert.fail(`not within ${PATIENCE_MS} ms: ${what}`);
-}
-
-async function examine(page, view) {
-  for (const colorScheme of ["dark", "light"]) {
-    await page.emulateMedia({ colorScheme });
-    await page.locator(`html[data-theme=${colorScheme}]`).waitFor();
-    await settled(page);
-    found.push(...(await barriers(page)).map((it) => `${view}, ${colorScheme}: ${it}`));
-  }
-  const planted = await page.evaluate(() => window.planted ?? document.querySelector("body script, [onerror]")?.tagName);
-  assert.equal(planted, undefined, `${view}: text has become markup`);
-  if (process.env.HEDGEROW_SCREENSHOTS) await photograph(page, process.env.HEDGEROW_SCREENSHOTS, view);
 }
 
 async function logIn(page) {

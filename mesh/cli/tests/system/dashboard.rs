@@ -1,4 +1,4 @@
-//! The dashboard in headless Chromium, on a laptop beside three real boards. `tests/browser/visit.mjs` clicks and checks.
+//! The dashboard in headless Chromium, on a laptop beside three real boards. The scripts in `tests/browser` click and check.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
@@ -10,16 +10,25 @@ use serde_json::{Value, json};
 use crate::harness::containers::{Home, PHONE};
 use crate::harness::machine::cached;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser/visit.mjs");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/browser");
 /// Each step of the script has a time limit of its own.
 const VISIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
+    visit("visit.mjs", &[]);
+}
+
+#[test]
+fn a_browser_edits_a_caddyfile_undoes_an_update_and_restores_files() {
+    visit("daily.mjs", &["caddy"]);
+}
+
+fn visit(script: &str, programs: &[&str]) {
     if cached("web-tools/npm/installed").is_none() {
         return skip("Playwright and axe are not installed (.ci/web-tools)");
     }
-    if !has_programs(&["node", "chromium"]) {
+    if !has_programs(&[&["node", "chromium"], programs].concat()) {
         return;
     }
     let Some(home) = Home::new("sd", "") else { return };
@@ -46,10 +55,13 @@ fn a_browser_runs_moves_and_removes_a_container_and_sees_a_board_die() {
         "link": printed["url"],
         "gateway": laptop.json(&["status"])["name"],
         "boards": home.boards.iter().map(described).collect::<Vec<_>>(),
+        "program": laptop.program,
+        "home": laptop.home,
+        "folder": home.dir.path(),
         "image": "127.0.0.1:5000/mosquitto:2",
     });
     let mut node = std::process::Command::new("node");
-    node.arg(SCRIPT).env("TMPDIR", home.dir.path());
+    node.arg(format!("{SCRIPTS}/{script}")).env("TMPDIR", home.dir.path());
     let outcome = finish_within(node, &fixture.to_string(), VISIT_TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.out, outcome.err);
     // The test runner would hide the measurements.
