@@ -24,6 +24,7 @@ use super::plan::{Plan, Planned};
 use super::reports::{Failure, Reports};
 use super::runc::{Runc, Streams};
 use super::signs::{Signs, is_crash};
+use super::stopped;
 
 /// If the only container of a service exits within this time at its first start, the service fails.
 const EARLY_EXIT: Duration = Duration::from_secs(1);
@@ -68,6 +69,8 @@ pub(super) struct Runs {
     pub(super) last: Option<Instant>,
     /// Whether an operator has requested a restart.
     wants_restart: bool,
+    /// Whether an operator keeps the container [stopped].
+    pub(super) is_stopped: bool,
 }
 
 impl Runs {
@@ -108,7 +111,11 @@ impl Group {
         let state = |name: &str| saved.as_ref().and_then(|saved| saved.get(name).copied());
         let states = names.map(|name| (name.clone(), state(&name).unwrap_or(State::Waits)));
         let (states, stopping) = (watch::Sender::new(states.collect()), watch::Sender::new(false));
-        let (failing, broken, runs, starts, is_dumping) = Default::default();
+        let (failing, broken, starts, is_dumping) = Default::default();
+        let ordered = plan.containers.iter().filter(|it| stopped::is_ordered(&it.container));
+        let is_stopped = Runs { is_stopped: true, ..Runs::default() };
+        let runs =
+            watch::Sender::new(ordered.map(|it| (it.container.name.clone(), is_stopped)).collect());
         Self {
             service: service.to_owned(),
             signs: Signs::new(service, &plan.containers),
@@ -199,9 +206,12 @@ impl Group {
     /// Requests a restart of a container, which does not count as a failure. Returns the number of its restarts so far.
     pub(super) fn restart(&self, name: &str) -> io::Result<u32> {
         let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
+        let mut all = self.plan.containers.iter().map(|it| &it.container);
+        let is_left_stopped = all.any(|it| it.name == name && stopped::is_ordered(it));
         let refusal = match state {
             None => "there is no such container",
             Some(_) if *self.stopping.borrow() => "its service is being stopped",
+            Some(_) if is_left_stopped => "its order leaves it stopped: start the whole service",
             Some(State::Waits) if runs.count == 0 => "it still waits for its first start",
             Some(_) => {
                 // A container that had exited before the restored checkpoint has also run once.
@@ -213,12 +223,23 @@ impl Group {
         Err(io::Error::other(refusal))
     }
 
+    /// Keeps a container stopped until its next restart. Returns the number of its restarts so far.
+    pub(super) fn stop_one(&self, name: &str) -> io::Result<u32> {
+        let (state, runs) = (self.states.borrow().get(name).copied(), self.runs_of(name));
+        let state = state.ok_or_else(|| io::Error::other("there is no such container"))?;
+        // No task supervises a container that has ended by itself.
+        let is_stopped = runs.is_stopped || !matches!(state, State::Ended(_));
+        let asked = Runs { wants_restart: false, is_stopped, ..runs };
+        self.runs.send_modify(|all| all.extend([(name.to_owned(), asked)]));
+        Ok(runs.restarts())
+    }
+
     /// The exited containers for which a restart was requested. The caller must [supervise](Container::supervise) them.
     pub(super) fn revive(self: &Arc<Self>) -> Vec<Container> {
         let is_due = |planned: &&Planned| {
             let name = &planned.container.name;
-            self.runs_of(name).wants_restart
-                && matches!(self.states.borrow()[name], State::Ended(_))
+            let Runs { wants_restart, is_stopped, .. } = self.runs_of(name);
+            wants_restart && !is_stopped && matches!(self.states.borrow()[name], State::Ended(_))
         };
         let due = self.plan.containers.iter().filter(is_due);
         let all: Vec<_> =
@@ -230,10 +251,13 @@ impl Group {
         all
     }
 
-    async fn restart_requested(&self, name: &str) {
-        let wants_restart =
-            |all: &BTreeMap<String, Runs>| all.get(name).is_some_and(|it| it.wants_restart);
-        let _ = self.runs.subscribe().wait_for(wants_restart).await;
+    /// Returns when an operator wants to restart or stop this container.
+    async fn interrupted(&self, name: &str) {
+        self.requested(name, |it| it.wants_restart || it.is_stopped).await;
+    }
+
+    async fn requested(&self, name: &str, is_wanted: fn(&Runs) -> bool) {
+        let _ = self.runs.subscribe().wait_for(|all| all.get(name).is_some_and(is_wanted)).await;
     }
 
     async fn stopped(&self) {
@@ -288,8 +312,9 @@ impl Container {
 
     /// Runs and restarts the container until it ends permanently. `restored` is the runc process of a container that
     /// already runs. An error ends the service.
-    pub(super) async fn supervise(self, mut restored: Option<Child>) -> Result<(), Failure> {
+    pub(super) async fn supervise(self, restored: Option<Child>) -> Result<(), Failure> {
         match self.state() {
+            _ if restored.is_none() && self.group.runs_of(&self.runc.name).is_stopped => {}
             State::Ended(code) => {
                 self.end_permanently(code, &End::Code(code));
                 return Ok(());
@@ -299,11 +324,16 @@ impl Container {
             State::Waits if self.group.runs_of(&self.runc.name).wants_restart => {}
             State::Waits => tokio::select! {
                 result = self.wait_for_others() => result?,
+                () = self.group.interrupted(&self.runc.name) => {}
                 () = self.group.stopped() => return Ok(()),
             },
         }
+        self.repeat(restored).await
+    }
+
+    async fn repeat(&self, mut restored: Option<Child>) -> Result<(), Failure> {
         let (mut failures, mut was_unhealthy) = (Failures::default(), false);
-        loop {
+        while self.wait_while_stopped(&mut failures).await {
             let (end, worked) = self.run(restored.take(), &failures).await;
             if self.group.is_task(&self.runc.name) {
                 return self.end_task(&end);
@@ -313,6 +343,7 @@ impl Container {
                 End::Stopped => return Ok(()),
                 End::Restarted if *self.group.stopping.borrow() => return Ok(()),
                 End::Restarted => continue,
+                _ if self.group.runs_of(&self.runc.name).is_stopped => continue,
                 End::Code(code) => *code,
                 End::NotStarted(_) => NOT_STARTED,
                 End::Unhealthy { .. } => 1,
@@ -350,10 +381,28 @@ impl Container {
             }
             tokio::select! {
                 () = sleep(failures.backoff()) => {}
-                () = self.group.restart_requested(name) => {}
+                () = self.group.interrupted(name) => {}
                 () = self.group.stopped() => return Ok(()),
             }
         }
+        Ok(())
+    }
+
+    /// Returns when the container may start. False: the service stops instead.
+    async fn wait_while_stopped(&self, failures: &mut Failures) -> bool {
+        let name = &self.runc.name;
+        while self.group.runs_of(name).is_stopped && !self.group.runs_of(name).wants_restart {
+            *failures = Failures::default();
+            self.group.broken.send_if_modified(|broken| broken.remove(name));
+            self.report_failing(None);
+            // With this state, no other container and no trial waits for it.
+            self.set(State::Ended(0));
+            tokio::select! {
+                () = self.group.requested(name, |it| it.wants_restart) => self.set(State::Waits),
+                () = self.group.stopped() => return false,
+            }
+        }
+        true
     }
 
     /// A job fails with its first task that fails, and succeeds with its last task.
@@ -384,6 +433,10 @@ impl Container {
         failures: &Failures,
         was_unhealthy: bool,
     ) -> Result<(), Failure> {
+        // The stopped container may be the cause, and a restart of the service would start it in the middle of a repair.
+        if self.group.runs.borrow().values().any(|it| it.is_stopped) {
+            return Ok(());
+        }
         let name = &self.runc.name;
         let is_only = !self.group.has_several();
         let is_needed = is_only || self.group.dependents(name).next().is_some();
@@ -414,7 +467,7 @@ impl Container {
         self.group.runs.send_modify(|all| {
             let runs = all.entry(self.runc.name.clone()).or_default();
             let (count, last) = (runs.count.saturating_add(1), Some(Instant::now()));
-            *runs = Runs { count, last, wants_restart: false };
+            *runs = Runs { count, last, ..Runs::default() };
         });
         let runc = match restored {
             Some(runc) => runc,
@@ -512,8 +565,10 @@ impl Container {
                 End::Unhealthy { why, has_passed: self.state() == State::Healthy, healthy }
             }
             () = self.wait_for_stop() => End::Stopped,
-            () = self.group.restart_requested(&self.runc.name) => {
-                eprintln!("hedgerow: container {} is restarted", self.runc.name);
+            () = self.group.interrupted(&self.runc.name) => {
+                let is_stopped = self.group.runs_of(&self.runc.name).is_stopped;
+                let what = if is_stopped { "stopped" } else { "restarted" };
+                eprintln!("hedgerow: container {} is {what}", self.runc.name);
                 End::Restarted
             }
         };

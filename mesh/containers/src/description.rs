@@ -168,6 +168,7 @@ pub(super) fn views(group: &Group) -> Vec<ContainerView> {
             State::Runs | State::Healthy => (ContainerState::Running, None),
             State::Waits if runs.count == 0 => (ContainerState::Waiting, None),
             State::Waits => (ContainerState::Restarting, None),
+            State::Ended(_) if runs.is_stopped => (ContainerState::Stopped, None),
             State::Ended(code) => (ContainerState::Exited, Some(code)),
         };
         it.healthy = planned.health().filter(|_| state.runs()).map(|_| state == State::Healthy);

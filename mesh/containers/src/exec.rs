@@ -4,6 +4,7 @@
 //! no part, so this also works with a supervisor of an earlier release.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut, Write as _};
 use std::mem::MaybeUninit;
@@ -26,9 +27,9 @@ use super::user::User;
 /// A container that runs.
 #[derive(Debug)]
 pub struct Running {
-    service: PathBuf,
-    runc: Runc,
-    root: Folder,
+    pub(super) service: PathBuf,
+    pub(super) runc: Runc,
+    pub(super) root: Folder,
 }
 
 /// A program to run, with the settings that differ from the container's main process.
@@ -82,37 +83,20 @@ impl Running {
     pub async fn start(
         &self,
         program: &Program<'_>,
-        [input, output, errors]: [Stdio; 3],
+        streams: [Stdio; 3],
     ) -> Result<(Pid, Option<OwnedFd>), ExecError> {
-        // runc ends as soon as the program runs.
-        set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
         umask(Mode::WGRP | Mode::WOTH);
         // The environment has secrets, so it stays in memory.
-        let (mut process, log) = (in_memory()?, in_memory()?);
+        let mut process = in_memory()?;
         process.write_all(self.describe(program)?.to_string().as_bytes())?;
-        let bundle = File::open(&self.runc.bundle)?;
-        let [pid_file, socket] = ["pid", "sock"]
-            .map(|end| TempFile(path_of(&bundle).join(format!("exec-{}.{end}", getpid()))));
-        let mut command = self.runc.command();
-        command.arg("--log").arg(path_of(&log)).args(["--log-format", "json", "exec", "--detach"]);
-        command.arg("--process").arg(path_of(&process)).arg("--pid-file").arg(&pid_file.0);
-        let console = program.terminal.map(|_| UnixListener::bind(&socket.0)).transpose()?;
-        if console.is_some() {
-            command.arg("--console-socket").arg(&socket.0);
-        }
-        command.arg(&self.runc.name).stdin(input).stdout(output).stderr(errors);
+        let path = path_of(&process);
+        let verb = ["exec".as_ref(), "--process".as_ref(), path.as_os_str()];
         let _no_checkpoint = memory::between_checkpoints(&self.service)?;
-        if !command.status().await?.success() {
-            return Err(explain(Runc::last_error_in(&path_of(&log))));
-        }
-        let id = fs::read_to_string(&pid_file.0)?.trim().parse().ok().and_then(Pid::from_raw);
-        let id =
-            id.ok_or_else(|| io::Error::other("runc has not reported the id of the program"))?;
-        Ok((id, console.as_ref().map(receive_terminal).transpose()?))
+        launch(&self.runc, &verb, program.terminal.is_some(), streams).await
     }
 
     /// The OCI process spec of the container's main process, adjusted for `program`.
-    fn describe(&self, program: &Program<'_>) -> Result<Value, ExecError> {
+    pub(super) fn describe(&self, program: &Program<'_>) -> Result<Value, ExecError> {
         let config = fs::read(self.runc.bundle.join("config.json"))?;
         let mut config: Value = serde_json::from_slice(&config).map_err(io::Error::from)?;
         let mut process = config["process"].take();
@@ -162,6 +146,34 @@ impl Running {
         }
         Ok(())
     }
+}
+
+/// Lets a command of runc start a child of this process. Returns its pid, and the master side of its terminal.
+pub(super) async fn launch(
+    runc: &Runc,
+    verb: &[&OsStr],
+    has_terminal: bool,
+    [input, output, errors]: [Stdio; 3],
+) -> Result<(Pid, Option<OwnedFd>), ExecError> {
+    // runc ends as soon as the program runs.
+    set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
+    let (bundle, log) = (File::open(&runc.bundle)?, in_memory()?);
+    let [pid_file, socket] = ["pid", "sock"]
+        .map(|end| TempFile(path_of(&bundle).join(format!("exec-{}.{end}", getpid()))));
+    let mut command = runc.command();
+    command.arg("--log").arg(path_of(&log)).args(["--log-format", "json"]).args(verb);
+    command.args(["--detach", "--pid-file"]).arg(&pid_file.0);
+    let console = has_terminal.then(|| UnixListener::bind(&socket.0)).transpose()?;
+    if console.is_some() {
+        command.arg("--console-socket").arg(&socket.0);
+    }
+    command.arg(&runc.name).stdin(input).stdout(output).stderr(errors);
+    if !command.status().await?.success() {
+        return Err(explain(Runc::last_error_in(&path_of(&log))));
+    }
+    let id = fs::read_to_string(&pid_file.0)?.trim().parse().ok().and_then(Pid::from_raw);
+    let id = id.ok_or_else(|| io::Error::other("runc has not reported the id of the program"))?;
+    Ok((id, console.as_ref().map(receive_terminal).transpose()?))
 }
 
 /// A file that is removed when this is dropped.

@@ -16,8 +16,8 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::container::Group;
-use super::description;
 use super::network::{Interceptor, Peer, Router};
+use super::{description, stopped};
 
 /// How long a container's outgoing connection (a call) waits for an agent, which may be restarting.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,7 +103,12 @@ impl AgentLink {
             }
             Operation::HasClients => reply(&supervisor_socket, self.router.has_clients()).await,
             Operation::List => reply(&supervisor_socket, Ok(description::views(&self.group))).await,
-            Operation::Restart(name) => reply(&supervisor_socket, self.group.restart(&name)).await,
+            Operation::Restart(name) => {
+                let stop = |name| self.group.stop_one(name);
+                let restarts =
+                    stopped::requested(&name).map_or_else(|| self.group.restart(&name), stop);
+                reply(&supervisor_socket, restarts).await
+            }
             Operation::Join => {
                 reply(&supervisor_socket, Ok(description::is_wanted(&self.group.plan))).await?;
                 let updates = watch::Sender::new(None);

@@ -13,6 +13,7 @@ use hedgerow_sys::beneath::{Folder, Kind, Pinned, Refused};
 
 use super::error::SetupError;
 use super::plan::{Plan, Planned};
+use super::stopped;
 
 /// The temporary name of a volume during its initialization. No volume name begins with a dot.
 const NEW: &str = ".hedgerow-new";
@@ -56,7 +57,9 @@ impl Volumes {
                 && self.folder.create(mark, 0o600).is_ok();
             has_missing || is_first
         };
-        plan.containers.iter().filter(is_new).map(|it| it.container.name.clone()).collect()
+        // A stopped container sets up its data at a later start.
+        let started = plan.containers.iter().filter(|it| !stopped::is_ordered(&it.container));
+        started.filter(is_new).map(|it| it.container.name.clone()).collect()
     }
 
     /// Makes the volumes of this container that do not exist yet.

@@ -25,6 +25,8 @@ mod service;
 mod session;
 #[cfg(feature = "net")]
 mod states;
+#[cfg(feature = "containers")]
+mod stop;
 mod tasks;
 
 use hedgerow_core::base::id::NodeId;

@@ -17,13 +17,13 @@ use crate::agent::services::LocalInstance;
 use crate::agent::{AskError, Client};
 use crate::remote::{Channel, Frame};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A service counts as running after this time, so that an immediate exit is noticed.
 const UPTIME_MIN: Duration = Duration::from_millis(500);
 /// How long the service may keep failing. It may need a container that is not up yet.
 const FAILING_MAX: Duration = Duration::from_secs(10);
 /// More than the longest grace period, the time for clients, and a slow start.
-const RESTART_MAX: Duration = Duration::from_secs(900);
+pub(super) const RESTART_MAX: Duration = Duration::from_secs(900);
 /// The requester gets a byte this often, so that it notices a dead board.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,6 +34,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Restart {
     /// None: the whole instance.
     pub container: Option<String>,
+    /// Whether the container stays stopped until its next restart. A board of release 0.3.1 ignores this.
+    pub stops: bool,
 }
 
 /// Identifies the run before the restart.
@@ -54,7 +56,7 @@ pub(super) async fn serve(
     client: &Client,
     to: &Channel,
 ) -> Result<u8, Failure> {
-    let Restart { container } = details(task)?;
+    let Restart { container, .. } = details(task)?;
     let before = begin(&find(client, &task.service).await?, container).await?;
     let (began, mut last_heartbeat) = (Instant::now(), Instant::now());
     let (mut runs_since, mut fails_since) = (None, None);
@@ -81,7 +83,7 @@ pub(super) async fn serve(
     Err(Failure::new("not-running", format!("it does not run {RESTART_MAX:?} after its restart")))
 }
 
-async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
+pub(super) async fn find(client: &Client, name: &str) -> Result<LocalInstance, Failure> {
     let found = client.local_instances(|it| it.instance == name).await.map_err(failed)?.pop();
     match found {
         Some(it)

@@ -28,6 +28,10 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
             }
         },
         Verb::Logs => super::logs::serve(&task, &client.home, channel).await,
+        #[cfg(feature = "containers")]
+        Verb::Restart if details::<super::Restart>(&task)?.stops => {
+            super::stop::serve(&task, client, channel).await
+        }
         Verb::Restart => super::restart::serve(&task, client, channel).await,
 
         #[cfg(feature = "containers")]

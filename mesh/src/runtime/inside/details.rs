@@ -27,6 +27,13 @@ pub struct ExecDetails {
     pub has_input: bool,
     /// Whether the task ends as soon as the program runs. It has no input and no output then.
     pub detach: bool,
+    /// Whether the program gets a new container like `container`, which need not run. `words` then replace only the
+    /// command. A board of release 0.3.1 ignores this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub one_off: bool,
+    /// The entry point of that new container, if it has another one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entrypoint: Option<Vec<String>>,
 }
 
 /// The details of `Verb::GetFiles` and `Verb::PutFiles`. The output or the input is a tar stream.

@@ -8,6 +8,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode, Stdio};
 
 use hedgerow_containers::exec::{ExecError, Program, Running};
+use hedgerow_containers::one_off::OneOff;
 use hedgerow_images::copy::{self, CopyError, Shape};
 use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
 use hedgerow_shim::tree;
@@ -50,8 +51,27 @@ async fn serve() -> io::Result<()> {
 
 /// Returns the exit code.
 async fn exec(agent: &SupervisorSocket, details: &ExecDetails, host: Host) -> Result<u8, Refusal> {
+    if !details.one_off {
+        return run(agent, details, host, None).await;
+    }
+    let Host::Container(service, name) = &host else {
+        return Err(failed("a service that is a process has no containers"));
+    };
+    let one_off = OneOff::like(service, name)
+        .ok_or_else(|| RefusalKind::NotRunning.because("the service still starts: try again"))?;
+    let ended = run(agent, details, host, Some(&one_off)).await;
+    one_off.remove().await;
+    ended
+}
+
+async fn run(
+    agent: &SupervisorSocket,
+    details: &ExecDetails,
+    host: Host,
+    one_off: Option<&OneOff>,
+) -> Result<u8, Refusal> {
     let mut children = signal(SignalKind::child())?;
-    let (program, input) = start(details, host).await?;
+    let (program, input) = start(details, host, one_off).await?;
     if details.detach {
         return Ok(agent.send(&HelperMessage::Started, None).await.map(|()| 0)?);
     }
@@ -90,7 +110,11 @@ fn kill(program: Pid) {
 }
 
 /// Returns the program, and the other end of its terminal or of its input.
-async fn start(details: &ExecDetails, host: Host) -> Result<(Pid, Option<OwnedFd>), Refusal> {
+async fn start(
+    details: &ExecDetails,
+    host: Host,
+    one_off: Option<&OneOff>,
+) -> Result<(Pid, Option<OwnedFd>), Refusal> {
     if let Host::Process { owner: Some(owner), .. } = &host {
         owner.assume(false)?;
     }
@@ -103,10 +127,15 @@ async fn start(details: &ExecDetails, host: Host) -> Result<(Pid, Option<OwnedFd
         Host::Container(service, name) => {
             let ExecDetails { words, env, user, folder, .. } = details;
             let (user, folder) = (user.as_deref(), folder.as_deref());
-            let container = Running::find(&service, &name).await.ok_or_else(|| {
-                RefusalKind::NotRunning.because(format!("container {name} does not run"))
-            })?;
-            container.start(&Program { words, env, user, folder, terminal }, streams).await?
+            let program = Program { words, env, user, folder, terminal };
+            if let Some(one_off) = one_off {
+                one_off.start(&program, details.entrypoint.as_deref(), streams).await?
+            } else {
+                let container = Running::find(&service, &name).await.ok_or_else(|| {
+                    RefusalKind::NotRunning.because(format!("container {name} does not run"))
+                })?;
+                container.start(&program, streams).await?
+            }
         }
         Host::Process { folder, mut env, .. } => {
             let folder = folder.join(details.folder.as_deref().unwrap_or_default());
