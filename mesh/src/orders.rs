@@ -15,6 +15,7 @@
 mod amount;
 mod builds;
 mod choices;
+mod compose;
 mod confirm;
 mod containers;
 mod default_log;

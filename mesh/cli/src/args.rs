@@ -19,6 +19,7 @@ use crate::base::settings::flags::UpArgs;
 use crate::commands::alert::AlertCommand;
 use crate::commands::backup::{BackupArgs, RestoreArgs};
 use crate::commands::bundle::BundleArgs;
+use crate::commands::compose::ComposeArgs;
 use crate::commands::cp::CpArgs;
 use crate::commands::dashboard::DashboardArgs;
 use crate::commands::delta::DeltaCommand;
@@ -198,6 +199,10 @@ pub(crate) enum Command {
         #[command(flatten)]
         image: Box<ImageArgs>,
     },
+    /// Use the commands of Docker Compose, with Docker's meanings.
+    ///
+    /// They work on the compose project of the current folder. What Docker calls a service is a container here.
+    Compose(ComposeArgs),
     /// Start a stopped service again, without its file.
     Start(Names),
     /// Stop a service. Its state is kept, and `start` starts it again.

@@ -3,6 +3,7 @@
 pub(crate) mod alert;
 pub(crate) mod backup;
 pub(crate) mod bundle;
+pub(crate) mod compose;
 pub(crate) mod cp;
 pub(crate) mod dashboard;
 pub(crate) mod delta;

@@ -186,8 +186,9 @@ mod tests {
     /// The ids that suggest a name of the mesh.
     const IDS: [&str; 9] =
         ["name", "service", "services", "instance", "target", "targets", "object", "board", "node"];
-    /// These take a new name, or that of a mesh or a package.
-    const OTHER_NAMES: [&str; 7] = ["init", "join", "up", "run", "update", "delta", "mesh"];
+    /// These take a new name, or that of a mesh, a package or a container of a file.
+    const OTHER_NAMES: [&str; 8] =
+        ["compose", "init", "join", "up", "run", "update", "delta", "mesh"];
 
     fn without_completer(command: &Command) -> Vec<String> {
         let is_name = |arg: &&Arg| {

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
         "Every day",
         &[
             "status", "ps", "stats", "run", "logs", "exec", "cp", "start", "stop", "restart", "rm",
-            "down", "events", "why",
+            "down", "compose", "events", "why",
         ],
     ),
     (

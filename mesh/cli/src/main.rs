@@ -48,9 +48,9 @@ use crate::base::runtime::{block_on, block_on_slow, runtime_failure};
 use crate::base::settings::flags::UpArgs;
 use crate::commands::starter::{self, Starter};
 use crate::commands::{
-    alert, backup, bundle, cp, dashboard, delta, doctor, events, exec, federation, init, join,
-    leave, mesh, prune, revisions, scrub, service, states, stats, status, ticket, token, update,
-    version,
+    alert, backup, bundle, compose, cp, dashboard, delta, doctor, events, exec, federation, init,
+    join, leave, mesh, prune, revisions, scrub, service, states, stats, status, ticket, token,
+    update, version,
 };
 use crate::daemon::{launcher, up};
 use crate::operations::{maintenance, power};
@@ -131,6 +131,7 @@ fn run(context: &Context, command: Command) -> Outcome {
                 *image,
             ))
         }
+        Command::Compose(args) => block_on(compose::compose(context, args)),
         Command::Start(names) => block_on(service::lifecycle::start(context, names)),
         Command::Stop(names) => block_on(service::lifecycle::stop(context, names)),
         Command::Restart(args) => block_on(service::lifecycle::restart(context, args)),

@@ -6,6 +6,7 @@ use clap::error::{ContextKind, Error, ErrorKind};
 use crate::args::Args;
 use crate::base::exit::Exit;
 use crate::base::text::{print_stderr, wrap};
+use crate::commands::compose;
 
 /// Prints the error of the command line, and ends this process.
 pub(crate) fn exit(error: &Error) -> ! {
@@ -31,8 +32,9 @@ fn tip(error: &Error) -> Option<&'static str> {
     };
     let argument = word(ContextKind::InvalidArg);
     Some(match (&*command, error.kind()) {
-        ("compose", _) => {
-            "leave out `compose`. `hedgerow run` is `docker compose up -d`, and `ps`, `logs`, `exec` and `down` have their names"
+        ("compose", ErrorKind::UnknownArgument) => compose::tip(&argument),
+        (_, ErrorKind::InvalidSubcommand) if std::env::args_os().any(|it| it == "compose") => {
+            compose::tip(&command)
         }
         ("ls" | "list", ErrorKind::InvalidSubcommand) => {
             "`hedgerow ps` lists the services, and `hedgerow nodes` lists the boards"

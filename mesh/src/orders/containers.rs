@@ -87,6 +87,7 @@ pub(super) async fn from_compose(
         None if run.is_release => {}
         None => imports::claim_name(orders, &compose, path).await?,
     }
+    super::compose::apply(orders, run, &spec.name, &mut containers).await?;
     builds::find(orders, &mut containers, &compose, run.build).await?;
     images::find(orders, Some(&spec.name), &mut containers, path.parent().unwrap_or(Path::new("")))
         .await?;

@@ -179,7 +179,12 @@ impl Orders {
     }
 
     /// An operator signs only what an operator has signed before (rule `revisions-are-signed`).
-    fn check_signed(&self, history: &History, revision: &Revision, is_chosen: bool) -> Result<()> {
+    pub(super) fn check_signed(
+        &self,
+        history: &History,
+        revision: &Revision,
+        is_chosen: bool,
+    ) -> Result<()> {
         let (Revision { service, number, .. }, program) = (revision, &self.program);
         let message = if revision.is_present && history.derived == Some(Derived::FromBoard) {
             format!(
@@ -197,7 +202,7 @@ impl Orders {
     }
 
     /// Gives an earlier specification the current number of instances.
-    async fn keep_count(&self, history: &History, spec: &mut ServiceSpec) -> Result<()> {
+    pub(super) async fn keep_count(&self, history: &History, spec: &mut ServiceSpec) -> Result<()> {
         let views = self.instances_of(&spec.name).await?;
         // `scale` leaves the shards that it takes away as stopped instances.
         let is_stopped = |it: &InstanceView| {
@@ -263,12 +268,13 @@ impl Revision {
         all.iter().rfind(|it| it.number == number)
     }
 
-    /// The revision that ran before the current one, and that differs from it in more than its files. If none is present,
-    /// the last one.
+    /// The revision that ran before the current one, and that differs from it in more than its files. One with stopped
+    /// containers does not count. If none is present, the last one.
     pub fn before_present(all: &[Self]) -> Option<&Self> {
         let Some(current) = all.iter().find(|it| it.is_present) else { return all.last() };
         let before = |it: &&Self| Self::numbered(all, it.previous.filter(|n| *n < it.number)?);
-        std::iter::successors(Some(current), before)
-            .find(|it| !it.spec.is_same_version(&current.spec))
+        std::iter::successors(Some(current), before).find(|it| {
+            !it.spec.is_same_version(&current.spec) && it.stopped_containers().is_empty()
+        })
     }
 }

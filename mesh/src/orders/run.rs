@@ -1,5 +1,6 @@
 //! `run`: from a file or an image to a service that runs.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Files, Options};
@@ -45,6 +46,10 @@ pub struct Run {
     pub resume: Resume,
     /// Whether each image with `build` in a compose file is built, even if it exists.
     pub build: bool,
+    /// The images of a compose file for which no registry is asked if the service has them.
+    pub kept_images: BTreeSet<String>,
+    /// The containers of a compose file that are prepared, but not started. Boards of release 0.3.1 start them.
+    pub stopped: BTreeSet<String>,
     /// These settings as options of `hedgerow run`, for the [`Revision`].
     pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
@@ -125,6 +130,8 @@ impl Run {
             set_aside: false,
             resume: Resume::default(),
             build: false,
+            kept_images: BTreeSet::new(),
+            stopped: BTreeSet::new(),
             options: Vec::new(),
             is_release: false,
             drops_trial: false,

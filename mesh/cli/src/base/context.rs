@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(crate) verbose: u8,
     /// Whether suggested commands need `--home`.
     suggest_home: bool,
+    /// Whether results are left out, because the standard output belongs to another program.
+    is_silent: bool,
     /// Set if the work is done for a request from the network.
     caller: Option<Caller>,
 }
@@ -64,8 +66,17 @@ impl Context {
             Gateway::new(home.join(hedgerow::federation::FOLDER), meshes::connect_options());
         let to_federation = Arc::new(to_federation);
         let (gateway, caller) = (None, None);
-        let own =
-            Self { home, meshes, gateway, to_federation, json, verbose, suggest_home, caller };
+        let own = Self {
+            home,
+            meshes,
+            gateway,
+            to_federation,
+            json,
+            verbose,
+            suggest_home,
+            is_silent: false,
+            caller,
+        };
         match client {
             Some(folder) => own.with_folder(folder, via),
             None => own,
@@ -109,6 +120,11 @@ impl Context {
         on_progress: impl Fn(Progress<'_>) + Send + Sync + 'static,
     ) -> Self {
         Self { json: true, caller: Some(Caller(Arc::new(on_progress))), ..self.clone() }
+    }
+
+    /// A context that prints remarks, but no results.
+    pub(crate) fn silent(&self) -> Self {
+        Self { is_silent: true, ..self.clone() }
     }
 
     /// Whether a user has typed a command, so that the current folder has a meaning.
@@ -180,6 +196,9 @@ impl Context {
         value: &T,
         to_text: impl FnOnce(&T) -> String,
     ) -> Outcome {
+        if self.is_silent {
+            return Ok(());
+        }
         if !self.json {
             return print(&to_text(value));
         }

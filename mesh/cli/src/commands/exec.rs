@@ -19,7 +19,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::board_lookup;
 use crate::operations::remote::{self, begin, connection_lost, too_long};
-use crate::operations::target::Target;
+use crate::operations::target::{Found, Target};
 
 /// The time in which a program may end by itself after a signal to this command.
 const GRACE: Duration = Duration::from_secs(3);
@@ -27,6 +27,25 @@ const GRACE: Duration = Duration::from_secs(3);
 /// The arguments of `exec`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExecArgs {
+    #[command(flatten)]
+    program: ProgramArgs,
+    /// Start the program and return. Its output is dropped.
+    #[arg(long, short)]
+    detach: bool,
+    /// For a service with `everywhere`: the board on which the program runs.
+    #[arg(long)]
+    board: Option<String>,
+    /// SERVICE, SERVICE/CONTAINER, or a board. If a board has the name of a service, `SERVICE/` means the service.
+    #[arg(value_name = "SERVICE_CONTAINER_OR_BOARD")]
+    pub(crate) target: String,
+    /// The program and its arguments. No shell reads them.
+    #[arg(required = true, trailing_var_arg = true)]
+    command: Vec<String>,
+}
+
+/// The options that `exec` and `compose run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ProgramArgs {
     /// Pass the standard input on. A program in a service always gets it.
     #[arg(long, short = 'i', visible_alias = "interactive")]
     stdin: bool,
@@ -36,9 +55,6 @@ pub(crate) struct ExecArgs {
     /// Give it no terminal, also with --tty.
     #[arg(long, short = 'T', alias = "no-TTY")]
     no_tty: bool,
-    /// Start the program and return. Its output is dropped.
-    #[arg(long, short)]
-    detach: bool,
     /// Run it as this user [default: that of the service].
     #[arg(long, short, value_name = "USER[:GROUP]")]
     user: Option<String>,
@@ -48,15 +64,6 @@ pub(crate) struct ExecArgs {
     /// Set a variable. NAME alone passes on the value that it has here.
     #[arg(long, short, value_name = "NAME=VALUE")]
     env: Vec<String>,
-    /// For a service with `everywhere`: the board on which the program runs.
-    #[arg(long)]
-    board: Option<String>,
-    /// SERVICE, SERVICE/CONTAINER, or a board. If a board has the name of a service, `SERVICE/` means the service.
-    #[arg(value_name = "SERVICE_CONTAINER_OR_BOARD")]
-    target: String,
-    /// The program and its arguments. No shell reads them.
-    #[arg(required = true, trailing_var_arg = true)]
-    command: Vec<String>,
 }
 
 /// Runs a program, and ends this process with the program's exit code.
@@ -65,7 +72,11 @@ pub(crate) struct ExecArgs {
 /// The program did not start, or its end is unknown.
 pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
     let destination = destination(context, &args).await?;
-    let mut details = args.details(matches!(destination, Destination::Service(_)))?;
+    let mut details = args.program.details(
+        &args.command,
+        matches!(destination, Destination::Service(_)),
+        args.detach,
+    )?;
     let (board, service) = match destination {
         Destination::Board(board) => (board, None),
         Destination::Service(target) => {
@@ -80,13 +91,34 @@ pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
         let words: Result<Vec<_>, _> =
             args.command.iter().map(|it| Text::try_from(&**it)).collect();
         let task = Task::Exec(words.and_then(TryInto::try_into).map_err(|_| too_long())?);
-        Ok(forward_io(&begin(context, &board, task).await?, &board, args.stdin).await?)
+        Ok(forward_io(&begin(context, &board, task).await?, &board, args.program.stdin).await?)
     } else {
         let name = service.as_deref().unwrap_or("board");
         let task = service_task(name, Verb::Exec, &details).map_err(|_| too_long())?;
         forward_io_and_signals(&begin(context, &board, task).await?, &board, &details).await
     };
-    let code = ended.or_else(|failure: Failure| {
+    std::process::exit(exit_code(context, ended)?.into())
+}
+
+/// Runs a program in a container, and returns its exit code.
+///
+/// # Errors
+/// As for [`exec`].
+pub(crate) async fn in_service(
+    context: &Context,
+    target: &Target,
+    details: &mut ExecDetails,
+) -> Outcome<u8> {
+    let Found { instance, container, board } = target.resolve(context, None).await?;
+    details.container = container;
+    let task = service_task(&instance, Verb::Exec, &*details).map_err(|_| too_long())?;
+    let channel = begin(context, &board, task).await?;
+    exit_code(context, forward_io_and_signals(&channel, &board, details).await)
+}
+
+/// A program that has not run to its end gets the exit code that a shell would give it.
+fn exit_code(context: &Context, ended: Outcome<u8>) -> Outcome<u8> {
+    ended.or_else(|failure| {
         let code = match &*failure.code {
             "cannot-start" => 126,
             "no-program" => 127,
@@ -95,8 +127,7 @@ pub(crate) async fn exec(context: &Context, args: ExecArgs) -> Outcome {
         };
         failure.report(context.json);
         Ok(code)
-    })?;
-    std::process::exit(code.into())
+    })
 }
 
 enum Destination {
@@ -134,23 +165,27 @@ async fn destination(context: &Context, args: &ExecArgs) -> Outcome<Destination>
     }
 }
 
-impl ExecArgs {
+impl ProgramArgs {
     /// A service has the defaults of `docker compose exec`, and a board those of `docker exec`.
-    fn details(&self, in_service: bool) -> Outcome<ExecDetails> {
+    pub(crate) fn details(
+        &self,
+        words: &[String],
+        in_service: bool,
+        detach: bool,
+    ) -> Outcome<ExecDetails> {
         let is_at_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-        let has_terminal =
-            (self.tty || in_service && is_at_terminal) && !self.no_tty && !self.detach;
+        let has_terminal = (self.tty || in_service && is_at_terminal) && !self.no_tty && !detach;
         let mut details = ExecDetails::default();
-        details.has_input = (self.stdin || in_service) && !self.detach;
+        details.has_input = (self.stdin || in_service) && !detach;
         if has_terminal && self.stdin && !io::stdin().is_terminal() {
             let message = "the input is not a terminal; leave out -t, or add -T";
             return Err(Failure::new(Exit::Usage, "no-terminal", message));
         }
         details.terminal = has_terminal.then(terminal::size);
-        details.words.clone_from(&self.command);
+        details.words = words.to_vec();
         details.env = variables(&self.env)?;
         (details.user, details.folder) = (self.user.clone(), self.workdir.clone());
-        details.detach = self.detach;
+        details.detach = detach;
         Ok(details)
     }
 }

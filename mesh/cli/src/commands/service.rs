@@ -11,7 +11,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod placement;
 mod preview;
 pub(crate) mod ps;
-mod question;
+pub(crate) mod question;
 pub(crate) mod requirements;
 pub(crate) mod route;
 

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use hedgerow::control::schema::{
     BoardState, Detail, InstanceView, NodeView, ResolvedView, ServiceState,
 };
-use hedgerow::orders::{ComposeFiles, nearest};
+use hedgerow::orders::{ComposeFiles, Revision, nearest};
 use hedgerow_compose::{NAME_LABEL, Outline};
 use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::timeout;
@@ -130,8 +130,12 @@ impl Target {
 
 /// The current specification of a service. None: no board answers in time, or this folder has no operator's key.
 pub(crate) async fn ordered(context: &Context, service: &str) -> Option<ServiceSpec> {
-    let revision = timeout(ORDER_WAIT, context.orders().present_revision(service)).await;
-    Some(revision.ok()?.ok()?.spec)
+    Some(ordered_revision(context, service).await?.spec)
+}
+
+/// As [`ordered`], with the rest of the revision.
+pub(crate) async fn ordered_revision(context: &Context, service: &str) -> Option<Revision> {
+    timeout(ORDER_WAIT, context.orders().present_revision(service)).await.ok()?.ok()
 }
 
 /// The containers whose compose file gives them this `container_name`.

@@ -43,7 +43,8 @@ fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     assert!(message.contains(printed), "{message}");
     for (args, tip) in [
         (&["up", "-d"][..], "`hedgerow run`"),
-        (&["compose", "up"], "`hedgerow run`"),
+        (&["compose", "build"], "--build`"),
+        (&["compose", "stop", "-t", "5"], "`stop_grace_period`"),
         (&["config"], "`hedgerow show`"),
         (&["restore", "/mnt/usb", "shop"], "--from DIR"),
         (&["restore", "usb", "shop"], "--from DIR"),

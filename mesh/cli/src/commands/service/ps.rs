@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow::client::Contact;
 use hedgerow::control::schema::{
-    ContainerState, ContainerView, Detail, FsyncState, InstanceView, ResolvedView, Status,
+    ContainerState, ContainerView, Detail, FsyncState, InstanceView, ResolvedView, ServiceState,
+    Status,
 };
 use hedgerow_core::interface::capacity::NO_OTHER_BOARD;
 use hedgerow_core::interface::io::PublishedView;
@@ -224,7 +225,10 @@ fn detailed(
         ]);
         let containers = detail.map_or(&[][..], |it| &it.containers);
         let width = containers.iter().map(|it| it.name.len()).max().unwrap_or(0);
-        let shown = containers.iter().filter(|it| it.state != ContainerState::Stopped);
+        let runs = instance.service_state() == ServiceState::Running;
+        let shown = containers
+            .iter()
+            .filter(|it| runs && instance.job.is_none() || it.state != ContainerState::Stopped);
         for it in shown.filter(|it| !(is_brief && is_healthy(it))) {
             table.below(&format!("{}/{:width$}  {}", instance.instance, it.name, condition(it)));
         }
@@ -253,12 +257,13 @@ fn is_healthy(it: &ContainerView) -> bool {
 }
 
 /// `up 3m (healthy), 2 restarts`.
-fn condition(it: &ContainerView) -> String {
+pub(crate) fn condition(it: &ContainerView) -> String {
     let state = match it.state {
         ContainerState::Running => up(it.uptime_ms.unwrap_or(0)),
         ContainerState::Waiting => "waiting".to_owned(),
         ContainerState::Restarting => "restarting".to_owned(),
         ContainerState::Exited => format!("exited ({})", it.exit_code.unwrap_or(0)),
+        ContainerState::Stopped => "stopped".to_owned(),
         _ => "unknown".to_owned(),
     };
     let health = match it.healthy {

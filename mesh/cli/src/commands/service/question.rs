@@ -24,7 +24,7 @@ pub(super) fn resume(about: &str) -> Option<bool> {
 }
 
 /// Asks which of the ambiguous paths hold state, and adds the answer to `options`. False: there is no terminal, or no answer.
-pub(super) fn ask(context: &Context, paths: &[Decision], options: &mut Options) -> bool {
+pub(crate) fn ask(context: &Context, paths: &[Decision], options: &mut Options) -> bool {
     if !has_terminal(context) {
         return false;
     }

@@ -1,5 +1,6 @@
 //! Starts, stops, restarts or removes one service.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hedgerow::control::schema::ServiceState;
@@ -9,7 +10,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use tokio::time::timeout;
 
-use super::job;
+use super::{job, started_result};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::{Done, OrderResult};
@@ -25,6 +26,14 @@ pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Ord
     if context.orders().find(&name).await?.is_some_and(|it| it.job.is_some()) {
         let it = context.orders().start_job(&name).await?;
         return Ok(OrderResult::done("started", &name, job::sentence(&it)));
+    }
+    // Only another order starts the containers that `compose` has left stopped.
+    if target::ordered_revision(context, &name)
+        .await
+        .is_some_and(|it| !it.stopped_containers().is_empty())
+    {
+        let started = context.orders().start_without(&name, &BTreeSet::new()).await?;
+        return Ok(OrderResult::done("started", &name, started_result(context, &started).sentence));
     }
     let all = context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
         failure if failure.code == "update-first" => {
@@ -66,7 +75,9 @@ pub(crate) async fn restart_target(
     mut on_restarted: impl FnMut(OrderResult<Done>) -> Outcome,
 ) -> Outcome {
     if board.is_some() {
-        return on_restarted(restart_one(context, target.resolve(context, board).await?).await?);
+        return on_restarted(
+            restart_one(context, target.resolve(context, board).await?, false).await?,
+        );
     }
     let Known { mut instances, container } = target.known(context).await?;
     if let [it] = &instances[..]
@@ -85,24 +96,50 @@ pub(crate) async fn restart_target(
         let it = context.orders().find(&it.instance).await?.unwrap_or(it);
         let (board, container) = (target::running_board(context, &it).await?, container.clone());
         on_restarted(
-            restart_one(context, Found { instance: it.instance, container, board }).await?,
+            restart_one(context, Found { instance: it.instance, container, board }, false).await?,
         )?;
     }
     Ok(())
 }
 
+/// Stops a container in each instance, until its next restart or the next start of its service.
+pub(crate) async fn stop_container(
+    context: &Context,
+    target: &Target,
+    mut on_stopped: impl FnMut(OrderResult<Done>) -> Outcome,
+) -> Outcome {
+    let Known { instances, container } = target.known(context).await?;
+    for it in instances.into_iter().filter(|it| it.service_state() != ServiceState::Stopped) {
+        let (board, container) = (target::running_board(context, &it).await?, container.clone());
+        on_stopped(
+            restart_one(context, Found { instance: it.instance, container, board }, true).await?,
+        )?;
+    }
+    Ok(())
+}
+
+/// With `stops`, the container is not started again.
 async fn restart_one(
     context: &Context,
     Found { instance, container, board }: Found,
+    stops: bool,
 ) -> Outcome<OrderResult<Done>> {
     let mut details = Restart::default();
     details.container.clone_from(&container);
+    details.stops = stops;
     let task = service_task(&instance, Verb::Restart, &details).map_err(remote::refusal)?;
     let (name, channel) =
         (Target { instance, container }, remote::begin(context, &board, task).await?);
     let why = loop {
         match timeout(READ_TIMEOUT, channel.next_output()).await {
             Ok(Ok(Some(_))) => {}
+            Ok(Ok(None)) if stops => {
+                return Ok(OrderResult::done(
+                    "stopped",
+                    &name.to_string(),
+                    format!("{name} is stopped."),
+                ));
+            }
             Ok(Ok(None)) => {
                 let sentence = format!("{name} runs again on {}.", board.name);
                 return Ok(OrderResult::done("restarted", &name.to_string(), sentence));
@@ -154,8 +191,8 @@ async fn order_name(context: &Context, target: &Target, verb: &str) -> Outcome<N
     };
     let Some(container) = container else { return Ok(Name::capped(&target.instance)) };
     let message = format!(
-        "cannot {verb} the container {container} alone: name its service, {service}. `{}` restarts one container; to drop it, \
-         take it out of the file and run that",
+        "cannot {verb} the container {container} alone: name its service, {service}. `{}` restarts one container, and `compose` \
+         stops and starts one; to drop it, take it out of the file and run that",
         context.command(&format!("restart {service}/{container}"))
     );
     Err(Failure::new(Exit::Usage, "one-container", message))

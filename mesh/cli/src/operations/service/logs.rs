@@ -61,6 +61,9 @@ pub(crate) struct LogsArgs {
     /// The board whose files are read [default: the board that runs the service].
     #[arg(long)]
     pub(crate) board: Option<String>,
+    /// Whether the command is `compose logs`, which has no older format to keep.
+    #[arg(skip)]
+    pub(crate) is_compose: bool,
 }
 
 /// One instance whose lines are shown.
@@ -174,7 +177,7 @@ impl LogsArgs {
     fn form(&self, context: &Context, has_container: bool) -> Format {
         let has_time = self.timestamps || self.since.or(self.until).is_some();
         let has_flag = has_time || self.follow || self.tail.is_some() || self.no_log_prefix;
-        let is_old = !has_flag && !has_container && self.targets.len() == 1;
+        let is_old = !self.is_compose && !has_flag && !has_container && self.targets.len() == 1;
         match (context.json, is_old) {
             (true, true) => Format::Object,
             (true, false) => Format::JsonLines,

@@ -1,0 +1,142 @@
+//! `compose`: the daily commands of Docker Compose, with Docker's meanings, for the project of the current folder.
+//!
+//! The project is one service of the mesh. `down` only stops it, so that its data stays replicated and in backups.
+//! Docker's "services" are the containers of that service.
+
+mod lifecycle;
+mod one_off;
+mod project;
+mod show;
+mod up;
+
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::{env, process};
+
+use self::lifecycle::{DownArgs, Names};
+use self::project::Project;
+use crate::base::context::Context;
+use crate::base::exit::{Failure, Outcome};
+use crate::commands::exec::{self, ExecArgs};
+use crate::operations::service::logs::{self, LogsArgs};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ComposeArgs {
+    /// A compose file. May be repeated [default: that of the current folder].
+    #[arg(short, long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// The name of the project [default: that of the file or its folder].
+    #[arg(short, long, value_name = "NAME")]
+    project_name: Option<String>,
+    /// Enable the containers with this profile. May be repeated.
+    #[arg(long = "profile", value_name = "NAME")]
+    profiles: Vec<String>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Command {
+    /// Create or change the containers, and start them. They keep their data and their images.
+    Up(up::UpArgs),
+    /// Stop the project. Its data is kept, unless you give -v.
+    Down(DownArgs),
+    /// Download the newest images. The next `up` tries them.
+    Pull(up::PullArgs),
+    /// Run a command in a new container, also while the project is down or keeps failing.
+    Run(one_off::RunArgs),
+    /// List the containers.
+    Ps(show::PsArgs),
+    /// Show the output of the containers.
+    #[command(mut_args(|it| for_containers(it, "targets", "Only these containers")))]
+    Logs(LogsArgs),
+    /// Run a program in a container.
+    #[command(mut_args(|it| for_containers(it, "target", "The container")))]
+    Exec(ExecArgs),
+    /// Restart containers. Changes of the file have no effect.
+    Restart(Names),
+    /// Stop containers.
+    Stop(Names),
+    /// Start stopped containers, and those that they depend on.
+    Start(Names),
+    /// Check the files, and print them as one, with the values of their variables.
+    Config(show::ConfigArgs),
+}
+
+/// Runs a command for the project.
+///
+/// # Errors
+/// There is no valid compose file, or the command fails.
+pub(crate) async fn compose(context: &Context, args: ComposeArgs) -> Outcome {
+    args.set_variables()?;
+    let project = Project::read(context, args.files)?;
+    match args.command {
+        Command::Up(args) => up::up(&project, args).await,
+        Command::Down(args) => lifecycle::down(&project, args).await,
+        Command::Pull(args) => up::pull(&project, args).await,
+        Command::Run(args) => {
+            one_off::run(&Project { context: &context.silent(), ..project }, args).await
+        }
+        Command::Ps(args) => show::ps(&project, args).await,
+        Command::Restart(names) => lifecycle::restart(&project, names).await,
+        Command::Stop(names) => lifecycle::stop(&project, names).await,
+        Command::Start(names) => lifecycle::start(&project, names).await,
+        Command::Config(args) => show::config(&project, &args),
+        Command::Logs(mut args) => {
+            let names = Vec::from_iter(args.targets.iter().map(ToString::to_string));
+            args.targets = project.known(&names)?.iter().map(|it| project.container(it)).collect();
+            args.targets.extend(names.is_empty().then(|| project.target()));
+            args.is_compose = true;
+            logs::logs(context, args).await
+        }
+        Command::Exec(mut args) => {
+            project.known(std::slice::from_ref(&args.target))?;
+            args.target = project.container(&args.target).to_string();
+            exec::exec(context, args).await
+        }
+    }
+}
+
+impl ComposeArgs {
+    /// The reader of compose files takes the name and the profiles from the environment. Changing that is unsafe, so
+    /// the program starts again with these variables.
+    fn set_variables(&self) -> Outcome {
+        let profiles = Some(self.profiles.join(",")).filter(|it| !it.is_empty());
+        let all = [("COMPOSE_PROJECT_NAME", &self.project_name), ("COMPOSE_PROFILES", &profiles)];
+        let given = all.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
+        let missing = Vec::from_iter(given.filter(|(name, it)| env::var(name).as_ref() != Ok(*it)));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let error = env::current_exe().map_or_else(
+            |error| error,
+            |it| process::Command::new(it).args(env::args_os().skip(1)).envs(missing).exec(),
+        );
+        Err(Failure::failed(format!("cannot start this program again: {error}")))
+    }
+}
+
+/// Changes the help of the argument `id`, which takes services in the command without `compose`.
+fn for_containers(arg: clap::Arg, id: &str, help: &'static str) -> clap::Arg {
+    if arg.get_id() == id { arg.value_name("CONTAINER").help(help) } else { arg }
+}
+
+/// What to do instead of a command or a flag that only Docker has.
+pub(crate) fn tip(word: &str) -> &'static str {
+    match word {
+        "build" => "`hedgerow compose up -d --build` builds the images",
+        "cp" | "stats" | "events" => "leave out `compose`: Hedgerow has a command of that name",
+        "ls" => "`hedgerow ps` lists all projects",
+        "rm" | "kill" | "pause" => "`hedgerow compose stop` stops containers",
+        "-t" | "--timeout" => "set `stop_grace_period` in the compose file",
+        "--scale" => "`hedgerow scale PROJECT COUNT` sets the number of replicas",
+        "--index" => "`hedgerow exec PROJECT.1` reaches the second replica",
+        "--rmi" => "`hedgerow prune` removes unused images",
+        "--env-file" => "name the file `.env`, or export its variables: `set -a; . ./FILE`",
+        "--project-directory" => "change to that folder, or name its file with -f",
+        "--state" | "--local" | "--set-aside" => "give that option once to `hedgerow run`",
+        _ => {
+            "Hedgerow has the daily commands and flags of Docker Compose: `hedgerow compose COMMAND --help` lists them"
+        }
+    }
+}

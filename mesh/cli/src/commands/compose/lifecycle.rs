@@ -1,0 +1,164 @@
+//! `compose down`, `stop`, `start` and `restart`.
+
+use hedgerow::control::schema::ContainerState;
+use hedgerow::orders::{Error, Revision};
+
+use super::project::{Live, Project, Set, in_order, with_dependencies};
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::output::OrderResult;
+use crate::operations::service::lifecycle::{restart_target, start_one, stop_container, stop_one};
+use crate::operations::service::{show_stuck, started_result};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Names {
+    /// Only these containers.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct DownArgs {
+    /// Also -v. Remove the project from the mesh, and set its volumes aside until `prune`.
+    #[arg(long)]
+    volumes: bool,
+    /// No effect: a project has no orphans.
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
+    let (context, name) = (project.context, project.name());
+    // clap gives each -v to `--verbose`. Only one after `down` means the volumes.
+    let mut words = std::env::args_os().rev().take_while(|it| it != "down");
+    if !args.volumes && !words.any(|it| it.as_encoded_bytes().starts_with(b"-v")) {
+        return stop(project, Names { names: Vec::new() }).await;
+    }
+    let mut named = project.file.volumes.clone();
+    named.retain(|it| !project.file.external_volumes.contains(it));
+    match context.orders().remove_with_volumes(name, &named).await {
+        Err(error @ Error::LeavesData { .. }) => {
+            let message = format!(
+                "{name} also has data outside of its named volumes, such as in a mounted folder. Docker would keep that, \
+                 and Hedgerow can drop only all data, so nothing was changed. `{}` fetches the files. To drop all data, \
+                 run `{}`, and later `{}`",
+                context.command(&format!("show {name} --to DIR")),
+                context.command(&format!("rm {name}")),
+                context.command("run --fresh"),
+            );
+            return Err(Failure { message, ..error.into() });
+        }
+        removed => removed?,
+    }
+    let prune = context.command(&format!("prune {name}"));
+    let sentence = format!("{name} is removed. If it had data, that is set aside until `{prune}`.");
+    context.show_result(&OrderResult::done("removed", name, sentence))
+}
+
+pub(super) async fn stop(project: &Project<'_>, Names { names }: Names) -> Outcome {
+    let (context, name, names) = (project.context, project.name(), project.known(&names)?);
+    let live = project.live().await?;
+    // A board does not list a service with `everywhere` unless it runs it.
+    if live.is_none() && !context.orders().services().await?.iter().any(|it| it == name) {
+        let sentence = format!("{name} is not in the mesh.");
+        return context.show_result(&OrderResult::done("stopped", name, sentence));
+    }
+    if !names.is_empty() {
+        let (revision, live) = (project.revision().await?, live.ok_or_else(|| absent(project))?);
+        let idle = &live.stopped(&revision) | &live.with_state(&[ContainerState::Exited]);
+        let mut busy = in_order(&revision);
+        busy.retain(|it| !idle.contains(it));
+        if busy.iter().any(|it| !names.contains(it)) {
+            project.check_stoppable(&revision, &names).await?;
+            for container in busy.iter().rev().filter(|it| names.contains(*it)) {
+                let target = project.container(container);
+                stop_container(context, &target, |it| context.show_result(&it)).await?;
+            }
+            return Ok(());
+        }
+    }
+    context.show_result(&stop_one(context, &project.target()).await?)
+}
+
+pub(super) async fn start(project: &Project<'_>, Names { names }: Names) -> Outcome {
+    let (names, live) = (project.known(&names)?, project.live().await?);
+    let (live, revision) = (live.ok_or_else(|| absent(project))?, project.revision().await?);
+    check_ordered(project, &revision, &names)?;
+    let wanted = with_dependencies(&revision, &or_all(project, &revision, &names));
+    start_containers(project, (&live, &revision), &wanted).await
+}
+
+pub(super) async fn restart(project: &Project<'_>, Names { names }: Names) -> Outcome {
+    let (names, live) = (project.known(&names)?, project.live().await?);
+    let (live, revision) = (live.ok_or_else(|| absent(project))?, project.revision().await?);
+    check_ordered(project, &revision, &names)?;
+    let (chosen, mut wanted) = (or_all(project, &revision, &names), in_order(&revision));
+    wanted.retain(|it| chosen.contains(it));
+    if live.is_stopped() || wanted.iter().any(|it| revision.stopped_containers().contains(it)) {
+        return start_containers(project, (&live, &revision), &chosen).await;
+    }
+    let context = project.context;
+    if names.is_empty() {
+        return restart_target(context, &project.target(), None, |it| context.show_result(&it))
+            .await;
+    }
+    restart_each(project, wanted.iter()).await
+}
+
+/// Starts those of the `wanted` containers that do not run. The others stay as they are, unless the order must change.
+pub(super) async fn start_containers(
+    project: &Project<'_>,
+    (live, revision): (&Live, &Revision),
+    wanted: &Set,
+) -> Outcome {
+    let (context, ordered) = (project.context, revision.stopped_containers());
+    if !live.is_stopped() && ordered.is_disjoint(wanted) {
+        let idle = &live.stopped(revision) | &live.with_state(&[ContainerState::Exited]);
+        let all = in_order(revision);
+        return restart_each(
+            project,
+            all.iter().filter(|it| wanted.contains(*it) && idle.contains(*it)),
+        )
+        .await;
+    }
+    let stopped = &live.stopped(revision) - wanted;
+    if stopped.is_empty() && ordered.is_empty() {
+        return context.show_result(&start_one(context, &project.target()).await?);
+    }
+    project.check_stoppable(revision, &stopped).await?;
+    let started = context.orders().start_without(project.name(), &stopped).await;
+    context.show_result(&started_result(context, &show_stuck(context, started)?))
+}
+
+async fn restart_each(project: &Project<'_>, names: impl Iterator<Item = &String>) -> Outcome {
+    let context = project.context;
+    for name in names {
+        restart_target(context, &project.container(name), None, |it| context.show_result(&it))
+            .await?;
+    }
+    Ok(())
+}
+
+/// These containers, or else all. One that only a one-off command has brought in still needs its profile.
+fn or_all(project: &Project<'_>, revision: &Revision, names: &Set) -> Set {
+    if !names.is_empty() {
+        return names.clone();
+    }
+    let disabled = project.file.services.iter().filter(|it| !it.is_enabled);
+    let left_out =
+        &disabled.map(|it| it.name.clone()).collect::<Set>() & &revision.stopped_containers();
+    &Set::from_iter(in_order(revision)) - &left_out
+}
+
+fn check_ordered(project: &Project<'_>, revision: &Revision, names: &Set) -> Outcome {
+    let all = in_order(revision);
+    let Some(new) = names.iter().find(|it| !all.contains(it)) else { return Ok(()) };
+    let up = project.context.command("compose up -d");
+    let message = format!("{} has no container `{new}` yet: `{up}` creates it", project.name());
+    Err(Failure::new(Exit::NotFound, "not-found", message))
+}
+
+fn absent(project: &Project<'_>) -> Failure {
+    let up = project.context.command("compose up -d");
+    let message = format!("{} has no containers here: `{up}` creates them", project.name());
+    Failure::new(Exit::NotFound, "not-found", message)
+}

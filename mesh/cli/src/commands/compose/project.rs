@@ -1,0 +1,186 @@
+//! The project of the command: its files, and what the mesh runs of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use hedgerow::control::schema::{
+    ContainerState, ContainerView, Detail, InstanceView, ServiceState,
+};
+use hedgerow::orders::{Board as _, ComposeFiles, Error, Revision};
+use hedgerow_compose::Resolved;
+use hedgerow_core::wire::WIRE_EXTENSIONS;
+
+use crate::base::client::segment;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::target::{self, Target};
+
+/// Names of containers.
+pub(super) type Set = BTreeSet<String>;
+
+pub(super) struct Project<'a> {
+    pub(super) context: &'a Context,
+    pub(super) files: ComposeFiles,
+    pub(super) file: Resolved,
+}
+
+/// The first instance of a project that is in the mesh.
+pub(super) struct Live {
+    pub(super) view: InstanceView,
+    /// Empty if its board does not answer.
+    pub(super) containers: Vec<ContainerView>,
+}
+
+impl<'a> Project<'a> {
+    pub(super) fn read(context: &'a Context, listed: Vec<PathBuf>) -> Outcome<Self> {
+        let mut listed = listed.into_iter();
+        let files = match listed.next() {
+            Some(first) => ComposeFiles::listed(first, listed),
+            None => ComposeFiles::here(&variable).map_err(Error::from)?.ok_or_else(|| {
+                usage("there is no compose.yaml in this folder or above it: name a file with -f")
+            })?,
+        };
+        let file = files.resolve(&variable).map_err(Error::from)?;
+        Ok(Self { context, files, file })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.file.name
+    }
+
+    pub(super) fn target(&self) -> Target {
+        Target { instance: self.file.name.clone(), container: None }
+    }
+
+    pub(super) fn container(&self, name: &str) -> Target {
+        Target { container: Some(name.to_owned()), ..self.target() }
+    }
+
+    /// Checks that the file has these containers.
+    pub(super) fn known(&self, names: &[String]) -> Outcome<Set> {
+        let all = Vec::from_iter(self.file.services.iter().map(|it| &*it.name));
+        let Some(wrong) = names.iter().find(|it| !all.contains(&it.as_str())) else {
+            return Ok(names.iter().cloned().collect());
+        };
+        let message = format!("the file has no service `{wrong}`; it has {}", all.join(", "));
+        Err(Failure::new(Exit::NotFound, "not-found", message))
+    }
+
+    /// As [`Project::known`], for containers that an order of the file must have.
+    pub(super) fn enabled(&self, names: &[String]) -> Outcome<Set> {
+        let names = self.known(names)?;
+        let left_out =
+            self.file.services.iter().find(|it| names.contains(&it.name) && !it.is_enabled);
+        match left_out.map(|it| (&it.name, it.profiles.first())) {
+            None => Ok(names),
+            Some((name, None)) => Err(usage(format!("`{name}` has 0 replicas: give it one"))),
+            Some((name, Some(profile))) => Err(usage(format!(
+                "`{name}` has a profile: write `--profile {profile}` after `compose`"
+            ))),
+        }
+    }
+
+    /// None: the project is not in the mesh.
+    pub(super) async fn live(&self) -> Outcome<Option<Live>> {
+        let Some(view) = self.context.orders().find(self.name()).await? else { return Ok(None) };
+        let mut live = Live { view, containers: Vec::new() };
+        if !live.is_stopped() {
+            let first = self.details().await.into_iter().next();
+            live.containers = first.map(|(_, it)| it.containers).unwrap_or_default();
+        }
+        Ok(Some(live))
+    }
+
+    /// The containers of each instance whose board answers. It waits for a slow board if no other one answers.
+    pub(super) async fn details(&self) -> BTreeMap<String, Detail> {
+        let all = target::details(self.context, Some(self.name())).await;
+        if !all.is_empty() {
+            return all;
+        }
+        let path = format!("/v1/details?service={}&first=true", segment(self.name()));
+        self.context.client().get(&path).await.unwrap_or_default()
+    }
+
+    pub(super) async fn revision(&self) -> Outcome<Revision> {
+        Ok(self.context.orders().present_revision(self.name()).await?)
+    }
+
+    /// Refuses if the service could not run while these containers are stopped.
+    pub(super) async fn check_stoppable(&self, revision: &Revision, names: &Set) -> Outcome {
+        let (later, all) = (&revision.spec.later, revision.spec.containers().unwrap_or_default());
+        let has_first = all.containers.first().is_some_and(|it| names.contains(&it.name));
+        let why = if names.is_empty() {
+            return Ok(());
+        } else if revision.is_everywhere {
+            "it runs everywhere: name no container, or use `exec`"
+        } else if later.job.is_some() {
+            "it is a job: name no container"
+        } else if later.health.is_given() && has_first {
+            "`health` below `x-hedgerow` would restart it: use `healthcheck` instead"
+        } else {
+            return self.check_boards().await;
+        };
+        let message = format!("{} cannot run with stopped containers, because {why}", self.name());
+        Err(Failure::new(Exit::Usage, "one-container", message))
+    }
+
+    /// An older board would restart a container that should stop, and run a one-off command in the existing container.
+    pub(super) async fn check_boards(&self) -> Outcome {
+        if self.context.client().status().await?.wire < WIRE_EXTENSIONS {
+            let message =
+                "a board of an older release cannot handle single containers: update all boards";
+            return Err(Failure::new(Exit::Failed, "update-first", message));
+        }
+        Ok(())
+    }
+}
+
+impl Live {
+    pub(super) fn is_stopped(&self) -> bool {
+        matches!(self.view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+    }
+
+    /// The containers in one of these states.
+    pub(super) fn with_state(&self, states: &[ContainerState]) -> Set {
+        let found = self.containers.iter().filter(|it| states.contains(&it.state));
+        found.map(|it| it.name.clone()).collect()
+    }
+
+    /// The containers that an operator keeps stopped. Without an answer of the board, the order tells.
+    pub(super) fn stopped(&self, revision: &Revision) -> Set {
+        let stopped = self.with_state(&[ContainerState::Stopped]);
+        if self.is_stopped() {
+            in_order(revision).into_iter().collect()
+        } else if stopped.len() < self.containers.len() {
+            &stopped | &revision.stopped_containers()
+        } else {
+            // Between two starts of its service, each container is listed as stopped.
+            revision.stopped_containers()
+        }
+    }
+}
+
+/// The containers of a revision, in the order of their start.
+pub(super) fn in_order(revision: &Revision) -> Vec<String> {
+    let all = revision.spec.containers().unwrap_or_default();
+    all.in_order().into_iter().map(|it| it.name.clone()).collect()
+}
+
+/// These containers, and all that they depend on.
+pub(super) fn with_dependencies(revision: &Revision, names: &Set) -> Set {
+    let (all, mut wanted) = (revision.spec.containers().unwrap_or_default(), names.clone());
+    for container in all.in_order().into_iter().rev() {
+        if wanted.contains(&container.name) {
+            wanted.extend(container.after.iter().map(|it| it.container.clone()));
+        }
+    }
+    wanted
+}
+
+pub(super) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+pub(super) fn usage(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Usage, "usage", message)
+}

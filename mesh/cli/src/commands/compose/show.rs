@@ -1,0 +1,171 @@
+//! `compose ps` and `compose config`.
+
+use hedgerow::control::schema::{ContainerState, ContainerView};
+use hedgerow::orders::Error;
+use hedgerow_compose::{Known, Options};
+use serde::Serialize;
+
+use super::project::{Project, Set, variable};
+use crate::base::context::print;
+use crate::base::exit::{Failure, Outcome};
+use crate::base::text::Table;
+use crate::commands::service::ps::condition;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct PsArgs {
+    /// Only these containers.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+    /// Also list those that do not run.
+    #[arg(short, long)]
+    all: bool,
+    /// Only those in this state. May be repeated.
+    #[arg(long, value_parser = ["created", "running", "restarting", "exited"])]
+    status: Vec<String>,
+    /// Print only their keys in the file.
+    #[arg(long)]
+    services: bool,
+    /// Print only the names that other commands of Hedgerow take.
+    #[arg(short, long)]
+    quiet: bool,
+    /// With `json`, each line is one object, as with Docker.
+    #[arg(long, value_parser = ["table", "json"])]
+    format: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+#[group(multiple = false)]
+pub(super) struct ConfigArgs {
+    /// Only check the files.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Print the names of the containers.
+    #[arg(long)]
+    services: bool,
+    /// Print the names of the volumes.
+    #[arg(long)]
+    volumes: bool,
+    /// Print the names of the images.
+    #[arg(long)]
+    images: bool,
+    /// Print the names of the profiles.
+    #[arg(long)]
+    profiles: bool,
+}
+
+/// A container, with Docker's names for its fields.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Row {
+    name: String,
+    project: String,
+    service: String,
+    image: String,
+    state: &'static str,
+    status: String,
+    health: &'static str,
+    exit_code: u8,
+    board: String,
+}
+
+pub(super) async fn ps(project: &Project<'_>, args: PsArgs) -> Outcome {
+    let (names, mut rows) = (project.known(&args.names)?, rows(project).await?);
+    rows.retain(|it| names.is_empty() || names.contains(&it.service));
+    rows.retain(|it| match &args.status[..] {
+        [] => args.all || !matches!(it.state, "created" | "exited"),
+        states => states.iter().any(|state| state == it.state),
+    });
+    if args.services {
+        return list(project, rows.into_iter().map(|it| it.service).collect());
+    }
+    if args.quiet {
+        return list(project, rows.into_iter().map(|it| it.name).collect());
+    }
+    if args.format.as_deref() == Some("json") {
+        return rows.iter().try_for_each(|it| print(&serde_json::json!(it).to_string()));
+    }
+    project.context.show(&rows, |rows| {
+        let mut table = Table::new(&["NAME", "IMAGE", "SERVICE", "BOARD", "STATUS"]);
+        for Row { name, image, service, board, status, .. } in rows {
+            table.row([name, image, service, board, status].map(String::clone).into());
+        }
+        table.render()
+    })
+}
+
+async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
+    let (instances, mut rows) =
+        (project.context.orders().instances_of(project.name()).await?, Vec::new());
+    let Some(live) = project.live().await? else { return Ok(rows) };
+    let mut details = if live.is_stopped() { Default::default() } else { project.details().await };
+    for view in instances {
+        let containers = match details.remove(&view.instance) {
+            Some(detail) => detail.containers,
+            None if live.is_stopped() || view.job.is_some() => stopped(project).await?,
+            None => {
+                let (name, board) = (&view.instance, &view.active);
+                let why = project.context.command(&format!("why {name}"));
+                let message =
+                    format!("{board} does not list the containers of {name}; `{why}` says more");
+                return Err(Failure::failed(message));
+            }
+        };
+        rows.extend(containers.into_iter().map(|it| Row {
+            name: format!("{}/{}", view.instance, it.name),
+            project: project.name().to_owned(),
+            state: match it.state {
+                ContainerState::Waiting => "created",
+                ContainerState::Restarting => "restarting",
+                ContainerState::Exited | ContainerState::Stopped => "exited",
+                // An unknown one is frozen for a copy.
+                _ => "running",
+            },
+            status: condition(&it),
+            health: it.healthy.map_or("", |it| if it { "healthy" } else { "starting" }),
+            exit_code: it.exit_code.unwrap_or(0),
+            board: view.active.clone(),
+            service: it.name,
+            image: it.image,
+        }));
+    }
+    Ok(rows)
+}
+
+/// The containers of a project that does not run.
+async fn stopped(project: &Project<'_>) -> Outcome<Vec<ContainerView>> {
+    let all = project.revision().await?.spec.containers().unwrap_or_default().containers;
+    let views = all.into_iter().map(|container| {
+        let mut it = ContainerView::default();
+        (it.name, it.image, it.state) =
+            (container.name, container.image.name, ContainerState::Stopped);
+        it
+    });
+    Ok(views.collect())
+}
+
+pub(super) fn config(project: &Project<'_>, args: &ConfigArgs) -> Outcome {
+    let (file, options, known) = (&project.file, Options::default(), Known::default());
+    let read = hedgerow_compose::read_files(&project.files, &variable, &options, &known);
+    let compose = read.map_err(Error::from)?;
+    compose.warnings.iter().for_each(|it| project.context.note(&format!("warning: {it}")));
+    let containers = compose.containers.containers.into_iter();
+    let names = match args {
+        ConfigArgs { quiet: true, .. } => return Ok(()),
+        ConfigArgs { services: true, .. } => containers.map(|it| it.name).collect(),
+        ConfigArgs { images: true, .. } => containers.map(|it| it.image.name).collect(),
+        ConfigArgs { volumes: true, .. } => file.volumes.iter().cloned().collect(),
+        ConfigArgs { profiles: true, .. } => {
+            file.services.iter().flat_map(|it| it.profiles.clone()).collect()
+        }
+        _ => return project.context.show(&file.yaml, String::clone),
+    };
+    list(project, names)
+}
+
+/// Prints one name on each line, and no line without a name.
+fn list(project: &Project<'_>, names: Set) -> Outcome {
+    if names.is_empty() && !project.context.json {
+        return Ok(());
+    }
+    project.context.show(&Vec::from_iter(names), |all| all.join("\n"))
+}

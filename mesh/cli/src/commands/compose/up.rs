@@ -1,0 +1,206 @@
+//! `compose up` and `compose pull`.
+
+use std::time::Duration;
+
+use hedgerow::control::schema::{ContainerState, ContainerView};
+use hedgerow::orders::{Error, Preview, Resume, Revision, Run, Source, Started};
+use hedgerow_compose::ResolvedService;
+use tokio::time::sleep;
+
+use super::lifecycle::start_containers;
+use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::output::OrderResult;
+use crate::base::text::{print_stderr, wrap};
+use crate::commands::service::{question, show_started};
+use crate::operations::service::lifecycle::restart_target;
+use crate::operations::service::{RecordedOptions, show_stuck};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(clap::Args, Debug)]
+pub(super) struct UpArgs {
+    /// Start only these containers, and those that they depend on.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+    /// Return when the containers run. This flag or --wait is required.
+    #[arg(short, long)]
+    detach: bool,
+    /// Return when the containers have passed their health checks.
+    #[arg(long)]
+    wait: bool,
+    /// Restart all containers, even if nothing has changed.
+    #[arg(long)]
+    force_recreate: bool,
+    /// Do not start the containers that the named ones depend on.
+    #[arg(long)]
+    no_deps: bool,
+    #[command(flatten)]
+    images: ImageArgs,
+    /// No effect: the project always has exactly the containers of its file.
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct ImageArgs {
+    /// Build each image that has `build` in the compose file, also if it exists.
+    #[arg(long)]
+    pub(super) build: bool,
+    /// When the registry is asked for an image [default: as `pull_policy` says].
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing"])]
+    pull: Option<String>,
+    /// No effect: a download takes one line.
+    #[arg(long, hide = true)]
+    quiet_pull: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct PullArgs {
+    /// Only the images of these containers.
+    #[arg(value_name = "CONTAINER")]
+    names: Vec<String>,
+    /// Print no result.
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
+    let context = project.context;
+    if !args.detach && !args.wait {
+        let logs = context.command("compose logs -f");
+        return Err(usage(format!(
+            "the containers run on boards, and outlive this command: add -d. `{logs}` follows their output"
+        )));
+    }
+    let (mut wanted, before) = (project.enabled(&args.names)?, project.live().await?);
+    let mut run = describe(project, before.as_ref(), &args.images).await?;
+    if !wanted.is_empty() {
+        let (_, planned) = preview(project, &mut run).await?;
+        if !args.no_deps {
+            wanted = with_dependencies(&planned, &wanted);
+        }
+        run.stopped = &Set::from_iter(in_order(&planned)) - &wanted;
+        if let Some(live) = &before {
+            let present = project.revision().await?;
+            let started = &Set::from_iter(in_order(&present)) - &live.stopped(&present);
+            run.stopped = &run.stopped - &started;
+        }
+        project.check_stoppable(&planned, &run.stopped).await?;
+    }
+    let started = order(project, &mut run).await?;
+    // An order that changes nothing starts nothing.
+    if let (Some(before), Some(live)) = (before, project.live().await?)
+        && !before.is_stopped()
+        && before.view.spec == live.view.spec
+        && live.view.job.is_none()
+    {
+        if args.force_recreate {
+            restart_target(context, &project.target(), None, |_| Ok(())).await?;
+        } else if !live.view.is_everywhere() {
+            let revision = project.revision().await?;
+            let wanted =
+                if wanted.is_empty() { in_order(&revision).into_iter().collect() } else { wanted };
+            start_containers(project, (&live, &revision), &wanted).await?;
+        }
+    }
+    if args.wait {
+        wait_until_healthy(project).await?;
+    }
+    show_started(context, started).await
+}
+
+/// The order of the files. It keeps the options of the last `hedgerow run`, for which Docker has no flags.
+pub(super) async fn describe(
+    project: &Project<'_>,
+    live: Option<&Live>,
+    args: &ImageArgs,
+) -> Outcome<Run> {
+    let mut run = Run::new(Source::Compose(project.files.clone()));
+    if live.is_some() {
+        let options = RecordedOptions::among(&project.revision().await?.written.options);
+        RecordedOptions::apply(options, &mut run)?;
+        // A relative path was typed in an unknown folder. The present order has its decision.
+        run.compose.state.retain(|it| it.is_absolute());
+        run.compose.local.retain(|it| it.is_absolute());
+    }
+    let is_kept = |it: &&ResolvedService| {
+        let policy = args.pull.as_deref().or(it.pull_policy.as_deref());
+        matches!(policy, None | Some("missing" | "if_not_present" | "never"))
+            && !(it.has_build && args.build)
+    };
+    run.kept_images =
+        project.file.services.iter().filter(is_kept).filter_map(|it| it.image.clone()).collect();
+    run.build = args.build;
+    Ok(run)
+}
+
+/// What the order would be.
+pub(super) async fn preview(project: &Project<'_>, run: &mut Run) -> Outcome<(Preview, Revision)> {
+    run.resume = Resume::Fresh;
+    let mut preview = project.context.orders().preview(run).await?;
+    let revision = preview.revision.take();
+    Ok((preview, revision.ok_or_else(|| Failure::failed("the file describes no service"))?))
+}
+
+/// Gives the order, and waits until the service runs.
+pub(super) async fn order(project: &Project<'_>, run: &mut Run) -> Outcome<Started> {
+    let (context, name) = (project.context, project.name());
+    // With Docker, a project finds its volumes again after any removal without -v.
+    run.resume = Resume::Ask(|about| {
+        print_stderr(&wrap(about, 2));
+        Some(true)
+    });
+    let mut started = context.orders().up(name, run).await;
+    if let Err(Error::Undecided(paths)) = &started
+        && question::ask(context, paths, &mut run.compose)
+    {
+        started = context.orders().up(name, run).await;
+    }
+    show_stuck(context, started)
+}
+
+/// A check that never passes makes its container fail, which ends the wait.
+async fn wait_until_healthy(project: &Project<'_>) -> Outcome {
+    let is_settled = |it: &ContainerView| match it.state {
+        ContainerState::Running => it.healthy != Some(false),
+        state => matches!(state, ContainerState::Exited | ContainerState::Stopped),
+    };
+    while let Some(live) = project.live().await? {
+        if live.view.failing {
+            let message = format!("{} is not healthy: {}", project.name(), live.view.why);
+            return Err(Failure::new(Exit::Failed, "not-running", message));
+        }
+        let has_answered =
+            !live.containers.is_empty() || live.is_stopped() || live.view.job.is_some();
+        if has_answered && live.containers.iter().all(is_settled) {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn pull(project: &Project<'_>, args: PullArgs) -> Outcome {
+    let (context, name, names) = (project.context, project.name(), project.known(&args.names)?);
+    let present = match project.live().await? {
+        Some(_) => Some(project.revision().await?),
+        None => None,
+    };
+    let is_wanted = |it: &&ResolvedService| {
+        // No registry may have an image that can be built. The present order tells where it came from.
+        (names.contains(&it.name) || names.is_empty() && it.is_enabled)
+            && (!it.has_build || present.is_some())
+            && !matches!(it.pull_policy.as_deref(), Some("never" | "build"))
+    };
+    let tags = project.file.services.iter().filter(is_wanted).filter_map(|it| it.image.clone());
+    let sentence = match &context.orders().download(name, &tags.collect()).await?[..] {
+        _ if args.quiet => return Ok(()),
+        [] => format!("{name} is up to date."),
+        new => {
+            let up = context.command("compose up -d");
+            format!("Downloaded for the next `{up}`: {}.", new.join(", "))
+        }
+    };
+    context.show_result(&OrderResult::done("pulled", name, sentence))
+}

@@ -1,0 +1,132 @@
+//! A project after its files are merged and its variables are replaced, as `compose config` shows it.
+
+use std::fmt::Write as _;
+
+use crate::budget::Budget;
+use crate::error::ComposeError;
+use crate::files::Files;
+use crate::warnings::Warnings;
+use crate::yaml::{Node, Value};
+use crate::{project, service_name, services};
+
+/// The merged files of a project. The keys of its services are not checked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Resolved {
+    /// The name of the project's service in the mesh.
+    pub name: String,
+    /// The entries below `services`, whatever their profiles are.
+    pub services: Vec<ResolvedService>,
+    /// The keys below `volumes`.
+    pub volumes: Vec<String>,
+    /// Those of `volumes` whose data does not belong to the project: they have `external` or `driver_opts`.
+    pub external_volumes: Vec<String>,
+    /// One compose file with the enabled services. Paths stay as they are written.
+    pub yaml: String,
+}
+
+/// An entry below `services`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct ResolvedService {
+    /// Its key.
+    pub name: String,
+    /// Its `image`.
+    pub image: Option<String>,
+    /// Whether it has `build`.
+    pub has_build: bool,
+    /// Its `pull_policy`.
+    pub pull_policy: Option<String>,
+    /// Its `profiles`.
+    pub profiles: Vec<String>,
+    /// False: its profiles or 0 replicas leave it out.
+    pub is_enabled: bool,
+}
+
+impl Files {
+    /// Merges the files, and replaces their variables.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn resolve(
+        &self,
+        environment: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Resolved, ComposeError> {
+        let (budget, mut warnings) = (Budget::on(&self.disk), Warnings::default());
+        let project = project::load(self, environment, &budget, &mut warnings)?;
+        let (mut file, name) = (project.file, service_name(&project.name));
+        let enabled =
+            file.get("services").map(|it| services(it, &project.variables, &mut warnings));
+        let enabled = enabled.and_then(Result::ok).unwrap_or_default();
+        let entries = |key| file.get(key).and_then(|it| it.map().ok()).unwrap_or_default();
+        let services = entries("services").iter().map(|(key, node)| {
+            let text = |key| Some(node.get(key)?.text().ok()?.trim().to_owned());
+            ResolvedService {
+                name: key.name.clone(),
+                image: text("image").filter(|it| !it.is_empty()),
+                has_build: node.get("build").is_some(),
+                pull_policy: text("pull_policy"),
+                profiles: node.get("profiles").and_then(|it| it.texts().ok()).unwrap_or_default(),
+                is_enabled: enabled.iter().any(|(other, _)| other.name == key.name),
+            }
+        });
+        let services = services.collect();
+        let volumes = entries("volumes").iter().map(|(key, _)| key.name.clone()).collect();
+        let external = entries("volumes").iter().filter(|(_, node)| {
+            node.get("external").is_some_and(|it| it.flag() != Ok(false))
+                || node.get("driver_opts").is_some()
+        });
+        let external_volumes = external.map(|(key, _)| key.name.clone()).collect();
+        file.remove("name");
+        if let Some(all) = file.get_mut("services") {
+            all.value = Value::Map(enabled);
+        }
+        let mut yaml = format!("name: {}", scalar(&name));
+        write_value(&mut yaml, &file, 0);
+        Ok(Resolved { name, services, volumes, external_volumes, yaml: yaml + "\n" })
+    }
+}
+
+/// Appends what follows a `key:` or a `-`.
+fn write_value(yaml: &mut String, node: &Node, indent: usize) {
+    match &node.value {
+        Value::Empty => {}
+        // Otherwise a reader would replace variables a second time.
+        Value::Text(text) => yaml.extend([" ", &scalar(&text.replace('$', "$$"))]),
+        Value::List(list) if list.is_empty() => yaml.push_str(" []"),
+        Value::Map(map) if map.is_empty() && indent > 0 => yaml.push_str(" {}"),
+        Value::List(list) => {
+            for item in list {
+                // Writing to a String cannot fail.
+                let _ = write!(yaml, "\n{:indent$}-", "");
+                write_value(yaml, item, indent + 2);
+            }
+        }
+        Value::Map(map) => {
+            for (key, value) in map {
+                let _ = write!(yaml, "\n{:indent$}{}:", "", scalar(&key.name));
+                write_value(yaml, value, indent + 2);
+            }
+        }
+    }
+}
+
+/// A text, in quotes unless each reader of YAML keeps it as it is.
+fn scalar(text: &str) -> String {
+    let is_word = text.starts_with(|it: char| it.is_ascii_alphabetic() || it == '/')
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "/._-:=@".contains(it))
+        && !text.ends_with(':')
+        && (matches!(text, "true" | "false")
+            || !["null", "true", "false", "yes", "no", "on", "off", "y", "n"]
+                .contains(&&*text.to_lowercase()));
+    if is_word || text.parse::<u32>().is_ok_and(|it| it.to_string() == text) {
+        return text.to_owned();
+    }
+    let escaped = text.chars().map(|it| match it {
+        '"' | '\\' => format!("\\{it}"),
+        '\n' => "\\n".to_owned(),
+        _ if it.is_control() => format!("\\u{:04x}", u32::from(it)),
+        _ => it.to_string(),
+    });
+    format!("\"{}\"", escaped.collect::<String>())
+}
