@@ -66,7 +66,7 @@ pub use self::recorder::RECORDING_BYTES_MAX;
 use self::recorder::Recorder;
 use self::restart::Restart;
 #[cfg(feature = "net")]
-pub use self::services::{ALERTS_TOPIC, AlertCall, Detail};
+pub use self::services::{ALERTS_TOPIC, AlertCall, Detail, PullCall};
 use self::services::{Options, Services};
 use crate::agent::error::{RunError, StartError};
 use crate::board::health::Sensors;

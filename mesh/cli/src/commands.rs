@@ -17,6 +17,7 @@ pub(crate) mod leave;
 pub(crate) mod mesh;
 pub(crate) mod prune;
 pub(crate) mod revisions;
+mod schedule;
 pub(crate) mod scrub;
 pub(crate) mod service;
 pub(crate) mod starter;

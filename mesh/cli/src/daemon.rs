@@ -5,6 +5,7 @@ mod gateway;
 pub(crate) mod launcher;
 mod log_output;
 mod power;
+mod pulls;
 mod signals;
 mod systemd;
 pub(crate) mod unattended;

@@ -12,6 +12,7 @@ pub(crate) mod prune;
 pub(crate) mod remote;
 pub(crate) mod revisions;
 pub(crate) mod rollout;
+pub(crate) mod scheduled;
 pub(crate) mod service;
 pub(crate) mod states;
 pub(crate) mod target;

@@ -16,6 +16,7 @@ mod monitor;
 #[cfg(feature = "orders")]
 mod orders;
 mod power;
+mod pulls;
 mod removed;
 mod revisions;
 mod scaling;
@@ -53,6 +54,7 @@ use self::data::{Query, board_names, query_through};
 pub(super) use self::folders::folders_with_states;
 pub use self::local::Detail;
 pub(super) use self::local::LocalInstance;
+pub use self::pulls::PullCall;
 use self::revisions::Assignments;
 pub(crate) use self::scaling::Policies;
 pub(crate) use self::settings::DesiredSettings;
@@ -220,6 +222,7 @@ impl Services {
             switches: self.switches.clone(),
             waiting: uploads::Waiting::default(),
             alerts: alerts::Alerts::default(),
+            pulls: pulls::Pulls::default(),
             monitor: monitor::Monitor::default(),
             name_conflicts: self.name_conflicts.clone(),
         }

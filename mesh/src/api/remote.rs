@@ -24,13 +24,11 @@ pub(super) fn is_gateway(node: &Client) -> bool {
     node.home().ends_with(crate::federation::FOLDER)
 }
 
-/// Whether a request comes from a job of this board that may read all services (rule `jobs-read-by-order`).
-pub(super) async fn is_of_reader(node: &Client, headers: &HeaderMap) -> bool {
+/// The job of this board from which a request comes, if it may read all services (rule `jobs-read-by-order`).
+pub(super) async fn reader_job<'a>(node: &Client, headers: &'a HeaderMap) -> Option<&'a str> {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    match authorization.and_then(|value| value.strip_prefix("Job ")?.split_once(' ')) {
-        Some((job, token)) => node.is_reader_job(job, token).await,
-        None => false,
-    }
+    let (job, token) = authorization?.strip_prefix("Job ")?.split_once(' ')?;
+    node.is_reader_job(job, token).await.then_some(job)
 }
 
 pub(super) async fn upgrade(

@@ -28,6 +28,7 @@
 //! once; the daemon stops |
 //! | POST | `/v1/remote/{node}` | upgrades the connection to a stream for one remote command |
 //! | GET, POST | `/v1/alerts`, `/v1/alerts/test?all=true` | the targets of alerts; the same after a test message to each |
+//! | POST | `/v1/jobs/pull/{service}` | for the job of `pull --schedule`: tries newer images; the answer is a sentence |
 //! | POST | `/v1/revoke` | spreads the body, an encoded `Signed<Revocation>` |
 //! | POST | `/v1/publish/{topic}` | publishes the body to every member |
 //!
@@ -38,6 +39,7 @@ pub(super) mod clients;
 pub(super) mod clusters;
 mod events;
 mod images;
+mod jobs;
 mod telemetry;
 
 use std::sync::Arc;
@@ -141,6 +143,7 @@ pub(super) fn router(
         .route("/v1/remote/{node}", post(remote))
         .route("/v1/alerts", get(alerts::list))
         .route(alerts::TEST, post(alerts::test))
+        .route("/v1/jobs/pull/{service}", post(jobs::pull))
         .route("/v1/revoke", post(revoke))
         .route("/v1/publish/{topic}", post(publish))
         .fallback(no_such_path)
@@ -155,6 +158,7 @@ async fn with_timeout(request: Request, next: Next) -> Response {
         path if path.starts_with("/v1/remote/") || path == alerts::TEST => REMOTE_TIMEOUT,
         ORDER | LEAVE => ORDER_TIMEOUT,
         IMAGE | FILES | DATA | UPDATES => IMPORT_TIMEOUT,
+        path if path.starts_with("/v1/jobs/") => IMPORT_TIMEOUT,
         _ => ANSWER_TIMEOUT,
     };
     timeout(wait, next.run(request)).await.unwrap_or_else(|_| {
@@ -325,7 +329,9 @@ async fn remote(
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, Problem> {
-    if board.for_services && !super::remote::is_of_reader(&board.node, request.headers()).await {
+    if board.for_services
+        && super::remote::reader_job(&board.node, request.headers()).await.is_none()
+    {
         let message = "a service may not give commands to boards";
         return Err(Problem::new(StatusCode::FORBIDDEN, "not-for-services", message));
     }

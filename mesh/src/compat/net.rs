@@ -5,7 +5,9 @@ pub use hedgerow_sys::files::write_durably;
 pub use hedgerow_sys::random_seed;
 
 #[cfg(feature = "net")]
-pub use crate::agent::{ALERTS_TOPIC, AlertCall, Detail, MeshProblem, Threshold, Thresholds};
+pub use crate::agent::{
+    ALERTS_TOPIC, AlertCall, Detail, MeshProblem, PullCall, Threshold, Thresholds,
+};
 pub use crate::agent::{
     AskError, Client, EVENTS_KEPT, EVENTS_LAG_MAX, Events, ListenError, Network, Node, Observed,
     PathView, Pings, RECORDING_BYTES_MAX, Settings, Stamped, Status, TOPIC_LAG_MAX,

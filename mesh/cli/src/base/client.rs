@@ -164,11 +164,8 @@ impl Client {
     /// # Errors
     /// As for [`Client::get`].
     pub(crate) async fn upgrade(&self, path: &str) -> Outcome<TokioIo<Upgraded>> {
-        let head = || {
-            let head =
-                Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
-            self.authorization.iter().fold(head, |head, value| head.header("authorization", value))
-        };
+        let head =
+            || Request::post(path).header("connection", "upgrade").header("upgrade", "hedgerow");
         let open = || self.send(head(), full(Vec::new()));
         let response = self.with_timeout(UPGRADE_TIMEOUT, self.retry_once(open)).await?;
         hyper::upgrade::on(response)
@@ -242,6 +239,8 @@ impl Client {
             .map_err(|error| connection_lost(&error))?;
         // The task ends with the connection, and its errors also reach the request.
         tokio::spawn(connection.with_upgrades());
+        let head =
+            self.authorization.iter().fold(head, |head, it| head.header("authorization", it));
         let request = head
             .header("host", "hedgerow")
             .body(body)

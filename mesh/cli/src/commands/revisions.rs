@@ -2,6 +2,7 @@
 
 mod diff;
 mod folder;
+mod schedule;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -65,6 +66,8 @@ pub(crate) struct PullArgs {
     /// Only name the newer images. Outside of a project, the default is all services.
     #[arg(long)]
     check: bool,
+    #[command(flatten)]
+    schedule: schedule::ScheduleArgs,
 }
 
 /// Prints a revision, or writes its files.
@@ -127,8 +130,18 @@ pub(crate) async fn rollback(context: &Context, args: RollbackArgs) -> Outcome {
 ///
 /// # Errors
 /// The error of the last service that has failed.
-pub(crate) async fn pull(context: &Context, PullArgs { names, check }: PullArgs) -> Outcome {
+pub(crate) async fn pull(context: &Context, args: PullArgs) -> Outcome {
+    let PullArgs { names, check, schedule } = args;
     let mut names: Vec<String> = names.iter().map(ToString::to_string).collect();
+    if schedule.as_job {
+        return schedule::run(context, names).await;
+    }
+    if schedule.schedule.is_some() {
+        if names.is_empty() {
+            names.extend(target::project()?.map(|it| it.name));
+        }
+        return schedule::order(context, &schedule, names).await;
+    }
     if names.is_empty() {
         names = match project() {
             Err(_) if check && target::project()?.is_none() => context.orders().services().await?,

@@ -20,4 +20,5 @@ pub(crate) mod overview;
 mod reports;
 mod task;
 
+pub(crate) use self::message::News;
 pub(crate) use self::task::start;

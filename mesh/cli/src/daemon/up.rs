@@ -30,7 +30,7 @@ use crate::daemon::log_output::LogOutput;
 use crate::daemon::power::PowerTasks;
 use crate::daemon::signals::{Signals, is_shutdown};
 use crate::daemon::unattended::{TicketFiles, until_new_ticket};
-use crate::daemon::{alerts, gateway, launcher, systemd};
+use crate::daemon::{alerts, gateway, launcher, pulls, systemd};
 use crate::operations::join;
 use crate::web;
 
@@ -134,7 +134,8 @@ async fn serve(
     })?;
     let served = api.as_ref().map(|server| server.served.clone());
     let _api = api.map(|server| server.spawn(context.clone())).transpose()?;
-    let alerts = alerts::start(&home, node.client());
+    let (alerts, news) = alerts::start(&home, node.client());
+    let pulls = pulls::start(context, &node.client(), news);
     let (path, client) = (home.path().to_owned(), node.client());
     let gateway = gateway::start(gateway::Board { home: path, client, announce, federation });
     let power = PowerTasks::start(power, &node.client());
@@ -145,7 +146,7 @@ async fn serve(
     if !matches!(end, Ok(End::Halted(_))) {
         power.disarm();
     }
-    drop((alerts, gateway));
+    drop((alerts, pulls, gateway));
     power.finish().await;
     if !matches!(end, Ok(End::Restart | End::Left { waits: true })) {
         systemd::stopping();

@@ -10,7 +10,6 @@ pub(crate) mod restore;
 
 use hedgerow_backup::{Error, Fault, Repository};
 
-pub(crate) use self::job::looks_like_backup_job;
 use crate::base::exit::{Exit, Failure};
 use crate::base::passphrase;
 

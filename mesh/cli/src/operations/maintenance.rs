@@ -10,7 +10,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::{Done, OrderResult};
-use crate::operations::{backup, board_lookup};
+use crate::operations::{board_lookup, scheduled};
 
 /// Drains a board, so that it hosts no service and does not vote. With `drained` false, undoes that.
 ///
@@ -90,7 +90,7 @@ fn without_standby(context: &Context, status: &Status, board: &NodeView) -> Opti
     let (hedgerow, mut lines) = (context.command(""), String::new());
     for it in status.workloads.iter().filter(|it| it.boards == [board.node]) {
         let name = &it.instance;
-        lines += &match backup::looks_like_backup_job(it) {
+        lines += &match scheduled::BACKUP.looks_like(it) {
             true => format!(
                 "\n  {name}: repeat `{hedgerow}backup DIR --schedule CRON` for another board, which replaces this job. \
                  Or end the scheduled backups with `{hedgerow}rm {name} --force`"

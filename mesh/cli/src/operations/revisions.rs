@@ -127,6 +127,17 @@ pub(crate) fn pulled(name: &str, images: &BTreeMap<String, String>) -> String {
     }
 }
 
+/// Why no trial could protect the service from a bad image.
+pub(crate) fn without_trial(revision: &Revision) -> Option<&'static str> {
+    if revision.spec.containers().is_none() {
+        Some("it is a process, and has no image")
+    } else if revision.spec.later.job.is_some() {
+        Some("a job gets no trial")
+    } else {
+        revision.is_everywhere.then_some("a service that runs everywhere gets no trial")
+    }
+}
+
 /// The revision with this number. Without one: the present revision, else the last one.
 pub(crate) fn choose<'a>(
     context: &Context,

@@ -31,6 +31,7 @@ pub(in crate::agent) struct Handle {
     pub(super) hosted_settings: super::HostedSettings,
     pub(super) waiting: super::uploads::Waiting,
     pub(super) alerts: super::alerts::Alerts,
+    pub(super) pulls: super::pulls::Pulls,
     pub(super) monitor: super::monitor::Monitor,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }

@@ -18,7 +18,7 @@ use hedgerow_core::base::id::{MeshId, NodeId};
 use tokio::time::timeout;
 
 use super::{NodeClient, Problem, REMOTE_TIMEOUT, answer};
-use crate::api::remote::{is_gateway, is_of_reader, join};
+use crate::api::remote::{is_gateway, join, reader_job};
 use crate::federation::{Federation, GatewayRequest, Shared};
 
 /// The path prefixes that a client of the federation may request. None of them lets a gateway fetch or run anything.
@@ -112,7 +112,7 @@ async fn backups(
 ) -> Result<Response, Problem> {
     if is_gateway(&board.node) {
         return Err(refused("only a cluster itself reaches its backups"));
-    } else if board.for_services && !is_of_reader(&board.node, request.headers()).await {
+    } else if board.for_services && reader_job(&board.node, request.headers()).await.is_none() {
         return Err(refused("a service may not reach the backups"));
     }
     board.send(mesh, GatewayRequest::Backups, request).await

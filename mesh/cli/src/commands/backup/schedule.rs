@@ -1,14 +1,12 @@
-//! `backup --schedule`: a job of the mesh that runs `backup`.
+//! `backup --schedule`: a [job](crate::commands::schedule) that runs `backup`.
 //!
 //! The job gets no operator's key. Its order has `reads_all`, so the other boards give its board what a backup needs.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use hedgerow::control::schema::{BoardState, READER_TOKEN};
-use hedgerow::orders::{Board as _, Orders, Revision, Run, Source, Started};
+use hedgerow::orders::{Board as _, Orders, Started};
 use hedgerow_backup::Target;
-use toml::Value;
 use zeroize::Zeroizing;
 
 use super::{BackupArgs, KeepArgs, new_passphrase, old_passphrase};
@@ -17,22 +15,13 @@ use crate::base::context::{Context, progress};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::passphrase::Passphrase;
+pub(super) use crate::commands::schedule::STATE;
+use crate::commands::schedule::{self, Existing, Job};
 use crate::commands::service::show_started;
-use crate::operations::backup::job::{
-    ABOUT, AS_JOB, PASSPHRASE, is_backup_job, looks_like_backup_job,
-};
+use crate::operations::backup::job::PASSPHRASE;
 use crate::operations::backup::open_failure;
-use crate::operations::service::show_stuck;
+use crate::operations::scheduled::BACKUP;
 use crate::operations::{board_lookup, clusters};
-
-/// The state folder of the job.
-pub(super) const STATE: &str = "state";
-/// A service is started by the program of its board, so this path means `hedgerow` there, wherever it is installed.
-const THIS_PROGRAM: &str = "/proc/self/exe";
-/// The data folder, relative to the folder of a service.
-const HOME: &str = "../..";
-/// A backup that hangs must not keep the next one from running.
-const TIMEOUT: &str = "23h";
 
 #[derive(clap::Args, Debug)]
 pub(super) struct ScheduleArgs {
@@ -63,12 +52,7 @@ impl ScheduleArgs {
 
     /// A client for the board. It has the job's credential if this process is the job.
     pub(super) fn client(&self, context: &Context) -> Outcome<Client> {
-        Ok(match self.as_job {
-            true => {
-                context.client().of_job(&variable("HEDGEROW_SERVICE")?, &variable(READER_TOKEN)?)
-            }
-            false => context.client(),
-        })
+        if self.as_job { schedule::client(context) } else { Ok(context.client()) }
     }
 
     /// If this process is the job: its access to the boards, and its passphrase.
@@ -79,14 +63,8 @@ impl ScheduleArgs {
         let client = self.client(context)?;
         let orders =
             Orders::new(context.home.clone(), Arc::new(client), progress::printer(context.clone()));
-        Ok(Some((orders.as_member(), Zeroizing::new(variable(PASSPHRASE)?))))
+        Ok(Some((orders.as_member(), Zeroizing::new(schedule::secret(PASSPHRASE)?))))
     }
-}
-
-fn variable(name: &str) -> Outcome<String> {
-    std::env::var(name).map_err(|_| {
-        Failure::failed(format!("the job has no secret {name}: repeat `backup --schedule`"))
-    })
 }
 
 /// Orders the job and runs it once, so that a wrong folder is reported at once.
@@ -104,47 +82,16 @@ pub(super) async fn order(
     let cron = flags.schedule.as_deref().unwrap_or_default();
     let schedule = hedgerow::orders::schedule(cron, flags.time_zone.as_deref())?;
     let board = board(context, flags).await?;
-    let seed = blake3::derive_key("hedgerow/reader-token/1", &*orders.operator().await?.key.seed());
-    let existing = existing(context, &name, board.as_deref()).await?;
+    let job = Job::new(context, (BACKUP, name.clone()), schedule, board).await?;
     let is_here = !context.is_client() && flags.board.is_none();
-    let (dir, passphrase) = (target.path(), passphrase(target, is_here, file)?);
-    // The same command gives the same order.
-    let token = blake3::keyed_hash(&seed, name.as_bytes()).to_string();
-    let text = |it: &str| Value::from(it).to_string();
-    let lines = [
-        "# Written by `hedgerow backup --schedule`. Repeat that command to change the job."
-            .to_owned(),
-        format!("name = {}", text(&name)),
-        format!("about = {}", text(ABOUT)),
-        format!("command = {}", Value::from(command(context, args, dir).await?)),
-        format!("schedule = {}", text(&schedule.cron)),
-        format!("time_zone = {}", text(&schedule.time_zone)),
-        format!("timeout = {}", text(TIMEOUT)),
-        format!("state = {}", text(STATE)),
-        "reads_all = true".to_owned(),
-        format!(
-            "\n[secrets]\n{PASSPHRASE} = {}\n{READER_TOKEN} = {}\n",
-            text(&passphrase),
-            text(&token)
-        ),
-    ];
-    let secret = |name: &&str| Some(format!("{name} = {}\n", text(&std::env::var(name).ok()?)));
-    let secrets: String = target.variables().iter().filter_map(secret).collect();
-    let mut run = Run::new(Source::Text(lines.join("\n") + &secrets));
-    if let Some(board) = board {
-        (run.placing.spare, run.placing.constraints) =
-            (Some(0), vec![format!("node.id == {board}")]);
-        run.options = vec!["--spare=0".to_owned(), format!("--constraint=node.id == {board}")];
-    }
-    if let Existing::Stranded(board) = &existing {
-        orders.remove(&name, true).await?;
-        context.note(&format!(
-            "The job {name} was on {board}, which is down. It is removed: until this command succeeds, the mesh makes no backups."
-        ));
-    }
-    show_stuck(context, orders.run(&run).await)?;
+    let passphrase = passphrase(target, is_here, file)?;
+    let variable = |name: &&'static str| Some((*name, std::env::var(name).ok()?));
+    let variables = Vec::from_iter(target.variables().iter().filter_map(variable));
+    let mut secrets = vec![(PASSPHRASE, passphrase.as_str())];
+    secrets.extend(variables.iter().map(|(name, value)| (*name, value.as_str())));
+    job.order(context, arguments(context, args, target.path()).await?, &secrets).await?;
     let done = orders.run_job(&name).await;
-    match (&done, existing) {
+    match (&done, job.existing) {
         (Ok(_), _) => {}
         (Err(_), Existing::Job(existing)) => {
             orders.rollback(&name, Some(existing.number), false).await?;
@@ -176,48 +123,6 @@ fn passphrase(target: &Target, is_here: bool, file: Option<&Path>) -> Outcome<Pa
     new_passphrase(file, &format!("Passphrase for the backups in {:?}", target.path()))
 }
 
-/// The existing service that has the name of the job, if any.
-enum Existing {
-    Nothing,
-    Job(Box<Revision>),
-    /// A job on the named board, which is down. Only that board could hand the job over, so the job has to be removed.
-    Stranded(String),
-}
-
-/// `target` is the id of the board that is to make the backups.
-async fn existing(context: &Context, name: &str, target: Option<&str>) -> Outcome<Existing> {
-    let orders = context.orders();
-    let Some(view) = orders.find(name).await? else { return Ok(Existing::Nothing) };
-    let nodes = context.client().status().await?.nodes;
-    let is_down =
-        |id: &_| nodes.iter().any(|it| it.node == *id && it.board_state() == BoardState::Down);
-    let is_target_up = target.is_none_or(|id| {
-        nodes.iter().any(|it| it.node.to_string() == id && it.board_state() == BoardState::Up)
-    });
-    let is_stranded = !view.boards.is_empty() && view.boards.iter().all(is_down);
-    if is_stranded && is_target_up && looks_like_backup_job(&view) {
-        return Ok(Existing::Stranded(view.active));
-    }
-    let revision = orders.present_revision(name).await.map_err(|error| {
-        let mut failure = Failure::from(error);
-        if is_stranded {
-            failure.message += &format!(
-                ". If {} is gone permanently, run `{}`, and schedule the backup on a board that is up",
-                view.active,
-                context.command(&format!("rm {name} --force"))
-            );
-        }
-        failure
-    })?;
-    if !is_backup_job(&revision) {
-        let message = format!(
-            "a service has the name {name} already: give the job another one with --job NAME"
-        );
-        return Err(Failure::new(Exit::Failed, "conflict", message));
-    }
-    Ok(Existing::Job(Box::new(revision)))
-}
-
 /// The id of the board that makes the backups. None: any.
 async fn board(context: &Context, flags: &ScheduleArgs) -> Outcome<Option<String>> {
     Ok(match &flags.board {
@@ -233,12 +138,11 @@ async fn board(context: &Context, flags: &ScheduleArgs) -> Outcome<Option<String
     })
 }
 
-async fn command(context: &Context, args: &BackupArgs, dir: &Path) -> Outcome<Vec<String>> {
+async fn arguments(context: &Context, args: &BackupArgs, dir: &Path) -> Outcome<Vec<String>> {
     let dir = dir
         .to_str()
         .ok_or_else(|| Failure::new(Exit::Usage, "usage", "the name of the folder is not UTF-8"))?;
-    let mut words: Vec<String> =
-        [THIS_PROGRAM, "--home", HOME, "backup", AS_JOB, dir].map(str::to_owned).into();
+    let mut words = vec![dir.to_owned()];
     words.extend(args.services.iter().map(ToString::to_string));
     if let Some(name) = &args.copy_to {
         // Another cluster may take the same name later.

@@ -4,9 +4,9 @@
 use hedgerow::control::schema::{MeshProblem, Status};
 use hedgerow_core::words::plain::clean;
 use hedgerow_sys::clock::unix_now;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::ledger::Key;
+use super::ledger::{Key, WORD_BYTES_MAX};
 use crate::base::settings::alerts::Format;
 
 /// ntfy turns a text of more than 4096 bytes into an attachment.
@@ -20,7 +20,7 @@ const LINE_BYTES_MAX: usize = 600;
 pub(super) struct Message {
     /// The same if the message is repeated.
     pub(super) id: String,
-    /// `wrong`: a problem has begun. `well`: problems have ended, and none has begun. Or `test`.
+    /// `wrong`: a problem has begun. `well`: problems have ended, and none has begun. Or `test`, `updated` or `reverted`.
     pub(super) state: &'static str,
     pub(super) mesh: String,
     /// The sender.
@@ -40,6 +40,24 @@ pub(super) struct Message {
 struct Resolved {
     code: String,
     subject: String,
+}
+
+/// The result of an unattended update.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct News {
+    /// `updated` or `reverted`.
+    pub(crate) state: String,
+    /// The service.
+    pub(crate) subject: String,
+    pub(crate) text: String,
+}
+
+impl News {
+    pub(super) fn bounded(&self) -> Self {
+        let (state, subject) =
+            (cut(&self.state, WORD_BYTES_MAX), cut(&self.subject, WORD_BYTES_MAX));
+        Self { state, subject, text: cut(&self.text, LINE_BYTES_MAX) }
+    }
 }
 
 /// The headers and the body of a request.
@@ -82,6 +100,12 @@ impl Message {
     pub(super) fn test(status: &Status, id: String) -> Self {
         let text = format!("This is a test. The board {} can send alerts.", clean(&status.name));
         Self::plain(status, id, "test", "test", text)
+    }
+
+    pub(super) fn news(status: &Status, id: String, news: &News) -> Self {
+        let News { state, subject, text } = news.bounded();
+        let state = if state == "updated" { "updated" } else { "reverted" };
+        Self::plain(status, id, state, &format!("{subject} {state}"), text)
     }
 
     fn plain(
@@ -134,7 +158,7 @@ impl Message {
             }
             Format::Ntfy => {
                 let (priority, tag) = match self.state {
-                    "wrong" => ("high", "warning"),
+                    "wrong" | "reverted" => ("high", "warning"),
                     _ => ("default", "white_check_mark"),
                 };
                 let headers = vec![

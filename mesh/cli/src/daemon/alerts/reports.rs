@@ -11,7 +11,7 @@ use hedgerow_core::base::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Entry, Key, WORD_BYTES_MAX};
-use super::message::cut;
+use super::message::{News, cut};
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
@@ -72,6 +72,8 @@ pub(super) enum Publication {
     Entries { target: String, entries: Vec<(Key, Entry)> },
     /// These boards should send a test message to the target.
     Test { call: u64, target: String, boards: Vec<NodeId> },
+    /// This board should send the news to the target.
+    News { target: String, board: NodeId, news: News },
     /// The result of a test message.
     Tested { call: u64, target: String, failure: Option<String> },
 }

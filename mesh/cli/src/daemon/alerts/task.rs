@@ -2,6 +2,7 @@
 //!
 //! It runs on every board, also without a target, since each board reports the faults that only it knows.
 
+mod news;
 mod settings_error;
 mod store;
 mod test_message;
@@ -23,6 +24,7 @@ use self::store::{Store, Stored};
 use self::test_message::PendingTest;
 use super::deliver::{deliver, probe};
 use super::ledger::{Entry, Key, Ledger};
+use super::message::News;
 use super::notifier::{Attempt, Notifier, Snapshot};
 use super::overview;
 use super::reports::{
@@ -80,19 +82,25 @@ enum Purpose {
     Alert(Vec<(Key, Entry)>),
     Probe { began: Instant },
     Test { call: u64 },
+    News,
 }
 
-/// Starts the task. It ends with the node, or when the result is dropped.
-pub(crate) fn start(home: &Home, client: Client) -> JoinSet<Result<(), AskError>> {
-    let (mut task, calls) = (JoinSet::new(), client.alert_calls());
-    task.spawn(run(home.clone(), client, calls));
-    task
+/// Starts the task. It ends with the node, or when it is dropped. The sender takes news for all targets.
+pub(crate) fn start(
+    home: &Home,
+    client: Client,
+) -> (JoinSet<Result<(), AskError>>, mpsc::Sender<News>) {
+    let (mut task, calls, (sender, news)) =
+        (JoinSet::new(), client.alert_calls(), mpsc::channel(1));
+    task.spawn(run(home.clone(), client, calls, news));
+    (task, sender)
 }
 
 async fn run(
     home: Home,
     client: Client,
     mut calls: mpsc::Receiver<AlertCall>,
+    mut news: mpsc::Receiver<News>,
 ) -> Result<(), AskError> {
     let (_, mut events) = client.node_events();
     let mut alerts = Alerts::new(home, client).await?;
@@ -104,6 +112,10 @@ async fn run(
             Some(call) = calls.recv() => {
                 alerts.poll().await?;
                 alerts.answer(call).await?;
+            }
+            Some(news) = news.recv() => {
+                alerts.poll().await?;
+                alerts.spread(news).await?;
             }
             observed = events.next() => match observed {
                 Some(Observed::Event(stamped)) => alerts.observe(stamped.event).await?,
@@ -367,7 +379,10 @@ impl Alerts {
                 self.read_settings().await?;
                 self.send_test(call, target);
             }
-            Publication::Test { .. } => {}
+            Publication::News { target, board, news } if board == self.status.node => {
+                self.send_news(target, &news)
+            }
+            Publication::Test { .. } | Publication::News { .. } => {}
             Publication::Tested { call, target, failure } => {
                 self.record_test(call, &target, from, failure)
             }
@@ -388,6 +403,7 @@ impl Alerts {
         match purpose {
             Purpose::Alert(entries) => notifier.end(entries, failure, Instant::now()),
             Purpose::Probe { began } => notifier.probed(began, failure, Instant::now()),
+            Purpose::News => {}
             Purpose::Test { call } => {
                 notifier.tested(failure.clone(), Instant::now());
                 self.record_test(call, &target, self.status.node, failure.clone());

@@ -1,31 +1,15 @@
-//! Recognizes the job that `backup --schedule` creates, and opens its backups.
+//! Opens the backups of the job that `backup --schedule` creates.
 
 use std::sync::{Mutex, PoisonError};
 
-use hedgerow::control::schema::InstanceView;
-use hedgerow::orders::Revision;
 use hedgerow_backup::{Repository, Target};
 
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::scheduled::BACKUP;
 
 /// The secret of the job with the passphrase.
 pub(crate) const PASSPHRASE: &str = "BACKUP_PASSPHRASE";
-pub(crate) const AS_JOB: &str = "--as-job";
-pub(crate) const ABOUT: &str = "makes backups of the mesh";
-
-/// As [`is_backup_job`], but uses only data that every board has. The revisions are lost if the board of the job is
-/// lost.
-pub(crate) fn looks_like_backup_job(view: &InstanceView) -> bool {
-    view.job.is_some() && view.about == ABOUT
-}
-
-/// Whether `backup --schedule` has ordered this revision.
-pub(crate) fn is_backup_job(revision: &Revision) -> bool {
-    let mut words = revision.spec.command.iter();
-    revision.spec.later.job.as_ref().is_some_and(|job| job.reads_all)
-        && words.any(|it| **it == *AS_JOB)
-}
 
 /// Opens the backups of a job from this computer, with the passphrase and the credentials in its order. Blocks.
 ///
@@ -45,8 +29,8 @@ pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
         let found = revision.spec.env.iter().find(|(key, _)| **key == *name);
         found.map(|(_, value)| value.to_string())
     };
-    let dir = revision.spec.command.iter().map(|it| &**it).skip_while(|it| *it != AS_JOB).nth(1);
-    let found = dir.zip(variable(PASSPHRASE)).filter(|_| is_backup_job(&revision));
+    let dir = BACKUP.arguments(&revision).and_then(|it| it.into_iter().next());
+    let found = dir.zip(variable(PASSPHRASE));
     let (dir, passphrase) = found.ok_or_else(|| {
         Failure::new(Exit::NotFound, "not-found", format!("{job} is not a job that makes backups"))
     })?;

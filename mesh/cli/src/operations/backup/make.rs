@@ -20,8 +20,8 @@ use zeroize::Zeroizing;
 use super::contents::{
     self, DESCRIPTION, Description, Distrust, KEY_FILES, KEYS, Keys, PART, PARTS, STATE,
 };
-use super::job;
 use crate::base::exit::{self, Exit, Failure, Outcome};
+use crate::operations::scheduled::{BACKUP, PULL};
 
 /// How often a service is read, if its version changes each time.
 const READS_MAX: usize = 3;
@@ -201,11 +201,11 @@ async fn chosen(
 ) -> Outcome<(BTreeSet<String>, Option<String>)> {
     let (all, doubt) = orders.services_with_doubt().await?;
     let mut all = BTreeSet::from_iter(all);
-    // A job that makes backups belongs to a board and its disk, so no other mesh could run it.
+    // A job of `--schedule` belongs to a board, with its disk or its key, so no other mesh could run it.
     for name in all.clone() {
         if orders.find(&name).await?.is_some_and(|it| it.job.is_some())
             && let Ok(revision) = orders.present_revision(&name).await
-            && job::is_backup_job(&revision)
+            && [BACKUP, PULL].iter().any(|kind| kind.arguments(&revision).is_some())
         {
             all.remove(&name);
         }

@@ -16,7 +16,8 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::operations::backup::contents::{self, SavedState};
 use crate::operations::backup::plan::Plan;
-use crate::operations::backup::{job, looks_like_backup_job, restore};
+use crate::operations::backup::{job, restore};
+use crate::operations::scheduled::BACKUP;
 use crate::operations::states::{local, way_back};
 use crate::web::problem::{Answer, Body, Path};
 
@@ -69,7 +70,7 @@ async fn list(State(context): State<Context>, Path(path): Path<Service>) -> Answ
         let known = path.target(None).known(context).await?;
         let all: Vec<InstanceView> = context.client().get("/v1/instances").await?;
         let mut jobs = Vec::new();
-        for view in all.into_iter().filter(looks_like_backup_job).take(JOBS_MAX) {
+        for view in all.into_iter().filter(|it| BACKUP.looks_like(it)).take(JOBS_MAX) {
             let found = of_job(context, &view.instance, known.instances[0].service()).await;
             let (backups, failure) = found.unwrap_or_else(|it| (Vec::new(), Some(it.message)));
             jobs.push(BackupJob { job: view.instance, backups, failure });

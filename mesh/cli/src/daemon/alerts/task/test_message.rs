@@ -15,8 +15,8 @@ use crate::daemon::alerts::reports::{self, Publication};
 
 /// The maximum number of calls that wait for test messages. A further call replaces the oldest.
 const PENDING_TESTS_MAX: usize = 8;
-/// With this many deliveries in progress, a board sends no test message.
-const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
+/// With this many deliveries in progress, a board sends no test message and no news.
+pub(super) const DELIVERIES_MAX: usize = 3 * TARGETS_MAX;
 const ANSWER_TIMEOUT: Duration = DELIVERY_TIMEOUT.saturating_add(Duration::from_secs(3));
 
 /// A call that waits for the results of its test messages.
