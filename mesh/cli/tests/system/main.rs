@@ -19,6 +19,7 @@ mod bundle;
 mod clients;
 mod clock;
 mod clones;
+mod compose;
 mod conformance;
 mod containers;
 mod daily;

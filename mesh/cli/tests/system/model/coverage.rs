@@ -6,7 +6,8 @@ use super::deck::{Verb, parse};
 use super::sequences;
 
 /// Commands and routes that change nothing. So does each `GET` and `HEAD`.
-const READS_ONLY: &str = "alert ls, backup list, clusters, completion, delta inspect, diff, doctor, events, history, \
+const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose config, compose logs, compose ps, \
+    delta inspect, diff, doctor, events, history, \
     logs, mesh ls, nodes, ping, ps, resolve, states, stats, status, ticket ls, token ls, update keys, update status, \
     version, why, api POST /v1/services/{service}/source, api POST /v1/services/{service}/check-images, \
     api POST /v1/services/{service}/files/list, api POST /v1/services/{service}/files/read, \
@@ -27,13 +28,14 @@ const EXEMPT: [(&str, &str); 10] = [
 ];
 
 /// Commands and routes that the program calls itself, each with a step that does so.
-const CALLED_BY: [(&str, &str); 16] = [
+const CALLED_BY: [(&str, &str); 17] = [
     ("experiment-clients", "experiment"),
     ("socket POST /v1/alerts/test", "alert test"),
     ("socket POST /v1/clusters/{mesh}/backups", "backup fetch"),
     ("socket POST /v1/data", "prune"),
     ("socket POST /v1/files", "run"),
     ("socket POST /v1/image", "run"),
+    ("socket POST /v1/jobs/pull/{service}", "pull $SERVICE --schedule"),
     ("socket POST /v1/leave", "leave"),
     ("socket POST /v1/order", "stop"),
     ("socket POST /v1/pull", "pull"),

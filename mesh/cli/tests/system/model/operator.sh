@@ -8,6 +8,7 @@ export HEDGEROW_NO_MDNS=true NO_PROXY='*' no_proxy='*'
 
 hedgerow() {
   case $1 in backup | restore) local -x HEDGEROW_PASSPHRASE_FILE=$PWD/passphrase ;; esac
+  [ "$1" != compose ] || local -x COMPOSE_FILE=$SERVICE/compose.yaml
   when_ready "$PROGRAM" -o json "$@"
 }
 

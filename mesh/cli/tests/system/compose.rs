@@ -1,0 +1,242 @@
+//! `hedgerow compose` does what `docker compose` does, and `pull --schedule` updates without an operator.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use hedgerow_testkit::{Outcome, finish_within, until};
+use serde_json::Value;
+
+use crate::harness::containers::Home;
+use crate::harness::docker::Docker;
+
+const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/compose");
+const IMAGE: &str = "127.0.0.1:5000/mosquitto:2";
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(900);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// A database that does not start while it has a lock file, and a client in another container.
+const FRAGILE: &str = r#"
+name: shop
+services:
+  db:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: sh -c '[ ! -e /data/lock ] && [ -z "$$BAD" ] && exec httpd -f -p 80 -h /data'
+    volumes: ["./data:/data"]
+    restart: always
+    stop_signal: SIGKILL
+  web:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: sleep 1000
+    environment: { PRICE: "5$$", MODE: "022", TEXT: "a: \"b\"\n", NOTHING: "null" }
+    stop_signal: SIGKILL
+    depends_on: [db]
+  tool:
+    image: 127.0.0.1:5000/mosquitto:2
+    command: sleep 1000
+    stop_signal: SIGKILL
+    profiles: [tools]
+"#;
+
+/// The folder of a compose file, beside the first board.
+struct Project {
+    home: Home,
+    folder: PathBuf,
+}
+
+impl Project {
+    fn new(home: Home) -> Self {
+        let folder = home.dir.path().join("shop");
+        fs::create_dir_all(folder.join("data")).unwrap();
+        fs::write(folder.join("data/rows"), "first\n").unwrap();
+        fs::write(folder.join("compose.yaml"), FRAGILE).unwrap();
+        Self { home, folder }
+    }
+
+    /// A command line of `hedgerow`, as a shell reads it.
+    fn hedgerow(&self, line: &str) -> Outcome {
+        self.shell(&format!("exec \"$0\" {line}"))
+    }
+
+    /// In this script, `$0` is the program.
+    fn shell(&self, script: &str) -> Outcome {
+        let (mut command, board) = (self.home.lan.enter(0), &self.home.boards[0]);
+        command.args(["sh", "-c", script]).arg(&board.program);
+        command.env("HEDGEROW_HOME", &board.home).current_dir(&self.folder);
+        finish_within(command, "", COMMAND_TIMEOUT)
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let outcome = self.hedgerow(line);
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+        outcome.out
+    }
+
+    fn running(&self) -> String {
+        self.ok("compose ps --status running --services").replace('\n', " ").trim().to_owned()
+    }
+
+    /// Moves the tag to an image with this variable.
+    fn push(&self, variable: &str) {
+        let layout = self.home.dir.path().join("image/image").display().to_string();
+        let script = format!(
+            "umoci config --image {layout}:new --tag next --config.env {variable} && \
+             skopeo copy --dest-tls-verify=false oci:{layout}:next docker://{IMAGE}"
+        );
+        self.home.lan.shell(0, &script);
+    }
+}
+
+#[test]
+fn everyday_commands_give_the_same_containers_and_data_as_with_docker() {
+    let Some(home) = Home::with_one_board("wan") else { return };
+    let Some(docker) = Docker::start(&home.lan, 1) else { return };
+    let script = |host: usize| {
+        let folder = home.dir.path().join(format!("side-{host}"));
+        let image = home.dir.path().join("image/image");
+        let copy = format!(
+            "mkdir {0} && cp -a {HERE}/compose.yaml {1} {0}",
+            folder.display(),
+            image.display()
+        );
+        home.lan.shell(host, &copy);
+        let mut command = home.lan.enter(host);
+        command.arg(format!("{HERE}/everyday.sh")).current_dir(folder).env("LAYOUT", "image");
+        command.env("IMAGE", format!("127.0.0.1:5000/side-{host}:1"));
+        command
+    };
+    let (mut ours, mut theirs) = (script(0), script(1));
+    ours.arg(&home.boards[0].program).arg("--home").arg(&home.boards[0].home).arg("compose");
+    docker.set_env(theirs.arg("docker-compose"));
+    let run = |command: Command| finish_within(command, "", SCRIPT_TIMEOUT);
+    let (ours, theirs) = thread::scope(|scope| {
+        let theirs = scope.spawn(|| run(theirs));
+        (run(ours), theirs.join().unwrap())
+    });
+    println!("Docker:\n{}\n{}\nHedgerow:\n{}\n{}", theirs.out, theirs.err, ours.out, ours.err);
+    assert_eq!((theirs.code, ours.code), (Some(0), Some(0)));
+    for (number, (ours, theirs)) in ours.out.split("\n$ ").zip(theirs.out.split("\n$ ")).enumerate()
+    {
+        assert_eq!(ours, theirs, "step {number}");
+    }
+    // Two sides that fail in the same way would be equal, too.
+    assert!(ours.out.contains("version 2, moin\nphoto\nmore\nfirst settings\none\nrepaired\n"));
+    assert!(ours.out.contains("version 3\nempty\n"));
+}
+
+#[test]
+fn a_one_off_command_repairs_a_project_that_keeps_failing() {
+    let Some(shop) = Home::with_cgroup_2("wan", "script").map(Project::new) else { return };
+    shop.ok("compose up -d");
+    shop.ok("compose exec db sh -c 'echo second >>/data/rows; touch /data/lock'");
+    assert_eq!(shop.hedgerow("compose restart db").code, Some(1));
+    shop.ok("compose run --rm db mv /data/lock /data/unlocked");
+    until("both containers run", || shop.running() == "db web");
+    assert_eq!(shop.hedgerow("compose run --rm db missing").code, Some(127));
+    let at_terminal = "$0 compose run --rm db sh -c 'test -t 0 && echo yes'";
+    let output = shop.shell(&format!("script -qec \"{at_terminal}\" /dev/null"));
+    assert!(output.out.contains("yes"), "{output:?}");
+
+    // The standby has what a command wrote while the project was down, and starts no stopped container.
+    shop.ok("compose down");
+    shop.ok("compose run --rm db sh -c 'echo third >>/data/rows'");
+    assert_eq!(shop.home.service(0)["state"], "stopped");
+    shop.ok("compose start db");
+    shop.home.until(0, "it is protected", |it| it["ready"] == true);
+    shop.ok("failover shop");
+    until("only the database runs", || {
+        shop.hedgerow("compose ps --status running --services").out == "db\n"
+    });
+    assert!(shop.ok("ps shop").contains("shop/web  stopped"));
+    shop.ok("start shop");
+    assert_eq!(shop.ok("compose exec web wget -qO- db/rows"), "first\nsecond\nthird\n");
+}
+
+#[test]
+fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let config = shop.ok("compose config");
+    assert!(config.contains(r#"PRICE: "5$$""#) && config.contains(r#"MODE: "022""#), "{config}");
+    fs::write(shop.folder.join("again.yaml"), &config).unwrap();
+    assert_eq!(shop.ok("compose -f again.yaml config"), config);
+    assert!(shop.ok("compose -p other config").starts_with("name: other\n"));
+    shop.hedgerow("-o json compose up").failure(2, "usage");
+    shop.hedgerow("-o json compose start").failure(4, "not-found");
+
+    shop.ok("run --keep disk");
+    shop.ok("compose exec db sh -c 'echo second >>/data/rows'");
+    shop.hedgerow("-o json compose stop cache").failure(4, "not-found");
+    shop.hedgerow("-o json compose run --rm -v /tmp:/backup db ls").failure(2, "usage");
+    let message = shop.hedgerow("-o json compose down -v").failure(1, "leaves-data");
+    assert!(message.contains("show shop --to"), "{message}");
+    shop.ok("compose up -d");
+    assert!(!shop.ok("history shop").contains("2 present"), "`up` has kept the option of `run`");
+
+    // A migration must not run with the old image.
+    shop.push("VERSION=2");
+    shop.ok("compose pull");
+    shop.hedgerow("-o json compose run --rm db ls").failure(1, "conflict");
+
+    shop.ok("-v compose down");
+    assert_eq!(shop.home.service(0)["state"], "stopped", "that -v is --verbose");
+    shop.ok("down");
+    shop.ok("compose up -d");
+    assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\nsecond\n");
+
+    // A one-off container ends with its command, and leaves nothing behind.
+    shop.shell("$0 compose run --rm db sh -c 'while echo; do sleep 1; done' | head -n 1");
+    let bundles = shop.home.boards[0].home.join("services/shop/.hedgerow-containers/bundles");
+    until("its files are removed", || fs::read_dir(&bundles).unwrap().count() == 2);
+
+    shop.ok("compose stop");
+    shop.hedgerow("-o json compose run --rm tool ls").failure(2, "usage");
+    shop.ok("compose --profile tools run --rm tool ls");
+    shop.ok("compose start");
+    assert_eq!(shop.running(), "db web");
+}
+
+#[test]
+fn a_schedule_tries_newer_images_and_reports_each_result() {
+    let Some(shop) = Home::new("wan", "").map(Project::new) else { return };
+    // Another board than that of the job has the target.
+    let (file, settings) =
+        (shop.folder.join("alerts"), shop.home.boards[1].home.join("hedgerow.toml"));
+    let mut settings = fs::File::options().append(true).create(true).open(settings).unwrap();
+    writeln!(settings, "[[alert]]\ncommand = 'cat >>{0}; echo >>{0}'", file.display()).unwrap();
+    let alert = |state: &str| {
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let mut all = text.lines().filter_map(|it| serde_json::from_str::<Value>(it).ok());
+        all.find(|it| it["state"] == state).map(|it| it["text"].as_str().unwrap().to_owned())
+    };
+    until("the first board knows the target", || shop.hedgerow("alert ls").out.contains("pi-1"));
+    let version = || shop.ok("compose exec web sh -c 'echo $VERSION'");
+
+    shop.ok("compose up -d");
+    shop.hedgerow("-o json pull --schedule '0 4 29 2 *' --job shop").failure(1, "conflict");
+    shop.push("VERSION=2");
+    shop.ok("pull --schedule '0 4 29 2 *'");
+    assert_eq!(version(), "\n", "nothing changes before the due time");
+    shop.ok("start pull-shop");
+    assert_eq!(version(), "2\n");
+    until("the update is reported", || alert("updated").is_some_and(|it| it.contains(IMAGE)));
+
+    shop.push("BAD=yes");
+    shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");
+    until("the failed trial is reported", || alert("reverted").is_some());
+    assert_eq!(version(), "2\n");
+
+    // Neither a guessed token nor the job of another board gives an order.
+    let guess = "HEDGEROW_SERVICE=pull-shop READER_TOKEN=guess";
+    let (program, home) =
+        (shop.home.boards[0].program.display(), shop.home.boards[0].home.display());
+    let output =
+        shop.home.lan.output(0, &format!("{guess} {program} --home {home} pull --as-job shop"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("only the job"), "{output:?}");
+    shop.ok("pull --schedule '0 4 29 2 *' --board pi-2 --job keyless");
+    shop.hedgerow("-o json start keyless").failure(1, "job-failed");
+    assert!(shop.ok("logs keyless").contains("operator"));
+}
