@@ -14,12 +14,12 @@ import { bind, button, callout, loading, prose } from "./widgets.js";
 /** @typedef {{text: string, version: string, needs_restart: boolean}} Stored */
 /** `stored` is the version on which the typed text is based. @typedef {{key: string, file: string, stored: Stored}} Draft */
 
-/** It outlives its dialog, so that a slip of the Escape key loses nothing. @type {Draft | null} */
-let last = null;
+/** A changed draft outlives its dialog, so that a slip of the Escape key loses nothing. @type {Map<string, Draft>} */
+const drafts = new Map();
 
 /** A draft may have secrets, so it ends with the session. */
 export function dropFileDraft() {
-  last = null;
+  drafts.clear();
 }
 
 /** A text area has only line feeds. @param {string} text */
@@ -52,8 +52,10 @@ export async function editFile(instance, path) {
   openDialog(dialog);
   try {
     const [key, stored] = [`${instance}/${path}`, await read(instance, path)];
-    if (last?.key !== key || !isChanged(last)) last = { key, file: asTyped(stored.text), stored };
-    Object.assign(dialog, editor(instance, path, last, dialog));
+    for (const old of drafts.values()) if (!isChanged(old)) drafts.delete(old.key);
+    const draft = drafts.get(key) ?? { key, file: asTyped(stored.text), stored };
+    drafts.set(key, draft);
+    Object.assign(dialog, editor(instance, path, draft, dialog));
   } catch (failure) {
     error = messageOf(failure);
   }
@@ -90,7 +92,7 @@ function editor(instance, path, draft, dialog) {
     redraw();
   };
   const discard = () => {
-    dropFileDraft();
+    drafts.delete(draft.key);
     closeDialog();
   };
   return {

@@ -12,6 +12,8 @@ const UNUSED_MS_MAX = 60_000;
 const RETRY_MS = 5000;
 /** Of the six connections of a browser, the others are for the streams and for orders. */
 const LOADING_MAX = 3;
+/** Matches the key of an answer for which the server unlocks backups. */
+const ABOUT_BACKUPS = /\/backups\/list\{|"backup":\{/;
 
 export const store = {
   /** @type {Session | null} */
@@ -79,9 +81,9 @@ export function load(path, everyMs, body) {
   return entry.data === undefined && store.broken ? { data: undefined, error: store.broken } : entry;
 }
 
-/** Has every answer asked again, because something has changed. */
+/** Has the answers asked again, because something has changed. Not those about backups: each costs the server 64 MiB. */
 export function reload() {
-  for (const entry of answers.values()) entry.isOutdated = true;
+  for (const [key, entry] of answers) entry.isOutdated ||= !ABOUT_BACKUPS.test(key);
   redraw();
 }
 

@@ -250,6 +250,8 @@ impl Site {
         if target.is_dir() {
             target.extend(&details.name);
         }
+        let selected = details.selected.as_deref().and_then(|it| first_replaced(&target, it));
+        let target = selected.unwrap_or(target);
         let target = Resolution::of(&target).map_or(target, |it| it.real);
         let path = match target.strip_prefix(&state) {
             Ok(inside) => inside.to_owned(),
@@ -372,6 +374,22 @@ impl Site {
             None => Ok((service.canonicalize()?, path.to_owned())),
         }
     }
+}
+
+/// `selected` below `top`, or the file that is in place of a folder above it. None: a link or `..` may lead elsewhere.
+fn first_replaced(top: &Path, selected: &str) -> Option<PathBuf> {
+    let mut path = top.to_owned();
+    for part in Path::new(selected).components() {
+        if path.is_file() {
+            break;
+        }
+        let Component::Normal(name) = part else { return None };
+        path.push(name);
+        if path.is_symlink() {
+            return None;
+        }
+    }
+    Some(path)
 }
 
 /// A path of a container that does not run. Only its volumes exist then.

@@ -2,8 +2,10 @@
 //!
 //! Unlike `cp`, this does not go through a container. So it also reaches a read-only mount, and a service that crashes.
 
+use std::collections::BTreeSet;
 use std::io::{Cursor, PipeReader, Read};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hedgerow::control::schema::{InstanceView, NodeView, ServiceState};
@@ -24,7 +26,7 @@ use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::OrderResult;
 use crate::operations::backup::counted;
-use crate::operations::backup::files::Origin;
+use crate::operations::backup::files::{self, Origin};
 use crate::operations::target::{self, Target};
 use crate::operations::{copy, remote};
 
@@ -38,6 +40,9 @@ const ATTEMPTS_MAX: usize = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// The major and minor number of the first release that knows [`CopyDetails::data_path`].
 const FIRST_RELEASE: [u32; 2] = [0, 4];
+
+/// The instances that have a [`Turn`].
+static CHANGING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// `VOLUME/PATH`, or a path in the state folder of a process. Empty: the top.
 #[derive(Clone, Default, Debug, Deserialize)]
@@ -67,6 +72,9 @@ struct Place {
     view: InstanceView,
     board: NodeView,
 }
+
+/// The right to change an instance. Otherwise one change could start the instance while another one writes.
+struct Turn(String);
 
 /// Reads a small file of UTF-8.
 pub(crate) async fn read_text(
@@ -136,8 +144,17 @@ pub(crate) async fn restore(
     }
     let spec = Place::find(context, name).await?.spec(context).await?;
     let volume = spec.containers().and(path.0.split('/').next()).unwrap_or_default();
+    // This check spares the service a stop.
+    let (opened, found) = origin.open(context).await?;
+    let wanted = Path::new(&path.0).to_owned();
+    let listed = opened.read(move |state| files::list(state, &wanted, false, 0)).await?;
+    if listed.is_none() {
+        return Err(files::not_found(context, &found, Path::new(&path.0)));
+    }
+    let selected = path.0[volume.len()..].trim_start_matches('/');
     let write = async |place: &Place| {
-        let details = place.details(volume);
+        let mut details = place.details(volume);
+        details.selected = Some(selected.to_owned());
         let unpack = async |archive: PipeReader| place.put(context, &details, archive).await;
         origin.extract(context, (path.as_ref(), Path::new(volume)), unpack).await
     };
@@ -168,6 +185,8 @@ async fn change<T>(
         let written = write(&place).await?;
         copy::confirm(context, &place.view.instance, Some(place.view.epoch)).await.map(|()| written)
     };
+    let _turn = Turn::take(Place::find(context, name).await?.view.instance)?;
+    // The change before this one may have ended since that look.
     let place = Place::find(context, name).await?;
     let is_alone = context.orders().instances_of(place.view.service()).await?.len() == 1;
     place.check_writable(is_alone || spec.later.placement.is_sharded)?;
@@ -183,8 +202,11 @@ async fn change<T>(
     let exact = format!("{}.{}", view.service(), view.ordinal);
     let (orders, instance) =
         (context.orders(), Name::capped(if is_alone { &view.instance } else { &exact }));
-    orders.stop(&instance).await?;
-    let written = async { confirmed(Place::find(context, name).await?).await }.await;
+    // A stop can fail after its order was accepted, so the start follows in each case.
+    let written = match orders.stop(&instance).await {
+        Ok(_) => async { confirmed(Place::find(context, name).await?).await }.await,
+        Err(error) => Err(Failure::from(error)),
+    };
     match (written, orders.start(&instance).await) {
         (Ok(written), Ok(_)) => Ok((written, format!(" {} runs again.", view.instance))),
         (Ok(written), Err(error)) => {
@@ -196,6 +218,22 @@ async fn change<T>(
             let message = format!("{}. {} does not run: {error}", failure.message, view.instance);
             Err(Failure { message, ..failure })
         }
+    }
+}
+
+impl Turn {
+    fn take(instance: String) -> Outcome<Self> {
+        if CHANGING.lock().unwrap_or_else(PoisonError::into_inner).insert(instance.clone()) {
+            return Ok(Self(instance));
+        }
+        let message = format!("another change of {instance} is under way: try again after that");
+        Err(Failure::new(Exit::Failed, "busy", message))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        CHANGING.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
     }
 }
 

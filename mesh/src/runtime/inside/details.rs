@@ -60,6 +60,9 @@ pub struct CopyDetails {
     pub data_path: Option<String>,
     /// The BLAKE3 hash, in hexadecimal, that the file at the destination must have. Otherwise nothing is written.
     pub replaces: Option<String>,
+    /// The archive changes only this path below the destination. A stopped service then secures no other files for its states.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selected: Option<String>,
 }
 
 /// What is at a [`CopyDetails::data_path`].

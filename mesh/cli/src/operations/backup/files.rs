@@ -143,7 +143,13 @@ impl Saved {
             (Err(_), Some((service, ordinal))) => (plan(service)?, ordinal),
             (found, _) => (found?, 0),
         };
-        plan.warnings.iter().for_each(|it| context.note(&format!("warning: {it}")));
+        for warning in &plan.warnings {
+            if context.is_command_line() {
+                context.note(&format!("warning: {warning}"));
+            } else {
+                context.warn(warning);
+            }
+        }
         let none = || {
             Failure::new(Exit::NotFound, "not-found", format!("the backup has no data of {name}"))
         };

@@ -94,11 +94,15 @@ pub(crate) async fn service(
         orders.scale(&Name::capped(&chosen.name), shards.into()).await?;
     }
     let is_stopped = stopped.len() >= count.into();
+    let warn = |name: &str| context.warn(&format!("{name} is stopped, as it was in the backup"));
     if is_stopped {
         orders.stop(&Name::capped(&chosen.name)).await?;
+        warn(&chosen.name);
     } else {
         for ordinal in stopped {
-            orders.stop(&Name::capped(&format!("{}.{ordinal}", chosen.name))).await?;
+            let instance = format!("{}.{ordinal}", chosen.name);
+            orders.stop(&Name::capped(&instance)).await?;
+            warn(&instance);
         }
     }
     others.push(present);

@@ -9,7 +9,7 @@ use hedgerow::orders::Board as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::work::{Order, Ordered, ask, plain};
+use super::work::{Order, Ordered, ask_backups, plain};
 use super::{Service, about};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -77,7 +77,7 @@ async fn list(State(context): State<Context>, Path(path): Path<Service>) -> Answ
         }
         Ok(jobs)
     };
-    ask(&context, list).await.map(Json)
+    ask_backups(&context, list).await.map(Json)
 }
 
 async fn of_job(

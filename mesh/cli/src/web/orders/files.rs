@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::backups::WhichBackup;
-use super::work::{Order, Ordered, ask};
+use super::work::{Order, Ordered, ask, ask_backups};
 use super::{Service, about};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -141,6 +141,7 @@ async fn list(
     Path(Service { service }): Path<Service>,
     Body(WhichFolder { path, state, backup }): Body<WhichFolder>,
 ) -> Answer<FolderListing> {
+    let is_backup = backup.is_some();
     let list = async move |context: &Context| {
         let Some((origin, _)) = origin(context, &service, state, backup).await? else {
             let listing = Reader::open(context, &service, &path).await?.listing;
@@ -155,6 +156,9 @@ async fn list(
         let is_cut = all.len() > max;
         Ok(FolderListing { entries: all.into_iter().take(max).map(Into::into).collect(), is_cut })
     };
+    if is_backup {
+        return ask_backups(&context, list).await.map(Json);
+    }
     ask(&context, list).await.map(Json)
 }
 

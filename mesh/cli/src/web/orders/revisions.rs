@@ -212,7 +212,15 @@ async fn source(
     .await
 }
 
-async fn links(State(context): State<Context>, Path(path): Path<Service>) -> Answer<Vec<String>> {
+async fn links(
+    State(context): State<Context>,
+    Extension(role): Extension<Role>,
+    Path(path): Path<Service>,
+) -> Answer<Vec<String>> {
+    // A host in a label may be a value of `.env`.
+    if matches!(role, Role::Read) {
+        return Ok(Json(Vec::new()));
+    }
     let name = path.service.to_string();
     ask(&context, async move |it| links::behind_proxy(it, &name).await).await.map(Json)
 }

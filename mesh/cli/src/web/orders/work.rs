@@ -49,6 +49,7 @@ const DOWNLOAD_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 static ORDERS: Semaphore = Semaphore::const_new(ORDERS_MAX);
 static URGENT: Semaphore = Semaphore::const_new(URGENT_MAX);
 static READS: Semaphore = Semaphore::const_new(READS_MAX);
+static BACKUP_READS: Semaphore = Semaphore::const_new(1);
 
 /// A request that gives an order.
 pub(super) struct Order {
@@ -166,6 +167,17 @@ pub(super) async fn ask<T: Send + 'static>(
 ) -> Result<T, Problem> {
     let permit = timeout(READ_TIMEOUT, READS.acquire()).await.ok().and_then(Result::ok);
     let permit = permit.ok_or_else(|| busy("busy", READS_MAX, "requests wait for boards"))?;
+    let context = context.for_caller(|_| {});
+    on_own_thread(permit, async move || work(&context).await).await
+}
+
+/// As [`ask`], for a request that opens backups. It has a slot of its own, so a slow target delays no other request.
+pub(super) async fn ask_backups<T: Send + 'static>(
+    context: &Context,
+    work: impl AsyncFnOnce(&Context) -> Outcome<T> + Send + 'static,
+) -> Result<T, Problem> {
+    let permit = BACKUP_READS.try_acquire();
+    let permit = permit.map_err(|_| busy("busy", 1, "request reads backups"))?;
     let context = context.for_caller(|_| {});
     on_own_thread(permit, async move || work(&context).await).await
 }
