@@ -7,6 +7,9 @@ use hedgerow_core::service::containers::Container;
 
 /// A container with this label is prepared, but not started.
 pub const LABEL: &str = "hedgerow.stopped";
+/// The value of [`LABEL`] for a container with a profile that has never run in its service, such as a tool for one-off
+/// commands. It starts only on demand, and not with the whole service.
+pub const ON_DEMAND: &str = "on-demand";
 /// No container name has a space, so an older supervisor refuses such a request.
 const PREFIX: &str = "stop ";
 
@@ -18,6 +21,11 @@ pub fn request(container: &str) -> String {
 /// The container that this argument stops. None: it asks for a restart.
 pub(super) fn requested(argument: &str) -> Option<&str> {
     argument.strip_prefix(PREFIX)
+}
+
+/// Whether the order marks this container as [`ON_DEMAND`].
+pub fn is_on_demand(container: &Container) -> bool {
+    container.options().labels.get(LABEL).is_some_and(|it| it == ON_DEMAND)
 }
 
 /// Whether the order leaves this container stopped.

@@ -5,7 +5,8 @@
 //! and the data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::path::Path;
+use std::{env, fs, io};
 
 use hedgerow_containers::stopped;
 use hedgerow_core::base::bounded::Text;
@@ -14,7 +15,9 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_images::is_path;
 
 use super::left_behind::volumes_of;
-use super::{Error, Orders, Progress, Result, Resume, Revision, Run, Started, images};
+use super::{
+    Error, Orders, Progress, Result, Resume, Revision, Run, Source, Started, images, imports,
+};
 
 /// The kind of record with the [`Downloads`] of a service.
 const DOWNLOADS: &str = "downloads";
@@ -95,6 +98,7 @@ impl Orders {
     pub async fn remove_with_volumes(&self, service: &str, named: &[String]) -> Result<()> {
         if self.find(service).await?.is_some() {
             let revision = self.present_revision(service).await?;
+            self.check_originals(service, &revision, named)?;
             if let Some(mut all) = revision.spec.containers() {
                 let mut others = volumes_of(&all);
                 others.retain(|name| all.can_write(name) && !named.contains(name));
@@ -118,6 +122,27 @@ impl Orders {
         Ok(())
     }
 
+    /// Refuses if the original of an import is gone, so that its volume may have the only copy.
+    fn check_originals(&self, service: &str, revision: &Revision, named: &[String]) -> Result<()> {
+        let file = imports::origin(self, service).unwrap_or_default();
+        let folder = file.parent().unwrap_or(Path::new("."));
+        for (volume, path) in &revision.written.imports {
+            let path = folder.join(path);
+            let is_gone = match fs::read_dir(&path) {
+                Ok(mut entries) => entries.next().is_none(),
+                Err(error) => error.kind() == io::ErrorKind::NotFound,
+            };
+            if is_gone && !named.contains(volume) {
+                let parts = format!(
+                    "The volume `{volume}` has the files of {}, which is missing or empty now",
+                    path.display()
+                );
+                return Err(Error::LeavesData { name: service.to_owned(), parts });
+            }
+        }
+        Ok(())
+    }
+
     fn downloads(&self, service: &str) -> Downloads {
         let json = fs::read(self.record_path(service, DOWNLOADS)).unwrap_or_default();
         serde_json::from_slice(&json).unwrap_or_default()
@@ -130,6 +155,12 @@ impl Revision {
         let all = self.spec.containers().unwrap_or_default().containers;
         all.into_iter().filter(stopped::is_ordered).map(|it| it.name).collect()
     }
+
+    /// Those of the stopped containers that a start of the whole service leaves out, such as the tool of a one-off command.
+    pub fn on_demand_containers(&self) -> BTreeSet<String> {
+        let all = self.spec.containers().unwrap_or_default().containers;
+        all.into_iter().filter(stopped::is_on_demand).map(|it| it.name).collect()
+    }
 }
 
 /// Applies [`Run::stopped`] and [`Run::kept_images`]. Call it before the images are looked up.
@@ -140,6 +171,7 @@ pub(super) async fn apply(
     all: &mut Containers,
 ) -> Result<()> {
     leave_stopped(all, &run.stopped);
+    mark_on_demand(orders, run, service, all).await?;
     if run.kept_images.is_empty() || orders.find(service).await?.is_none() {
         return Ok(());
     }
@@ -168,12 +200,41 @@ pub(super) async fn apply(
     Ok(())
 }
 
+/// Marks the stopped containers that have a profile, unless they are a regular part of the present revision.
+async fn mark_on_demand(
+    orders: &Orders,
+    run: &Run,
+    service: &str,
+    all: &mut Containers,
+) -> Result<()> {
+    let Source::Compose(files) = &run.source else { return Ok(()) };
+    if run.stopped.is_empty() {
+        return Ok(());
+    }
+    let mut tools = files.resolve(&|name: &str| env::var(name).ok())?.services;
+    tools.retain(|it| !it.profiles.is_empty() && run.stopped.contains(&it.name));
+    if !tools.is_empty() && orders.find(service).await?.is_some() {
+        let present = orders.present_revision(service).await?.spec.containers().unwrap_or_default();
+        for regular in present.containers.iter().filter(|it| !stopped::is_on_demand(it)) {
+            tools.retain(|it| it.name != regular.name);
+        }
+    }
+    for container in &mut all.containers {
+        if tools.iter().any(|it| it.name == container.name) {
+            let label = (stopped::LABEL.to_owned(), stopped::ON_DEMAND.to_owned());
+            container.change_options(|it| it.labels.extend([label]));
+        }
+    }
+    Ok(())
+}
+
 fn leave_stopped(all: &mut Containers, names: &BTreeSet<String>) {
     for container in &mut all.containers {
-        if names.contains(&container.name) {
+        let (stops, is_stopped) = (names.contains(&container.name), stopped::is_ordered(container));
+        if stops && !is_stopped {
             let label = (stopped::LABEL.to_owned(), "true".to_owned());
             container.change_options(|it| it.labels.extend([label]));
-        } else if stopped::is_ordered(container) {
+        } else if is_stopped && !stops {
             container.change_options(|it| drop(it.labels.remove(stopped::LABEL)));
         }
     }

@@ -1,9 +1,10 @@
 //! Tries newer images for the job of `pull --schedule`. The agent gives the orders, so the operator's key stays in its data
 //! folder. The job decides only when that happens, and only for the services in its signed order.
 
+use std::collections::BTreeSet;
 use std::thread;
 
-use hedgerow::control::schema::ServiceState;
+use hedgerow::control::schema::{ContainerState, ServiceState};
 use hedgerow::net::{Client, PullCall};
 use hedgerow::orders::{Error, Progress};
 use tokio::sync::mpsc;
@@ -15,6 +16,7 @@ use crate::base::runtime::block_on;
 use crate::daemon::alerts::News;
 use crate::operations::revisions::{pulled, without_trial};
 use crate::operations::scheduled::PULL;
+use crate::operations::target;
 
 /// Starts the task. It ends when the result is dropped.
 pub(super) fn start(context: &Context, client: &Client, news: mpsc::Sender<News>) -> JoinSet<()> {
@@ -40,6 +42,17 @@ pub(super) fn start(context: &Context, client: &Client, news: mpsc::Sender<News>
     task
 }
 
+/// The failed run of the job is the alert.
+fn refuse_stopped(containers: &BTreeSet<String>) -> Outcome {
+    if containers.is_empty() {
+        return Ok(());
+    }
+    let names = Vec::from_iter(containers.iter().map(String::as_str)).join(", ");
+    Err(Failure::failed(format!(
+        "it gets no update while it has stopped containers: {names}. `compose up -d` starts or removes them"
+    )))
+}
+
 /// Returns a sentence for the log of the job.
 async fn pull(
     context: &Context,
@@ -54,11 +67,23 @@ async fn pull(
     }
     let (views, revision) =
         (orders.instances_of(service).await?, orders.present_revision(service).await?);
-    let is_stopped = !revision.stopped_containers().is_empty()
-        || views.iter().all(|it| it.service_state() == ServiceState::Stopped);
+    let is_stopped = views.iter().all(|it| it.service_state() == ServiceState::Stopped);
     if let Some(why) = without_trial(&revision).or(is_stopped.then_some("it is stopped")) {
         return Ok(format!("{service} is left out, because {why}."));
     }
+    // An update would start a container that `compose stop` has stopped, and would give the others no full trial.
+    let mut stopped = revision.stopped_containers();
+    for (instance, detail) in target::details(context, Some(service)).await {
+        if views
+            .iter()
+            .any(|it| it.instance == instance && it.service_state() == ServiceState::Running)
+        {
+            let found =
+                detail.containers.into_iter().filter(|it| it.state == ContainerState::Stopped);
+            stopped.extend(found.map(|it| it.name));
+        }
+    }
+    refuse_stopped(&stopped)?;
     let (state, result) = match orders.pull(service).await {
         Ok(it) if it.images.is_empty() => return Ok(pulled(service, &it.images)),
         Ok(it) => ("updated", Ok(pulled(service, &it.images))),

@@ -168,6 +168,10 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.hedgerow("-o json compose start").failure(4, "not-found");
 
     shop.ok("run --keep disk");
+    // The volume has the only copy of a folder that was moved away.
+    fs::rename(shop.folder.join("data"), shop.folder.join("moved")).unwrap();
+    shop.hedgerow("-o json compose down -v").failure(1, "leaves-data");
+    fs::rename(shop.folder.join("moved"), shop.folder.join("data")).unwrap();
     shop.ok("compose exec db sh -c 'echo second >>/data/rows'");
     shop.hedgerow("-o json compose stop cache").failure(4, "not-found");
     shop.hedgerow("-o json compose run --rm -v /tmp:/backup db ls").failure(2, "usage");
@@ -184,6 +188,7 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.ok("-v compose down");
     assert_eq!(shop.home.service(0)["state"], "stopped", "that -v is --verbose");
     shop.ok("down");
+    assert!(shop.ok("compose down -v").contains("nothing"), "the folder keeps its data");
     shop.ok("compose up -d");
     assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\nsecond\n");
 
@@ -197,6 +202,25 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.ok("compose --profile tools run --rm tool ls");
     shop.ok("compose start");
     assert_eq!(shop.running(), "db web");
+    shop.ok("compose down");
+    shop.ok("compose --profile tools run --rm tool ls");
+    shop.ok("start shop");
+    assert_eq!(shop.running(), "db web", "the tool stays stopped");
+
+    // Without a change, `up` with a name restarts nothing.
+    shop.ok("compose up -d");
+    shop.ok("compose exec db touch /tmp/mark");
+    shop.ok("compose stop web");
+    shop.ok("compose up -d db");
+    shop.ok("compose exec db test -e /tmp/mark");
+    assert_eq!(shop.running(), "db");
+
+    fs::write(shop.folder.join("data/rows"), "edited here\n").unwrap();
+    for line in ["compose start", "compose restart web"] {
+        let outcome = shop.hedgerow(line);
+        let words = Vec::from_iter(outcome.err.split_whitespace()).join(" ");
+        assert!(words.contains("sends no files") && words.contains("compose up -d"), "{outcome:?}");
+    }
 }
 
 #[test]

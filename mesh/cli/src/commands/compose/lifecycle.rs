@@ -2,10 +2,12 @@
 
 use hedgerow::control::schema::ContainerState;
 use hedgerow::orders::{Error, Revision};
+use hedgerow_compose::{Known, Options};
 
-use super::project::{Live, Project, Set, in_order, with_dependencies};
+use super::project::{Live, Project, Set, in_order, variable, with_dependencies};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::output::OrderResult;
+use crate::commands::service::lifecycle::warn_of_edits;
 use crate::operations::service::lifecycle::{restart_target, start_one, stop_container, stop_one};
 use crate::operations::service::{show_stuck, started_result};
 
@@ -35,6 +37,15 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     }
     let mut named = project.file.volumes.clone();
     named.retain(|it| !project.file.external_volumes.contains(it));
+    // No board can tell whether the folders of a removed project have data that Docker would keep.
+    if context.orders().find(name).await?.is_none() && may_write_beside(project, &named) {
+        let fresh = context.command("run --fresh");
+        let sentence = format!(
+            "{name} is not in the mesh, and nothing was changed: it may have data outside of its named volumes. The next \
+             `up` continues with any data that `rm` has set aside, and `{fresh}` begins without it."
+        );
+        return context.show_result(&OrderResult::done("removed", name, sentence));
+    }
     match context.orders().remove_with_volumes(name, &named).await {
         Err(error @ Error::LeavesData { .. }) => {
             let message = format!(
@@ -52,6 +63,17 @@ pub(super) async fn down(project: &Project<'_>, args: DownArgs) -> Outcome {
     let prune = context.command(&format!("prune {name}"));
     let sentence = format!("{name} is removed. If it had data, that is set aside until `{prune}`.");
     context.show_result(&OrderResult::done("removed", name, sentence))
+}
+
+/// Whether the file may have a writable volume besides the `named` ones, such as that of a mounted folder.
+fn may_write_beside(project: &Project<'_>, named: &[String]) -> bool {
+    let (options, known) = (Options::default(), Known::default());
+    let Ok(file) = hedgerow_compose::read_files(&project.files, &variable, &options, &known) else {
+        return true;
+    };
+    let mounts = file.containers.containers.iter().flat_map(|it| &it.mounts);
+    let mut volumes = mounts.filter(|it| !it.read_only).filter_map(|it| it.source.volume());
+    volumes.any(|volume| named.iter().all(|it| it != volume))
 }
 
 pub(super) async fn stop(project: &Project<'_>, Names { names }: Names) -> Outcome {
@@ -84,10 +106,18 @@ pub(super) async fn start(project: &Project<'_>, Names { names }: Names) -> Outc
     let (live, revision) = (live.ok_or_else(|| absent(project))?, project.revision().await?);
     check_ordered(project, &revision, &names)?;
     let wanted = with_dependencies(&revision, &or_all(project, &revision, &names));
-    start_containers(project, (&live, &revision), &wanted).await
+    start_containers(project, (&live, &revision), &wanted).await?;
+    warn_of_edits(project.context, &project.target(), "start", "compose up -d").await;
+    Ok(())
 }
 
-pub(super) async fn restart(project: &Project<'_>, Names { names }: Names) -> Outcome {
+pub(super) async fn restart(project: &Project<'_>, names: Names) -> Outcome {
+    restart_containers(project, names).await?;
+    warn_of_edits(project.context, &project.target(), "restart", "compose up -d").await;
+    Ok(())
+}
+
+async fn restart_containers(project: &Project<'_>, Names { names }: Names) -> Outcome {
     let (names, live) = (project.known(&names)?, project.live().await?);
     let (live, revision) = (live.ok_or_else(|| absent(project))?, project.revision().await?);
     check_ordered(project, &revision, &names)?;

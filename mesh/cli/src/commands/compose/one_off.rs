@@ -3,15 +3,18 @@
 //! That container is a part of the service, so that its writes have the lease and reach the standby. A project that is
 //! down therefore runs meanwhile, with all containers stopped that the command does not depend on.
 
+use std::time::Duration;
+
 use hedgerow::control::schema::{ContainerState, ContainerView, ServiceState};
 use hedgerow::net::remote::ExecDetails;
 use hedgerow::orders::{Revision, Run};
+use tokio::time::timeout;
 
 use super::lifecycle::start_containers;
 use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
 use super::up::{self, ImageArgs};
 use crate::base::exit::{Exit, Failure, Outcome};
-use crate::commands::exec::{self, ProgramArgs};
+use crate::commands::exec::{self, ProgramArgs, Signals};
 use crate::operations::service::lifecycle::stop_one;
 
 #[derive(clap::Args, Debug)]
@@ -50,6 +53,14 @@ pub(super) async fn run(project: &Project<'_>, args: RunArgs) -> Outcome {
     };
     run.stopped = running.iter().flat_map(|(_, it)| it.stopped_containers()).collect();
     let (preview, planned) = up::preview(project, &mut run).await?;
+    let keeps_memory = |it: &Revision| it.spec.containers().is_some_and(|all| all.memory);
+    if keeps_memory(&planned) || running.as_ref().is_some_and(|(_, it)| keeps_memory(it)) {
+        let exec = project.context.command("compose exec");
+        return Err(usage(format!(
+            "{} has `keep: memory`, which cannot copy a one-off container: use `{exec}`",
+            project.name()
+        )));
+    }
     let needed = if args.no_deps { Set::new() } else { &with_dependencies(&planned, &own) - &own };
     let code = match &running {
         Some((live, present)) if !ends_soon(live, present) => {
@@ -87,14 +98,54 @@ async fn alone(
         context
             .note(&format!("{} keeps failing, so it is stopped for this command.", project.name()));
     }
-    let code = match up::order(project, run).await {
-        Ok(_) => exec::in_service(context, &project.container(name), details).await,
-        Err(failure) if failure.code == "not-running" => Err(failure),
-        // Nothing was ordered.
-        Err(failure) => return Err(failure),
+    let earlier = running_revision(project).await?.map(|it| it.digest);
+    // From here on, a signal must not skip the cleanup.
+    let mut signals = Signals::catch()?;
+    let ordered = tokio::select! {
+        started = Box::pin(up::order(project, run)) => started.map(|_| None),
+        number = signals.next() => Ok(Some(number)),
     };
+    // An order that has failed or was interrupted may have been given, too.
+    let is_given = matches!(ordered, Ok(None));
+    let own = running_revision(project).await.map(|present| {
+        present.filter(|it| {
+            it.stopped_containers() == run.stopped && (is_given || earlier != Some(it.digest))
+        })
+    });
+    let late = timeout(Duration::ZERO, signals.next()).await.ok();
+    let code = match ordered.map(|signal| signal.or(late)) {
+        Ok(None) => exec::in_service(context, &project.container(name), details).await,
+        Ok(Some(number)) => Ok(128 + number),
+        Err(failure) => Err(failure),
+    };
+    if let Some(own) = own? {
+        clean_up(project, &own, before, starts_nothing).await?;
+    }
+    code
+}
+
+/// None: the project is down.
+async fn running_revision(project: &Project<'_>) -> Outcome<Option<Revision>> {
+    match project.live().await? {
+        Some(live) if !live.is_stopped() => project.revision().await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Undoes the order `own` of the command, unless someone else has replaced it meanwhile.
+async fn clean_up(
+    project: &Project<'_>,
+    own: &Revision,
+    before: Option<Set>,
+    starts_nothing: bool,
+) -> Outcome {
+    let context = project.context;
+    if running_revision(project).await?.is_none_or(|it| it.digest != own.digest) {
+        return Ok(());
+    }
     match before {
         Some(stopped) => {
+            let stopped = &stopped | &own.on_demand_containers();
             // The project may fail as before, which says nothing about the command.
             if let Err(error) = context.orders().start_without(project.name(), &stopped).await {
                 context.note(&format!("warning: {error}"));
@@ -104,7 +155,7 @@ async fn alone(
         // As with Docker, the dependencies keep running.
         None => {}
     }
-    code
+    Ok(())
 }
 
 /// Whether failures will end the whole service, and the command with it.
@@ -112,7 +163,7 @@ fn ends_soon(live: &Live, revision: &Revision) -> bool {
     let all = revision.spec.containers().unwrap_or_default().containers;
     let is_needed = |name: &str| all.iter().flat_map(|it| &it.after).any(|it| it.container == name);
     let fails = |it: &ContainerView| {
-        it.state == ContainerState::Restarting || it.failing && it.state == ContainerState::Running
+        it.failing && matches!(it.state, ContainerState::Restarting | ContainerState::Running)
     };
     let none_works =
         live.containers.iter().all(|it| it.state != ContainerState::Running || fails(it));

@@ -115,6 +115,8 @@ impl<'a> Project<'a> {
             "it runs everywhere: name no container, or use `exec`"
         } else if later.job.is_some() {
             "it is a job: name no container"
+        } else if all.memory {
+            "`keep: memory` copies all containers together: name no container"
         } else if later.health.is_given() && has_first {
             "`health` below `x-hedgerow` would restart it: use `healthcheck` instead"
         } else {

@@ -76,17 +76,7 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
     let (mut wanted, before) = (project.enabled(&args.names)?, project.live().await?);
     let mut run = describe(project, before.as_ref(), &args.images).await?;
     if !wanted.is_empty() {
-        let (_, planned) = preview(project, &mut run).await?;
-        if !args.no_deps {
-            wanted = with_dependencies(&planned, &wanted);
-        }
-        run.stopped = &Set::from_iter(in_order(&planned)) - &wanted;
-        if let Some(live) = &before {
-            let present = project.revision().await?;
-            let started = &Set::from_iter(in_order(&present)) - &live.stopped(&present);
-            run.stopped = &run.stopped - &started;
-        }
-        project.check_stoppable(&planned, &run.stopped).await?;
+        wanted = choose(project, before.as_ref(), &mut run, wanted, &args).await?;
     }
     let started = order(project, &mut run).await?;
     // An order that changes nothing starts nothing.
@@ -108,6 +98,34 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
         wait_until_healthy(project).await?;
     }
     show_started(context, started).await
+}
+
+/// Lets the order leave the containers stopped that are not wanted and do not run. Returns all that must start.
+async fn choose(
+    project: &Project<'_>,
+    live: Option<&Live>,
+    run: &mut Run,
+    named: Set,
+    args: &UpArgs,
+) -> Outcome<Set> {
+    let mut started = Set::new();
+    if let Some(live) = live {
+        let present = project.revision().await?;
+        started = &Set::from_iter(in_order(&present)) - &live.stopped(&present);
+        run.stopped = present.stopped_containers();
+    }
+    let (found, planned) = preview(project, run).await?;
+    let wanted = if args.no_deps { named } else { with_dependencies(&planned, &named) };
+    // Adding a container that `stop` has stopped would change the order, which restarts all others.
+    let keeps_order = found.change == "unchanged"
+        && live.is_some_and(|it| !it.is_stopped())
+        && !args.force_recreate
+        && run.stopped.is_disjoint(&wanted);
+    if !keeps_order {
+        run.stopped = &(&Set::from_iter(in_order(&planned)) - &wanted) - &started;
+        project.check_stoppable(&planned, &run.stopped).await?;
+    }
+    Ok(wanted)
 }
 
 /// The order of the files. It keeps the options of the last `hedgerow run`, for which Docker has no flags.
@@ -149,6 +167,9 @@ pub(super) async fn order(project: &Project<'_>, run: &mut Run) -> Outcome<Start
     // With Docker, a project finds its volumes again after any removal without -v.
     run.resume = Resume::Ask(|about| {
         print_stderr(&wrap(about, 2));
+        let warning = "warning: the project continues with that data, but without the options of its last `run`, such as \
+                       --keep. If it had any, repeat that `run`";
+        print_stderr(&wrap(warning, 2));
         Some(true)
     });
     let mut started = context.orders().up(name, run).await;

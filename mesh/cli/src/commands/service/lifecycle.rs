@@ -93,15 +93,15 @@ pub(crate) async fn restart(context: &Context, args: RestartArgs) -> Outcome {
             context.show_result(&result)
         })
         .await?;
-        warn_of_edits(context, target).await;
+        warn_of_edits(context, target, "restart", "run").await;
         Ok(())
     })
     .await
 }
 
 /// Warns if files were edited since the last `run`. With Docker, a restarted program reads the edited file. Here the
-/// program reads the copy that `run` has sent.
-async fn warn_of_edits(context: &Context, target: &Target) {
+/// program reads the copy that `run` has sent. `verb` is the present command, and `remedy` is one that sends files.
+pub(crate) async fn warn_of_edits(context: &Context, target: &Target, verb: &str, remedy: &str) {
     let Ok(Known { instances, .. }) = target.known(context).await else { return };
     let Some(first) = instances.first() else { return };
     let files = match &context.orders().changed_files(first.service()).await[..] {
@@ -110,8 +110,8 @@ async fn warn_of_edits(context: &Context, target: &Target) {
         [one, others @ ..] => format!("{one} and {} more have", others.len()),
     };
     context.note(&format!(
-        "warning: {files} changed since the last `run`, and `restart` sends no files: use `{}`",
-        context.command("run")
+        "warning: {files} changed since the last `{remedy}`, and `{verb}` sends no files: use `{}`",
+        context.command(remedy)
     ));
 }
 

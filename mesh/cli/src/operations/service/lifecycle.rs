@@ -1,6 +1,5 @@
 //! Starts, stops, restarts or removes one service.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hedgerow::control::schema::ServiceState;
@@ -28,11 +27,11 @@ pub(crate) async fn start_one(context: &Context, target: &Target) -> Outcome<Ord
         return Ok(OrderResult::done("started", &name, job::sentence(&it)));
     }
     // Only another order starts the containers that `compose` has left stopped.
-    if target::ordered_revision(context, &name)
-        .await
-        .is_some_and(|it| !it.stopped_containers().is_empty())
+    if let Some(revision) = target::ordered_revision(context, &name).await
+        && revision.stopped_containers() != revision.on_demand_containers()
     {
-        let started = context.orders().start_without(&name, &BTreeSet::new()).await?;
+        let started =
+            context.orders().start_without(&name, &revision.on_demand_containers()).await?;
         return Ok(OrderResult::done("started", &name, started_result(context, &started).sentence));
     }
     let all = context.orders().start(&name).await.map_err(|error| match Failure::from(error) {
