@@ -212,7 +212,7 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.ok("compose exec db touch /tmp/mark");
     shop.ok("compose stop web");
     shop.ok("compose up -d db");
-    shop.ok("compose exec db test -e /tmp/mark");
+    shop.ok("compose exec db ls /tmp/mark");
     assert_eq!(shop.running(), "db");
 
     fs::write(shop.folder.join("data/rows"), "edited here\n").unwrap();
