@@ -4,6 +4,8 @@
 //! changed a file, the order is refused.
 
 mod compare;
+mod confirm;
+mod fetched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -15,14 +17,15 @@ use std::time::SystemTime;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::interface::views::BoardState;
-use hedgerow_core::service::containers::{Containers, EDITS, Seed};
+use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::wire::WIRE_EXTENSIONS;
 use hedgerow_sys::clock::unix_now;
 use sha2::{Digest as _, Sha256};
 
-use self::compare::{Base, Compared, Entries};
+use self::compare::{Base, Compared};
+pub(in crate::orders) use self::confirm::confirm;
 use super::listing::{Listing, Tree};
 use super::origin;
 use crate::orders::left_behind::volumes_of;
@@ -31,7 +34,7 @@ use crate::orders::{Error, OpenPart, Orders, Part, Progress, Result, Revision, R
 use crate::remote::Channel;
 use crate::remote::blobs::next_piece;
 use crate::remote::edits::{
-    Answer, Change, Form, Header, Live, key_of, version_of, without_archive, write_listing,
+    Answer, Change, Form, Header, Live, key_of, version_of, without_archive,
 };
 use crate::remote::imports::is_streamed;
 use crate::remote::pipe::{self, Pipe, failed, garbled};
@@ -48,8 +51,6 @@ const REMOVED_MAX: usize = 1000;
 const REMOVED_BYTES_MAX: u64 = 100_000_000;
 /// The largest listing that a board may send, compressed.
 const LISTING_BYTES_MAX: u64 = 1 << 30;
-/// How much of what `show --to` has written is read again for its listing.
-const HASHED_BYTES_MAX: u64 = 1 << 30;
 
 /// Texts by their paths in one volume.
 type Texts = BTreeMap<String, String>;
@@ -147,36 +148,6 @@ pub(in crate::orders) fn undo_later(
     }
     if all.seeds != before {
         spec.later.containers = Text::capped(&all.to_json()?);
-    }
-    Ok(())
-}
-
-/// Checks that a service which runs has the edits of its order. A board that cannot apply them starts it without them.
-///
-/// # Errors
-/// A volume lacks its edits.
-pub(in crate::orders) async fn confirm(
-    orders: &Orders,
-    spec: &ServiceSpec,
-    view: &InstanceView,
-) -> Result<()> {
-    let (all, name) = (spec.containers().unwrap_or_default(), &spec.name);
-    let Some(board) = view.boards.first().filter(|_| spec.later.job.is_none()) else {
-        return Ok(());
-    };
-    for (key, seed) in all.seeds.iter().filter(|(_, seed)| !is_streamed(seed)) {
-        let Some(volume) = key.strip_suffix(EDITS) else { continue };
-        if let Ok(channel) = orders.task_for(*board, name, Verb::CompareFiles, &volume).await?
-            && let Ok(Answer::Volume { version, .. }) = Pipe::of_asker(&channel).expect_json().await
-            && version.as_ref() != Some(&seed.digest)
-        {
-            let why = format!(
-                "{name} runs, but without the edits of its volume {volume}: {} lacks the disk space or the files, as its log \
-                 says. Free some space, and give the file to `{} run` again",
-                view.active, orders.program
-            );
-            return Err(Error::refused("not-copied", why));
-        }
     }
     Ok(())
 }
@@ -534,25 +505,6 @@ impl Revision {
 }
 
 impl Orders {
-    /// Records that the files at `path` have come from the service. They are no edits, although the import has had others.
-    pub(in crate::orders) async fn note_fetched(&self, service: &str, path: &Path) {
-        let Some((tree, kind)) = Tree::open(path).zip(fetched_kind(path)) else { return };
-        let listed = on_thread(move || {
-            let (top, time) = (tree.top()?, unix_now().to_le_bytes().to_vec());
-            write_listing((&top, tree.walk(&top)?), HASHED_BYTES_MAX, time)
-        });
-        if let Ok(Ok(bytes)) = listed.await {
-            self.write_record(service, &kind, &bytes);
-        }
-    }
-
-    fn fetched_listing(&self, service: &str, path: &Path) -> Option<(u64, Entries)> {
-        let mut file = File::open(self.record_path(service, &fetched_kind(path)?)).ok()?;
-        let mut time = [0; 8];
-        file.read_exact(&mut time).ok()?;
-        Some((u64::from_le_bytes(time), compare::entries(file).ok()?))
-    }
-
     /// The mounted files that have changed on this computer since it has run the service. Also empty if that is unknown.
     pub async fn changed_files(&self, service: &str) -> Vec<String> {
         let Some(file) = origin(self, service) else { return Vec::new() };
@@ -572,12 +524,6 @@ impl Orders {
         }
         changed
     }
-}
-
-/// The kind of record with the listing of the files that were fetched to `path`.
-fn fetched_kind(path: &Path) -> Option<String> {
-    let real = std::fs::canonicalize(path).ok()?;
-    Some(format!("shown-{}", blake3::hash(real.as_os_str().as_encoded_bytes())))
 }
 
 fn containers(revision: Option<&Revision>) -> Containers {
