@@ -31,6 +31,7 @@ mod pauses;
 mod processes;
 mod shims;
 mod standbys;
+pub(crate) mod start_locks;
 mod state;
 pub(crate) mod usage;
 mod versions;
@@ -48,7 +49,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
-use hedgerow_core::interface::io::{Begin, CommitOutcome, Report};
+use hedgerow_core::interface::io::{Begin, CommitOutcome, Exit, Report};
 use hedgerow_core::parts::failover::active::Found;
 use hedgerow_core::service::job::Turn;
 use hedgerow_core::service::order::Instance;
@@ -305,6 +306,9 @@ impl Workloads {
         let start = jobs::JobStart { turn, reader: self.reader.clone(), tasks };
         self.workers.spawn((instance, epoch), false, move |thread| {
             let (backend, job) = job?;
+            if !workers.wait_for_start_locks(thread) {
+                return Ok(Exit::Stopped);
+            }
             let folder = job.folder.clone();
             let run = Run {
                 epoch,

@@ -22,6 +22,7 @@ use tokio::sync::mpsc;
 use super::backend::NotRun;
 use super::freezer::{OneFreezer, Pause};
 use super::shims::Ports;
+use super::start_locks::StartLocks;
 use super::worker::Thread;
 use super::{PauseReport, Reported, locked_out};
 use crate::board::home::SERVICES;
@@ -33,6 +34,7 @@ const ORDERS_MAX: usize = 64;
 /// The threads of all instances. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Workers {
+    pub(super) start_locks: StartLocks,
     all: Arc<Mutex<BTreeMap<Instance, Worker>>>,
     reports: mpsc::Sender<Reported>,
     pauses: Option<mpsc::Sender<PauseReport>>,
@@ -119,6 +121,7 @@ impl Workers {
             pauses: None,
             run_ids: Arc::default(),
             last: Arc::default(),
+            start_locks: StartLocks::default(),
         }
     }
 

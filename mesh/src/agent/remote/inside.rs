@@ -23,6 +23,7 @@ use crate::copies::aside::Why;
 use crate::remote::states::on_thread;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::runtime::inside::{CopyDetails, ExecDetails, HelperMessage, Refusal, Work};
+use crate::runtime::start_locks::StartLock;
 
 /// Background processes may hold the output open. So after the program exits, the output is read for this time at most.
 const LINGER: Duration = Duration::from_secs(2);
@@ -47,6 +48,7 @@ pub(super) async fn run(
 async fn put(task: ServiceTask, client: &Client, channel: &Channel) -> Result<u8, Failure> {
     let CopyDetails { path, data_path, is_stopped, .. } = details(&task)?;
     let path = data_path.unwrap_or(path);
+    let start_lock = if is_stopped { Some(lock_start(&task, client).await?) } else { None };
     if is_stopped && let Some(why) = client.why_not_writable(&task.service).await? {
         let message = format!("nothing is copied into {}: {why}. Start it first", task.service);
         return Err(Failure::new("not-running", message));
@@ -55,7 +57,11 @@ async fn put(task: ServiceTask, client: &Client, channel: &Channel) -> Result<u8
     let about =
         format!("the files that `cp` to {path:.200} has overwritten: `tar -xf` unpacks them");
     let (why, (opened, archive)) = (Why::new("overwritten", about), oneshot::channel());
-    let saved = on_thread(move || aside.collect("files.tar", why, |it| drop(opened.send(it))));
+    let saved = on_thread(move || {
+        // This thread ends only after the helper, also if the task is cancelled.
+        let _start_lock = start_lock;
+        aside.collect("files.tar", why, |it| drop(opened.send(it)))
+    });
     let ended = match archive.await {
         Ok(archive) => run_helper(task, Some(archive), client, channel).await,
         Err(closed) => Err(failed(closed)),
@@ -65,6 +71,13 @@ async fn put(task: ServiceTask, client: &Client, channel: &Channel) -> Result<u8
         send_all(path.as_os_str().as_encoded_bytes(), Frame::Output, channel).await?;
     }
     ended
+}
+
+async fn lock_start(task: &ServiceTask, client: &Client) -> Result<StartLock, Failure> {
+    client.lock_start(task.service.clone()).await.map_err(failed)?.ok_or_else(|| {
+        let message = format!("{} has been started meanwhile: repeat the command", task.service);
+        Failure::new("conflict", message)
+    })
 }
 
 /// The helper gets `archive` with its work.

@@ -66,6 +66,16 @@ impl Client {
         .await
     }
 
+    /// Delays the start of a stopped instance. None: it is not stopped.
+    #[cfg(feature = "containers")]
+    pub(in crate::agent) async fn lock_start(
+        &self,
+        name: Name,
+    ) -> Result<Option<crate::runtime::start_locks::StartLock>, Gone> {
+        let instance = self.query(move |_, node| node.directory().instance_named(&name)).await?;
+        Ok(self.services.workers.lock_start(&instance))
+    }
+
     async fn inspect_service(
         &self,
         service: Name,

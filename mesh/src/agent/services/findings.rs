@@ -249,6 +249,12 @@ impl Client {
         });
         all.extend(state.map(notice("remembered")));
         all.extend(self.services.workers.remark(name).map(notice("older-copy")));
+        if self.services.workers.is_start_locked(name) {
+            all.push(Remark::notice(
+                "copying",
+                "`cp` or a restore writes its files, and a start waits for that",
+            ));
+        }
         all.extend(fsyncs(view));
         all.extend(self.services.compression.progress(name).map(notice("copying")));
         all.extend(failed_drill(view).map(problem("drill-failed")));

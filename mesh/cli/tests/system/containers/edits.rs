@@ -2,9 +2,15 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::PathBuf;
+use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
+
+use hedgerow_testkit::until;
 
 use super::shells::Shells;
 
@@ -216,4 +222,37 @@ fn edits_reach_the_data_of_a_removed_service() {
     home.edit("main.yaml", "edited ");
     home.run(&["--resume"]);
     assert_eq!(home.inside("cat main.yaml db"), "edited live ");
+}
+
+#[test]
+fn a_start_waits_for_a_copy_into_the_stopped_service() {
+    let Some(home) = Home::new(3, &["a", "b"]) else { return };
+    let board = &home.shells.boards[0];
+    home.shells.until("home", "it is protected", |it| it["ready"] == true);
+    home.shells.stop("home");
+    ["a", "b"].iter().for_each(|name| home.edit(name, "copied "));
+    home.edit("filler", &"x".repeat(1 << 20));
+    home.shells.on_board("tar -cf all.tar -C home/config a filler b");
+    let archive = fs::read(home.shells.path("all.tar")).unwrap();
+    let (first, rest) = archive.split_at(1 << 19);
+    let mut copy =
+        board.command(&["cp", "-", "home:/config"]).stdin(Stdio::piped()).spawn().unwrap();
+    let mut input = copy.stdin.take().unwrap();
+    input.write_all(first).unwrap();
+    let copied = home.shells.folder_of("home").join("volumes/config/a");
+    until("the first file is copied", || fs::read(&copied).is_ok_and(|it| it == b"copied "));
+
+    let mut start = board.command(&["start", "home"]).spawn().unwrap();
+    thread::scope(|scope| {
+        let first_read = scope.spawn(|| home.inside("cat a b"));
+        home.shells.until("home", "the start is ordered", |it| it["state"] != "stopped");
+        // Time for a wrong start. A correct program passes with any pause.
+        thread::sleep(Duration::from_secs(4));
+        input.write_all(rest).unwrap();
+        drop(input);
+        assert_eq!(first_read.join().unwrap(), "copied copied ");
+    });
+    assert!(copy.wait().unwrap().success() && start.wait().unwrap().success());
+    home.shells.kill_active("home");
+    assert_eq!(home.inside("cat a b"), "copied copied ");
 }
