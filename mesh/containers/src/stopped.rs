@@ -4,9 +4,8 @@
 //! A stopped container has its files, its network and its runc configuration, so a [one-off](crate::one_off) can use them.
 
 use hedgerow_core::service::containers::Container;
+pub use hedgerow_core::service::containers::STOPPED as LABEL;
 
-/// A container with this label is prepared, but not started.
-pub const LABEL: &str = "hedgerow.stopped";
 /// The value of [`LABEL`] for a container with a profile that has never run in its service, such as a tool for one-off
 /// commands. It starts only on demand, and not with the whole service.
 pub const ON_DEMAND: &str = "on-demand";

@@ -23,6 +23,8 @@ mod scaling;
 mod scrub;
 mod settings;
 mod states;
+#[cfg(feature = "containers")]
+mod stopped_containers;
 #[cfg(feature = "orders")]
 mod successors;
 mod sweep;

@@ -157,6 +157,28 @@ fn a_one_off_command_repairs_a_project_that_keeps_failing() {
 }
 
 #[test]
+fn an_interrupted_one_off_command_leaves_the_project_down_or_is_reported() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let is_reported = || shop.ok("-o json ps").contains("has left all its containers stopped");
+    shop.ok("compose up -d");
+    assert!(!is_reported());
+    shop.ok("compose down");
+    let interrupt = |signal: &str| {
+        shop.shell(&format!(
+            "$0 compose run --rm db sh -c 'trap exit TERM; while sleep 0.1; do :; done' >/dev/null 2>&1 & \
+             while $0 -o json ps | grep -q '\"state\": *\"stopped'; do :; done; kill -{signal} $!; wait"
+        ))
+    };
+    interrupt("TERM");
+    assert!(shop.home.service(0)["state"] == "stopped" && !is_reported());
+    interrupt("KILL");
+    until("`ps` names the stopped containers", is_reported);
+    assert!(shop.hedgerow("-o json status").out.contains("containers-stopped"));
+    shop.ok("start shop");
+    assert!(shop.running() == "db web" && !is_reported());
+}
+
+#[test]
 fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
     let config = shop.ok("compose config");

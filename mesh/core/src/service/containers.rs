@@ -28,6 +28,8 @@ pub const VOLUMES: &str = "volumes";
 /// Among the seeds, the name of a volume with this ending names the archive of its last edits. It needs wire version 5.
 #[doc(hidden)]
 pub const EDITS: &str = "/edits";
+/// A container with this label is prepared, but not started. It is the only label that is not encrypted.
+pub const STOPPED: &str = "hedgerow.stopped";
 /// Roughly the longest time until a container in a crash loop ends its service.
 pub const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The least time that a container of a compose file has to pass its health check. Docker stops no container for its check,
@@ -398,7 +400,7 @@ impl Containers {
         for container in &mut self.containers {
             container.env.clear();
             if !container.options().labels.is_empty() {
-                container.change_options(|options| options.labels.clear());
+                container.change_options(|options| options.labels.retain(|it, _| it == STOPPED));
             }
             (container.entrypoint, container.command) = (None, None);
             container.health.iter_mut().for_each(|health| health.command.clear());

@@ -77,9 +77,16 @@ impl Client {
         let everywhere = self.services.updates.everywhere.local_specs();
         let unlimited = self.query(move |_, node| Unlimited::all(node, everywhere)).await?;
         let mut undone = self.query(|_, node| undone_takeovers(node)).await?;
+        #[cfg(feature = "containers")]
+        let mut stopped = {
+            let program = self.terms.hedgerow.to_owned();
+            self.query(move |_, node| super::stopped_containers::notices(node, &program)).await?
+        };
         for (Examined { view, remarks, .. }, local) in all.iter_mut().zip(local) {
             *remarks = local;
             remarks.extend(undone.remove(&view.instance));
+            #[cfg(feature = "containers")]
+            remarks.extend(stopped.remove(&view.instance));
             Unlimited::add_notice(&unlimited, &view.instance, remarks);
             if without_log.contains(&view.instance) {
                 let text = format!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hedgerow::control::schema::{ContainerState, ContainerView, ServiceState};
 use hedgerow::net::remote::ExecDetails;
 use hedgerow::orders::{Revision, Run};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::lifecycle::start_containers;
 use super::project::{Live, Project, Set, in_order, usage, with_dependencies};
@@ -16,6 +16,10 @@ use super::up::{self, ImageArgs};
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::commands::exec::{self, ProgramArgs, Signals};
 use crate::operations::service::lifecycle::stop_one;
+
+/// How long an interrupted command looks for its order, which the boards may still be preparing.
+const ORDER_DELAY_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct RunArgs {
@@ -107,11 +111,11 @@ async fn alone(
     };
     // An order that has failed or was interrupted may have been given, too.
     let is_given = matches!(ordered, Ok(None));
-    let own = running_revision(project).await.map(|present| {
-        present.filter(|it| {
-            it.stopped_containers() == run.stopped && (is_given || earlier != Some(it.digest))
-        })
-    });
+    let is_own = |it: &Revision| {
+        it.stopped_containers() == run.stopped && (is_given || earlier != Some(it.digest))
+    };
+    let wait = if matches!(ordered, Ok(Some(_))) { ORDER_DELAY_MAX } else { Duration::ZERO };
+    let own = wait_for_revision(project, is_own, wait).await;
     let late = timeout(Duration::ZERO, signals.next()).await.ok();
     let code = match ordered.map(|signal| signal.or(late)) {
         Ok(None) => exec::in_service(context, &project.container(name), details).await,
@@ -122,6 +126,22 @@ async fn alone(
         clean_up(project, &own, before, starts_nothing).await?;
     }
     code
+}
+
+/// None: no such revision runs after that time.
+async fn wait_for_revision(
+    project: &Project<'_>,
+    is_wanted: impl Fn(&Revision) -> bool,
+    time: Duration,
+) -> Outcome<Option<Revision>> {
+    let deadline = Instant::now() + time;
+    loop {
+        let found = running_revision(project).await.map(|it| it.filter(&is_wanted));
+        if matches!(found, Ok(Some(_))) || Instant::now() >= deadline {
+            return found;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// None: the project is down.
