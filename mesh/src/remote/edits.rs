@@ -98,6 +98,9 @@ pub(crate) struct Change {
     pub(crate) known: Vec<Entry>,
     /// If a folder goes: how many names it has had.
     pub(crate) names: usize,
+    /// Whether another change makes the folder above it. A file or a link may still be in that place.
+    #[serde(default)]
+    pub(crate) is_in_new_folder: bool,
 }
 
 /// What the volume has at the path of a change.
@@ -148,15 +151,22 @@ impl Entry {
 }
 
 impl Change {
+    pub(crate) fn new(new: Entry, known: Vec<Entry>) -> Self {
+        Self { new, known, names: 0, is_in_new_folder: false }
+    }
+
+    /// False: the service may have put a file or a link in the place of a folder that this edit needs.
+    fn is_missing_after(&self, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::NotFound
+            || self.is_in_new_folder
+            || error.kind() == io::ErrorKind::NotADirectory && self.new.form == Form::Missing
+    }
+
     pub(crate) fn compare(&self, volume: &Folder) -> Live {
         let name = &self.new.name;
         let (live, found) = match volume.status(name) {
             Ok(found) => (Entry::of(name, (volume, name), &found), Some(found)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (Entry::missing(name), None),
-            // The folder above it is still a file.
-            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-                (Entry::missing(name), None)
-            }
+            Err(error) if self.is_missing_after(&error) => (Entry::missing(name), None),
             Err(_) => return Live::Other,
         };
         let read = std::cell::OnceCell::new();

@@ -130,6 +130,23 @@ fn a_file_that_both_have_changed_is_named_and_nothing_changes() {
 }
 
 #[test]
+fn edits_below_a_folder_that_the_service_has_replaced_need_set_aside_and_then_arrive() {
+    let Some(home) = Home::new(1, &["linked/a", "plain/a"]) else { return };
+    home.inside(
+        "mv linked moved; busybox ln -s moved linked; busybox rm -r plain; printf live > plain",
+    );
+    ["linked/a", "plain/new/b"].iter().for_each(|name| home.edit(name, "edited "));
+    let refusal = home.shells.try_run("home", &APP, &[]);
+    let is_named =
+        ["config/linked/a", "config/plain/new"].iter().all(|it| refusal.err.contains(it));
+    assert!(refusal.code != Some(0) && is_named, "{refusal:?}");
+
+    home.run(&["--set-aside"]);
+    assert_eq!(home.inside("cat linked/a plain/new/b moved/a"), "edited edited first ");
+    assert_eq!(home.set_aside("plain"), ["live"]);
+}
+
+#[test]
 fn a_rollback_undoes_edits_and_a_second_one_brings_them_back() {
     let Some(home) = Home::new(1, &["main.yaml", "own.json"]) else { return };
     ["main.yaml", "own.json", "conf.d/added"].iter().for_each(|name| home.edit(name, "edited "));

@@ -105,10 +105,11 @@ pub(super) fn compare(tree: &Tree, base: Base, now: u64) -> io::Result<Compared>
                 };
                 new.hash = Some(hash().ok_or_else(unread)?);
             }
-            changes.push(Change { new: Entry { sent_at: now, ..new }, known, names: 0 });
+            changes.push(Change::new(Entry { sent_at: now, ..new }, known));
         }
     }
     count_names(&mut changes);
+    mark_new_folders(&mut changes);
     Ok(Compared { changes, unchanged: unchanged.finish()?, has_files })
 }
 
@@ -119,6 +120,14 @@ fn count_names(changes: &mut [Change]) {
     }
     for change in changes {
         change.names = names.get(&change.new.name).copied().unwrap_or(0);
+    }
+}
+
+fn mark_new_folders(changes: &mut [Change]) {
+    let folders = changes.iter().filter(|it| it.new.form == Form::Folder);
+    let folders: BTreeSet<PathBuf> = folders.map(|it| it.new.name.clone()).collect();
+    for change in changes {
+        change.is_in_new_folder = change.new.name.parent().is_some_and(|it| folders.contains(it));
     }
 }
 

@@ -261,7 +261,7 @@ impl Editable {
                 copy((&self.files, &files), name, &found)?;
             }
             // A new folder goes only when it is empty again.
-            lines.push(&Change { new: old, known: vec![new.clone()], names: 0 })?;
+            lines.push(&Change::new(old, vec![new.clone()]))?;
         }
         lines.finish()?;
         if let Some(listing) = self.listing() {
@@ -284,6 +284,7 @@ impl Editable {
         for (at, change) in removals.into_iter().rev().chain(others) {
             let (name, live) = (&change.new.name, change.compare(&self.files));
             let old = self.files.status(name).ok();
+            let obstacle = old.is_none().then(|| self.obstacle(name)).flatten();
             match (change.new.form, old) {
                 (Form::Missing, Some(old)) if old.is_folder() => {
                     // It stays if the service has files in it.
@@ -293,7 +294,8 @@ impl Editable {
                 (Form::Missing, _) => {}
                 (Form::Folder, Some(old)) if old.is_folder() => {}
                 // After a power cut, the old file may be set aside already.
-                _ if !files.has(name) || old.is_some() && !is_due(live) => {}
+                _ if !files.has(name) || (old.is_some() || obstacle.is_some()) && !is_due(live) => {
+                }
                 (_, old) => {
                     let new = files.status(name)?;
                     if let Some(old) = old.filter(|it| it.is_file() && new.is_file()) {
@@ -305,6 +307,10 @@ impl Editable {
                     }
                     if old.is_some_and(|it| is_kept || it.is_folder() || new.is_folder()) {
                         self.keep(records, name)?;
+                    }
+                    if let Some(obstacle) = obstacle {
+                        self.volumes.before_change(self.in_state(obstacle))?;
+                        self.keep(records, obstacle)?;
                     }
                     self.place(&files, name, &new)?;
                 }
@@ -323,12 +329,15 @@ impl Editable {
         Ok(rustix::fs::syncfs(records.open_itself()?)?)
     }
 
+    /// The file or link that the service has put in the place of a folder above `name`.
+    fn obstacle<'a>(&self, name: &'a Path) -> Option<&'a Path> {
+        let mut above = name.ancestors().skip(1);
+        let (path, found) = above.find_map(|it| Some((it, self.files.status(it).ok()?)))?;
+        (!found.is_folder()).then_some(path)
+    }
+
     fn place(&self, from: &Folder, name: &Path, found: &Status) -> io::Result<()> {
-        if let Err(error) = self.files.make_folders(parent(name), 0o755) {
-            // The service has put a file or a link in the place of the folder.
-            tracing::warn!(%error, "the edit of {} is skipped", self.in_state(name).display());
-            return Ok(());
-        }
+        self.files.make_folders(parent(name), 0o755)?;
         match found.is_folder() {
             true => copy((from, &self.files), name, found),
             false => from.rename(name, &self.files, name),
