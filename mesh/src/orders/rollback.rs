@@ -8,6 +8,7 @@ use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
+use super::imports::edits;
 use super::revisions::{Derived, Draft, History};
 use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images, trial};
 
@@ -43,9 +44,13 @@ impl Orders {
     ) -> Result<(u32, Started)> {
         let (history, target) = self.rollback_target(service, number).await?;
         self.mention_data(&history.revisions, &target).await;
-        let number = target.number;
+        let (number, spec) = (target.number, target.spec.clone());
         let run = Run { set_aside, ..Run::of_revision(target, format!("rollback to {number}")) };
-        Ok((number, self.run(&run).await?))
+        let started = self.run(&run).await?;
+        if let Started::Running(view) = &started {
+            edits::warn_of_gaps(self, &spec, view).await;
+        }
+        Ok((number, started))
     }
 
     /// The revisions of a service, and the one that a rollback orders.

@@ -52,7 +52,21 @@ pub(crate) enum Answer {
         version: Option<String>,
         /// The size of the listing, which follows. None: an earlier release has imported the files, or they were texts.
         listing_bytes: Option<u64>,
+        #[serde(default)]
+        gaps: Gaps,
     },
+}
+
+/// What a volume lacks of the version to which it has returned.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Gaps {
+    /// The first files that were too large for their undo, and so keep a later edit.
+    pub(crate) names: Vec<String>,
+    /// The number of further such files.
+    pub(crate) more: usize,
+    /// Whether the volume lacks the edits on which its version builds.
+    pub(crate) lacks_earlier_edits: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -110,6 +124,18 @@ pub(crate) enum Live {
     AsKnown,
     /// The service has changed or removed it.
     Other,
+}
+
+impl Gaps {
+    pub(crate) fn add(&mut self, name: &Path) {
+        const NAMES_MAX: usize = 5;
+        let name = format!("{:.200}", name.to_string_lossy());
+        match self.names.len() < NAMES_MAX {
+            _ if self.names.contains(&name) => {}
+            true => self.names.push(name),
+            false => self.more += 1,
+        }
+    }
 }
 
 impl Entry {

@@ -25,7 +25,7 @@ use hedgerow_sys::clock::unix_now;
 use sha2::{Digest as _, Sha256};
 
 use self::compare::{Base, Compared};
-pub(in crate::orders) use self::confirm::confirm;
+pub(in crate::orders) use self::confirm::{confirm, warn_of_gaps};
 use super::listing::{Listing, Tree};
 use super::origin;
 use crate::orders::left_behind::volumes_of;

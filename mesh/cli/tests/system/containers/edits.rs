@@ -46,6 +46,13 @@ impl Home {
         ran.err
     }
 
+    /// Returns the notes and warnings, in one line.
+    fn roll_back(&self, arguments: &[&str]) -> String {
+        let done = self.shells.boards[0].text(&[&["rollback", "home"], arguments].concat());
+        assert_eq!(done.code, Some(0), "{done:?}");
+        Vec::from_iter(done.err.split_whitespace()).join(" ")
+    }
+
     fn inside(&self, line: &str) -> String {
         self.shells.inside("app", &format!("cd /config; {line}; cd /"))
     }
@@ -166,20 +173,21 @@ fn a_rollback_undoes_edits_and_a_second_one_brings_them_back() {
 #[test]
 fn what_a_rollback_cannot_bring_arrives_with_the_next_run() {
     let Some(home) = Home::new(1, &["a", "b"]) else { return };
-    let (board, large) = (&home.shells.boards[0], "x".repeat(5 << 20));
+    let large = "x".repeat(5 << 20);
     for (name, text) in [("large", &*large), ("a", "edited "), ("b", "edited ")] {
         home.edit(name, text);
         home.run(&[]);
     }
     // The last revision has only the edit of `b`.
-    ["2", "4"].iter().for_each(|number| drop(board.json(&["rollback", "home", number])));
+    let warnings = ["2", "4"].map(|number| home.roll_back(&[number]));
+    assert_eq!(warnings.map(|it| it.contains("may lack those before it")), [false, true]);
     assert!(home.diff().0.contains("config/a differs"));
     home.edit("large", "bad ");
     home.run(&[]);
     assert_eq!(home.inside("cat a b large"), "edited edited bad ");
 
     // No undo keeps a file of this size.
-    board.json(&["rollback", "home"]);
+    assert!(home.roll_back(&[]).contains("keeps the later edits of large,"));
     assert_eq!(home.set_aside("large"), [&*large]);
     home.edit("large", &large);
     home.run(&[]);

@@ -20,14 +20,16 @@ use super::{MARKERS, Volumes, is_empty};
 use crate::copies::aside::Why;
 use crate::copies::folder::EpochMarker;
 use crate::remote::edits::{
-    self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, HEADER, Header, LISTING, Lines, Live,
-    Walk, merge_listing, read_lines,
+    self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, Gaps, HEADER, Header, LISTING, Lines,
+    Live, Walk, merge_listing, read_lines,
 };
 
 /// In the records of a volume: its [`History`], the edits that are being unpacked, and the files that will be set aside.
 const HISTORY: &str = "history";
 const NEW: &str = "new";
 const REPLACED: &str = "replaced";
+/// In an undo: the entries of the edits that it cannot take back.
+const LASTING: &str = "lasting";
 /// A service keeps as many revisions.
 const UNDOS_MAX: usize = 20;
 /// The most bytes of replaced files that one undo keeps in the state.
@@ -45,6 +47,8 @@ struct History {
     versions: Vec<String>,
     /// Whether the volume may have only a part of the last version.
     is_partial: bool,
+    #[serde(default)]
+    gaps: Gaps,
 }
 
 /// A volume that gets edits.
@@ -119,6 +123,10 @@ impl Editable {
         self.history().versions.pop()
     }
 
+    pub(crate) fn gaps(&self) -> Gaps {
+        self.history().gaps
+    }
+
     pub(crate) fn listing(&self) -> Option<File> {
         self.state().file(self.records.join(LISTING)).ok()
     }
@@ -136,6 +144,7 @@ impl Editable {
             return self.set_replaced_aside();
         }
         let records = self.state().make_folders(&self.records, 0o700)?;
+        history.gaps = Gaps::default();
         if history.versions.is_empty() {
             history.versions.push(import.to_owned());
         }
@@ -178,6 +187,7 @@ impl Editable {
         let changes = changes_in(&new)?;
         let has_parent =
             self.go_back(records, history, header.parent.as_deref().unwrap_or(import))?;
+        history.gaps.lacks_earlier_edits = !has_parent;
         if let Some(listing) = self.listing().filter(|_| !has_parent) {
             // The volume lacks earlier edits that the listing of the archive has. The next `run` must find them.
             new.remove_file(LISTING)?;
@@ -233,6 +243,8 @@ impl Editable {
             let changes = changes_in(&undo)?;
             self.secure(&changes)?;
             self.apply(records, (&undo, &changes), is_due, |_, _| false)?;
+            let lasting = undo.file(LASTING).and_then(read_lines::<Entry, _>).into_iter().flatten();
+            lasting.map_while(Result::ok).for_each(|it| history.gaps.add(&it.name));
         }
         history.is_partial = false;
         save(records, history)?;
@@ -241,7 +253,7 @@ impl Editable {
 
     /// Writes the edits that lead back. Returns for each change whether they have the file that it replaces.
     fn write_undo(&self, undo: &Folder, changes: &[Change]) -> io::Result<Vec<bool>> {
-        [FILES, CHANGES, LISTING].iter().try_for_each(|it| undo.remove_tree(it))?;
+        [FILES, CHANGES, LISTING, LASTING].iter().try_for_each(|it| undo.remove_tree(it))?;
         let files = undo.make_folders(FILES, 0o700)?;
         let (mut lines, mut left) = (Lines::new(undo.create(CHANGES, 0o600)?)?, UNDO_BYTES_MAX);
         let (mut undone, mut lasting) = (Vec::new(), Vec::new());
@@ -263,6 +275,9 @@ impl Editable {
             // A new folder goes only when it is empty again.
             lines.push(&Change::new(old, vec![new.clone()]))?;
         }
+        lines.finish()?;
+        let mut lines = Lines::new(undo.create(LASTING, 0o600)?)?;
+        lasting.iter().try_for_each(|it| lines.push(it))?;
         lines.finish()?;
         if let Some(listing) = self.listing() {
             merge_listing(listing, lasting.into_iter(), undo.create(LISTING, 0o600)?)?;
