@@ -4,6 +4,7 @@ mod as_docker;
 mod confined;
 mod daily;
 mod docker_api;
+mod edit_faults;
 mod edits;
 mod failing;
 mod hardware;
