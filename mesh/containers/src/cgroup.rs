@@ -62,6 +62,29 @@ pub(super) fn is_version_2() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
+/// The CPU time of a [group](Parent::group).
+pub(super) fn cpu_ns(group: &Path) -> Option<u64> {
+    match is_version_2() {
+        true => counter("", group, "cpu.stat", "usage_usec ")?.checked_mul(1000),
+        false => counter("cpuacct", group, "cpuacct.usage", ""),
+    }
+}
+
+/// The memory of a [group](Parent::group), and the part of it that is inactive page cache.
+pub(super) fn memory_bytes(group: &Path) -> Option<(u64, u64)> {
+    let (hierarchy, all, inactive) = match is_version_2() {
+        true => ("", "memory.current", "inactive_file "),
+        false => ("memory", "memory.usage_in_bytes", "total_inactive_file "),
+    };
+    counter(hierarchy, group, all, "").zip(counter(hierarchy, group, "memory.stat", inactive))
+}
+
+fn counter(hierarchy: &str, group: &Path, file: &str, prefix: &str) -> Option<u64> {
+    let folder = Path::new(ROOT).join(hierarchy).join(group.strip_prefix("/").ok()?);
+    let text = fs::read_to_string(folder.join(file)).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+}
+
 /// Enables a controller for the groups below `own`. The parent of `own` must enable the controller first.
 fn enable(own: &Path, controller: &str) -> bool {
     let delegate =

@@ -5,13 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use hedgerow_core::service::networks::Protocol;
-use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView, Descriptions};
+use hedgerow_network::publish::supervisor_socket::{
+    ContainerState, ContainerView, Descriptions, WITH_USAGE,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::container::{Group, State};
 use super::names::owner;
 use super::plan::{Plan, Planned};
+use super::usage::{self, Usage};
 
 /// The label in which the reader of compose files puts `container_name`.
 const NAME_LABEL: &str = "hedgerow.container_name";
@@ -150,7 +153,10 @@ pub(super) fn of(group: &Group, networks: &[String]) -> io::Result<Descriptions>
     for planned in &plan.containers {
         let own = owner(plan, &planned.container).networks(plan.service_name());
         if own.keys().any(|it| networks.contains(it)) {
-            let description = serde_json::to_value(Description::of(group, planned))?;
+            let mut description = serde_json::to_value(Description::of(group, planned))?;
+            if networks.iter().any(|it| it == WITH_USAGE) {
+                description[usage::KEY] = serde_json::to_value(Usage::of(group, planned))?;
+            }
             all.insert(planned.container.name.clone(), description);
         }
     }

@@ -11,6 +11,7 @@
 mod filters;
 mod json;
 mod routes;
+mod stats;
 mod view;
 
 use std::convert::Infallible;
@@ -67,7 +68,7 @@ impl Sockets {
             let planned = all.find(|it| it.container.name == container);
             let hostname = planned.map(|it| it.hostname().to_owned()).unwrap_or_default();
             let views = view::follow(agent_link.clone(), container.clone());
-            let api = Api::new(container, hostname, views);
+            let api = Api::new(agent_link.clone(), container, hostname, views);
             tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumping.subscribe()));
         }
     }

@@ -42,6 +42,7 @@ pub mod stopped;
 mod supervisor;
 mod supervisor_socket;
 mod texts;
+mod usage;
 mod user;
 mod volumes;
 

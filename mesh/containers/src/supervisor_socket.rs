@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_network::publish::supervisor_socket::{
-    ANSWER_MAX, Call, NeighbourView, Operation, Outgoing, Request, SupervisorSocket,
+    ANSWER_MAX, Call, Descriptions, NeighbourView, Operation, Outgoing, Request, SupervisorSocket,
 };
 use serde::Serialize;
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -63,6 +63,18 @@ impl AgentLink {
 
     pub(super) fn neighbours(&self) -> Neighbours {
         self.neighbours.subscribe()
+    }
+
+    /// The descriptions of a neighbour, with its usage at this moment. None: no answer has come.
+    pub(super) async fn usage_of(&self, instance: &str) -> Option<Descriptions> {
+        let agent = self.agent.borrow().clone()?;
+        let ask = async {
+            let (own, other) = UnixStream::pair().ok()?;
+            let call = (Outgoing::usage_of(instance.to_owned()), other.into_std().ok()?.into());
+            agent.send(call).await.ok()?;
+            SupervisorSocket::new(own).ok()?.receive().await.ok()
+        };
+        timeout(AGENT_TIMEOUT, ask).await.ok()?.map(|(all, _)| all)
     }
 
     /// A socket to a container.

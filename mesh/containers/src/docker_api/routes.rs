@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Json;
@@ -11,13 +11,15 @@ use axum::extract::Query;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::filters::{CONTAINER_KEYS, EVENT_KEYS, FilterError, Filters, NETWORK_KEYS};
 use super::json;
+use super::stats::{self, Samples};
 use super::view::{Entry, View, Views, changes, id};
+use crate::supervisor_socket::AgentLink;
 
 /// Clients list the containers, and then subscribe to events. A client that subscribes within this time also gets the
 /// events since the list.
@@ -29,6 +31,7 @@ const CALL_CHARS_MAX: usize = 120;
 
 /// The API of one container.
 pub(super) struct Api {
+    agent_link: Arc<AgentLink>,
     container: String,
     hostname: String,
     views: Views,
@@ -43,11 +46,26 @@ struct Parameters {
     all: String,
     filters: String,
     until: String,
+    stream: Option<String>,
+    #[serde(rename = "one-shot")]
+    one_shot: String,
 }
 
 impl Api {
-    pub(super) fn new(container: String, hostname: String, views: Views) -> Self {
-        Self { container, hostname, views, listed: Mutex::default(), refused: Mutex::default() }
+    pub(super) fn new(
+        agent_link: Arc<AgentLink>,
+        container: String,
+        hostname: String,
+        views: Views,
+    ) -> Self {
+        Self {
+            agent_link,
+            container,
+            hostname,
+            views,
+            listed: Mutex::default(),
+            refused: Mutex::default(),
+        }
     }
 
     pub(super) async fn answer(&self, method: &Method, uri: &Uri) -> Response {
@@ -75,7 +93,12 @@ impl Api {
             ["version"] => json::version(),
             ["info"] => json::info(&self.view().await),
             ["containers", "json"] => self.containers(query).await?,
-            ["containers", name, "json"] => match self.find(&self.view().await, name) {
+            ["containers", name, part @ ("json" | "stats")] => match self
+                .find(&self.view().await, name)
+            {
+                Some(entry) if part == "stats" => {
+                    return Ok(self.stats(entry, query).await.unwrap_or_else(no_stats));
+                }
                 Some(entry) => json::details(entry),
                 None => {
                     return Ok(error(StatusCode::NOT_FOUND, &format!("No such container: {name}")));
@@ -109,12 +132,29 @@ impl Api {
 
     async fn containers(&self, query: &Parameters) -> Result<Value, FilterError> {
         let (filters, view) = (Filters::read(&query.filters, CONTAINER_KEYS)?, self.view().await);
-        let is_off = ["", "0", "no", "false", "none"].contains(&&*query.all.to_lowercase());
-        let wants_all = !is_off || filters.has("status");
+        let wants_all = is_on(&query.all) || filters.has("status");
         let wanted = view.iter().filter(|it| wants_all || it.description.condition.runs);
         let list = wanted.filter(|it| filters.matches_container(it)).map(json::summary).collect();
         *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), view));
         Ok(list)
+    }
+
+    /// None: the container cannot be measured.
+    async fn stats(&self, entry: &Entry, query: &Parameters) -> Option<Response> {
+        if !entry.description.condition.runs {
+            return Some(Json(stats::empty(entry)).into_response());
+        }
+        let mut samples = Samples::new(self.agent_link.clone(), entry.clone());
+        let first = samples.next().await?;
+        if !query.stream.as_deref().is_none_or(is_on) {
+            // A client needs two samples to compute the CPU load.
+            let sample = if is_on(&query.one_shot) { first } else { samples.next().await? };
+            return Some(Json(sample).into_response());
+        }
+        let later = stream::unfold(samples, |mut it| async move { Some((it.next().await?, it)) });
+        let lines =
+            stream::iter([first]).chain(later).map(|it| Ok::<_, Infallible>(format!("{it}\n")));
+        Some(([(CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())
     }
 
     /// Streams one line for each event. A slow reader gets the difference to the newest view, so no queue grows.
@@ -168,6 +208,16 @@ impl Api {
         }
         error(StatusCode::FORBIDDEN, &why)
     }
+}
+
+fn is_on(parameter: &str) -> bool {
+    !["", "0", "no", "false", "none"].contains(&&*parameter.to_lowercase())
+}
+
+fn no_stats() -> Response {
+    let why = "no statistics: the container is restarting, or its board does not report them. If an older release of \
+               Hedgerow has started its service, update that board and restart the service";
+    error(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 
 /// The parts of a path, without the version of the API.

@@ -38,6 +38,9 @@ pub(super) struct Entry {
     /// The same on all boards, and for all versions of the service.
     pub(super) id: String,
     pub(super) name: String,
+    pub(super) instance: String,
+    /// Its name within that instance.
+    pub(super) container: String,
     pub(super) description: Description,
     /// The address in each network that is shared with the requesting container.
     pub(super) networks: BTreeMap<String, Endpoint>,
@@ -157,7 +160,7 @@ fn of_neighbours(
                 member.networks.get(network)?;
                 virtual_ip(&Peer::new(network, &other.instance, &member.name))
             });
-            let total = bytes + description.bytes() + 3 * name.len();
+            let total = bytes + description.bytes() + 4 * name.len();
             if !networks.is_empty() && total <= BYTES_MAX && all.len() < CONTAINERS_MAX {
                 bytes = total;
                 description.condition.runs &= other.runs;
@@ -220,6 +223,8 @@ impl Entry {
         Self {
             id: id(&[instance, container]),
             name,
+            instance: instance.to_owned(),
+            container: container.to_owned(),
             description,
             networks,
             since_s: now().as_secs(),

@@ -157,6 +157,21 @@ pub struct Outgoing {
     pub datagrams: Option<Vec<Vec<u8>>>,
 }
 
+/// In place of a network, this asks for [`Descriptions`] with the CPU time, memory and traffic of each container.
+/// [`Operation`] and [`Outgoing`] are released, and cannot grow. An older release finds no such network.
+pub const WITH_USAGE: &str = "\0usage";
+
+impl Outgoing {
+    /// Asks for the descriptions of a neighbour [`WITH_USAGE`]. The agent sends them as one frame to the Unix socket that
+    /// is passed, or closes it.
+    pub fn usage_of(instance: String) -> Self {
+        let (from_instance, from_member, member, port) = Default::default();
+        let network = WITH_USAGE.to_owned();
+        let visit = NeighbourCall { from_instance, from_member, network, member, port };
+        Self { instance, visit, datagrams: None }
+    }
+}
+
 /// What the Docker API shows of each container, by its name. Only supervisors read it.
 pub type Descriptions = BTreeMap<String, serde_json::Value>;
 

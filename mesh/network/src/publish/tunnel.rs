@@ -104,6 +104,8 @@ struct Request {
     describe_for: Option<Text<128>>,
     /// For the application of the board. Wire version 5 added this field, which replaces all others.
     named: Option<named::Named>,
+    /// Whether the descriptions include the usage of resources. Boards before wire version 5 ignore this.
+    with_usage: bool,
 }
 
 impl Tunnels {
@@ -217,11 +219,19 @@ impl Tunnels {
     }
 
     /// Asks a neighbour of the instance `own` for the descriptions of its containers.
-    pub(super) async fn describe(&self, own: &str, route: &Route) -> io::Result<Descriptions> {
+    pub(super) async fn describe(
+        &self,
+        own: &str,
+        route: &Route,
+        with_usage: bool,
+    ) -> io::Result<Descriptions> {
         if route.target.is_here {
-            return self.descriptions(route.target.node, own, &route.port.instance).await;
+            return self
+                .descriptions(route.target.node, own, &route.port.instance, with_usage)
+                .await;
         }
-        let request = Request { describe_for: Some(Text::capped(own)), ..Request::default() };
+        let request =
+            Request { describe_for: Some(Text::capped(own)), with_usage, ..Request::default() };
         let mut stream = self.request(route, request).await?;
         let json =
             timeout(OPEN_TIMEOUT, pieces::read_all(&mut stream.bytes, DESCRIPTIONS_BYTES_MAX));

@@ -110,6 +110,57 @@ fn a_container_sees_only_its_networks_and_no_secret_and_changes_nothing() {
     assert_eq!(names(&shells, "/containers/json?all=1"), ["/front-viewer-1"]);
 }
 
+/// The CPU percentage and the memory, as Homepage computes them, and the whole answer.
+fn stats(shells: &Shells, name: &str) -> (f64, f64, Value) {
+    let all = get(shells, &format!("/containers/{name}/stats?stream=false"));
+    let number = |path: &str| {
+        all.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("no {path} in {all}"))
+    };
+    let delta =
+        |key| number(&format!("/cpu_stats/{key}")) - number(&format!("/precpu_stats/{key}"));
+    let share = delta("cpu_usage/total_usage") / delta("system_cpu_usage");
+    let memory = number("/memory_stats/usage") - number("/memory_stats/stats/inactive_file");
+    (share * number("/cpu_stats/online_cpus") * 100.0, memory, all)
+}
+
+#[test]
+fn statistics_show_the_load_of_a_neighbour_on_each_board() {
+    let Some(shells) = Shells::with_programs(2, BOOT, "curl") else { return };
+    let done = "  done: { image: HERE/image/image, command: ls, networks: [proxy] }\n";
+    run(&shells, "front", &format!("{FRONT}{done}"), &[]);
+    run(&shells, "shop", SHOP, &[]);
+    for has_moved in [false, true] {
+        if has_moved {
+            shells.fail_over("shop");
+        }
+        until("web is measured", || {
+            get(&shells, "/containers/shopfront/stats?stream=0&one-shot=1")["name"] == "/shopfront"
+        });
+        let (_, before, _) = stats(&shells, "shopfront");
+        shells.inside(
+            "web",
+            "busybox head -c 20000000 /dev/zero > /dev/shm/big; httpd -p 81 -h /dev/shm",
+        );
+        shells.inside("viewer", "curl -s -o /dev/null shopfront:81/big");
+        shells.inside("web", "(while :; do :; done) > /dev/null 2>&1 &");
+        until("the load shows", || (20.0..150.0).contains(&stats(&shells, "shopfront").0));
+        shells.inside("web", "kill $!");
+        until("the load is gone", || stats(&shells, "shopfront").0 < 20.0);
+        let (_, after, all) = stats(&shells, "shopfront");
+        assert!((15e6..30e6).contains(&(after - before)), "{before} {all}");
+        let interfaces = all["networks"].as_object().unwrap();
+        let sum = |key| interfaces.values().map(|it| it[key].as_u64().unwrap()).sum::<u64>();
+        assert!(sum("tx_bytes") > 20_000_000 && sum("rx_bytes") < 2_000_000, "{all}");
+    }
+    let (.., own) = stats(&shells, "front-viewer-1");
+    assert!(own["networks"]["eth0"]["rx_bytes"].as_u64() > Some(40_000_000), "{own}");
+    let follow = format!("{CURL} -N http://docker/containers/shopfront/stats | busybox head -n 3");
+    assert_eq!(shells.inside("viewer", &follow).matches("preread").count(), 2);
+    assert_eq!(get(&shells, "/containers/front-done-1/stats")["memory_stats"], json!({}));
+    let hidden = get(&shells, "/containers/shop-db-1/stats");
+    assert_eq!(hidden["message"], "No such container: shop-db-1");
+}
+
 #[test]
 fn a_container_that_waits_for_events_moves_with_its_memory() {
     if Command::new("criu").arg("--version").output().is_err() {

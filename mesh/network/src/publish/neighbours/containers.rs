@@ -3,19 +3,21 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::are_neighbours;
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::{TcpStream, UdpSocket, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::upstream;
+use crate::publish::shares::Owner;
 use crate::publish::supervisor_socket::{
-    Answer, Descriptions, NeighbourView, Operation, Outgoing, SupervisorSocket,
+    Answer, Descriptions, NeighbourView, Operation, Outgoing, SupervisorSocket, WITH_USAGE,
 };
 use crate::publish::{Picker, Task, Tunnels, tcp, udp};
 
@@ -42,7 +44,7 @@ pub(super) async fn serve(tunnels: Arc<Tunnels>, instance: String) {
         {
             let _ended = tokio::try_join!(
                 send_neighbours(&tunnels, &instance, &supervisor_socket, value),
-                forward_calls(&tunnels, &supervisor_socket)
+                forward_calls(&tunnels, &instance, &supervisor_socket)
             );
             pause = POLL_INTERVAL_MIN;
         }
@@ -113,7 +115,7 @@ async fn describe(tunnels: Arc<Tunnels>, (own, other): (String, String), describ
         let route = upstream.routes().pop();
         let poll = async {
             let Some(route) = &route else { return std::future::pending().await };
-            if let Ok(descriptions) = tunnels.describe(&own, route).await {
+            if let Ok(descriptions) = tunnels.describe(&own, route, false).await {
                 described.send_if_modified(|known| store(known, &other, descriptions));
             }
             sleep(pause).await;
@@ -137,10 +139,24 @@ fn store(known: &mut BTreeMap<String, Descriptions>, instance: &str, new: Descri
     had || fits
 }
 
+/// Answers [`Outgoing::usage_of`].
+async fn send_usage(
+    tunnels: Arc<Tunnels>,
+    (own, other): (String, String),
+    socket: OwnedFd,
+) -> io::Result<()> {
+    let supervisor = SupervisorSocket::new(UnixStream::from_std(socket.into())?)?;
+    let permit = tunnels.calls.try_acquire(Owner::new(&own, WITH_USAGE, None));
+    let _permit = permit.ok_or(io::ErrorKind::QuotaExceeded)?;
+    let route = upstream(&tunnels, other, None).routes().pop().ok_or(io::ErrorKind::NotFound)?;
+    supervisor.send(&tunnels.describe(&own, &route, true).await?, None).await
+}
+
 /// Forwards the connections that the supervisor passes to the agent. A connection for which there is no capacity is
 /// closed.
 async fn forward_calls(
     tunnels: &Arc<Tunnels>,
+    own: &str,
     supervisor_socket: &SupervisorSocket,
 ) -> io::Result<()> {
     let mut calls = JoinSet::new();
@@ -152,6 +168,10 @@ async fn forward_calls(
             };
         while calls.try_join_next().is_some() {}
         let Some(socket) = socket else { continue };
+        if neighbour_call.network == WITH_USAGE {
+            calls.spawn(send_usage(tunnels.clone(), (own.to_owned(), instance), socket));
+            continue;
+        }
         let (upstream, tunnels) =
             (upstream(tunnels, instance, Some(neighbour_call)), tunnels.clone());
         calls.spawn(async move {

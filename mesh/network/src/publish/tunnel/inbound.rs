@@ -15,7 +15,7 @@ use super::{OPEN_TIMEOUT, Request, Tunnels, owner_of, pieces, session};
 use crate::publish::Places;
 use crate::publish::local::{LocalCall, Loopback};
 use crate::publish::supervisor_socket::{
-    Call, Client, Descriptions, NeighbourCall, Operation, SupervisorSocket,
+    Call, Client, Descriptions, NeighbourCall, Operation, SupervisorSocket, WITH_USAGE,
 };
 use crate::publish::upstream::{Port, accepts_protocol};
 use crate::swarm::BulkStream;
@@ -40,7 +40,8 @@ impl Tunnels {
         }
         let instance = request.instance.to_string();
         if let Some(requester) = request.describe_for {
-            let json = serde_json::to_vec(&self.descriptions(peer, &requester, &instance).await?)?;
+            let all = self.descriptions(peer, &requester, &instance, request.with_usage).await?;
+            let json = serde_json::to_vec(&all)?;
             pieces::write(&mut inbound_client, &[]).await?;
             return timeout(OPEN_TIMEOUT, pieces::write_all(&mut inbound_client, &json)).await?;
         }
@@ -132,8 +133,10 @@ impl Tunnels {
         peer: NodeId,
         requester: &str,
         instance: &str,
+        with_usage: bool,
     ) -> io::Result<Descriptions> {
-        let networks = self.neighbours.shared(peer, requester, instance)?;
+        let mut networks = self.neighbours.shared(peer, requester, instance)?;
+        networks.extend(with_usage.then(|| WITH_USAGE.to_owned()));
         let folder = (self.local.folders)(instance).ok_or(io::ErrorKind::NotFound)?;
         let answer =
             SupervisorSocket::ask(&folder, instance, Operation::Describe(networks)).await?;
