@@ -174,6 +174,7 @@ pub fn read_files(
         let runs = |name: &str| services.iter().any(|(other, _)| other.name == name);
         container.after = service::after(node, all, &runs, &mut warnings)?;
         volumes.mount(&mut container, binds, &mut warnings)?;
+        service::default_apparmor(&mut container);
         containers.push(container);
     }
     networks::connect(&file, &services, &mut containers, &mut warnings)?;

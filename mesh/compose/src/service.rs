@@ -281,14 +281,23 @@ fn security(
             ("no-new-privileges", value) => container.no_new_privileges = value != "false",
             ("seccomp", "unconfined") => container.change_options(|it| it.no_seccomp = true),
             ("systempaths", "unconfined") => container.change_options(|it| it.no_masks = true),
-            ("seccomp", "builtin") | ("apparmor", "unconfined") => {}
+            ("apparmor", _) if text == key => no_effect("write `apparmor=PROFILE`"),
+            ("apparmor", name) => container.change_options(|it| it.apparmor = Some(name.into())),
+            ("seccomp", "builtin") => {}
             ("seccomp", _) => {
                 no_effect("the usual profile applies. For more calls, write `seccomp:unconfined`");
             }
-            _ => no_effect("containers run without AppArmor and SELinux"),
+            _ => no_effect("containers run without SELinux"),
         }
     }
     Ok(())
+}
+
+/// Asks for the default AppArmor profile where a board would not assume it. The container must have its mounts.
+pub(crate) fn default_apparmor(container: &mut Container) {
+    if !container.privileged && container.may_conflict_with_apparmor() {
+        container.change_options(|it| _ = it.apparmor.get_or_insert_default());
+    }
 }
 
 fn name_servers(service: &Node) -> Result<Vec<IpAddr>, ComposeError> {

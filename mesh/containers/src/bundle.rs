@@ -13,7 +13,7 @@ use super::error::SetupError;
 use super::mounts::Staged;
 use super::plan::Planned;
 use super::user::User;
-use super::{devices, init, seccomp};
+use super::{apparmor, devices, init, seccomp};
 
 /// The variable with the number of the instance.
 const ORDINAL: &str = "HEDGEROW_ORDINAL";
@@ -136,6 +136,7 @@ pub(super) fn describe(planned: &Planned, env: &Environment<'_>) -> Result<Value
             "capabilities": capability_sets(planned),
             "rlimits": rlimits.collect::<Vec<_>>(),
             "noNewPrivileges": container.no_new_privileges,
+            "apparmorProfile": apparmor::prepare(container, env.criu.is_some())?,
             "oomScoreAdj": hedgerow_shim::memory::workload_oom_score(),
         },
         "root": {"path": env.root, "readonly": container.read_only},

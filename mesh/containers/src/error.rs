@@ -42,6 +42,8 @@ pub(crate) enum SetupError {
     LeavesPath { path: String, top: PathBuf, source: io::Error },
     #[error("this board has no {path} ({source})")]
     NoDevice { path: String, source: io::Error },
+    #[error("this board has no AppArmor profile `{0}`: load it, or change `security_opt`")]
+    NoProfile(String),
     #[error("the image has no user `{0}`")]
     NoUser(String),
     #[error("the image has no group `{0}`")]

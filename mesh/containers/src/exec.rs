@@ -19,10 +19,10 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use rustix::process::{Pid, getpid, set_child_subreaper, umask};
 use serde_json::{Value, json};
 
-use super::memory;
 use super::plan::Plan;
 use super::runc::Runc;
 use super::user::User;
+use super::{apparmor, memory};
 
 /// A container that runs.
 #[derive(Debug)]
@@ -86,6 +86,7 @@ impl Running {
         streams: [Stdio; 3],
     ) -> Result<(Pid, Option<OwnedFd>), ExecError> {
         umask(Mode::WGRP | Mode::WOTH);
+        apparmor::refresh(&self.runc.bundle);
         // The environment has secrets, so it stays in memory.
         let mut process = in_memory()?;
         process.write_all(self.describe(program)?.to_string().as_bytes())?;

@@ -11,6 +11,7 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "an inner crate: its readers have the source")]
 
+mod apparmor;
 mod bundle;
 mod cgroup;
 pub mod check;

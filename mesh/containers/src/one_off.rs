@@ -20,7 +20,7 @@ use super::error::SetupError;
 use super::exec::{ExecError, Program, Running, launch};
 use super::plan::{FOLDER, Plan, Planned};
 use super::runc::Runc;
-use super::{devices, init, memory, mounts, root};
+use super::{apparmor, devices, init, memory, mounts, root};
 
 const CONFIG: &str = "config.json";
 
@@ -64,6 +64,7 @@ impl OneOff {
         root::mount(service, &self.runc.bundle, &self.model, false).map_err(cannot_start)?;
         root::add_runtime_files(&root, &self.model).map_err(cannot_start)?;
         self.write_config(program, entrypoint)?;
+        apparmor::refresh(&self.runc.bundle);
         let prepare = || mounts::prepare(service, &self.plan, &self.model, &root);
         let _no_checkpoint = memory::between_checkpoints(service)?;
         // runc resolves the mount targets again, so no container may swap a nested target meanwhile.

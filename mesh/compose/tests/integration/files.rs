@@ -281,3 +281,19 @@ fn a_few_lines_cannot_fill_the_memory() {
     }
     assert!(read("many", file).unwrap_err().contains("more than 100000 values"));
 }
+
+#[test]
+fn the_default_apparmor_profile_is_named_only_where_an_old_order_gets_none() {
+    for (lines, expected) in [
+        ("volumes: ['/etc/localtime:/etc/localtime:ro']", None),
+        ("cap_add: [SYS_ADMIN]\nprivileged: true", None),
+        ("cap_add: [SYS_ADMIN]", Some("")),
+        ("volumes: ['/run/dbus:/run/dbus:ro']", Some("")),
+        ("volumes: ['/:/host:ro']", Some("")),
+        ("cap_add: [SYS_ADMIN]\nsecurity_opt: ['apparmor:unconfined']", Some("unconfined")),
+        ("security_opt: [apparmor=own]", Some("own")),
+    ] {
+        let all = read("apparmor", service(lines)).unwrap().containers.containers;
+        assert_eq!(all[0].options().apparmor.as_deref(), expected, "{lines}");
+    }
+}

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{Container, ContainerHealth, ContainerPort, ContainersError, is_false};
+use super::{Container, ContainerHealth, ContainerPort, ContainersError, Source, is_false};
 use crate::service::networks::{Attachment, Binding};
 
 /// The entry begins with this. The names of capabilities are in upper case.
@@ -88,6 +88,12 @@ pub struct Options {
     /// It raises no wire version: boards of version 4 accept such a file and ignore these values, so it must keep running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_health: Option<ContainerHealth>,
+    /// The name of its AppArmor profile, or `unconfined`. Empty: the default. For None, see
+    /// [`Container::may_conflict_with_apparmor`].
+    ///
+    /// It raises no wire version: boards of version 4 accept such a file, and give no container a profile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apparmor: Option<String>,
 }
 
 /// Which later mounts pass between a source and its container. With `R`, that includes the mounts below the source.
@@ -140,6 +146,28 @@ impl Container {
             known.retain(|key, value| Options::deserialize(json!({ key: value })).is_ok());
             Options::deserialize(Value::Object(known)).unwrap_or_default()
         })
+    }
+
+    /// Whether its settings allow something that the default AppArmor profile denies: mounts, or access to the board's
+    /// processes, kernel settings or D-Bus.
+    ///
+    /// Releases up to 0.3.1 did not store `apparmor:unconfined`. So such a container gets a profile only if
+    /// [`Options::apparmor`] is set. Other containers need no option, so their orders stay the same.
+    pub fn may_conflict_with_apparmor(&self) -> bool {
+        const GUARDED: [&str; 4] = ["/proc/", "/sys/", "/run/dbus/", "/var/run/dbus/"];
+        let is_guarded = |source: &Source| {
+            let Source::Board(path) = source else { return false };
+            let path = format!("{}/", path.trim_end_matches('/'));
+            GUARDED.iter().any(|it| it.starts_with(&path) || path.starts_with(it))
+        };
+        let allows_mounts = |name: &String| {
+            matches!(name.to_uppercase().trim_start_matches("CAP_"), "ALL" | "SYS_ADMIN")
+        };
+        let Options { no_seccomp, no_masks, .. } = self.options();
+        no_seccomp
+            || no_masks
+            || self.cap_add.iter().any(allows_mounts)
+            || self.mounts.iter().any(|it| is_guarded(&it.source))
     }
 
     /// All options, or an error that names the first unknown key or value.
