@@ -107,6 +107,7 @@ pub(in crate::orders) async fn add(
         // The volume keeps its data, even if the user has moved the original away.
         let was_kept = before.as_ref().is_some_and(|it| it.is_kept);
         if !was_kept && !texts_of(&edits.all, volume).is_empty() {
+            edits.explain_texts(&Mounted { volume, path, tree, before, listing });
             continue;
         }
         listing.is_kept = was_kept || edits.keeps_data(volume) && listing != Listing::default();
@@ -250,6 +251,16 @@ impl Edits<'_> {
         Ok(it.listing)
     }
 
+    /// As [`Self::explain_edits`], for a folder whose texts travel in the order.
+    fn explain_texts(&self, it: &Mounted<'_>) {
+        let [old, new] = [&self.old, &self.all].map(|all| texts_of(all, it.volume));
+        if self.view.is_some() && !old.is_empty() {
+            let names =
+                old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
+            self.explain_edits(it, &names.cloned().collect());
+        }
+    }
+
     fn explain_edits(&self, it: &Mounted<'_>, edited: &BTreeSet<String>) {
         let is_there = |name: &&Path| it.tree.top().is_ok_and(|top| top.has(it.tree.path_of(name)));
         let (sent, removed): (Vec<_>, Vec<_>) = edited.iter().map(Path::new).partition(is_there);
@@ -389,7 +400,6 @@ impl Edits<'_> {
                 self.orders.program
             );
             if !self.run.set_aside {
-                self.orders.previews(|preview| preview.unsent.push(part.clone()));
                 self.orders
                     .refuse(Error::LeavesData { name: self.service.to_owned(), parts: part })?;
             } else {

@@ -34,7 +34,7 @@ struct Compared {
     to: Option<u32>,
     /// In the unified format. Empty: nothing differs.
     diff: String,
-    /// The changes of mounted files that `run` would not send.
+    /// The changes of mounted files that `run` would not send, and the data for which it would refuse the order.
     warnings: Vec<String>,
 }
 
@@ -54,6 +54,10 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
             let source = FileArgs::of(args.what.map(PathBuf::from)).source()?;
             let preview = orders.preview(&Run::new(source)).await?;
             warnings = preview.unsent;
+            warnings.extend(preview.refused.into_iter().filter_map(|refusal| match refusal {
+                hedgerow::orders::Error::LeavesData { parts, .. } => Some(parts),
+                _ => None,
+            }));
             let local =
                 preview.revision.ok_or_else(|| Failure::failed("the files make no service"))?;
             (orders.revisions(&local.service).await?, Some(local))

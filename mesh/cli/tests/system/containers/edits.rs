@@ -154,6 +154,24 @@ fn edits_below_a_folder_that_the_service_has_replaced_need_set_aside_and_then_ar
 }
 
 #[test]
+fn a_folder_with_only_small_texts_follows_the_same_rule() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let home = Home { config: shells.folder("home/config"), shells };
+    ["main.yaml", "old.yaml", "own.json"].iter().for_each(|name| home.edit(name, "first "));
+    home.run(&[]);
+    home.inside("printf 'live ' > own.json");
+    home.edit("main.yaml", "edited ");
+    fs::remove_file(home.config.join("old.yaml")).unwrap();
+    let edits = home.shells.try_run("home", &APP, &["--dry-run"]).json()["edits"].to_string();
+    assert!(edits.contains("main.yaml, and loses") && edits.contains("old.yaml"), "{edits}");
+    home.run(&[]);
+    assert_eq!(home.inside("cat *"), "edited live ");
+
+    home.edit("own.json", "edited ");
+    assert!(home.diff().1.contains("config/own.json"));
+}
+
+#[test]
 fn a_rollback_undoes_edits_and_a_second_one_brings_them_back() {
     let Some(home) = Home::new(1, &["main.yaml", "own.json"]) else { return };
     ["main.yaml", "own.json", "conf.d/added"].iter().for_each(|name| home.edit(name, "edited "));
