@@ -48,7 +48,8 @@ pub(super) async fn choose(
     draft: &Draft,
 ) -> Result<Trial> {
     let (name, by_move, moved) = (&spec.name, spec.later.update_by_move, moved_tags(spec, draft));
-    for tag in moved.iter().filter(|_| draft.source.is_none()) {
+    // A kept image changes only if the user has pulled it.
+    for tag in moved.iter().filter(|it| draft.source.is_none() && !run.kept_images.contains(*it)) {
         orders.report(Progress::Warning(&format!(
             "the tag {tag} has moved, so {name} also gets a new image. To keep an image, name it by its digest"
         )));

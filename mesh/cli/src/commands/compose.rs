@@ -134,7 +134,8 @@ pub(crate) fn tip(word: &str) -> &'static str {
         "--rmi" => "`hedgerow prune` removes unused images",
         "--env-file" => "name the file `.env`, or export its variables: `set -a; . ./FILE`",
         "--project-directory" => "change to that folder, or name its file with -f",
-        "--state" | "--local" | "--set-aside" => "give that option once to `hedgerow run`",
+        "--set-aside" => "give that option to `hedgerow compose up -d`",
+        "--state" | "--local" => "give that option once to `hedgerow run`",
         _ => {
             "Hedgerow has the daily commands and flags of Docker Compose: `hedgerow compose COMMAND --help` lists them"
         }

@@ -243,6 +243,15 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
         let words = Vec::from_iter(outcome.err.split_whitespace()).join(" ");
         assert!(words.contains("sends no files") && words.contains("compose up -d"), "{outcome:?}");
     }
+
+    // The way out of a conflict keeps the image, too.
+    shop.push("VERSION=3");
+    shop.hedgerow("-o json compose up -d").failure(1, "leaves-data");
+    shop.ok("compose up -d --set-aside");
+    assert!(
+        shop.ok("compose exec db sh -c 'cat /data/rows; [ \"$VERSION\" != 3 ]'")
+            .contains("edited here")
+    );
 }
 
 #[test]

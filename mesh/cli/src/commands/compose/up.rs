@@ -35,6 +35,9 @@ pub(super) struct UpArgs {
     /// Do not start the containers that the named ones depend on.
     #[arg(long)]
     no_deps: bool,
+    /// Apply the files even if that replaces or leaves data of the project. That data is kept until `prune`.
+    #[arg(long)]
+    set_aside: bool,
     #[command(flatten)]
     images: ImageArgs,
     /// No effect: the project always has exactly the containers of its file.
@@ -75,6 +78,7 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
     }
     let (mut wanted, before) = (project.enabled(&args.names)?, project.live().await?);
     let mut run = describe(project, before.as_ref(), &args.images).await?;
+    run.set_aside = args.set_aside;
     if !wanted.is_empty() {
         wanted = choose(project, before.as_ref(), &mut run, wanted, &args).await?;
     }
