@@ -179,6 +179,29 @@ fn an_interrupted_one_off_command_leaves_the_project_down_or_is_reported() {
 }
 
 #[test]
+fn ps_lists_ports_and_never_a_dead_board() {
+    let Some(shop) = Home::new("sd", "").map(Project::new) else { return };
+    let file = FRAGILE.replace("restart: always", "ports: ['8080:80']");
+    fs::write(shop.folder.join("compose.yaml"), file).unwrap();
+    shop.ok("run --constraint 'node.hostname != pi-0'");
+    shop.home.until(0, "it is protected", |it| it["ready"] == true);
+    let row = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    let before = row(&shop.ok("compose ps -a --format json db"));
+    assert_eq!(before["Ports"], "8080->80");
+    let host = if before["Board"] == "pi-1" { 1 } else { 2 };
+    assert!(shop.home.lan.plug(host, false));
+    shop.home.lan.kill_all(host);
+    until("the standby lists the container", || {
+        let outcome = shop.hedgerow("compose ps -a --format json db");
+        assert!(
+            outcome.out.is_empty() || row(&outcome.out)["Board"] != before["Board"],
+            "{outcome:?}"
+        );
+        !outcome.out.is_empty()
+    });
+}
+
+#[test]
 fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
     let config = shop.ok("compose config");

@@ -1,15 +1,25 @@
 //! `compose ps` and `compose config`.
 
-use hedgerow::control::schema::{ContainerState, ContainerView};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hedgerow::control::schema::{
+    ContainerState, ContainerView, Detail, InstanceView, ServiceState,
+};
 use hedgerow::orders::Error;
 use hedgerow_compose::{Known, Options};
+use hedgerow_core::service::containers::Container;
 use serde::Serialize;
+use tokio::time::sleep;
 
 use super::project::{Project, Set, variable};
 use crate::base::context::print;
 use crate::base::exit::{Failure, Outcome};
 use crate::base::text::Table;
 use crate::commands::service::ps::condition;
+
+const TAKEOVER_WAIT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(clap::Args, Debug)]
 pub(super) struct PsArgs {
@@ -66,6 +76,7 @@ struct Row {
     health: &'static str,
     exit_code: u8,
     board: String,
+    ports: String,
 }
 
 pub(super) async fn ps(project: &Project<'_>, args: PsArgs) -> Outcome {
@@ -85,19 +96,20 @@ pub(super) async fn ps(project: &Project<'_>, args: PsArgs) -> Outcome {
         return rows.iter().try_for_each(|it| print(&serde_json::json!(it).to_string()));
     }
     project.context.show(&rows, |rows| {
-        let mut table = Table::new(&["NAME", "IMAGE", "SERVICE", "BOARD", "STATUS"]);
-        for Row { name, image, service, board, status, .. } in rows {
-            table.row([name, image, service, board, status].map(String::clone).into());
+        let mut table = Table::new(&["NAME", "IMAGE", "SERVICE", "BOARD", "STATUS", "PORTS"]);
+        for Row { name, image, service, board, status, ports, .. } in rows {
+            table.row([name, image, service, board, status, ports].map(String::clone).into());
         }
         table.render()
     })
 }
 
 async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
-    let (instances, mut rows) =
-        (project.context.orders().instances_of(project.name()).await?, Vec::new());
-    let Some(live) = project.live().await? else { return Ok(rows) };
-    let mut details = if live.is_stopped() { Default::default() } else { project.details().await };
+    let Some(live) = project.live().await? else { return Ok(Vec::new()) };
+    let ((instances, mut details), mut rows) = (listed(project).await?, Vec::new());
+    // Only an operator may read the revision.
+    let ordered =
+        project.revision().await.ok().and_then(|it| it.spec.containers()).unwrap_or_default();
     for view in instances {
         let containers = match details.remove(&view.instance) {
             Some(detail) => detail.containers,
@@ -124,11 +136,51 @@ async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
             health: it.healthy.map_or("", |it| if it { "healthy" } else { "starting" }),
             exit_code: it.exit_code.unwrap_or(0),
             board: view.active.clone(),
+            ports: ports(&view, ordered.containers.iter().find(|of| of.name == it.name)),
             service: it.name,
             image: it.image,
         }));
     }
     Ok(rows)
+}
+
+/// The instances, and the containers that their present boards report. It waits for a takeover that is in progress.
+async fn listed(project: &Project<'_>) -> Outcome<(Vec<InstanceView>, BTreeMap<String, Detail>)> {
+    let (orders, deadline) = (project.context.orders(), Instant::now() + TAKEOVER_WAIT);
+    let is_idle = |it: &InstanceView| {
+        matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
+    };
+    loop {
+        let before = orders.instances_of(project.name()).await?;
+        let mut details =
+            if before.iter().all(is_idle) { BTreeMap::new() } else { project.details().await };
+        let all = orders.instances_of(project.name()).await?;
+        for it in &all {
+            if !before.iter().any(|old| (&old.instance, &old.active) == (&it.instance, &it.active))
+            {
+                details.remove(&it.instance);
+            }
+        }
+        let is_known = |it: &InstanceView| {
+            is_idle(it) || it.job.is_some() || details.contains_key(&it.instance)
+        };
+        if all.iter().all(is_known) || Instant::now() >= deadline {
+            return Ok((all, details));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The published ports of a container, as `8080->80`.
+fn ports(view: &InstanceView, container: Option<&Container>) -> String {
+    let published = view.published.iter().chain(&view.bound).filter_map(|it| it.split_once('='));
+    let inside = container
+        .map(|it| [it.ports.clone(), it.options().bound_ports].concat())
+        .unwrap_or_default();
+    let pairs = published.filter_map(|(name, outside)| {
+        Some(format!("{outside}->{}", inside.iter().find(|it| it.name == name)?.number))
+    });
+    Vec::from_iter(pairs).join(", ")
 }
 
 /// The containers of a project that does not run.
