@@ -121,7 +121,7 @@ pub(crate) async fn checkpoint(context: &Context, name: &ShortName) -> Outcome<O
     if let Some(state) = made.checkpoint {
         let back = context.hint("; `{}` goes back to it", &format!("restore {name} --at {state}"));
         let sentence = format!(
-            "The checkpoint {state} of {name} is made, and only its active keeps it{back}."
+            "The checkpoint {state} of {name} is made, and is pinned only on its active{back}."
         );
         return Ok(OrderResult { value: done, sentence });
     }

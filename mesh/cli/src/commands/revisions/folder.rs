@@ -1,5 +1,6 @@
 //! `show --to`: writes the files of a revision, so that they can be edited and run on this computer.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -60,8 +61,20 @@ pub(super) async fn write(context: &Context, revision: &Revision, parent: &Path)
             quoted(&it.folder),
             it.command
         );
-        warnings.chain([end]).collect::<Vec<_>>().join("\n")
+        warnings.chain(other_volumes(context, revision)).chain([end]).collect::<Vec<_>>().join("\n")
     })
+}
+
+/// A note about the volumes that are no mounted file or folder, if there are any.
+fn other_volumes(context: &Context, revision: &Revision) -> Option<String> {
+    let all = revision.spec.containers()?.containers;
+    let mounts = all.iter().flat_map(|it| &it.mounts).filter(|it| !it.read_only);
+    let mut names = BTreeSet::from_iter(mounts.filter_map(|it| it.source.volume()));
+    names.retain(|it| !revision.written.imports.contains_key(*it));
+    let names = Vec::from_iter(names).join(", ");
+    let export = context.command(&format!("export {} FILE.tar", revision.service));
+    let note = format!("These volumes are not included: {names}. `{export}` fetches them.");
+    (!names.is_empty()).then(|| text::wrap(&note, 2))
 }
 
 async fn write_files(

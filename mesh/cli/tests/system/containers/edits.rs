@@ -169,6 +169,12 @@ fn a_folder_with_only_small_texts_follows_the_same_rule() {
 
     home.edit("own.json", "edited ");
     assert!(home.diff().1.contains("config/own.json"));
+
+    let with_volume = [("app", "'./config:/config', 'named:/data'", "")];
+    home.shells.try_run("home", &with_volume, &["--set-aside"]).json();
+    let copy = home.shells.path("copy");
+    let shown = home.shells.boards[0].text(&["show", "home", "--to", copy.to_str().unwrap()]);
+    assert!(shown.out.contains("not included: named."), "{shown:?}");
 }
 
 #[test]
