@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::thread::{self, JoinHandle};
+use std::time::SystemTime;
 
 use crate::error::if_intact;
 use crate::key::{BlobId, FileKey, is_name, random_name};
@@ -50,6 +51,7 @@ pub(crate) struct Pack {
     pub(crate) name: String,
     pub(crate) is_retired: bool,
     pub(crate) bytes: Option<u64>,
+    pub(crate) modified: Option<SystemTime>,
 }
 
 /// A pack that is open to be read.
@@ -61,6 +63,8 @@ pub(crate) struct PackReader {
     key: FileKey,
     /// The offset and the bytes of the last read.
     buffer: (usize, Vec<u8>),
+    /// It reads no further ahead than the caller expects to read.
+    pub(crate) expected_bytes: usize,
 }
 
 /// Writes blobs into new packs of one pack set.
@@ -112,6 +116,7 @@ impl Pack {
                 name: format!("{DATA}/{pack_set}/{name}"),
                 is_retired,
                 bytes,
+                modified: file.modified,
             })
         }));
         // After an interrupted rename, the pack is not retired yet, and its second name is no second copy.
@@ -135,7 +140,14 @@ impl Pack {
 
     pub(crate) fn open(&self, repository: &Repository) -> PackReader {
         let (target, key) = (repository.target().clone(), repository.key().of_file(&self.name));
-        PackReader { target, file: self.file(), bytes: self.bytes, key, buffer: Default::default() }
+        PackReader {
+            target,
+            file: self.file(),
+            bytes: self.bytes,
+            key,
+            buffer: Default::default(),
+            expected_bytes: usize::MAX,
+        }
     }
 }
 
@@ -154,6 +166,7 @@ impl PackReader {
             bytes,
             key,
             buffer: Default::default(),
+            expected_bytes: usize::MAX,
         };
         pack.index()?.into_iter().try_for_each(|row| pack.blob(repository, row).map(drop))
     }
@@ -203,6 +216,7 @@ impl PackReader {
             let (start, last) = (self.buffer.0, self.buffer.1.len());
             let continues = (start..=start + last + GAP_BYTES_MAX).contains(&offset);
             let ahead = if continues { READ_AHEAD_BYTES_MAX.min(2 * last) } else { 0 };
+            let ahead = ahead.min(self.expected_bytes);
             // A bad sector further on says nothing about these bytes.
             if ahead <= length || if_intact(self.fill(offset, ahead))?.is_none() {
                 self.fill(offset, length)?;
@@ -267,6 +281,11 @@ impl<'a> PackWriter<'a> {
         if is_full { self.close() } else { Ok(()) }
     }
 
+    /// The name of the pack that this writer has begun after so many others.
+    pub(crate) fn name(&self, index: usize) -> Option<&String> {
+        self.written.get(index).or(self.open.as_ref().map(|it| &it.name))
+    }
+
     /// Makes all blobs durable.
     pub(crate) fn flush(&mut self) -> Result<()> {
         self.close()?;
@@ -306,6 +325,11 @@ impl fmt::Debug for PackWriter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PackWriter").field("shelf", &self.pack_set).finish_non_exhaustive()
     }
+}
+
+/// The name of a pack without its folder.
+pub(crate) fn base_name(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or(name)
 }
 
 /// Decompresses a zstd frame. The frame must declare its content size.

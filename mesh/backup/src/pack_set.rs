@@ -1,13 +1,13 @@
 //! Reads the blobs of one pack set. Its index is in memory: 32 bytes for each blob.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
 use crate::error::if_intact;
 use crate::key::BlobId;
-use crate::pack::{DATA, Pack, PackReader, Row};
+use crate::pack::{DATA, Pack, PackReader, Row, base_name};
 use crate::{Error, Item, Repository, Result, list};
 
 /// The maximum number of blobs that a backup leaves in one pack set: 512 GiB in chunks of 16 KiB. Older releases
@@ -26,10 +26,35 @@ pub struct PackSet {
     pub(crate) packs: Vec<Pack>,
     /// The packs whose index is damaged.
     pub(crate) unreadable: Vec<Pack>,
-    /// Sorted by blob id. If a blob has several copies, the copies in retired packs come last.
+    /// Sorted by blob id. If a blob has several copies, [`Self::load`] puts those in retired packs last.
     pub(crate) entries: Vec<Entry>,
     open: Vec<(u32, PackReader)>,
     list_health: BTreeMap<BlobId, Health>,
+    unread: Unread,
+    expected_bytes: usize,
+}
+
+/// The packs whose indexes are read only if a blob is not found.
+#[derive(Debug, Default)]
+struct Unread {
+    /// Oldest first.
+    packs: Vec<Pack>,
+    expected: BTreeSet<String>,
+    /// How many packs were taken without a hint.
+    guessed: usize,
+}
+
+impl Unread {
+    /// The expected packs. Else ever more of the newest ones, because a prune moves blobs into new packs.
+    fn next_batch(&mut self) -> Vec<Pack> {
+        let is_expected = |it: &mut Pack| self.expected.contains(base_name(&it.name));
+        let mut batch = Vec::from_iter(self.packs.extract_if(.., is_expected));
+        if batch.is_empty() {
+            batch = self.packs.split_off(self.packs.len().saturating_sub(self.guessed + 1));
+            self.guessed += batch.len();
+        }
+        batch
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +64,12 @@ pub(crate) struct Entry {
     /// Set by `mark_needed`: an item needs this blob.
     pub(crate) is_needed: bool,
     pub(crate) is_damaged: bool,
+}
+
+impl Entry {
+    fn order(&self) -> (u128, u32) {
+        (u128::from_be_bytes(self.row.id), self.pack)
+    }
 }
 
 /// Whether all blobs of an item are available.
@@ -65,6 +96,14 @@ impl Repository {
         PackSet::load(self, &self.key().pack_set_folder(name), |_| true)
     }
 
+    /// As [`Self::pack_set`], but reads the indexes of packs only until a blob is found. See [`PackSet::hint`].
+    pub fn lazy_pack_set(&self, name: &str) -> Result<PackSet> {
+        let mut pack_set = PackSet::empty(self, &self.key().pack_set_folder(name));
+        pack_set.unread.packs = Pack::list(self, &pack_set.folder)?;
+        pack_set.unread.packs.sort_by_key(|it| it.modified);
+        Ok(pack_set)
+    }
+
     /// The name of [`Self::pack_set`] in earlier releases.
     #[doc(hidden)]
     pub fn shelf(&self, name: &str) -> Result<PackSet> {
@@ -80,8 +119,30 @@ impl PackSet {
     ) -> Result<Self> {
         let mut listed = Pack::list(repository, folder)?;
         listed.sort_by_key(|pack| pack.is_retired);
-        let (mut packs, mut unreadable, mut entries) = (Vec::new(), Vec::new(), Vec::new());
         listed.retain(wanted);
+        let mut pack_set = Self::empty(repository, folder);
+        pack_set.add(&listed)?;
+        pack_set.entries.sort_unstable_by_key(Entry::order);
+        Ok(pack_set)
+    }
+
+    fn empty(repository: &Repository, folder: &str) -> Self {
+        Self {
+            repository: repository.clone(),
+            folder: folder.to_owned(),
+            packs: Vec::new(),
+            unreadable: Vec::new(),
+            entries: Vec::new(),
+            open: Vec::new(),
+            list_health: BTreeMap::new(),
+            unread: Unread::default(),
+            expected_bytes: usize::MAX,
+        }
+    }
+
+    /// Reads the indexes of these packs. The caller sorts the entries.
+    fn add(&mut self, listed: &[Pack]) -> Result<()> {
+        let Self { repository, packs, unreadable, entries, .. } = self;
         let indexes = listed.chunks(INDEXES_AT_ONCE).flat_map(|it| read_indexes(repository, it));
         for (found, index) in listed.iter().cloned().zip(indexes) {
             let rows = match index {
@@ -107,10 +168,14 @@ impl PackSet {
             entries.extend(rows.into_iter().map(entry));
             packs.push(found);
         }
-        entries.sort_unstable_by_key(|it| (u128::from_be_bytes(it.row.id), it.pack));
-        let (repository, folder) = (repository.clone(), folder.to_owned());
-        let (open, list_health) = Default::default();
-        Ok(Self { repository, folder, packs, unreadable, entries, open, list_health })
+        Ok(())
+    }
+
+    /// Says that about so many bytes are read next, and [which packs](crate::PackSetWriter::take_used_packs) probably
+    /// have them. A wrong hint costs only time and traffic.
+    pub fn hint(&mut self, packs: &[String], bytes: u64) {
+        self.unread.expected = packs.iter().cloned().collect();
+        self.expected_bytes = bytes.try_into().unwrap_or(usize::MAX);
     }
 
     /// The chunk whose content has this BLAKE3 hash.
@@ -145,13 +210,22 @@ impl PackSet {
     /// Reads the first copy of a blob that is intact.
     pub(crate) fn read(&mut self, id: BlobId) -> Result<Vec<u8>> {
         let mut failure = Error::Missing(self.path());
-        for at in self.copies(id) {
-            match self.read_entry(at) {
-                Err(error @ (Error::Damaged(_) | Error::Missing(_))) => failure = error,
-                read => return read,
+        loop {
+            for at in self.copies(id) {
+                match self.read_entry(at) {
+                    Err(error @ (Error::Damaged(_) | Error::Missing(_))) => failure = error,
+                    read => return read,
+                }
             }
+            let batch = self.unread.next_batch();
+            if batch.is_empty() {
+                return Err(failure);
+            }
+            let added = self.add(&batch);
+            // This sort makes use of the entries that are in order already.
+            self.entries.sort_by_key(Entry::order);
+            added.inspect_err(|_| self.unread.packs.extend(batch))?;
         }
-        Err(failure)
     }
 
     /// Retires the pack if it is damaged.
@@ -162,7 +236,12 @@ impl PackSet {
             Some(index) => self.open.remove(index).1,
             None => self.packs[pack as usize].open(&self.repository),
         };
+        reader.expected_bytes = self.expected_bytes;
         let read = reader.blob(&self.repository, row);
+        if self.expected_bytes < usize::MAX {
+            self.expected_bytes =
+                self.expected_bytes.saturating_sub(read.as_ref().map_or(0, Vec::len));
+        }
         if let Err(Error::Damaged(_)) = read {
             self.entries[at].is_damaged = true;
             // An error is harmless: no backup can reuse a pack on a disk that is not writable.
@@ -183,10 +262,10 @@ impl PackSet {
         first..first + self.entries[first..].iter().take_while(|it| it.row.id == id).count()
     }
 
-    /// Whether a pack that is not retired has the blob.
-    pub(crate) fn can_reuse(&self, id: BlobId) -> bool {
-        let is_intact = |it: &Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
-        self.entries[self.copies(id)].iter().any(is_intact)
+    /// A pack that has the blob and is not retired.
+    pub(crate) fn reusable(&self, id: BlobId) -> Option<u32> {
+        let is_intact = |it: &&Entry| !it.is_damaged && !self.packs[it.pack as usize].is_retired;
+        self.entries[self.copies(id)].iter().find(is_intact).map(|it| it.pack)
     }
 
     /// Marks the blobs that an item needs. Reads only the lists of the item, and the blobs that only retired packs
@@ -206,7 +285,7 @@ impl PackSet {
     fn mark_list(&mut self, id: BlobId, depth: u8) -> Result<Health> {
         self.copies(id).for_each(|at| self.entries[at].is_needed = true);
         if depth == 0 {
-            let exists = self.can_reuse(id) || if_intact(self.read(id))?.is_some();
+            let exists = self.reusable(id).is_some() || if_intact(self.read(id))?.is_some();
             return Ok(if exists { Health::Complete } else { Health::Incomplete });
         }
         // One blob can be a list and a page, so the depth is a part of the key.

@@ -1,6 +1,6 @@
 //! Writes a backup: first its marker, then its packs, and last the file that names its items.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fastcdc::v2020::FastCDC;
 
@@ -9,7 +9,7 @@ use crate::inventory::Inventory;
 use crate::key::{BlobId, KeyFiles, random_name};
 use crate::list::ListWriter;
 use crate::marker::Marker;
-use crate::pack::PackWriter;
+use crate::pack::{PackWriter, base_name};
 use crate::pack_set::{Health, PACK_SET_BLOBS_MAX};
 use crate::repository::BACKUPS;
 use crate::{Backup, Error, Item, Listing, PackSet, Repository, Result};
@@ -33,7 +33,9 @@ pub struct PackSetWriter<'a> {
     pack_set: PackSet,
     name: String,
     packs: PackWriter<'a>,
-    added: BTreeSet<BlobId>,
+    /// The pack of each new blob. The numbers continue those of `pack_set`.
+    added: BTreeMap<BlobId, u32>,
+    used_packs: BTreeSet<u32>,
     /// A write has failed, so blobs that count as added are lost.
     is_broken: bool,
 }
@@ -74,7 +76,8 @@ impl Draft {
             pack_set: PackSet::load(&self.repository, &folder, |pack| !pack.is_retired)?,
             name: name.to_owned(),
             packs: PackWriter::new(&self.repository, &self.marker, &folder),
-            added: BTreeSet::new(),
+            added: BTreeMap::new(),
+            used_packs: BTreeSet::new(),
             is_broken: false,
         })
     }
@@ -119,7 +122,7 @@ impl<'a> PackSetWriter<'a> {
 
     /// Whether the chunk with this BLAKE3 hash is stored already.
     pub fn has_chunk(&self, hash: &[u8; 32]) -> bool {
-        self.has(self.pack_set.repository.key().blob_id(hash))
+        self.pack_of(self.pack_set.repository.key().blob_id(hash)).is_some()
     }
 
     /// Stores a chunk, unless it is there.
@@ -163,14 +166,23 @@ impl<'a> PackSetWriter<'a> {
         let mut list = ListWriter::default();
         for (hash, bytes) in chunks {
             let id = self.pack_set.repository.key().blob_id(&hash);
-            if !self.has(id) {
-                return Err(Error::Missing(self.pack_set.path()));
-            }
+            let pack = self.pack_of(id).ok_or_else(|| Error::Missing(self.pack_set.path()))?;
+            self.used_packs.insert(pack);
             list.push(id, |page| self.put(page))?;
             item.chunk_bytes += u64::from(bytes);
         }
         item.chunks = Some(list.finish(|page| self.put(page))?);
         Ok(())
+    }
+
+    /// The packs with all that was stored or attached since the last call, for [`PackSet::hint`].
+    pub fn take_used_packs(&mut self) -> Vec<String> {
+        let (used, old) = (std::mem::take(&mut self.used_packs), &self.pack_set.packs);
+        let names = used.into_iter().filter_map(|at| match old.get(at as usize) {
+            Some(pack) => Some(&pack.name),
+            None => self.packs.name(at as usize - old.len()),
+        });
+        names.map(|it| base_name(it).to_owned()).collect()
     }
 
     /// Makes everything durable. Returns the bytes that were written.
@@ -186,21 +198,23 @@ impl<'a> PackSetWriter<'a> {
         Ok(self.packs.bytes)
     }
 
-    fn has(&self, id: BlobId) -> bool {
-        self.pack_set.can_reuse(id) || self.added.contains(&id)
+    fn pack_of(&self, id: BlobId) -> Option<u32> {
+        self.pack_set.reusable(id).or_else(|| self.added.get(&id).copied())
     }
 
     fn put(&mut self, content: &[u8]) -> Result<BlobId> {
         let id = self.pack_set.repository.blob_id_of(content);
-        if !self.has(id) {
+        if self.pack_of(id).is_none() {
             if self.pack_set.entries.len() + self.added.len() >= PACK_SET_BLOBS_MAX {
                 return Err(Error::TooLarge(
                     "the backups of one instance have 33 million chunks. Keep fewer backups",
                 ));
             }
+            let pack = self.pack_set.packs.len() + self.packs.written.len();
             self.packs.put(id, content).inspect_err(|_| self.is_broken = true)?;
-            self.added.insert(id);
+            self.added.insert(id, u32::try_from(pack).expect("a folder has fewer files"));
         }
+        self.used_packs.extend(self.pack_of(id));
         Ok(id)
     }
 }

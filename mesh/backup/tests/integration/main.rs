@@ -403,3 +403,33 @@ fn a_backup_that_another_computer_took_for_dead_fails() {
     assert!(matches!(commit(draft, services), Err(Error::GivenUp)));
     assert_intact(&repository, 1);
 }
+
+#[test]
+fn a_hint_spares_the_other_packs_and_is_harmless_after_a_prune() {
+    let (folder, repository) = new();
+    back_up(&repository, 0..10);
+    let draft = repository.begin().unwrap();
+    let mut writer = draft.pack_set("orchard").unwrap();
+    (9..11).for_each(|it| writer.put_chunk(&chunk(it)).unwrap());
+    let hint = writer.take_used_packs();
+    assert_eq!((hint.len(), writer.take_used_packs().len()), (2, 0));
+    writer.finish().unwrap();
+    drop(draft);
+    back_up(&repository, 9..20);
+    let read = |number| {
+        let mut pack_set = repository.lazy_pack_set("orchard").unwrap();
+        pack_set.hint(&hint, 0);
+        pack_set.chunk(&hash(number))
+    };
+
+    // Each read of this pack fails.
+    let other = files(&folder.path().join("data")).first().unwrap().with_file_name("f".repeat(32));
+    std::os::unix::fs::symlink(&other, &other).unwrap();
+    assert!((9..11).all(|it| read(it).unwrap() == chunk(it)));
+    assert!(matches!(read(20), Err(Error::Io { .. })));
+    fs::remove_file(other).unwrap();
+
+    assert!(repository.prune(last(1), &[]).unwrap().written_bytes > 0);
+    assert!((9..20).all(|it| read(it).unwrap() == chunk(it)));
+    assert!(matches!(read(20), Err(Error::Missing(_))));
+}

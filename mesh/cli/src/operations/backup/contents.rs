@@ -5,6 +5,7 @@
 //! | `service` | `service NAME` | a [`Description`] as JSON |
 //! | `state N` | `state INSTANCE` | the manifest of instance N, with its chunks; or [`IN_PARTS`] |
 //! | `state N part K` | `state INSTANCE` | a [part](hedgerow_volume::parts) of a large state, with its chunks |
+//! | `hints of state N` | `hints of state INSTANCE` | a [`Hint`] for each part of a large state, as JSON |
 //! | `part DIGEST` | `parts` | a blob of an image, or the archive of an import |
 //! | `keys` | `keys` | the names of the key files and their bytes, as JSON |
 
@@ -13,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::{fmt, io};
 
 use hedgerow::orders::{InitialState, Part, Revision};
-use hedgerow_backup::{Item, PackSet, PackSetWriter, Repository, Service};
+use hedgerow_backup::{Draft, Item, PackSet, PackSetWriter, Repository, Service};
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::store::StoreError;
@@ -23,11 +24,15 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::base::exit::{Exit, Failure, Outcome};
+use crate::operations::states::selection::Seekable;
 
 pub(super) const DESCRIPTION: &str = "service";
 pub(super) const STATE: &str = "state ";
 /// Stands for a state in parts. An older release refuses it as a manifest, but keeps and checks the items of the parts.
 const IN_PARTS: &[u8] = b"in parts";
+pub(super) const HINTS: &str = "hints of ";
+/// A smaller state in one part gets no hints: its index is short.
+const HINTED_BYTES_MIN: u64 = 16 << 20;
 pub(super) const PART: &str = "part ";
 pub(super) const PARTS: &str = "parts";
 pub(super) const KEYS: &str = "keys";
@@ -74,8 +79,27 @@ pub(crate) struct Chunks(Mutex<PackSet>);
 /// A state of any size in a repository.
 pub(crate) struct SavedState {
     first: Option<StatePart>,
-    further: std::vec::IntoIter<Item>,
+    parts: Vec<Item>,
+    /// The index of the part that was read last.
+    current: usize,
+    hints: Vec<Hint>,
     chunks: Chunks,
+}
+
+/// The items of a state that is being saved.
+#[derive(Default)]
+pub(super) struct StateWriter {
+    items: Vec<Item>,
+    hints: Vec<Hint>,
+}
+
+/// Where one part of a state is. A wrong or missing hint costs only traffic.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Hint {
+    first_path: Vec<u8>,
+    manifest_packs: Vec<String>,
+    chunk_packs: Vec<String>,
 }
 
 impl Description {
@@ -106,6 +130,12 @@ impl fmt::Display for Distrust {
     }
 }
 
+impl Chunks {
+    fn packs(&mut self) -> &mut PackSet {
+        self.0.get_mut().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl ChunkSource for Chunks {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
         let read = self.0.lock().unwrap_or_else(PoisonError::into_inner).chunk(&id.0);
@@ -121,12 +151,47 @@ impl ChunkSource for Chunks {
 impl SavedState {
     /// Reads the first part. `item` is one of the [`states`] of the service.
     pub(crate) fn open(repository: &Repository, service: &Service, item: &Item) -> Outcome<Self> {
-        let mut packs = repository.pack_set(&item.shelf)?;
-        let items = (0..).map_while(|index| service.item(&part_name(&item.name, index)).cloned());
-        let mut further = items.collect::<Vec<_>>().into_iter();
-        let first = packs.content(further.next().as_ref().unwrap_or(item), PART_BYTES_MAX)?;
-        let first = StatePart::decode(&first).map_err(|error| unknown_format(item, &error))?;
-        Ok(Self { first: Some(first), further, chunks: Chunks(Mutex::new(packs)) })
+        Self::new(repository.pack_set(&item.shelf)?, service, item, Vec::new())
+    }
+
+    /// As [`Self::open`], for a reader of single files.
+    pub(super) fn open_with_hints(
+        repository: &Repository,
+        service: &Service,
+        item: &Item,
+    ) -> Outcome<Self> {
+        let hints = service.item(&format!("{HINTS}{}", item.name));
+        let hints = hints.and_then(|it| json(repository, it).ok()).unwrap_or_default();
+        Self::new(repository.lazy_pack_set(&item.shelf)?, service, item, hints)
+    }
+
+    fn new(packs: PackSet, service: &Service, item: &Item, hints: Vec<Hint>) -> Outcome<Self> {
+        let parts = (0..).map_while(|index| service.item(&part_name(&item.name, index)).cloned());
+        let mut parts = Vec::from_iter(parts);
+        if parts.is_empty() {
+            parts.push(item.clone());
+        }
+        let chunks = Chunks(Mutex::new(packs));
+        let mut state = Self { first: None, parts, current: 0, hints, chunks };
+        let first = StatePart::decode(&state.content(0)?);
+        state.first = Some(first.map_err(|error| unknown_format(item, &error))?);
+        Ok(state)
+    }
+
+    fn content(&mut self, index: usize) -> Result<Vec<u8>, hedgerow_backup::Error> {
+        let (item, packs) = (&self.parts[index], self.chunks.packs());
+        if let Some(hint) = self.hints.get(index) {
+            packs.hint(&hint.manifest_packs, item.bytes);
+        }
+        packs.content(item, PART_BYTES_MAX)
+    }
+
+    fn part(&mut self, index: usize) -> io::Result<StatePart> {
+        if index >= self.parts.len() {
+            let why = "the backup lacks a part of the state: choose another one";
+            return Err(io::Error::other(why));
+        }
+        Ok(StatePart::decode(&self.content(index).map_err(io::Error::other)?)?)
     }
 }
 
@@ -135,11 +200,34 @@ impl Source for SavedState {
         if let Some(first) = self.first.take() {
             return Ok(first);
         }
-        let lacking =
-            || io::Error::other("the backup lacks a part of the state: choose another one");
-        let item = self.further.next().ok_or_else(lacking)?;
-        let packs = self.chunks.0.get_mut().unwrap_or_else(PoisonError::into_inner);
-        Ok(StatePart::decode(&packs.content(&item, PART_BYTES_MAX).map_err(io::Error::other)?)?)
+        self.current += 1;
+        self.part(self.current)
+    }
+
+    fn announce(&mut self, chunks: &mut dyn Iterator<Item = (ChunkId, u32)>) {
+        if let Some(hint) = self.hints.get(self.current) {
+            self.chunks.packs().hint(&hint.chunk_packs, chunks.map(|it| u64::from(it.1)).sum());
+        }
+    }
+}
+
+impl Seekable for SavedState {
+    fn source(&mut self) -> &mut dyn Source {
+        self
+    }
+
+    fn seek(&mut self, path: &[u8]) -> io::Result<Option<StatePart>> {
+        let index = self.hints.partition_point(|it| *it.first_path < *path).saturating_sub(1);
+        if !(self.current + 2..self.parts.len()).contains(&index) {
+            return Ok(None);
+        }
+        // The part itself proves that all skipped entries precede the path.
+        let part = self.part(index)?;
+        if first_path(&part) >= path {
+            return Ok(None);
+        }
+        self.current = index;
+        Ok(Some(part))
     }
 }
 
@@ -149,17 +237,43 @@ impl ChunkSource for SavedState {
     }
 }
 
-/// Stores a part of the state whose item has this name. Its chunks must be stored. Returns the new items.
-pub(super) fn save_part(
-    packs: &mut PackSetWriter<'_>,
-    state: &str,
-    part: &StatePart,
-) -> Result<Vec<Item>, hedgerow_backup::Error> {
-    let name = if part.is_whole() { state.to_owned() } else { part_name(state, part.index) };
-    let mut item = packs.item(&name, &part.encode())?;
-    packs.attach(&mut item, part.manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
-    let end = (part.is_last && !part.is_whole()).then(|| packs.item(state, IN_PARTS));
-    [Ok(item)].into_iter().chain(end).collect()
+impl StateWriter {
+    /// Stores the next part of the state whose item has this name. Its chunks must be stored.
+    pub(super) fn add(
+        &mut self,
+        packs: &mut PackSetWriter<'_>,
+        state: &str,
+        part: &StatePart,
+    ) -> Result<(), hedgerow_backup::Error> {
+        let name = if part.is_whole() { state.to_owned() } else { part_name(state, part.index) };
+        // A reader of the manifest alone does not need the packs of the new chunks.
+        packs.take_used_packs();
+        let mut item = packs.item(&name, &part.encode())?;
+        let manifest_packs = packs.take_used_packs();
+        packs.attach(&mut item, part.manifest.chunks().map(|(id, bytes)| (id.0, bytes)))?;
+        let (first_path, chunk_packs) = (first_path(part).to_vec(), packs.take_used_packs());
+        self.hints.push(Hint { first_path, manifest_packs, chunk_packs });
+        self.items.push(item);
+        if part.is_last && !part.is_whole() {
+            self.items.push(packs.item(state, IN_PARTS)?);
+        }
+        Ok(())
+    }
+
+    /// Stores the hints in a pack set of their own, whose index is short. Returns all items, and the bytes written.
+    pub(super) fn finish(self, draft: &Draft) -> Result<(Vec<Item>, u64), hedgerow_backup::Error> {
+        let Self { mut items, hints } = self;
+        let is_large = hints.len() > 1 || bytes_of(&items) >= HINTED_BYTES_MIN;
+        let Some(state) = items.last().filter(|_| is_large) else { return Ok((items, 0)) };
+        let mut packs = draft.pack_set(&format!("{HINTS}{}", state.shelf))?;
+        let json = serde_json::to_vec(&hints).expect("all keys are texts");
+        items.push(packs.item(&format!("{HINTS}{}", state.name), &json)?);
+        Ok((items, packs.finish()?))
+    }
+}
+
+fn first_path(part: &StatePart) -> &[u8] {
+    part.pieces().next().map_or(&[], |it| it.entry.path.as_bytes())
 }
 
 fn part_name(state: &str, index: u64) -> String {
@@ -243,10 +357,12 @@ mod tests {
             let mut packs = draft.pack_set("state db").unwrap();
             let mut parts =
                 Parts::new(&root, CkptId { epoch: 1, seq }, b"").unwrap().with_memory(1);
+            let mut writer = StateWriter::default();
             while let Ok((part, slots)) = parts.next_part() {
                 slots.keys().for_each(|id| packs.put_chunk(&edits.chunks[id]).unwrap());
-                service.items.extend(save_part(&mut packs, "state 0", &part).unwrap());
+                writer.add(&mut packs, "state 0", &part).unwrap();
             }
+            service.items = writer.items;
             packs.finish().unwrap();
             let mut backup = Backup::default();
             backup.services.push(service);

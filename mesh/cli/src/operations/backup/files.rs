@@ -1,13 +1,17 @@
 //! Lists and extracts single files of a backup or of an older state.
 
+#[cfg(test)]
+mod tests;
+
 use std::io::{self, BufWriter, PipeReader};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use hedgerow::orders::{Board as _, Error, StateReader};
 use hedgerow_backup::{Item, Repository};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_replication::manifest::{Entry, Kind};
-use hedgerow_volume::parts::Source;
+use hedgerow_replication::path::RelPath;
 use serde::Serialize;
 
 use super::contents::{self, Description, SavedState};
@@ -15,7 +19,9 @@ use super::plan::{Chosen, Plan};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
-use crate::operations::states::selection::{Selection, parts_up_to, path_of};
+use crate::operations::states::selection::{
+    Seekable, Selection, next_within, parts_up_to, path_of, successor,
+};
 use crate::operations::states::{At, export, local};
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -46,13 +52,13 @@ pub(crate) struct File {
 }
 
 pub(crate) enum Opened {
-    Backup(SavedState),
-    Mesh(StateReader),
+    Backup(Box<SavedState>),
+    Mesh(Box<StateReader>),
 }
 
 /// What is in the folder `path`, or that file itself: the first `files_max` entries. None: the state has no such path.
 pub(crate) fn list(
-    state: &mut dyn Source,
+    state: &mut dyn Seekable,
     path: &Path,
     is_recursive: bool,
     files_max: usize,
@@ -72,21 +78,32 @@ pub(crate) fn list(
                 if let Kind::HardLink(it) = &entry.kind { part.manifest.entry(it) } else { None };
             files.extend(is_shown.then(|| File::of(path_of(&entry.path), first.unwrap_or(entry))));
         }
-        Ok(())
+        let last = part.manifest.entries.last().filter(|_| !is_found || files.len() < files_max);
+        Ok(last.and_then(|it| next_listed(path, is_recursive, &it.path)))
     });
     listed.map_err(failed)?;
     Ok(is_found.then_some(files))
+}
+
+/// The lowest path after `last` that a listing of `path` may show.
+fn next_listed(path: &Path, is_recursive: bool, last: &RelPath) -> Option<Vec<u8>> {
+    let subfolder = path_of(last).ancestors().skip(1).find(|it| it.parent() == Some(path));
+    match subfolder.filter(|_| !is_recursive) {
+        // All of its content sorts before this.
+        Some(it) => Some([it.as_os_str().as_bytes(), &[b'/' + 1]].concat()),
+        None => next_within(path, successor(last)),
+    }
 }
 
 impl Origin {
     /// The state, and its name for people.
     pub(crate) async fn open(&self, context: &Context) -> Outcome<(Opened, String)> {
         match self {
-            Self::Backup(saved) => Ok((Opened::Backup(saved.open()?), saved.name())),
+            Self::Backup(saved) => Ok((Opened::Backup(saved.open()?.into()), saved.name())),
             Self::State(name, at) => {
                 let reader = export::from_mesh(context, name, *at).await?;
                 let found = format!("the state {}", reader.manifest().ckpt);
-                Ok((Opened::Mesh(reader), found))
+                Ok((Opened::Mesh(reader.into()), found))
             }
         }
     }
@@ -161,7 +178,7 @@ impl Saved {
     }
 
     pub(crate) fn open(&self) -> Outcome<SavedState> {
-        SavedState::open(&self.repository, &self.chosen.copy, &self.item)
+        SavedState::open_with_hints(&self.repository, &self.chosen.copy, &self.item)
     }
 
     pub(crate) fn name(&self) -> String {
@@ -173,13 +190,15 @@ impl Opened {
     /// Runs `work`, which may block, on another thread.
     pub(crate) async fn read<T: Send + 'static>(
         self,
-        work: impl FnOnce(&mut dyn Source) -> Outcome<T> + Send + 'static,
+        work: impl FnOnce(&mut dyn Seekable) -> Outcome<T> + Send + 'static,
     ) -> Outcome<T> {
         match self {
             Self::Backup(mut state) => {
-                tokio::task::spawn_blocking(move || work(&mut state)).await.map_err(failed)?
+                tokio::task::spawn_blocking(move || work(&mut *state)).await.map_err(failed)?
             }
-            Self::Mesh(reader) => reader.read_parts(work).await.map_err(Error::Refused)?,
+            Self::Mesh(reader) => {
+                reader.read_parts(|mut it| work(&mut it)).await.map_err(Error::Refused)?
+            }
         }
     }
 }

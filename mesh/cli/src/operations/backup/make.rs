@@ -19,6 +19,7 @@ use zeroize::Zeroizing;
 
 use super::contents::{
     self, DESCRIPTION, Description, Distrust, KEY_FILES, KEYS, Keys, PART, PARTS, STATE,
+    StateWriter,
 };
 use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::operations::scheduled::{BACKUP, PULL};
@@ -418,24 +419,26 @@ impl Maker<'_> {
         (self.progress)(Progress::Downloading(&view.instance));
         let copied =
             self.copy_state(&format!("{STATE}{}", view.ordinal), &mut reader, &mut packs).await;
-        self.finish(packs, copied)
+        let (items, bytes) = self.finish(packs, copied)?.finish(self.draft)?;
+        self.written_bytes += bytes;
+        Ok(items)
     }
 
-    /// Returns the items of all parts of a state, or none.
+    /// Copies all parts of a state, or fails.
     async fn copy_state(
         &self,
         name: &str,
         reader: &mut StateReader,
         packs: &mut PackSetWriter<'_>,
-    ) -> Result<Vec<Item>, SaveError> {
-        let (mut items, mut copied, mut later) = (Vec::new(), 0, reader.part().bytes);
+    ) -> Result<StateWriter, SaveError> {
+        let (mut state, mut copied, mut later) = (StateWriter::default(), 0, reader.part().bytes);
         loop {
             let bytes = reader.manifest().chunks().map(|(_, bytes)| u64::from(bytes)).sum();
             later = if reader.part().is_last { 0 } else { later.saturating_sub(bytes) };
             copied = self.copy_chunks(reader, packs, copied, later).await?;
-            items.extend(contents::save_part(packs, name, reader.part())?);
+            state.add(packs, name, reader.part())?;
             if !reader.advance().await.map_err(orders::Error::Refused)? {
-                return Ok(items);
+                return Ok(state);
             }
         }
     }

@@ -7,7 +7,7 @@ use hedgerow::orders::Progress;
 use hedgerow_backup::{Backup, Error, Item, Listing, Repository, Service};
 use serde::Serialize;
 
-use super::contents::{self, PART};
+use super::contents::{self, HINTS, PART};
 use super::damage;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::operations::states::{At, local};
@@ -168,7 +168,8 @@ impl Plan {
         progress: &dyn Fn(Progress<'_>),
     ) -> Outcome {
         let mut by_pack_set: BTreeMap<&str, BTreeMap<&str, &Item>> = BTreeMap::new();
-        for item in self.services.iter().flat_map(|it| &it.copy.items).chain(&self.keys) {
+        let items = self.services.iter().flat_map(|it| &it.copy.items).chain(&self.keys);
+        for item in items.filter(|it| !it.name.starts_with(HINTS)) {
             by_pack_set.entry(&item.shelf).or_default().insert(&item.name, item);
         }
         let of = contents::bytes_of(by_pack_set.values().flat_map(|items| items.values().copied()));

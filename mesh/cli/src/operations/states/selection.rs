@@ -3,17 +3,33 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use hedgerow_replication::manifest::{Entry, Kind};
 use hedgerow_replication::path::RelPath;
-use hedgerow_volume::parts::{Part, Source};
+use hedgerow_volume::parts::{Part, Piece, Source};
 
 use super::archive;
 
 /// So many selected files may have their first name elsewhere.
 const LINKED_MAX: usize = 1 << 18;
+
+/// A state whose reader may skip parts.
+pub(crate) trait Seekable {
+    fn source(&mut self) -> &mut dyn Source;
+
+    /// Moves to a later part than the next one, which begins before `path`. None: it has not moved.
+    fn seek(&mut self, _path: &[u8]) -> io::Result<Option<Part>> {
+        Ok(None)
+    }
+}
+
+impl Seekable for &mut dyn Source {
+    fn source(&mut self) -> &mut dyn Source {
+        *self
+    }
+}
 
 /// A path with all that is below it.
 ///
@@ -44,7 +60,7 @@ impl Selection {
     }
 
     /// Writes the archive of the next pass.
-    pub(crate) fn write(&mut self, state: &mut dyn Source, to: impl Write) -> io::Result<()> {
+    pub(crate) fn write(&mut self, state: &mut dyn Seekable, to: impl Write) -> io::Result<()> {
         self.passes += 1;
         // `cp` unpacks no sparse files.
         archive::build(to, u64::MAX, |archive| {
@@ -69,9 +85,22 @@ impl Selection {
                     piece.entry = entry;
                     piece
                 });
-                archive.add(part, pieces, &*state)
+                archive.add(part, pieces, &*state)?;
+                Ok(part.pieces().last().and_then(|it| self.next_needed(it)))
             })
         })
+    }
+
+    /// The lowest path that this pass may need after a piece.
+    fn next_needed(&self, last: Piece<'_>) -> Option<Vec<u8>> {
+        let path = &last.entry.path;
+        let from = if last.ends { successor(path) } else { path.as_bytes().to_vec() };
+        let above =
+            self.path.ancestors().filter(|_| self.passes == 1).filter(|it| self.name(it).is_some());
+        let above = above.map(|it| it.as_os_str().as_bytes());
+        let others = above.chain(self.linked.keys().map(RelPath::as_bytes));
+        let other = others.filter(|it| **it >= *from).min().map(<[u8]>::to_vec);
+        other.into_iter().chain(next_within(&self.path, from)).min()
     }
 
     /// The entry as this pass writes it.
@@ -108,23 +137,42 @@ impl Selection {
     }
 }
 
-/// Gives `take` the parts of a state. If `path` is no folder, its last part is the end.
+/// Gives `take` the first part of a state, and later ones. `take` returns the lowest path that it still needs, if any. If
+/// `path` is no folder, its last part is the end.
 pub(crate) fn parts_up_to(
-    state: &mut dyn Source,
+    state: &mut dyn Seekable,
     path: &Path,
-    mut take: impl FnMut(&Part, &mut dyn Source) -> io::Result<()>,
+    mut take: impl FnMut(&Part, &mut dyn Source) -> io::Result<Option<Vec<u8>>>,
 ) -> io::Result<()> {
-    let mut previous = None;
-    loop {
+    let next = |state: &mut dyn Source, previous: Option<&Part>| {
         let part = state.next_part()?;
-        part.check_follows(previous.take().as_ref())?;
-        take(&part, state)?;
+        part.check_follows(previous)?;
+        io::Result::Ok(part)
+    };
+    let mut part = next(state.source(), None)?;
+    while let Some(needed) = take(&part, state.source())? {
         let is_file = |it: &Entry| it.kind != Kind::Folder && path_of(&it.path) == path;
         if part.is_last || part.pieces().any(|it| it.ends && is_file(it.entry)) {
-            return Ok(());
+            break;
         }
-        previous = Some(part);
+        part = state.seek(&needed)?.map_or_else(|| next(state.source(), Some(&part)), Ok)?;
     }
+    Ok(())
+}
+
+/// The lowest bytes that sort after a path.
+pub(crate) fn successor(path: &RelPath) -> Vec<u8> {
+    [path.as_bytes(), b"\0"].concat()
+}
+
+/// A lower bound for `path` and its content, from `from` on. The order is bytewise: `a-b` lies between `a` and `a/b`.
+pub(crate) fn next_within(path: &Path, from: Vec<u8>) -> Option<Vec<u8>> {
+    let path = PathBuf::from_iter(path).into_os_string().into_vec();
+    let content = [&path[..], b"/"].concat();
+    if path.is_empty() || from.starts_with(&content) {
+        return Some(from);
+    }
+    [path, content].into_iter().find(|it| *it >= from)
 }
 
 pub(crate) fn path_of(path: &RelPath) -> &Path {
