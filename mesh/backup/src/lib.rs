@@ -27,6 +27,7 @@ mod pack_set;
 mod prune;
 mod record;
 mod repository;
+mod reserve;
 mod store;
 mod target;
 mod write;

@@ -13,7 +13,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::key::{is_name, random_name};
 use crate::{Error, Repository, Result, Target};
 
-const RUNNING: &str = "running";
+pub(crate) const RUNNING: &str = "running";
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 /// A run is stale if the time of its newest file differs from the present by more than this.
 const DEAD_AFTER: Duration = Duration::from_secs(30 * 60);

@@ -22,7 +22,7 @@ pub(crate) const PACK_BYTES: u32 = 16 << 20;
 /// The longest content of a blob.
 pub(crate) const BLOB_BYTES_MAX: usize = 1 << 20;
 /// No pack is longer, with its last blob and its index.
-const FILE_BYTES_MAX: usize = PACK_BYTES as usize + 3 * BLOB_BYTES_MAX;
+pub(crate) const FILE_BYTES_MAX: usize = PACK_BYTES as usize + 3 * BLOB_BYTES_MAX;
 /// What encryption and the first byte add to a blob, at most.
 const OVERHEAD_BYTES: usize = 17;
 const PACK_BLOBS_MAX: usize = 1 << 16;
@@ -132,7 +132,8 @@ impl Pack {
     /// Renames the pack, so that later backups do not reuse its blobs. This is never undone. Only S3 needs free space for it.
     pub(crate) fn retire(&mut self, repository: &Repository) -> Result<()> {
         if !self.is_retired {
-            repository.target().rename(&self.name, &(self.name.clone() + RETIRED))?;
+            let (target, retired) = (repository.target(), self.name.clone() + RETIRED);
+            target.using_reserve(|| target.rename(&self.name, &retired))?;
             self.is_retired = true;
         }
         Ok(())

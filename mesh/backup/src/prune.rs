@@ -92,7 +92,7 @@ impl Repository {
         remove: &[String],
         before_retiring: &mut dyn FnMut(),
     ) -> Result<Pruned> {
-        let marker = Marker::set(self)?;
+        let marker = self.target().using_reserve(|| Marker::set(self))?;
         let postponed = |why: String| Ok(Pruned { postponed: Some(why), ..Pruned::default() });
         if !marker.is_only_user()? {
             return postponed(IN_USE.to_owned());
@@ -136,6 +136,8 @@ impl Repository {
         }
         if prune.done.removed_bytes > 0 {
             prune.write_inventory()?;
+            // After an error, the next backup writes the reserve.
+            let _ = self.target().ensure_reserve(&marker);
         }
         Ok(prune.done)
     }
@@ -192,7 +194,8 @@ impl Prune<'_> {
 
     /// If the disk is full, this removes the inventory: a wrong inventory is worse than none.
     fn write_inventory(&mut self) -> Result<()> {
-        match self.inventory.write(self.repository, self.marker) {
+        let write = || self.inventory.write(self.repository, self.marker);
+        match self.repository.target().using_reserve(write) {
             Err(Error::Full(_)) => self.inventory.remove_files(self.repository),
             written => written.map(drop),
         }
@@ -245,6 +248,10 @@ impl Prune<'_> {
                 if let Some(pack) = intact_copy(pack_set, row.id, sparse)? {
                     relied_on.insert(pack);
                 } else if let Some(content) = if_intact(pack_set.read(row.id))? {
+                    if pending_bytes == 0 {
+                        // New packs must leave the space to retire the old ones.
+                        self.repository.target().ensure_reserve(self.marker)?;
+                    }
                     writer.put(row.id, &content)?;
                     pending_bytes += u64::from(row.length);
                     // A blob can only occur twice if several packs have it.

@@ -86,6 +86,10 @@ impl Target {
         if self.kind == Kind::S3 { &S3_VARIABLES } else { &[] }
     }
 
+    pub(crate) fn renames_by_copy(&self) -> bool {
+        self.kind == Kind::S3
+    }
+
     /// The sorted entries of a folder; none if the folder is missing. Skips hidden files, which file managers and NFS create.
     pub(crate) fn entries(&self, folder: &str) -> Result<Vec<Entry>> {
         let mut all = self.or_default("list", folder, self.store.list(folder))?;

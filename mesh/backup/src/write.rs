@@ -54,6 +54,7 @@ impl Repository {
     pub fn begin(&self) -> Result<Draft> {
         let marker = Marker::set(self)?;
         marker.is_only_user()?;
+        self.target().ensure_reserve(&marker)?;
         KeyFiles::read(self.target())?.repair(self.target())?;
         let mut inventory = Inventory::read(self)?;
         if inventory.files.is_empty() {

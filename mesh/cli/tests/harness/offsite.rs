@@ -37,7 +37,7 @@ pub(crate) enum Protocol {
 }
 
 pub(crate) struct Server {
-    protocol: Protocol,
+    pub(crate) protocol: Protocol,
     /// The folder that holds the targets.
     pub(crate) bucket: PathBuf,
     link: Arc<Link>,

@@ -15,12 +15,12 @@ struct Site {
     board: Board,
     user: UserFiles,
     server: Server,
-    _disk: SmallDisk,
+    disk: SmallDisk,
 }
 
 impl Site {
     fn new(protocol: Protocol) -> Option<Self> {
-        let disk = SmallDisk::tmpfs(50 << 10)?;
+        let disk = SmallDisk::tmpfs(if protocol == Protocol::S3 { 70 << 10 } else { 50 << 10 })?;
         let server = Server::start(protocol, &disk.mount)?;
         let (mut board, user) = (Board::new(HEDGEROW), UserFiles::new());
         board.init_or_join(None);
@@ -30,7 +30,7 @@ impl Site {
         }
         board.up_as(up);
         user.run(&board, "db", "");
-        Some(Self { board, user, server, _disk: disk })
+        Some(Self { board, user, server, disk })
     }
 
     fn ask(&self, args: &str) -> Outcome {
@@ -52,9 +52,11 @@ impl Site {
         fs::write(state.join("film"), &film).unwrap();
         fs::write(state.join("letter"), &letter).unwrap();
         self.ask("backup FAR --existing").failure(4, "no-repository");
-        self.server.cut_after(5 << 20);
+        // The reserve of S3 is sent first.
+        let reserve = if self.server.protocol == Protocol::S3 { 19 << 20 } else { 0 };
+        self.server.cut_after(reserve + (5 << 20));
         assert_eq!(self.ask("backup FAR --keys").json()["complete"], true);
-        assert!(self.server.traffic() > 25 << 20, "the pack was not sent again");
+        assert!(self.server.traffic() > reserve + (25 << 20), "the pack was not sent again");
 
         self.server.cut_after(5 << 20);
         self.ask("restore --from FAR --to all").json();
@@ -98,6 +100,21 @@ fn backups_on_s3_survive_faults_or_name_them() {
     assert!(site.ask_with("backup FAR", "").failure(2, "usage").contains("set the variables"));
     let other = site.server.target("a").replace("bucket", "other");
     assert!(site.ask(&format!("backup {other}")).err.contains("Create the bucket"));
+}
+
+#[test]
+fn a_full_bucket_is_pruned() {
+    let Some(site) = Site::new(Protocol::S3) else { return };
+    let film = site.board.home.join("services/db/state/film");
+    fs::write(&film, random_bytes(1, 20 << 20)).unwrap();
+    site.ask("backup FAR").json();
+    fs::remove_file(film).unwrap();
+    site.ask("backup FAR").json();
+    fs::write(site.disk.mount.join("other"), vec![1; 70 << 20]).unwrap_err();
+    let pruned = site.ask("backup prune FAR --keep-last 1").json();
+    assert!(pruned["removed_bytes"].as_u64().unwrap() > 20 << 20, "{pruned}");
+    assert!(site.server.bucket.join("my+home/running/reserve").exists());
+    assert_eq!(site.ask("backup check FAR").json()["backups"], 1);
 }
 
 #[test]
