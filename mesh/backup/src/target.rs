@@ -71,6 +71,14 @@ impl Target {
         Self { store: Arc::new(Folder(path.clone())), path, kind: Kind::Folder }
     }
 
+    /// Gives `warn` a message when a server first fails for so long that a user would wonder. The request is still repeated.
+    pub fn on_outage(&self, warn: impl FnOnce(&str) + Send + 'static) {
+        if let Some(retries) = self.store.retries() {
+            let path = self.path.clone();
+            retries.on_outage(move |why| warn(&format!("{}: {why}", path.display())));
+        }
+    }
+
     /// The absolute path of a folder, or the address of another target.
     pub fn path(&self) -> &Path {
         &self.path

@@ -2,15 +2,17 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
-use std::thread;
+use std::sync::{LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use tokio::runtime::{Builder, Runtime};
 
 /// A router needs minutes for a restart. A computer that has never answered is probably misspelled or off.
 const RETRY_FOR: Duration = Duration::from_secs(300);
 const RETRY_FIRST_FOR: Duration = Duration::from_secs(5);
+/// A shorter fault is not worth a warning.
+const WARN_AFTER: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A request may take this long, plus the time for its bytes at the lowest speed. Keep-alives find a dead link sooner.
@@ -21,20 +23,40 @@ static RUNTIME: LazyLock<io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build());
 
 #[derive(Debug, Default)]
-pub(super) struct Retries {
+pub(crate) struct Retries {
     has_answered: AtomicBool,
     /// Why a request was given up. The clean-up that follows must not wait as long again.
     failure: OnceLock<String>,
+    warn: Mutex<Option<Warn>>,
+}
+
+struct Warn(Box<dyn FnOnce(&str) + Send>);
+
+impl fmt::Debug for Warn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Warn")
+    }
 }
 
 impl Retries {
+    pub(crate) fn on_outage(&self, warn: impl FnOnce(&str) + Send + 'static) {
+        *self.warn.lock().unwrap_or_else(PoisonError::into_inner) = Some(Warn(Box::new(warn)));
+    }
+
+    fn warn_once(&self, error: &io::Error) {
+        let warn = self.warn.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(Warn(warn)) = warn {
+            warn(&format!("{error}. Trying again for up to {} minutes.", RETRY_FOR.as_secs() / 60));
+        }
+    }
+
     /// Repeats a request of about so many `bytes` after each [`transient`] error.
     pub(super) fn run<T: Send>(
         &self,
         bytes: usize,
         request: impl AsyncFn() -> io::Result<T> + Sync,
     ) -> io::Result<T> {
-        let (mut pause, mut failed_at) = (PAUSE_MIN, None);
+        let (mut pause, mut failed_at, began) = (PAUSE_MIN, None, Instant::now());
         loop {
             if let Some(why) = self.failure.get() {
                 return Err(transient(why));
@@ -52,6 +74,9 @@ impl Retries {
                 let advice = "Check the address and the link, and repeat the command";
                 self.failure.get_or_init(|| format!("{error} (tried for {limit:?}). {advice}"));
             } else {
+                if limit == RETRY_FOR && began.elapsed() >= WARN_AFTER {
+                    self.warn_once(&error);
+                }
                 thread::sleep(pause);
                 pause = PAUSE_MAX.min(pause * 2);
             }

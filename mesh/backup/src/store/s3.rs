@@ -121,6 +121,10 @@ impl S3 {
 }
 
 impl Store for S3 {
+    fn retries(&self) -> Option<&Retries> {
+        Some(&self.retries)
+    }
+
     fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
         let (mut entries, mut action) =
             (Vec::new(), self.bucket.list_objects_v2(Some(&self.credentials)));

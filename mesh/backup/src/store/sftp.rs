@@ -173,6 +173,10 @@ impl Sftp {
 }
 
 impl Store for Sftp {
+    fn retries(&self) -> Option<&Retries> {
+        Some(&self.retries)
+    }
+
     fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
         let found: Vec<_> = self.call(0, async |session| {
             let all = session.fs().open_dir(self.path(folder)).await?.read_dir();

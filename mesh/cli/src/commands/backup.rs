@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use hedgerow::net::Home;
-use hedgerow::orders::Board as _;
+use hedgerow::orders::{Board as _, Progress};
 use hedgerow_backup::{Error, Keep, Repository, Target};
 use indicatif::HumanBytes;
 
@@ -169,8 +169,14 @@ pub(crate) async fn backup(context: &Context, mut args: BackupArgs) -> Outcome {
     report.outcome()
 }
 
+fn parse_target(context: &Context, typed: &Path) -> Outcome<Target> {
+    let (target, print) = (Target::parse(typed)?, progress::printer(context.clone()));
+    target.on_outage(move |warning| print(Progress::Warning(warning)));
+    Ok(target)
+}
+
 fn target_of(context: &Context, typed: &Path, args: &BackupArgs) -> Outcome<Target> {
-    let (target, text) = (Target::parse(typed)?, typed.to_string_lossy());
+    let (target, text) = (parse_target(context, typed)?, typed.to_string_lossy());
     if args.copy_to.is_some() && !target.is_folder() {
         return Err(Failure::new(
             Exit::Usage,
@@ -264,8 +270,8 @@ fn to_text(report: &BackupReport, dir: &Path) -> String {
 }
 
 /// Opens a repository with the passphrase from `file` or from the terminal.
-fn open(dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
-    let target = Target::parse(dir)?;
+fn open(context: &Context, dir: &Path, file: Option<&Path>) -> Outcome<Repository> {
+    let target = parse_target(context, dir)?;
     if !target.has_repository()? {
         return Err(no_backups(&target));
     }

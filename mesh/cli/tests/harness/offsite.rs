@@ -50,6 +50,7 @@ pub(crate) struct Server {
 struct Link {
     bytes: AtomicU64,
     cut_at: AtomicU64,
+    refusals_after_cut: AtomicU64,
     /// So many further connections get only the answer 503.
     refusals: AtomicU64,
 }
@@ -105,8 +106,9 @@ impl Server {
         self.link.bytes.load(SeqCst)
     }
 
-    /// Breaks the connection after so many further bytes, and refuses the next two.
-    pub(crate) fn cut_after(&self, bytes: u64) {
+    /// Breaks the connection after so many further bytes, and refuses so many new ones.
+    pub(crate) fn cut_after(&self, bytes: u64, refusals: u64) {
+        self.link.refusals_after_cut.store(refusals, SeqCst);
         self.link.cut_at.store(self.traffic() + bytes, SeqCst);
     }
 }
@@ -130,7 +132,7 @@ impl Link {
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             let before = self.bytes.fetch_add(count as u64, SeqCst);
             if (before + 1..=before + count as u64).contains(&self.cut_at.load(SeqCst)) {
-                self.refusals.store(2, SeqCst);
+                self.refusals.store(self.refusals_after_cut.load(SeqCst), SeqCst);
                 break;
             }
             // A server may answer before it has read the whole request. The other direction ends the connection then.

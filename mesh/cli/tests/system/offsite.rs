@@ -54,11 +54,13 @@ impl Site {
         self.ask("backup FAR --existing").failure(4, "no-repository");
         // The reserve of S3 is sent first.
         let reserve = if self.server.protocol == Protocol::S3 { 19 << 20 } else { 0 };
-        self.server.cut_after(reserve + (5 << 20));
-        assert_eq!(self.ask("backup FAR --keys").json()["complete"], true);
+        self.server.cut_after(reserve + (5 << 20), 5);
+        let made = self.ask("backup FAR --keys");
+        assert_eq!(made.err.matches("Trying again for up to 5 minutes").count(), 1, "{made:?}");
+        assert_eq!(made.json()["complete"], true);
         assert!(self.server.traffic() > reserve + (25 << 20), "the pack was not sent again");
 
-        self.server.cut_after(5 << 20);
+        self.server.cut_after(5 << 20, 2);
         self.ask("restore --from FAR --to all").json();
         assert!(fs::read(self.user.path("all/services/db/state/film")).unwrap() == film);
         fs::remove_file(state.join("letter")).unwrap();

@@ -87,12 +87,12 @@ pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>
     match command {
         Command::Fetch { cluster, dir } => copy::fetch(context, &cluster, &dir).await,
         Command::List { dir, files } => match &files.service {
-            Some(name) => files::list(context, &open(&dir, file)?, name, &files).await,
-            None => list(context, &open(&dir, file)?),
+            Some(name) => files::list(context, &open(context, &dir, file)?, name, &files).await,
+            None => list(context, &open(context, &dir, file)?),
         },
-        Command::Check { dir } => check(context, &open(&dir, file)?),
+        Command::Check { dir } => check(context, &open(context, &dir, file)?),
         Command::Prune { dir, keep, remove } => {
-            let repository = open(&dir, file)?;
+            let repository = open(context, &dir, file)?;
             let listing = repository.list()?;
             let lost = listing.faults.iter().filter_map(Fault::backup);
             let all: Vec<_> = listing.backups.iter().map(|it| &*it.id).chain(lost).collect();
@@ -111,7 +111,7 @@ pub(super) async fn run(context: &Context, command: Command, file: Option<&Path>
             pruned.postponed.map(postponed).map_or(Ok(()), Err)
         }
         Command::Passphrase { dir, new_passphrase_file } => {
-            let repository = open(&dir, file)?;
+            let repository = open(context, &dir, file)?;
             repository.change_passphrase(&new_passphrase(
                 new_passphrase_file.as_deref(),
                 "New passphrase",

@@ -80,7 +80,8 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         let [name] = &args.names[..] else {
             return Err(usage("--path needs one service".to_owned()));
         };
-        let repository = args.from.as_ref().map(|dir| open(dir, args.passphrase_file.as_deref()));
+        let repository =
+            args.from.as_ref().map(|dir| open(context, dir, args.passphrase_file.as_deref()));
         let from = (repository.transpose()?, args.at.as_deref());
         return files::restore(context, (name, path), from, args.to.as_deref()).await;
     }
@@ -94,7 +95,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     let progress = progress::printer(context.clone());
     // An invalid time is rejected before the passphrase prompt.
     time_of(args.at.as_deref())?;
-    let repository = open(dir, args.passphrase_file.as_deref())?;
+    let repository = open(context, dir, args.passphrase_file.as_deref())?;
     let _held = repository.hold();
     let names: Vec<_> = args.names.iter().map(ToString::to_string).collect();
     let mesh = context.client().status().await.map(|it| it.mesh.to_string());

@@ -35,6 +35,8 @@ pub(crate) async fn open(context: &Context, job: &str) -> Outcome<Repository> {
         Failure::new(Exit::NotFound, "not-found", format!("{job} is not a job that makes backups"))
     })?;
     let target = Target::parse_with(dir.as_ref(), &variable)?;
+    let caller = context.clone();
+    target.on_outage(move |warning| caller.warn(warning));
     if target.is_folder() && !target.has_repository()? {
         let board = context.orders().find(job).await?.map(|it| it.active).unwrap_or_default();
         let message = format!(
