@@ -303,6 +303,13 @@ fn link_fault(error: reqwest::Error) -> io::Error {
         text if text.contains("InvalidContentType") => {
             transient("the server speaks no TLS, so it may need http://")
         }
+        // These are repeated, too: a router without a link may answer with a certificate of its own.
+        text if text.contains("UnknownIssuer") => transient(
+            "its certificate is not trusted. Add the issuer to the certificates of this computer",
+        ),
+        text if text.contains("CaUsedAsEndEntity") => {
+            transient("its certificate is that of an authority. Give the server one with CA:FALSE")
+        }
         text => transient(&text),
     }
 }

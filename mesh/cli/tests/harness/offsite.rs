@@ -33,6 +33,8 @@ mkdir -p /run/sshd
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Protocol {
     S3,
+    /// With the self-signed certificate `cert` in [`Server::dir`].
+    S3OverTls,
     Sftp,
 }
 
@@ -59,12 +61,12 @@ impl Server {
     /// Moves this thread into a network namespace with the server.
     pub(crate) fn start(protocol: Protocol, disk: &Path) -> Option<Self> {
         let (lan, dir, bucket) = (Lan::new(1)?, temp_dir(), disk.join("bucket"));
-        let program = if protocol == Protocol::S3 { "rclone" } else { "/usr/sbin/sshd" };
+        let program = if protocol == Protocol::Sftp { "/usr/sbin/sshd" } else { "rclone" };
         has_programs(&[program]).then_some(())?;
         lan.go_to(0);
         fs::create_dir(&bucket).unwrap();
         let mut command = Command::new(program);
-        if protocol == Protocol::S3 {
+        if protocol != Protocol::Sftp {
             command.args(["serve", "s3", "--config=", "--dir-cache-time=200ms", "--addr", SERVER]);
             command.arg("--etag-hash=").arg(format!("--auth-key=orchard,{SECRET}")).arg(disk);
         } else {
@@ -72,6 +74,19 @@ impl Server {
             files.args(["-ec", SSH_FILES]).current_dir(dir.path());
             assert_eq!(finish(files, "").code, Some(0));
             command.arg("-Def").arg(dir.path().join("sshd_config"));
+        }
+        if protocol == Protocol::S3OverTls {
+            let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+            let files = [
+                ("cert", "CERTIFICATE", made.cert.der().to_vec()),
+                ("key", "PRIVATE KEY", made.key_pair.serialize_der()),
+            ];
+            for (name, label, der) in files {
+                let text = data_encoding::BASE64_MIME.encode(&der);
+                let pem = format!("-----BEGIN {label}-----\n{text}-----END {label}-----\n");
+                fs::write(dir.path().join(name), pem).unwrap();
+                command.arg(format!("--{name}")).arg(dir.path().join(name));
+            }
         }
         let process = Running(command.stderr(Stdio::null()).spawn().unwrap());
         until("the server listens", || TcpStream::connect(SERVER).is_ok());
@@ -85,6 +100,7 @@ impl Server {
     pub(crate) fn target(&self, name: &str) -> String {
         match self.protocol {
             Protocol::S3 => format!("s3:http://{LINK}/bucket/{name}"),
+            Protocol::S3OverTls => format!("s3:https://{LINK}/bucket/{name}"),
             Protocol::Sftp => format!("sftp:nas:{}/{name}", self.bucket.display()),
         }
     }
@@ -98,6 +114,7 @@ impl Server {
         command
             .env("AWS_ACCESS_KEY_ID", "orchard")
             .env("AWS_SECRET_ACCESS_KEY", SECRET)
+            .env("SSL_CERT_FILE", self.dir.path().join("trusted"))
             .env_remove("AWS_SESSION_TOKEN");
     }
 

@@ -120,6 +120,17 @@ fn a_full_bucket_is_pruned() {
 }
 
 #[test]
+fn s3_over_tls_needs_a_trusted_certificate() {
+    let Some(site) = Site::new(Protocol::S3OverTls) else { return };
+    let refused = site.ask("backup FAR").failure(1, "backup-folder");
+    assert!(refused.contains("certificate is not trusted"), "{refused}");
+    let dir = site.server.dir.path();
+    fs::copy(dir.join("cert"), dir.join("trusted")).unwrap();
+    site.ask("backup FAR").json();
+    assert_eq!(site.ask("backup check FAR").json()["backups"], 1);
+}
+
+#[test]
 fn backups_by_sftp_survive_faults_or_name_them() {
     let Some(site) = Site::new(Protocol::Sftp) else { return };
     site.survives_faults();
