@@ -6,7 +6,7 @@ import { h } from "./dom.js";
 import { textEditor } from "./editor.js";
 import { give, progress, submitButton } from "./orders.js";
 import { redraw } from "./store.js";
-import { bind, button, callout, loading, prose } from "./widgets.js";
+import { bind, button, callout, loading, muted, prose } from "./widgets.js";
 
 /** @import { Dialog } from "./dialog.js" */
 /** @import { Order } from "./orders.js" */
@@ -103,6 +103,7 @@ function editor(instance, path, draft, dialog) {
       const fields = [
         textEditor(draft, { "aria-label": "Content" }, true),
         restartBox(form, instance, draft.stored.needs_restart),
+        muted("This changes the file in the volume, and no original beside your compose file."),
       ];
       return [
         h("fieldset.stack", { disabled: order?.tone === "busy" }, fields),

@@ -126,7 +126,7 @@ function states(service, instance) {
         !copies(it).some((copy) => copy.pinned) && Math.abs(Date.now() - (it.at ?? 0) * 1000) < PASSING_MS;
       const restore = (/** @type {SavedState} */ it) =>
         isPassing(it)
-          ? muted("current copy")
+          ? muted("recent copy")
           : [
               filesLink(service, instance, { id: it.state, at: it.at ?? 0 }),
               restoreButton(it.at, () => askRestore(instance, it)),

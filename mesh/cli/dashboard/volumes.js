@@ -24,8 +24,11 @@ import { button, callout, empty, loaded, matches, muted, options, prose, search 
 const PRESENT = "now";
 const LISTING_MS = 30_000;
 const ROWS_MAX = 300;
+/** The server refuses to edit a larger file. */
+const TEXT_BYTES_MAX = 256 * 1024;
 
-const filter = { text: "" };
+/** `sent` is the text for which the server has searched a large folder. Each search can read a backup. */
+const filter = { text: "", sent: "" };
 /** The paths whose download is under way. @type {Set<string>} */
 const downloads = new Set();
 
@@ -60,7 +63,7 @@ export function volumesTab(service, [name = "", from = PRESENT, path = ""]) {
   const [at, id, job] = from.split("@");
   const origin = id && Number.isFinite(new Date(Number(at) * 1000).getTime()) ? { at: Number(at), id, job } : null;
   const folder = { service, instance: exactName(service, name), origin, path };
-  const body = { path, ...fieldsOf(origin) };
+  const body = { path, ...fieldsOf(origin), filter: filter.text.startsWith(filter.sent) ? filter.sent : "" };
   const answer = load(url`/v1/services/${folder.instance}/files/list`, origin ? Infinity : LISTING_MS, body);
   const picker = instancePicker(service, folder.instance, (instance) =>
     folderHref({ ...folder, instance, origin: null }),
@@ -116,25 +119,35 @@ function entryTable(folder, { entries, is_cut: isCut }) {
     { title: "Actions", kind: "actions", cell: (it) => actions(folder, it, pathOf(it)) },
   ];
   return [
-    isCut &&
-      callout("warn", `This folder has more than ${format.number(entries.length)} entries. The others are not listed.`),
+    isCut && searchOffer(entries.length),
     shown.length
       ? h(
           "div.files",
           table("Files", columns, shown, (it) => it.name, ROWS_MAX),
         )
-      : empty(entries.length ? "No file matches the filter" : "This folder is empty"),
+      : empty(filter.text ? `No ${isCut ? "listed " : ""}file matches the filter` : "This folder is empty"),
     shown.length > ROWS_MAX && muted(`These are ${ROWS_MAX} of ${shown.length} entries. The filter finds the others.`),
   ];
 }
 
+/** @param {number} count The entries that are listed. */
+function searchOffer(count) {
+  const searchAll = () => {
+    filter.sent = filter.text;
+    redraw();
+  };
+  const isNew = filter.text !== "" && filter.text !== filter.sent;
+  const next = isNew ? button("Search all entries", searchAll, { kind: "small" }) : "Type a name into the filter.";
+  return callout("warn", `Only ${format.number(count)} entries of this folder are listed. `, next);
+}
+
 /** @param {Folder} folder @param {FolderEntry} entry @param {string} path */
-function actions({ instance, origin }, { name, kind }, path) {
+function actions({ instance, origin }, { name, kind, bytes }, path) {
   const small = (/** @type {string} */ verb) => ({ kind: "small", name: `${verb} ${name}` });
   if (origin) return orderButton("Restore", () => askRestore(instance, origin, path), small("Restore"));
   if (kind !== "file") return null;
   return [
-    button("Edit", () => editFile(instance, path), small("Edit")),
+    (bytes ?? 0) <= TEXT_BYTES_MAX && button("Edit", () => editFile(instance, path), small("Edit")),
     button(downloads.has(path) ? "Loading…" : "Download", () => fetchFile(instance, path, name), small("Download")),
   ];
 }
@@ -175,4 +188,4 @@ function askRestore(instance, origin, path) {
   });
 }
 
-addEventListener("hashchange", () => (filter.text = ""));
+addEventListener("hashchange", () => (filter.text = filter.sent = ""));

@@ -139,7 +139,7 @@ pub(crate) async fn restore(
     // This check spares the service a stop.
     let (opened, found) = origin.open(context).await?;
     let wanted = Path::new(&path.0).to_owned();
-    let listed = opened.read(move |state| files::list(state, &wanted, false, 0)).await?;
+    let listed = opened.read(move |state| files::list(state, (&wanted, ""), false, 0)).await?;
     if listed.is_none() {
         return Err(files::not_found(context, &found, Path::new(&path.0)));
     }
@@ -217,20 +217,37 @@ impl Reader {
         name: &ShortName,
         path: &DataPath,
     ) -> Outcome<Self> {
+        Self::filtered(context, name, path, "").await
+    }
+
+    /// Of a folder, it lists only the names that [match](DataListing::matches) the filter.
+    pub(crate) async fn filtered(
+        context: &Context,
+        name: &ShortName,
+        path: &DataPath,
+        filter: &str,
+    ) -> Outcome<Self> {
         for _ in 1..ATTEMPTS_MAX {
-            match Self::try_open(context, name, path).await {
+            match Self::try_open(context, name, path, filter).await {
                 Err(failure) if matches!(&*failure.code, "ended" | "not-running") => {
                     sleep(RETRY_DELAY).await;
                 }
                 result => return result,
             }
         }
-        Self::try_open(context, name, path).await
+        Self::try_open(context, name, path, filter).await
     }
 
-    async fn try_open(context: &Context, name: &ShortName, path: &DataPath) -> Outcome<Self> {
+    async fn try_open(
+        context: &Context,
+        name: &ShortName,
+        path: &DataPath,
+        filter: &str,
+    ) -> Outcome<Self> {
         let place = Place::find(context, name).await?;
-        let channel = place.begin(context, Verb::GetFiles, &place.details(&path.0)).await?;
+        let mut details = place.details(&path.0);
+        filter.clone_into(&mut details.filter);
+        let channel = place.begin(context, Verb::GetFiles, &details).await?;
         let (board, mut line) = (place.board, Vec::new());
         while line.len() <= LISTING_BYTES_MAX {
             let bytes = match remote::receive_soon(&channel).await {

@@ -226,6 +226,22 @@ async function restore(page, address) {
   assert.equal(await note(), "first");
 }
 
+async function largeFolder(page) {
+  await shell(
+    `"$PROGRAM" exec ${SERVICE} -- sh -c 'busybox mkdir /srv/many; cd /srv/many; touch $(busybox seq 10000 15009)'`,
+  );
+  await goToFolder(page, /pages/);
+  const answer = page.waitForResponse((it) => it.ok() && it.request().postData()?.includes("pages/many"));
+  await page.evaluate(() => (location.hash += "%2Fmany"));
+  const listed = new Set((await (await answer).json()).entries.map((it) => it.name));
+  const name = Array.from({ length: 5010 }, (_, at) => String(10_000 + at)).find((it) => !listed.has(it));
+  await page.getByRole("searchbox").fill(name);
+  await page.getByText("No listed file matches").waitFor();
+  await examine(page, "volumes-large");
+  await button(page, "Search all entries").click();
+  await row(page, "Files", name).waitFor();
+}
+
 async function cardsAndPhone(page) {
   await page.setViewportSize(PHONE);
   await goToFolder(page, /pages/);
@@ -249,6 +265,7 @@ try {
   await newerVersionStays(page);
   await updateAndUndo(page, address);
   await restore(page, address);
+  await largeFolder(page);
   await cardsAndPhone(page);
 } catch (error) {
   console.error(`the page at ${page.url()}:\n${await page.locator("body").ariaSnapshot()}`);

@@ -16,10 +16,11 @@ use super::{DataEntry, DataListing, Refusal, RefusalKind, failed};
 pub(super) fn send(
     root: &Folder,
     (path, label): (&str, &str),
+    filter: &str,
     mut to: impl Write,
 ) -> Result<(), Refusal> {
     let mut write = || -> io::Result<()> {
-        let (listing, file) = open(root, path)?;
+        let (listing, file) = open(root, path, filter)?;
         serde_json::to_writer(&mut to, &listing)?;
         to.write_all(b"\n")?;
         if let Some((file, bytes)) = file.zip(listing.file.and_then(|it| it.bytes))
@@ -51,7 +52,7 @@ pub(super) fn lock_unchanged(root: &Folder, path: &str, hash: &str) -> Result<Fi
     }
 }
 
-fn open(root: &Folder, path: &str) -> io::Result<(DataListing, Option<File>)> {
+fn open(root: &Folder, path: &str, filter: &str) -> io::Result<(DataListing, Option<File>)> {
     let mut listing = DataListing::default();
     let folder = match root.folder(path) {
         Err(error) if error.kind() == ErrorKind::NotADirectory => {
@@ -64,6 +65,9 @@ fn open(root: &Folder, path: &str) -> io::Result<(DataListing, Option<File>)> {
     };
     for name in folder.list()? {
         let name = name?;
+        if !DataListing::matches(filter, &name.to_string_lossy()) {
+            continue;
+        }
         // An entry that was removed meanwhile is skipped.
         let status = folder.status(&name).ok().filter(|it| it.kind != Kind::Special);
         let name = name.to_string_lossy();

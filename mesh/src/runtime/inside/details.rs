@@ -63,6 +63,9 @@ pub struct CopyDetails {
     /// The archive changes only this path below the destination. A stopped service then secures no other files for its states.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selected: Option<String>,
+    /// A [`DataListing`] has only the names that [match](DataListing::matches) this filter.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub filter: String,
 }
 
 /// What is at a [`CopyDetails::data_path`].
@@ -100,4 +103,9 @@ pub struct DataEntry {
 impl DataListing {
     /// The most entries in one listing.
     pub const ENTRIES_MAX: usize = 5000;
+
+    /// Whether a name has each word of the filter, in any case.
+    pub fn matches(filter: &str, name: &str) -> bool {
+        filter.split_whitespace().all(|word| name.to_lowercase().contains(&word.to_lowercase()))
+    }
 }

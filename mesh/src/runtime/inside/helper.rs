@@ -194,7 +194,7 @@ async fn get(agent: &SupervisorSocket, details: &CopyDetails, root: Root) -> Res
     let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let output = BufWriter::with_capacity(BUFFER_BYTES, output);
     if let Some(label) = &details.data_path {
-        return data::send(&root, (&path, label), output);
+        return data::send(&root, (&path, label), &details.filter, output);
     }
     let name = details.name.as_deref().unwrap_or(".");
     Ok(copy::pack(&root, (&path, name), details.follow, output)?)

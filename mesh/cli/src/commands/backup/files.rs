@@ -56,7 +56,7 @@ pub(super) async fn list(
 ) -> Outcome {
     let saved = Saved::find(context, repository.clone(), name, args.at.as_deref()).await?;
     let path = paths::in_state(&saved.spec, args.path.as_deref().unwrap_or_default())?;
-    let files = files::list(&mut saved.open()?, &path, args.recursive, usize::MAX)?;
+    let files = files::list(&mut saved.open()?, (&path, ""), args.recursive, usize::MAX)?;
     let files = files.ok_or_else(|| not_found(context, &saved.name(), &path))?;
     context.show(&Listed { backup: saved.chosen.backup.clone(), files }, |listed| {
         let mut table = Table::new(&["CHANGED", "SIZE", "PATH"]);

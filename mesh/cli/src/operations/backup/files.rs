@@ -7,6 +7,7 @@ use std::io::{self, BufWriter, PipeReader};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use hedgerow::net::remote::DataListing;
 use hedgerow::orders::{Board as _, Error, StateReader};
 use hedgerow_backup::{Item, Repository};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -56,10 +57,11 @@ pub(crate) enum Opened {
     Mesh(Box<StateReader>),
 }
 
-/// What is in the folder `path`, or that file itself: the first `files_max` entries. None: the state has no such path.
+/// What is in the folder `path`, or that file itself: the first `files_max` entries that [match](DataListing::matches) the
+/// filter. None: the state has no such path.
 pub(crate) fn list(
     state: &mut dyn Seekable,
-    path: &Path,
+    (path, filter): (&Path, &str),
     is_recursive: bool,
     files_max: usize,
 ) -> Outcome<Option<Vec<File>>> {
@@ -72,6 +74,7 @@ pub(crate) fn list(
                 _ if entry.path.as_bytes().starts_with(b".hedgerow") => false,
                 _ if files.len() >= files_max => false,
                 0 => entry.kind != Kind::Folder,
+                _ if !DataListing::matches(filter, &below.to_string_lossy()) => false,
                 depth => depth == 1 || is_recursive,
             };
             let first =

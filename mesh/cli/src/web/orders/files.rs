@@ -32,6 +32,7 @@ use crate::web::problem::{Answer, Body, Path, Problem};
 
 /// The maximum number of concurrent downloads.
 const DOWNLOADS_MAX: usize = 4;
+const FILTER_CHARS_MAX: usize = 255;
 const BYTES: &str = "application/octet-stream";
 
 static DOWNLOADS: Semaphore = Semaphore::const_new(DOWNLOADS_MAX);
@@ -47,6 +48,10 @@ struct WhichFolder {
     /// A `state` of `/v1/states/{service}`.
     state: Option<String>,
     backup: Option<WhichBackup>,
+    /// Lists only the names that have each of these words, in any case.
+    #[serde(default)]
+    #[schemars(length(max = FILTER_CHARS_MAX))]
+    filter: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -139,19 +144,24 @@ pub(super) fn routes() -> ApiRouter<Context> {
 async fn list(
     State(context): State<Context>,
     Path(Service { service }): Path<Service>,
-    Body(WhichFolder { path, state, backup }): Body<WhichFolder>,
+    Body(WhichFolder { path, state, backup, filter }): Body<WhichFolder>,
 ) -> Answer<FolderListing> {
     let is_backup = backup.is_some();
     let list = async move |context: &Context| {
+        if filter.chars().count() > FILTER_CHARS_MAX {
+            let message = format!("a filter has at most {FILTER_CHARS_MAX} characters");
+            return Err(Failure::new(Exit::Usage, "usage", message));
+        }
         let Some((origin, _)) = origin(context, &service, state, backup).await? else {
-            let listing = Reader::open(context, &service, &path).await?.listing;
+            let listing = Reader::filtered(context, &service, &path, &filter).await?.listing;
             let entries = listing.file.into_iter().chain(listing.entries).map(Into::into);
             return Ok(FolderListing { entries: entries.collect(), is_cut: listing.is_cut });
         };
         let (opened, name) = origin.open(context).await?;
         let (missing, max) =
             (files::not_found(context, &name, path.as_ref()), DataListing::ENTRIES_MAX);
-        let all = opened.read(move |state| files::list(state, path.as_ref(), false, max + 1));
+        let all =
+            opened.read(move |state| files::list(state, (path.as_ref(), &filter), false, max + 1));
         let all = all.await?.ok_or(missing)?;
         let is_cut = all.len() > max;
         Ok(FolderListing { entries: all.into_iter().take(max).map(Into::into).collect(), is_cut })

@@ -6,7 +6,7 @@ use hedgerow_backup::Service;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_volume::parts::{Part, Parts, Source, Whole};
-use hedgerow_volume::state::{empty, random::Edits};
+use hedgerow_volume::state::{View as _, empty, random::Edits};
 use hedgerow_volume::tree::Trees;
 
 use super::*;
@@ -33,7 +33,7 @@ fn output(path: &Path, mut with_state: impl FnMut(Work<'_>)) -> Vec<u8> {
     let (mut bytes, mut selection) = (Vec::new(), Selection::new(path.into(), "".into()));
     for is_recursive in [false, true] {
         with_state(&mut |state| {
-            let files = list(state, path, is_recursive, usize::MAX).unwrap();
+            let files = list(state, (path, ""), is_recursive, usize::MAX).unwrap();
             let paths = files.map(|all| Vec::from_iter(all.into_iter().map(|it| it.path)));
             bytes.extend(format!("{paths:?}").bytes());
         });
@@ -61,11 +61,18 @@ fn hints_skip_parts_and_never_change_the_result() {
     let (mut foreign_hints, mut counts) = (None, [0; 3]);
     for seed in 0..4 {
         let (trees, mut edits) = (Trees::open(Arc::new(MemVfs::new(0))).unwrap(), Edits::new(seed));
-        let root = edits.edit(&trees, &empty(&trees).unwrap(), 150).unwrap();
+        let mut root = empty(&trees).unwrap();
+        while root.totals().unwrap().entries < 20 {
+            // Left to chance, a state stays tiny.
+            let next = edits.edit(&trees, &root, 1).unwrap();
+            if next.totals().unwrap().entries >= root.totals().unwrap().entries {
+                root = next;
+            }
+        }
         let parts = || Parts::new(&root, CkptId::default(), b"").unwrap();
         let (draft, mut writer) = (repository.begin().unwrap(), StateWriter::default());
         let mut packs = draft.pack_set(&format!("state {seed}")).unwrap();
-        let mut small = parts().with_memory(400 * seed as usize);
+        let mut small = parts().with_memory(seed as usize * 400);
         while let Ok((part, slots)) = small.next_part() {
             slots.keys().for_each(|id| packs.put_chunk(&edits.chunks[id]).unwrap());
             writer.add(&mut packs, "state 0", &part).unwrap();
