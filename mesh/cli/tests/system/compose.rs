@@ -202,6 +202,25 @@ fn ps_lists_ports_and_never_a_dead_board() {
 }
 
 #[test]
+fn a_rollback_finds_a_volume_that_was_dropped_while_a_container_was_stopped() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let mount = |volume: &str| {
+        let text = FRAGILE.replace("./data:", &format!("{volume}:"));
+        fs::write(shop.folder.join("compose.yaml"), format!("{text}volumes: {{{volume}: }}"))
+            .unwrap();
+    };
+    mount("old");
+    shop.ok("compose up -d");
+    shop.ok("compose exec db sh -c 'echo kept >/data/rows'");
+    shop.ok("compose down");
+    shop.ok("compose up -d db");
+    mount("new");
+    shop.ok("compose up -d --set-aside");
+    shop.ok("rollback shop");
+    assert_eq!(shop.ok("compose exec db cat /data/rows"), "kept\n");
+}
+
+#[test]
 fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
     let config = shop.ok("compose config");

@@ -221,7 +221,13 @@ impl Volumes {
         let (service, names) = (Folder::open(&self.service)?, self.names());
         let epoch =
             EpochMarker::read(&self.service).map_err(io::Error::other)?.map(|mark| mark.epoch);
-        let order = Edited::hash(&serde_json::to_vec(&(epoch, all.clone().outline(), &all.seeds))?);
+        let mut outline = all.clone().outline();
+        // A rollback skips the revisions with stopped containers, so their label must not count.
+        for container in outline.containers.iter_mut().filter(|it| !it.options().labels.is_empty())
+        {
+            container.change_options(|it| it.labels.clear());
+        }
+        let order = Edited::hash(&serde_json::to_vec(&(epoch, outline, &all.seeds))?);
         let last = service.read_to_string(LAST_ORDER, MARKER_BYTES_MAX).ok();
         // Without its marker, a volume only stays longer.
         let _ = self.mark_named(all);
