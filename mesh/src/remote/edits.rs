@@ -61,7 +61,7 @@ pub(crate) enum Answer {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Gaps {
-    /// The first files that were too large for their undo, and so keep a later edit.
+    /// The first files that no undo covers, and that so keep a later edit.
     pub(crate) names: Vec<String>,
     /// The number of further such files.
     pub(crate) more: usize,

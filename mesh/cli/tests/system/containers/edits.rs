@@ -151,6 +151,8 @@ fn edits_below_a_folder_that_the_service_has_replaced_need_set_aside_and_then_ar
     home.run(&["--set-aside"]);
     assert_eq!(home.inside("cat linked/a plain/new/b moved/a"), "edited edited first ");
     assert_eq!(home.set_aside("plain"), ["live"]);
+    assert!(home.roll_back(&[]).contains("keeps the later edits of linked/a"));
+    assert_eq!(home.inside("cat linked/a"), "edited ");
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(in crate::orders) async fn warn_of_gaps(
         if !names.is_empty() {
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             orders.report(Progress::Warning(&format!(
-                "the volume {volume} keeps the later edits of {}{more}, which are too large for a rollback. The earlier \
+                "the volume {volume} keeps the later edits of {}{more}, which a rollback cannot undo. The earlier \
                  files are set aside: `{program} prune --dry-run {}` shows where",
                 clean(&names.join(", ")),
                 spec.name

@@ -257,10 +257,12 @@ impl Editable {
         let files = undo.make_folders(FILES, 0o700)?;
         let (mut lines, mut left) = (Lines::new(undo.create(CHANGES, 0o600)?)?, UNDO_BYTES_MAX);
         let (mut undone, mut lasting) = (Vec::new(), Vec::new());
-        for Change { new, .. } in changes {
+        for Change { new, is_in_new_folder, .. } in changes {
             let (name, found) = (&new.name, self.files.status(&new.name).ok());
             let mut old = Entry::missing(name);
             let rest = left.checked_sub(found.map_or(0, |it| it.len.max(4096)));
+            // No undo brings back the file or link that has to make way for a folder.
+            let rest = rest.filter(|_| *is_in_new_folder || self.obstacle(name).is_none());
             undone.push(rest.is_some() && new.form != Form::Missing);
             let Some(rest) = rest else {
                 lasting.push(new);
