@@ -2,8 +2,10 @@
 //!
 //! Unlike `cp`, this does not go through a container. So it also reaches a read-only mount, and a service that crashes.
 
+use std::collections::BTreeSet;
 use std::io::{Cursor, PipeReader, Read};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hedgerow::control::schema::{InstanceView, NodeView, ServiceState};
@@ -39,6 +41,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// The major and minor number of the first release that knows [`CopyDetails::data_path`].
 const FIRST_RELEASE: [u32; 2] = [0, 4];
 
+/// The instances that have a [`Turn`].
+static CHANGING: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
 /// `VOLUME/PATH`, or a path in the state folder of a process. Empty: the top.
 #[derive(Clone, Default, Debug, Deserialize)]
 #[serde(try_from = "String")]
@@ -67,6 +72,9 @@ struct Place {
     view: InstanceView,
     board: NodeView,
 }
+
+/// The right to change an instance. Otherwise one change could stop the instance while another one writes.
+struct Turn(String);
 
 /// Reads a small file of UTF-8.
 pub(crate) async fn read_text(
@@ -177,6 +185,8 @@ async fn change<T>(
         let written = write(&place).await?;
         copy::confirm(context, &place.view.instance, Some(place.view.epoch)).await.map(|()| written)
     };
+    let _turn = Turn::take(Place::find(context, name).await?.view.instance)?;
+    // The change before this one may have ended since that look.
     let place = Place::find(context, name).await?;
     let is_alone = context.orders().instances_of(place.view.service()).await?.len() == 1;
     place.check_writable(is_alone || spec.later.placement.is_sharded)?;
@@ -208,6 +218,22 @@ async fn change<T>(
             let message = format!("{}. {} does not run: {error}", failure.message, view.instance);
             Err(Failure { message, ..failure })
         }
+    }
+}
+
+impl Turn {
+    fn take(instance: String) -> Outcome<Self> {
+        if CHANGING.lock().unwrap_or_else(PoisonError::into_inner).insert(instance.clone()) {
+            return Ok(Self(instance));
+        }
+        let message = format!("another change of {instance} is under way: try again after that");
+        Err(Failure::new(Exit::Failed, "busy", message))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        CHANGING.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
     }
 }
 
