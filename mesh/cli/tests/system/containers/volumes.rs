@@ -50,11 +50,15 @@ fn a_disk_of_the_board_is_waited_for_and_later_mounts_pass_as_the_file_says() {
         "{type: bind, source: HERE/board/media, target: /media, bind: {propagation: rslave}}";
     let all = [
         ("private", "'HERE/board/usb/films:/films', 'HERE/board/media:/media'", ""),
-        ("slave", &format!("{long}, './pool:/pool:rslave'"), "cap_add: [SYS_ADMIN]"),
+        (
+            "slave",
+            &format!("{long}, './pool:/pool:rslave'"),
+            "cap_add: [SYS_ADMIN], security_opt: ['apparmor:unconfined']",
+        ),
         (
             "shared",
             "'HERE/board/media:/media:rshared', './pool:/pool:rshared'",
-            "cap_add: [SYS_ADMIN]",
+            "cap_add: [SYS_ADMIN], security_opt: ['apparmor:unconfined']",
         ),
     ];
     shells.try_run("disks", &all, &[]).json();
