@@ -21,11 +21,11 @@ mod inside;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::mounts::Mount;
 use rustix::fs::{
     Access, AtFlags, CWD, StatxAttributes, StatxFlags, XattrFlags, access, fgetxattr, fsetxattr,
     statx,
@@ -146,27 +146,11 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
 #[expect(clippy::disallowed_methods, reason = "it only looks at the path of the caller")]
 pub fn mount_below(folder: &Path) -> Option<PathBuf> {
     let folder = fs::canonicalize(folder).ok()?;
-    let mounts = fs::read("/proc/thread-self/mountinfo").ok()?;
-    let mount_points = mounts.split(|&byte| byte == b'\n').filter_map(|line| {
-        let point = line.split(|&byte| byte == b' ').nth(4)?;
-        Some(PathBuf::from(OsString::from_vec(unescaped(point))))
-    });
-    mount_points.into_iter().find(|point| *point != folder && point.starts_with(&folder))
-}
-
-/// Decodes a field of `mountinfo`, which has blanks, tabs, line ends and backslashes as `\` and three octal digits.
-pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((&byte, after)) = rest.split_first() {
-        let digits = after.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        let code = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        (rest, _) = match code.filter(|_| byte == b'\\') {
-            Some(code) => (&after[3..], out.push(code)),
-            None => (after, out.push(byte)),
-        };
-    }
-    out
+    Mount::all()
+        .ok()?
+        .into_iter()
+        .map(|it| it.point)
+        .find(|point| *point != folder && point.starts_with(&folder))
 }
 
 /// Whether a folder cannot be exchanged for another one.

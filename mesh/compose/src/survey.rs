@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::mounts::Entry;
+
 /// A folder with more bytes is not replicated without asking the user.
 pub(crate) const BYTES_MAX: u64 = 2 << 30;
 /// The same limit for the number of files and folders. A replicated state cannot have more.
@@ -163,10 +165,10 @@ pub(crate) struct Disks {
 
 impl Disks {
     pub(crate) fn of_this_computer() -> Self {
-        let text = |file| fs::read_to_string(file).unwrap_or_default();
+        let table = |file| fs::read(file).unwrap_or_default();
         Self {
-            mounted: parse_mounts(&text("/proc/self/mounts")),
-            expected: parse_mounts(&text("/etc/fstab")),
+            mounted: parse_mounts(table("/proc/self/mounts")),
+            expected: parse_mounts(table("/etc/fstab")),
         }
     }
 
@@ -203,13 +205,9 @@ fn is_remote(kind: &str) -> bool {
 }
 
 /// Reads the format of `fstab`.
-fn parse_mounts(text: &str) -> Vec<(PathBuf, String)> {
-    let row = |line: &str| {
-        let mut fields = line.split('#').next()?.split_whitespace().skip(1);
-        let point = fields.next().filter(|point| point.starts_with('/') && *point != "/")?;
-        Some((point.replace("\\040", " ").into(), fields.next()?.to_owned()))
-    };
-    text.lines().filter_map(row).collect()
+fn parse_mounts(table: impl AsRef<[u8]>) -> Vec<(PathBuf, String)> {
+    let beside_root = Entry::parse_all(table).into_iter().filter(|it| it.point.parent().is_some());
+    beside_root.map(|it| (it.point, it.kind)).collect()
 }
 
 /// The path with symlinks resolved, even if its last components do not exist.

@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::mounts::Mount;
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags};
 
@@ -46,7 +46,7 @@ pub fn check() -> Result<(), String> {
 
 /// Whether the mount of a file server, alive or dead, is at `state`. That path is absolute and has no links.
 pub fn is_mounted(state: &Path) -> bool {
-    mounts().is_ok_and(|all| all.iter().any(|mount| mount.is_at(state) && mount.ours))
+    Mount::all().is_ok_and(|all| all.iter().any(|mount| mount.point == state && mount.kind == KIND))
 }
 
 /// Removes all mounts of file servers at `state`. Returns whether there was one.
@@ -54,12 +54,12 @@ pub fn is_mounted(state: &Path) -> bool {
 /// The FUSE connections are aborted first, so this never blocks. The abort also stops a running server.
 pub fn unmount_dead(state: &Path) -> io::Result<bool> {
     for layer in 0..LAYERS_MAX {
-        let mut layers = mounts()?;
-        layers.retain(|mount| mount.is_at(state));
-        if !layers.iter().any(|mount| mount.ours) {
+        let mut layers = Mount::all()?;
+        layers.retain(|mount| mount.point == state);
+        if !layers.iter().any(|mount| mount.kind == KIND) {
             return Ok(layer > 0);
         }
-        if !top(&layers).is_some_and(|mount| mount.ours) {
+        if top(&layers).is_none_or(|mount| mount.kind != KIND) {
             return Err(overmounted(state));
         }
         unmount_by_fd(&Folder::open_real(state)?)?;
@@ -72,11 +72,13 @@ pub fn unmount_dead(state: &Path) -> io::Result<bool> {
 /// A path would not be safe: a server that exits removes its own mount. The path then leads to the disk below, or to
 /// the mount of the next server.
 fn unmount_by_fd(root: &Folder) -> io::Result<()> {
-    let (id, all) = (mount_id(root)?, mounts()?);
-    let Some(target) = all.iter().find(|mount| mount.id == id && mount.ours) else { return Ok(()) };
+    let (id, all) = (mount_id(root)?, Mount::all()?);
+    let Some(target) = all.iter().find(|mount| mount.id == id && mount.kind == KIND) else {
+        return Ok(());
+    };
     // Even through a descriptor, the kernel takes the topmost mount.
-    if all.iter().any(|other| other.parent == id && other.mount_point == target.mount_point) {
-        return Err(overmounted(target.mount_point()));
+    if all.iter().any(|other| other.parent == id && other.point == target.point) {
+        return Err(overmounted(&target.point));
     }
     match rustix::mount::unmount(root.proc_path(), FORCE_UNMOUNT) {
         // `EINVAL`: another process has removed the mount first.
@@ -141,10 +143,11 @@ impl Mounted {
         flags.set(MountFlags::NODEV, below.contains(StatVfsMountFlags::NODEV));
         flags.set(MountFlags::NOEXEC, below.contains(StatVfsMountFlags::NOEXEC));
         rustix::mount::mount("hedgerow", backing.proc_path(), KIND, flags, options.as_c_str())?;
-        let found = mounts().and_then(|mut layers| {
-            layers.retain(|mount| mount.is_at(state));
-            let mount = top(&layers).filter(|mount| mount.ours).ok_or(ErrorKind::NotFound)?;
-            Ok(Mounted { root: Folder::open_real(state)?, connection: mount.minor })
+        let found = Mount::all().and_then(|mut layers| {
+            layers.retain(|mount| mount.point == state);
+            let mount =
+                top(&layers).filter(|mount| mount.kind == KIND).ok_or(ErrorKind::NotFound)?;
+            Ok(Mounted { root: Folder::open_real(state)?, connection: mount.device.1 })
         });
         if found.is_err() {
             let _ = unmount_dead(state);
@@ -162,12 +165,12 @@ impl Drop for Mounted {
 
 /// Fails if a server is at `state` already, or if a new mount would hide another one.
 pub(crate) fn check_mount_point(state: &Path) -> io::Result<()> {
-    for mount in mounts()? {
-        if mount.is_at(state) && mount.ours {
+    for mount in Mount::all()? {
+        if mount.point == state && mount.kind == KIND {
             return Err(io::Error::other("the mount of another file server is there"));
         }
-        if !mount.is_at(state) && mount.mount_point().starts_with(state) {
-            let text = format!("{} is a mount point: unmount it", mount.mount_point().display());
+        if mount.point != state && mount.point.starts_with(state) {
+            let text = format!("{} is a mount point: unmount it", mount.point.display());
             return Err(io::Error::other(text));
         }
     }
@@ -178,64 +181,9 @@ fn open_device() -> io::Result<OwnedFd> {
     Ok(rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-/// A line of `mountinfo`.
-#[derive(PartialEq, Debug)]
-struct Mount {
-    id: u32,
-    parent: u32,
-    minor: u32,
-    mount_point: Vec<u8>,
-    ours: bool,
-}
-
-impl Mount {
-    fn parse(line: &[u8]) -> Option<Mount> {
-        let number = |field: &[u8]| str::from_utf8(field).ok()?.parse().ok();
-        let mut fields = line.split(|&byte| byte == b' ');
-        Some(Mount {
-            id: number(fields.next()?)?,
-            parent: number(fields.next()?)?,
-            minor: number(fields.next()?.rsplit(|&byte| byte == b':').next()?)?,
-            mount_point: unescape(fields.nth(1)?),
-            ours: fields.skip_while(|field| *field != b"-").nth(1)? == KIND.as_bytes(),
-        })
-    }
-
-    fn mount_point(&self) -> &Path {
-        Path::new(std::ffi::OsStr::from_bytes(&self.mount_point))
-    }
-
-    fn is_at(&self, path: &Path) -> bool {
-        self.mount_point() == path
-    }
-}
-
-fn mounts() -> io::Result<Vec<Mount>> {
-    let table = fs::read("/proc/thread-self/mountinfo")?;
-    Ok(table.split(|&byte| byte == b'\n').filter_map(Mount::parse).collect())
-}
-
 /// The topmost of the mounts at one path.
 fn top(layers: &[Mount]) -> Option<&Mount> {
     layers.iter().rfind(|mount| !layers.iter().any(|other| other.parent == mount.id))
-}
-
-/// The kernel writes blanks and backslashes as `\` and three octal digits.
-fn unescape(mut field: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::with_capacity(field.len());
-    loop {
-        field = match field {
-            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
-                plain.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
-                rest
-            }
-            [byte, rest @ ..] => {
-                plain.push(*byte);
-                rest
-            }
-            [] => return plain,
-        };
-    }
 }
 
 const KIND: &str = "fuse.hedgerow";
@@ -245,18 +193,3 @@ const LINUX_MIN: (u32, u32) = (5, 10);
 const LAYERS_MAX: u32 = 64;
 /// `FORCE` aborts the connection. Without it, the kernel may wait for pages that are in flight to the server.
 const FORCE_UNMOUNT: UnmountFlags = UnmountFlags::DETACH.union(UnmountFlags::FORCE);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_of_the_mount_table_is_read() {
-        let line = br"91 30 0:57 / /a\040b\134c rw,noatime shared:4 - fuse.hedgerow hedgerow rw";
-        let mount =
-            Mount { id: 91, parent: 30, minor: 57, mount_point: br"/a b\c".into(), ours: true };
-        assert_eq!(Mount::parse(line), Some(mount));
-        assert!(!Mount::parse(b"9 3 0:5 / /a rw - tmpfs fuse.hedgerow rw").unwrap().ours);
-        assert_eq!(Mount::parse(b""), None);
-    }
-}

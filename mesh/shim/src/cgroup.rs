@@ -18,6 +18,7 @@ use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow_sys::mounts::Mount;
 use rustix::event::PollFlags;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
@@ -259,12 +260,7 @@ pub fn own() -> Option<PathBuf> {
 
 /// Where version 2 is mounted.
 fn mount() -> Option<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
-    mounts.lines().find_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        let (path, kind) = (fields.next()?, fields.next()?);
-        (kind == "cgroup2").then(|| path.into())
-    })
+    Mount::all().ok()?.into_iter().find(|it| it.kind == "cgroup2").map(|it| it.point)
 }
 
 /// The freezer of cgroup v1.

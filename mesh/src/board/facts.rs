@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::trust::record::{Board, Class, Fidelity, Name};
 use hedgerow_core::wire::{WIRE_VERSION, WIRE_VERSION_MIN};
+use hedgerow_sys::mounts::Entry;
 use rustix::fs::statfs;
 
 use super::home::Home;
@@ -122,14 +123,6 @@ pub fn temp_dir_on_disk() -> Option<std::path::PathBuf> {
 /// The upper layer of the overlay mount that contains the folder. None: the folder is not on an overlay.
 fn overlay_upper(folder: &Path) -> Option<PathBuf> {
     let path = fs::canonicalize(folder).ok()?;
-    let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
-    let mount = mounts
-        .lines()
-        .map(|line| line.split(' ').collect::<Vec<_>>())
-        .filter(|fields| fields.len() > 3 && path.starts_with(fields[1]))
-        .max_by_key(|fields| fields[1].len())?;
-    if mount[2] != "overlay" {
-        return None;
-    }
-    mount[3].split(',').find_map(|option| option.strip_prefix("upperdir=")).map(Into::into)
+    let mount = Entry::holding("/proc/self/mounts", &path).filter(|it| it.kind == "overlay")?;
+    mount.options.iter().find_map(|option| option.strip_prefix("upperdir=")).map(Into::into)
 }

@@ -18,6 +18,8 @@ pub mod files;
 #[doc(hidden)]
 pub mod frame;
 #[doc(hidden)]
+pub mod mounts;
+#[doc(hidden)]
 #[cfg_attr(target_os = "macos", path = "os/macos.rs")]
 pub mod os;
 #[doc(hidden)]

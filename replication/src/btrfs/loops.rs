@@ -1,16 +1,15 @@
 //! Loop devices, which make a file look like a disk, and lookups in the mount table.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::mounts::Mount;
 use rustix::io::Errno;
 
 use super::{ioctl, open_read_write};
-use crate::place::unescaped;
 
 /// The maximum number of attempts to get a free device. Another process may take one first.
 const ATTEMPTS: u32 = 16;
@@ -79,32 +78,5 @@ pub(super) fn lost_its_file(device: &Path, file: &Path) -> bool {
 
 /// The topmost device that is mounted on `folder`, an absolute path without links.
 pub(super) fn mounted_on(folder: &Path) -> io::Result<Option<PathBuf>> {
-    // Each thread may have its own mounts.
-    let mounts = fs::read("/proc/thread-self/mountinfo")?;
-    Ok(mounts.split(|&byte| byte == b'\n').filter_map(|line| device_on(line, folder)).next_back())
-}
-
-/// The device in a line of `mountinfo`, if it is about `folder`. See proc_pid_mountinfo(5).
-fn device_on(line: &[u8], folder: &Path) -> Option<PathBuf> {
-    let mut words = line.split(|&byte| byte == b' ');
-    let mount_point = words.nth(4)?;
-    if unescaped(mount_point) != folder.as_os_str().as_bytes() {
-        return None;
-    }
-    let device = words.skip_while(|word| *word != b"-").nth(2)?;
-    Some(OsString::from_vec(unescaped(device)).into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_mount_is_found_by_a_name_with_spaces() {
-        let line =
-            br"36 35 0:40 / /srv/my\040disk rw,noatime shared:1 - btrfs /dev/loop3 rw,nodiscard";
-        let device = Some(PathBuf::from("/dev/loop3"));
-        assert_eq!(device_on(line, Path::new("/srv/my disk")), device);
-        assert_eq!(device_on(line, Path::new("/srv/my")), None);
-    }
+    Ok(Mount::all()?.into_iter().rfind(|it| it.point == folder).map(|it| it.source))
 }

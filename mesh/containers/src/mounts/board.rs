@@ -159,9 +159,9 @@ fn missing_connection(folder: &Folder, is_shared: bool) -> Option<&'static str> 
     let fdinfo = Path::new("/proc/self/fdinfo").join(folder.proc_path().file_name()?);
     let fdinfo = std::fs::read_to_string(fdinfo).ok()?;
     let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let line = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
-    match (line.contains(" shared:"), line.contains(" master:")) {
+    let mount =
+        hedgerow_sys::mounts::Mount::all().ok()?.into_iter().find(|it| id.parse() == Ok(it.id))?;
+    match (mount.is_shared, mount.is_slave) {
         (false, false) => Some("between the board and the containers"),
         (false, true) if is_shared => Some("from the containers to the board"),
         _ => None,

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write};
 
+use hedgerow_sys::mounts::Mount;
+
 use super::Run;
 use crate::instance::{Extras, Files, Instance};
 use crate::tree::{self, Process};
@@ -87,7 +89,9 @@ fn uses_share(all: &[Process]) -> io::Result<bool> {
     let mut shares = BTreeSet::new();
     for pid in namespaces.values() {
         let mounts = fs::read(format!("/proc/{pid}/mountinfo"))?;
-        shares.extend(String::from_utf8_lossy(&mounts).lines().filter_map(share_id));
+        shares.extend(
+            Mount::parse_all(mounts).iter().filter(|it| is_share(&it.kind)).map(|it| it.id),
+        );
     }
     for Process { pid, .. } in all.iter().filter(|_| !shares.is_empty()) {
         for file in fs::read_dir(format!("/proc/{pid}/fdinfo"))? {
@@ -102,11 +106,8 @@ fn uses_share(all: &[Process]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The id of the mount in this line of `mountinfo`, if it is a share.
-fn share_id(line: &str) -> Option<u64> {
-    let kind = line.split_once(" - ")?.1.split(' ').next()?;
-    let is_share = SHARES.contains(&kind.split('.').next()?) && kind != "fuse.hedgerow";
-    line.split(' ').next().filter(|_| is_share)?.parse().ok()
+fn is_share(kind: &str) -> bool {
+    SHARES.contains(&kind.split('.').next().unwrap_or_default()) && kind != "fuse.hedgerow"
 }
 
 /// The file systems that several computers can mount at once.
@@ -121,8 +122,7 @@ mod tests {
 
     #[test]
     fn neither_a_disk_nor_the_write_log_is_a_share() {
-        let id = |kind| share_id(&format!("36 35 0:9 / /mnt/nfs rw master:1 - {kind} nas:/a rw"));
-        assert_eq!(["nfs4", "cifs", "fuse.sshfs"].map(id), [Some(36); 3]);
-        assert_eq!(["ext4", "fuseblk", "fuse.hedgerow"].map(id), [None; 3]);
+        assert_eq!(["nfs4", "cifs", "fuse.sshfs"].map(is_share), [true; 3]);
+        assert_eq!(["ext4", "fuseblk", "fuse.hedgerow"].map(is_share), [false; 3]);
     }
 }

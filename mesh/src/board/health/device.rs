@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::mounts::Entry;
 use rustix::fs::{Dev, major, minor};
 
 use super::stall::Requests;
@@ -60,13 +61,8 @@ impl Device {
 
 /// btrfs reports a virtual device number. Its mount entry names the real device.
 fn mounted(root: &Path, folder: &Path) -> Option<PathBuf> {
-    let (folder, mounts) = (fs::canonicalize(folder).ok()?, text(root.join("proc/self/mounts")));
-    let mounts = mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ');
-        fields.next().zip(fields.next()).filter(|(_, point)| folder.starts_with(point))
-    });
-    let source = mounts.max_by_key(|(_, point)| point.len())?.0.strip_prefix("/dev/")?;
-    let source = root.join("dev").join(source);
+    let mount = Entry::holding(root.join("proc/self/mounts"), &fs::canonicalize(folder).ok()?)?;
+    let source = root.join("dev").join(mount.source.strip_prefix("/dev").ok()?);
     let source = fs::canonicalize(&source).unwrap_or(source);
     Some(root.join("sys/class/block").join(source.file_name()?))
 }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use hedgerow_sys::mounts;
+
 /// A line of the mount table.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mount {
@@ -14,7 +16,7 @@ pub(super) struct Mount {
 }
 
 pub(super) fn table() -> Vec<Mount> {
-    super::text("/proc/self/mountinfo").lines().filter_map(Mount::parse).collect()
+    mounts::Mount::all().into_iter().flatten().map(Mount::new).collect()
 }
 
 impl Mount {
@@ -40,16 +42,14 @@ impl Mount {
         self.is_read_only && self.point.parent().is_none()
     }
 
-    fn parse(line: &str) -> Option<Self> {
-        let (mount, system) = line.split_once(" - ")?;
-        let (mut mount, mut system) = (mount.split(' '), system.split(' '));
-        Some(Self {
-            device: mount.nth(2)?.to_owned(),
-            point: mount.nth(1)?.replace("\\040", " ").replace("\\134", "\\").into(),
-            is_read_only: mount.next()?.starts_with("ro"),
-            is_fuse: system.next()?.starts_with("fuse"),
-            source: system.next()?.to_owned(),
-        })
+    fn new(it: mounts::Mount) -> Self {
+        Self {
+            device: format!("{}:{}", it.device.0, it.device.1),
+            point: it.point,
+            is_read_only: it.is_read_only,
+            is_fuse: it.kind.starts_with("fuse"),
+            source: it.source.display().to_string(),
+        }
     }
 }
 
@@ -62,7 +62,7 @@ mod tests {
         let table = "1 0 179:2 / / ro shared:1 - ext4 /dev/mmcblk0p2 ro\n\
                      2 1 8:1 / /my\\040disk rw - ext4 /dev/sda1 rw\n\
                      3 2 0:50 / /my\\040disk/db rw - fuse.hedgerow hedgerow rw\n";
-        let table = &Vec::from_iter(table.lines().filter_map(Mount::parse));
+        let table = &Vec::from_iter(mounts::Mount::parse_all(table).into_iter().map(Mount::new));
         for state in ["/my disk/db", "/my disk"].map(Path::new) {
             let mount = Mount::of(table, state);
             assert_eq!(mount.name(), "/dev/sda1 at /my disk");

@@ -20,6 +20,7 @@ use std::thread;
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source};
 use hedgerow_sys::beneath::{Folder, Refused, Resolution};
+use hedgerow_sys::mounts::Entry;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::runtime::error::OciError;
@@ -107,10 +108,8 @@ fn exists(path: &Path) -> bool {
 /// The real mount points of the disks that the board expects beside its root.
 #[expect(clippy::disallowed_methods, reason = "a file of the operator")]
 fn points_of_fstab() -> Vec<PathBuf> {
-    let text = fs::read_to_string("/etc/fstab").unwrap_or_default();
-    let points = text.lines().filter_map(|line| line.split('#').next()?.split_whitespace().nth(1));
-    let points = points.filter(|point| point.starts_with('/') && *point != "/");
-    let points = points.map(|point| PathBuf::from(point.replace("\\040", " ")));
+    let points =
+        Entry::read("/etc/fstab").into_iter().map(|it| it.point).filter(|it| it.parent().is_some());
     points.map(|point| fs::canonicalize(&point).unwrap_or(point)).collect()
 }
 
