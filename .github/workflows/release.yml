@@ -28,7 +28,8 @@ jobs:
       - name: The tag names the version of the program
         if: github.ref_type == 'tag'
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends mmdebstrap e2fsprogs qemu-system-x86 qemu-user-static iproute2
+      - run: apt-get update -qq && apt-get install -y -qq --no-install-recommends mmdebstrap e2fsprogs qemu-system-x86 qemu-user-static iproute2 jq
+      - run: .ci/package --locked
       - run: mesh/cli/package/build
       - run: mesh/cli/package/try package
       - run: mesh/cli/package/try tarball
