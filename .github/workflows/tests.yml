@@ -35,3 +35,5 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+      # This check needs the internet, and its result can change without a commit.
+      - run: PATH="$HOME/.cache/hedgerow/tools/bin:$PATH" cargo deny --locked check advisories
