@@ -142,3 +142,8 @@ pub use mesh::{
 #[cfg(all(doctest, feature = "net"))]
 #[doc = include_str!("../../docs/reference/embedding.md")]
 struct Embedding;
+
+/// Runs the program in the README.
+#[cfg(all(doctest, feature = "net"))]
+#[doc = include_str!("../../README.md")]
+struct Readme;

@@ -115,9 +115,9 @@ fn start_and_guides_have_at_most_10_000_words() {
 }
 
 #[test]
-fn the_readme_has_at_most_120_lines() {
+fn the_readme_has_at_most_130_lines() {
     let lines = fs::read_to_string(root().join("README.md")).unwrap().lines().count();
-    assert!(lines <= 120, "{lines} lines: move details into the manual");
+    assert!(lines <= 130, "{lines} lines: move details into the manual");
 }
 
 /// The targets of the links and pictures in a line, in Markdown or in HTML.

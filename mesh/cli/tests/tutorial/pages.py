@@ -70,6 +70,9 @@ def steps(page: Path) -> list[Step]:
 def block(first: int, kind: str, body: str, note: str | None) -> list[Step]:
     if kind == "yaml" and (name := re.match(r"# ([\w.-]+)\n", body)):
         return [File(first, name[1], body)]
+    if kind == "rust":
+        # A documentation test of the library runs it.
+        return []
     if kind not in ("console", "sh"):
         raise Failure(f"line {first}: this code block is neither commands nor a file with a name")
     commands: list[Command] = []

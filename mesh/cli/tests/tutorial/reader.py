@@ -25,6 +25,7 @@ PAGES = ("README.md", "docs/start/tutorial.md")
 NOT_RUN = {
     "cargo run -- demo": "the tests of the demo run it",
     "cargo test --workspace": "this test is a part of it",
+    "cargo netsim run active-crash": "the tests of the simulator run each scenario",
     "sudo sh release-files/install.sh release-files": "each board starts the agent of PROGRAM; mesh/cli/package/try installs",
 }
 # The pages tell the reader to repeat these commands until the output is as shown. All others run once.
