@@ -88,9 +88,18 @@ impl Entry {
         table.as_ref().split(|it| *it == b'\n').filter_map(Self::parse).collect()
     }
 
-    /// The topmost entry of `file` that holds `path`, which must have no links.
+    /// The topmost entry of the kernel's table `file` that holds `path`, which must have no links.
     pub fn holding(file: impl AsRef<Path>, path: &Path) -> Option<Self> {
-        let above = Self::read(file).into_iter().filter(|it| path.starts_with(&it.point));
+        Self::holding_in(&fs::read(file).ok()?, path)
+    }
+
+    fn holding_in(table: &[u8], path: &Path) -> Option<Self> {
+        // The kernel indents no line, so a blank at the start follows an empty source.
+        let all = table.split(|it| *it == b'\n').filter_map(|line| match line {
+            [b' ', ..] => Self::parse(&[b"none", line].concat()),
+            _ => Self::parse(line),
+        });
+        let above = all.filter(|it| path.starts_with(&it.point));
         above.max_by_key(|it| it.point.as_os_str().len())
     }
 
@@ -100,7 +109,7 @@ impl Entry {
         Some(Self {
             source: path(fields.next()?),
             point: Some(path(fields.next()?)).filter(|it| it.is_absolute())?,
-            kind: text(fields.next()?),
+            kind: fields.next().map(text).unwrap_or_default(),
             options: fields.take(1).flat_map(|all| all.split(|it| *it == b',')).map(text).collect(),
         })
     }
@@ -152,6 +161,13 @@ mod tests {
         assert_eq!(*first, expected);
         assert_eq!(second.point.as_os_str().as_encoded_bytes(), b"/caf\xe9");
         assert!(second.is_slave && !second.is_shared && second.kind == "tmpfs");
+    }
+
+    #[test]
+    fn an_entry_needs_no_source_and_no_type() {
+        let table = b"/dev/sda / ext4 rw\n /data overlay rw\n";
+        assert_eq!(Entry::holding_in(table, Path::new("/data/a")).unwrap().kind, "overlay");
+        assert_eq!(Entry::parse_all("LABEL=usb /mnt/usb").len(), 1);
     }
 
     #[test]
