@@ -36,7 +36,7 @@ const PATH_BYTES_MAX: usize = 1024;
 /// More than the longest listing.
 const LISTING_BYTES_MAX: usize = 10 << 20;
 /// A read ends with its service, so one in a crash loop needs several attempts.
-const ATTEMPTS_MAX: usize = 8;
+const ATTEMPTS_MAX: usize = 40;
 const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// The major and minor number of the first release that knows [`CopyDetails::data_path`].
 const FIRST_RELEASE: [u32; 2] = [0, 4];
@@ -82,7 +82,21 @@ pub(crate) async fn read_text(
     name: &ShortName,
     path: &DataPath,
 ) -> Outcome<Text> {
-    let mut reader = Reader::open(context, name, path).await?;
+    with_retries(|| try_read_text(context, name, path)).await
+}
+
+async fn with_retries<T, F: Future<Output = Outcome<T>>>(read: impl Fn() -> F) -> Outcome<T> {
+    for _ in 1..ATTEMPTS_MAX {
+        match read().await {
+            Err(it) if matches!(&*it.code, "ended" | "not-running") => sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    read().await
+}
+
+async fn try_read_text(context: &Context, name: &ShortName, path: &DataPath) -> Outcome<Text> {
+    let mut reader = Reader::try_open(context, name, path, "").await?;
     let entry = reader.file(path)?.clone();
     let refused = |why: &str| {
         Failure::new(Exit::Failed, "not-a-text", format!("{} {why}: download it instead", path.0))
@@ -253,15 +267,7 @@ impl Reader {
         path: &DataPath,
         filter: &str,
     ) -> Outcome<Self> {
-        for _ in 1..ATTEMPTS_MAX {
-            match Self::try_open(context, name, path, filter).await {
-                Err(failure) if matches!(&*failure.code, "ended" | "not-running") => {
-                    sleep(RETRY_DELAY).await;
-                }
-                result => return result,
-            }
-        }
-        Self::try_open(context, name, path, filter).await
+        with_retries(|| Self::try_open(context, name, path, filter)).await
     }
 
     async fn try_open(

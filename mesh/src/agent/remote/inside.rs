@@ -122,7 +122,12 @@ async fn run_helper(
             if let Some(errors) = child.stderr.take() {
                 let _ = errors.take(STDERR_BYTES_MAX).read_to_string(&mut why).await;
             }
-            Err(if why.is_empty() { service_ended() } else { failed(why.trim()) })
+            Err(match &work {
+                _ if why.is_empty() => service_ended(),
+                // The helper cannot enter a service that starts or ends. With this code, the reader of a volume tries again.
+                Work::Get(it, _) if it.data_path.is_some() => Failure::new("ended", why.trim()),
+                _ => failed(why.trim()),
+            })
         }
     }
 }

@@ -62,6 +62,21 @@ fn a_change_that_a_service_makes_at_its_stop_is_not_overwritten() {
 }
 
 #[test]
+fn a_text_can_be_read_at_each_moment_of_a_restart() {
+    let founder = founder();
+    let api = Caller::of(&founder, "operate");
+    api.ok("POST /v1/services", service(&notes("hello")));
+    fs::write(founder.home.join("services/notes/state/word"), "first").unwrap();
+    std::thread::scope(|scope| {
+        let restarts =
+            scope.spawn(|| (0..4).for_each(|_| drop(founder.json(&["restart", "notes"]))));
+        while !restarts.is_finished() {
+            assert_eq!(api.ok(&route("read"), json!({"path": "word"}))["text"], "first");
+        }
+    });
+}
+
+#[test]
 fn only_an_operator_gets_files_and_only_those_of_the_service() {
     let founder = founder();
     let (api, reader) = (Caller::of(&founder, "operate"), Caller::of(&founder, "read"));
