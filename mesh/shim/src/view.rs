@@ -99,6 +99,8 @@ impl View {
             }
         }
         view.show_named(argv, &real(folder), &home, &own);
+        // The other links stay visible, or cannot be made: `/proc/self/exe` leads to a released program in the data folder.
+        view.links.retain(|(path, _)| view.hidden.iter().any(|it| path.starts_with(it)));
         // A folder comes before what is in it.
         view.shown.sort();
         view.read_only.sort();

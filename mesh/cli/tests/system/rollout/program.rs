@@ -4,11 +4,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
-use hedgerow_testkit::{children, finish_within, is_alive, temp_dir, until};
+use hedgerow_testkit::{
+    Board, children, finish, finish_within, has_root, is_alive, temp_dir, until,
+};
 use hedgerow_updates::steps::Programs;
 use rustix::process::Signal;
 
-use crate::harness::program::hedgerow;
+use crate::harness::program::{HEDGEROW, hedgerow};
 use crate::harness::publisher::Publisher;
 
 #[test]
@@ -54,6 +56,27 @@ fn the_installed_program_runs_if_the_committed_one_cannot_start() {
         });
         assert!(publisher.update(&["status"]).out.contains("the installed one runs"));
     }
+}
+
+/// The command of each service with containers names `/proc/self/exe`, too.
+#[test]
+fn a_program_in_the_data_folder_hides_the_keys_from_its_services() {
+    if !has_root() {
+        return;
+    }
+    let mut board = Board::new(HEDGEROW);
+    board.json(&["init", "home"]);
+    board.program = board.home.join("released");
+    // A copy by this process could still be open in the child of another test.
+    assert!(board.enter("cp").arg(HEDGEROW).arg(&board.program).status().unwrap().success());
+    board.up("founder");
+    let script = "test -e ../../identity.key; echo $? >result; exec sleep 600";
+    let service = format!("name = 'spy'\ncommand = ['sh', '-c', '{script}', '/proc/self/exe']");
+    finish(board.command(&["-o", "json", "run", "-"]), &service).json();
+    let result = || fs::read_to_string(board.home.join("services/spy/result")).unwrap_or_default();
+    until("the service has looked", || !result().is_empty());
+    assert_eq!(result(), "1\n");
+    board.json(&["stop", "spy"]);
 }
 
 #[test]
