@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use docker_credential::DockerCredential;
+use hedgerow_sys::write_behind::WriteBehind;
 use oci_spec::distribution::{ParseError, Reference};
 use reqwest::{Client, StatusCode};
 use tokio::runtime::Runtime;
@@ -242,6 +243,7 @@ impl Registry {
             to.set_len(0).and_then(|()| to.rewind()).map_err(disk)?;
             offset = 0;
         }
+        let write_behind = WriteBehind::default();
         while let Some(bytes) =
             content.chunk().await.map_err(|error| Failure::Retry(innermost(&error)))?
         {
@@ -251,6 +253,13 @@ impl Registry {
                 return Err(Failure::Fatal(ImageError::Damaged { what: digest, cause }));
             }
             to.write_all(&bytes).map_err(disk)?;
+            write_behind.after_append(&*to, offset - bytes.len() as u64..offset).map_err(
+                |error| {
+                    // The cache may keep bytes that the disk lacks, so no later attempt may continue with them.
+                    let _ = to.set_len(0);
+                    disk(error)
+                },
+            )?;
             progress(offset);
         }
         if offset < blob.size {

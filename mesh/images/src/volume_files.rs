@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Kind, Status};
@@ -18,8 +18,6 @@ use crate::{ImageError, VolumeArchive};
 
 /// The most files with several names. The first name of each stays in memory.
 const LINKED_MAX: usize = ENTRIES_MAX;
-/// The receiver syncs after this many bytes. More unwritten data would stall the fsyncs of other services.
-const SYNC_BYTES: usize = 32 << 20;
 
 /// How much a volume holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,13 +45,6 @@ enum Source {
         top: PathBuf,
     },
     Archive(VolumeArchive),
-}
-
-/// Syncs a disk while it takes what is read.
-struct Syncing<R> {
-    from: R,
-    disk: std::fs::File,
-    unsynced_bytes: usize,
 }
 
 impl VolumeSize {
@@ -120,10 +111,9 @@ impl VolumeFiles {
     pub fn unpack(from: impl Read, into: &Path, max: (u64, u64)) -> Result<(), ImageError> {
         let disk = Folder::open(into).and_then(|it| it.open_itself());
         let disk = disk.map_err(ImageError::disk("open", into))?;
-        let mut from = Syncing { from, disk, unsynced_bytes: 0 };
         let unpacker = Unpacker::new(into, FreeSpace::of(into, 0)?)?;
-        unpacker.without_whiteouts().with_limits(max).layer("the import", &mut from)?;
-        rustix::fs::syncfs(from.disk).map_err(ImageError::disk("write into", into))
+        unpacker.without_whiteouts().with_limits(max).layer("the import", from)?;
+        rustix::fs::syncfs(disk).map_err(ImageError::disk("write into", into))
     }
 }
 
@@ -191,16 +181,6 @@ fn check_linked(count: usize, path: &Path) -> Result<(), ImageError> {
     (count <= LINKED_MAX).then_some(()).ok_or_else(too_many)
 }
 
-impl<R: Read> Read for Syncing<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.unsynced_bytes >= SYNC_BYTES {
-            rustix::fs::syncfs(&self.disk)?;
-            self.unsynced_bytes = 0;
-        }
-        self.from.read(into).inspect(|count| self.unsynced_bytes += count)
-    }
-}
-
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the folders of the test")]
 mod tests {
@@ -212,7 +192,7 @@ mod tests {
     struct Meddler(Vec<u8>, PathBuf);
 
     impl Write for Meddler {
-        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.extend(bytes);
             let text = String::from_utf8_lossy(&self.0);
             if let Some((one, two)) = text.find("one\0").zip(text.find("two\0")) {
@@ -221,7 +201,7 @@ mod tests {
             Ok(bytes.len())
         }
 
-        fn flush(&mut self) -> io::Result<()> {
+        fn flush(&mut self) -> std::io::Result<()> {
             Ok(())
         }
     }

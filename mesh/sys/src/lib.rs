@@ -24,6 +24,9 @@ pub mod mounts;
 pub mod os;
 #[doc(hidden)]
 pub mod text;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod write_behind;
 
 use zeroize::Zeroizing;
 

@@ -7,16 +7,15 @@
 mod mem;
 mod noted;
 mod os;
-mod write_behind;
 
 use std::{fmt, io};
 
 use hedgerow_replication::manifest::{Meta, Xattr};
+pub use hedgerow_sys::write_behind::WriteBehind;
 
 pub use self::mem::{Counts, MemFs};
 pub(crate) use self::noted::NOTED_MAX;
 pub use self::os::OsFs;
-pub use self::write_behind::WriteBehind;
 
 /// A file system. No operation follows a symbolic link, and the mode of an entry never stops its owner.
 pub trait Fs: Send + Sync + fmt::Debug {

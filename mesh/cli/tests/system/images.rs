@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use hedgerow_testkit::{Board, finish_within, until};
+use hedgerow_images::VolumeFiles;
+use hedgerow_testkit::{Board, CardReader, finish_within, until};
 use serde_json::Value;
 
 use crate::harness::docker::Docker;
@@ -236,4 +237,28 @@ fn the_command_and_the_agent_follow_the_settings_for_registries() {
     set(line);
     assert_eq!(site.run("compose.yaml").json()["state"], "running");
     site.boards[0].json(&["rm", "idle"]);
+}
+
+/// A backlog would reach the card at once, and the services there would wait for all of it.
+#[test]
+fn unpacked_files_reach_the_card_while_they_arrive() {
+    const BYTES: usize = 24 << 20;
+    let Some(reader) = CardReader::new("ext4", 256 << 20) else { return };
+    for files in [1, 600] {
+        let folder = reader.card.path().join(files.to_string());
+        fs::create_dir(&folder).unwrap();
+        let (before, (from, to)) = (reader.card.metrics().written_bytes, std::io::pipe().unwrap());
+        let unpacking = thread::spawn(move || VolumeFiles::unpack(from, &folder, (999, 1 << 30)));
+        let (mut archive, content) = (tar::Builder::new(to), vec![1; BYTES / files]);
+        for name in 0..files {
+            let mut header = tar::Header::new_gnu();
+            header.set_metadata(&fs::metadata(HEDGEROW).unwrap());
+            header.set_size(content.len() as u64);
+            archive.append_data(&mut header, name.to_string(), &content[..]).unwrap();
+        }
+        let written = reader.card.metrics().written_bytes - before;
+        drop(archive);
+        unpacking.join().unwrap().unwrap();
+        assert!(written > BYTES as u64 / 2, "{written} bytes of {files} files");
+    }
 }

@@ -16,6 +16,7 @@ use data_encoding::HEXLOWER;
 use futures::{StreamExt, stream};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::swarm::{BulkError, Swarm};
+use hedgerow_sys::write_behind::WriteBehind;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -285,12 +286,14 @@ async fn receive(
     to.rewind()?;
     channel.outgoing.send(&BlobRequest::Send).await?;
     let (mut promise, mut hash, mut received) = (Promise::new(Instant::now()), Sha256::new(), 0);
+    let write_behind = WriteBehind::default();
     while received < bytes {
         progress(received);
         let length = (bytes - received).min(READ_BYTES as u64);
         let piece = channel.take(length as usize);
         let piece = timeout_at(promise.deadline(), piece).await??;
         to.write_all(&piece)?;
+        write_behind.after_append(&*to, received..received + length)?;
         hash.update(&piece);
         received += length;
         promise.reached(received, Instant::now());
