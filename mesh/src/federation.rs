@@ -8,7 +8,7 @@
 //!                ◀── TCP ───── requests ◀────────────
 //! ```
 //!
-//! A cluster trusts the federation as little as the Internet. `docs/reference/federation.md` has the rules.
+//! A cluster trusts the federation as little as the Internet. `docs/design/remote-access.md` has the rules.
 
 pub mod backups;
 mod clusters;
