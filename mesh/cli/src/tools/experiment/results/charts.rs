@@ -1,7 +1,6 @@
 //! What the plots show.
 
-use super::plot::{Plot, Scale, Series};
-use super::summary::time;
+use super::plot::{Plot, Scale, Series, time};
 use crate::tools::experiment::energy::{self, Energy, GAP_SECONDS, Watts};
 use crate::tools::experiment::record::{BalancerStats, BoardSample, Record, Sample, ServiceSample};
 use crate::tools::experiment::tally::Tally;

@@ -1,9 +1,8 @@
-//! Draws lines over the time of an experiment, as SVG.
+//! Draws lines over the time of an experiment, as SVG. The soak test includes this file, too.
 //!
 //! All positions are in per cent. So a plot fills any width without a script, and its text keeps its size.
 
 use super::page::escape;
-use super::summary::{format_number, time};
 
 pub(super) struct Plot {
     pub(super) title: String,
@@ -157,6 +156,21 @@ impl Timeline {
         });
         ticks.chain(marks).collect()
     }
+}
+
+pub(super) fn time(ms: f64) -> String {
+    if ms < 1e3 {
+        format!("{} ms", format_number(ms))
+    } else {
+        format!("{} s", format_number(ms / 1e3))
+    }
+}
+
+/// Three significant digits, without trailing zeros after the decimal point.
+pub(super) fn format_number(value: f64) -> String {
+    let decimals = (2.0 - value.abs().log10().floor()).clamp(0.0, 6.0) as usize;
+    let text = format!("{value:.decimals$}");
+    if decimals == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
 }
 
 /// The next of 1, 2, 5, 10, 20 and so on.

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use super::PAGE;
+use super::plot::{format_number, time};
 use crate::base::text::{Table, wrap};
 use crate::tools::experiment::energy::{self, Energy};
 use crate::tools::experiment::record::Record;
@@ -119,19 +120,4 @@ pub(in crate::tools::experiment) fn table(rows: &[Row]) -> String {
     let mut table = Table::new(&headings.each_ref().map(String::as_str));
     rows.iter().for_each(|it| table.row(it.cells()));
     table.render()
-}
-
-pub(super) fn time(ms: f64) -> String {
-    if ms < 1e3 {
-        format!("{} ms", format_number(ms))
-    } else {
-        format!("{} s", format_number(ms / 1e3))
-    }
-}
-
-/// Three significant digits, without trailing zeros after the decimal point.
-pub(super) fn format_number(value: f64) -> String {
-    let decimals = (2.0 - value.abs().log10().floor()).clamp(0.0, 6.0) as usize;
-    let text = format!("{value:.decimals$}");
-    if decimals == 0 { text } else { text.trim_end_matches('0').trim_end_matches('.').to_owned() }
 }
