@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use hedgerow_core::service::containers::Container;
-use serde_json::Value;
 
+use super::bundle;
 use super::error::SetupError;
 
 /// The name in [`PROFILE`].
@@ -52,9 +52,8 @@ pub(super) fn refresh(bundle: &Path) {
     if is_loaded(DEFAULT).unwrap_or(true) {
         return;
     }
-    let config = fs::read(bundle.join("config.json")).unwrap_or_default();
-    let config: Value = serde_json::from_slice(&config).unwrap_or_default();
-    if config["process"]["apparmorProfile"] == DEFAULT {
+    let process = bundle::read(bundle).ok().and_then(|mut it| it.process_mut().take());
+    if process.is_some_and(|it| it.apparmor_profile().as_deref() == Some(DEFAULT)) {
         // runc reports a profile that is still missing.
         let _ = load();
     }

@@ -8,9 +8,10 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::{Container, Device};
+use oci_spec::runtime::{Linux, LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType};
 use rustix::fs::{major, minor};
-use serde_json::{Value, json};
 
+use super::bundle;
 use super::error::SetupError;
 
 /// Devices of which each container has its own instance.
@@ -19,31 +20,37 @@ const OWN_DEVICES: [&str; 5] = ["/dev/console", "/dev/mqueue", "/dev/ptmx", "/de
 const DEPTH_MAX: usize = 8;
 
 /// Updates the devices in the description of a container that does not run.
-pub(super) fn refresh(config: &Path, container: &Container) -> Result<(), SetupError> {
+pub(super) fn refresh(bundle: &Path, container: &Container) -> Result<(), SetupError> {
     if container.devices.is_empty() && !container.privileged {
         return Ok(());
     }
-    let old: Value = serde_json::from_slice(&fs::read(config)?).map_err(io::Error::from)?;
+    let old = bundle::read(bundle)?;
     let mut new = old.clone();
-    describe(&mut new, container)?;
+    if let Some(linux) = new.linux_mut() {
+        describe(linux, container)?;
+    }
     if new != old {
+        let config = bundle.join(bundle::CONFIG);
+        let text = serde_json::to_string(&new).map_err(io::Error::from)?;
         // A full disk must leave the former description.
         let next = config.with_extension("new");
-        let written = fs::write(&next, new.to_string()).and_then(|()| fs::rename(&next, config));
+        let written = fs::write(&next, text).and_then(|()| fs::rename(&next, config));
         written.inspect_err(|_| drop(fs::remove_file(&next)))?;
     }
     Ok(())
 }
 
 /// Writes the devices, and the rules that allow their use, into the description of a container.
-pub(super) fn describe(config: &mut Value, container: &Container) -> Result<(), SetupError> {
-    let (mut all, mut allowed) = (Vec::new(), vec![json!({"allow": false, "access": "rwm"})]);
+pub(super) fn describe(linux: &mut Linux, container: &Container) -> Result<(), SetupError> {
+    let for_all = |allow| {
+        LinuxDeviceCgroup::default().set_allow(allow).set_access(Some("rwm".to_owned())).clone()
+    };
+    let (mut all, mut allowed) = (Vec::new(), vec![for_all(false)]);
     for device in &container.devices {
         let rights = if device.rights.is_empty() { "rwm" } else { &device.rights };
         for node in nodes_of(device)? {
-            allowed.push(json!({
-                "allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": rights,
-            }));
+            allowed
+                .push(LinuxDeviceCgroup::from(&node).set_access(Some(rights.to_owned())).clone());
             all.push(node);
         }
     }
@@ -51,17 +58,17 @@ pub(super) fn describe(config: &mut Value, container: &Container) -> Result<(), 
         // As with docker, it gets all devices that the board has at this moment, such as a USB radio.
         let mut found = Vec::new();
         find_below(Path::new("/dev"), DEPTH_MAX, false, &mut found);
-        found.retain(|(path, _)| all.iter().all(|it| it["path"].as_str() != path.to_str()));
+        found.retain(|(path, _)| all.iter().all(|it| it.path() != path));
         all.extend(found.iter().filter_map(|(path, meta)| node(path, meta)));
-        allowed = vec![json!({"allow": true, "access": "rwm"})];
+        allowed = vec![for_all(true)];
     }
-    config["linux"]["devices"] = all.into();
-    config["linux"]["resources"]["devices"] = allowed.into();
+    linux.set_devices(Some(all));
+    linux.resources_mut().get_or_insert_default().set_devices(Some(allowed));
     Ok(())
 }
 
 /// One device, or all devices in a folder and its subfolders.
-fn nodes_of(device: &Device) -> Result<Vec<Value>, SetupError> {
+fn nodes_of(device: &Device) -> Result<Vec<LinuxDevice>, SetupError> {
     let (board, target) = (Path::new(&device.board), Path::new(&device.container));
     let missing = |source| SetupError::NoDevice { path: device.board.clone(), source };
     let (meta, mut found) = (fs::metadata(board).map_err(missing)?, Vec::new());
@@ -71,7 +78,7 @@ fn nodes_of(device: &Device) -> Result<Vec<Value>, SetupError> {
     let inside = found
         .iter()
         .filter_map(|(path, meta)| node(&target.join(path.strip_prefix(board).ok()?), meta));
-    let nodes: Vec<Value> = node(target, &meta).into_iter().chain(inside).collect();
+    let nodes: Vec<LinuxDevice> = node(target, &meta).into_iter().chain(inside).collect();
     if nodes.is_empty() {
         return Err(missing(io::Error::other("the path exists, but has no device")));
     }
@@ -101,14 +108,20 @@ fn find_below(
 }
 
 /// None: this is no device.
-fn node(path: &Path, meta: &Metadata) -> Option<Value> {
+fn node(path: &Path, meta: &Metadata) -> Option<LinuxDevice> {
     let kind = match meta.file_type() {
-        kind if kind.is_char_device() => "c",
-        kind if kind.is_block_device() => "b",
+        kind if kind.is_char_device() => LinuxDeviceType::C,
+        kind if kind.is_block_device() => LinuxDeviceType::B,
         _ => return None,
     };
-    Some(json!({
-        "path": path.to_str()?, "type": kind, "major": major(meta.rdev()), "minor": minor(meta.rdev()),
-        "fileMode": meta.mode() & 0o7777, "uid": meta.uid(), "gid": meta.gid(),
-    }))
+    let mut node = LinuxDevice::default();
+    // JSON holds only UTF-8.
+    node.set_path(path.to_str()?.into())
+        .set_typ(kind)
+        .set_major(major(meta.rdev()).into())
+        .set_minor(minor(meta.rdev()).into())
+        .set_file_mode(Some(meta.mode() & 0o7777))
+        .set_uid(Some(meta.uid()))
+        .set_gid(Some(meta.gid()));
+    Some(node)
 }

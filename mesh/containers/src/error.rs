@@ -44,6 +44,10 @@ pub(crate) enum SetupError {
     NoDevice { path: String, source: io::Error },
     #[error("this board has no AppArmor profile `{0}`: load it, or change `security_opt`")]
     NoProfile(String),
+    #[error("Linux has no limit `{0}`: correct `ulimits`")]
+    NoUlimit(String),
+    #[error(transparent)]
+    Spec(#[from] oci_spec::OciSpecError),
     #[error("the image has no user `{0}`")]
     NoUser(String),
     #[error("the image has no group `{0}`")]

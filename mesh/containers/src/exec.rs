@@ -3,7 +3,7 @@
 //! The caller is a process in the namespaces and the cgroup of the service ([`hedgerow_shim::enter`]). The supervisor takes
 //! no part, so this also works with a supervisor of an earlier release.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut, Write as _};
@@ -14,15 +14,15 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use hedgerow_sys::beneath::Folder;
+use oci_spec::runtime::{BoxBuilder, Capabilities, Process};
 use rustix::fs::{MemfdFlags, Mode, memfd_create};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use rustix::process::{Pid, getpid, set_child_subreaper, umask};
-use serde_json::{Value, json};
 
 use super::plan::Plan;
 use super::runc::Runc;
 use super::user::User;
-use super::{apparmor, memory};
+use super::{apparmor, bundle, memory};
 
 /// A container that runs.
 #[derive(Debug)]
@@ -89,7 +89,8 @@ impl Running {
         apparmor::refresh(&self.runc.bundle);
         // The environment has secrets, so it stays in memory.
         let mut process = in_memory()?;
-        process.write_all(self.describe(program)?.to_string().as_bytes())?;
+        process
+            .write_all(&serde_json::to_vec(&self.describe(program)?).map_err(io::Error::from)?)?;
         let path = path_of(&process);
         let verb = ["exec".as_ref(), "--process".as_ref(), path.as_os_str()];
         let _no_checkpoint = memory::between_checkpoints(&self.service)?;
@@ -97,12 +98,11 @@ impl Running {
     }
 
     /// The OCI process spec of the container's main process, adjusted for `program`.
-    pub(super) fn describe(&self, program: &Program<'_>) -> Result<Value, ExecError> {
-        let config = fs::read(self.runc.bundle.join("config.json"))?;
-        let mut config: Value = serde_json::from_slice(&config).map_err(io::Error::from)?;
-        let mut process = config["process"].take();
-        let inherited = process["env"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let inherited = inherited.filter_map(|pair| pair.split_once('='));
+    pub(super) fn describe(&self, program: &Program<'_>) -> Result<Process, ExecError> {
+        let process = bundle::read(&self.runc.bundle)?.process_mut().take();
+        let mut process =
+            process.ok_or_else(|| io::Error::other("the container has no process"))?;
+        let inherited = process.env().iter().flatten().filter_map(|pair| pair.split_once('='));
         let mut env: BTreeMap<_, _> =
             inherited.map(|(k, v)| (k.to_owned(), v.to_owned())).collect();
         if let Some(user) = program.user {
@@ -110,15 +110,15 @@ impl Running {
         }
         if let Some((rows, columns)) = program.terminal {
             env.entry("TERM".to_owned()).or_insert_with(|| "xterm".to_owned());
-            process["consoleSize"] = json!({"height": rows, "width": columns});
+            let size = BoxBuilder::default().height(rows).width(columns).build();
+            process.set_console_size(Some(size.map_err(io::Error::other)?));
         }
         env.extend(program.env.clone());
-        process["env"] = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        process["terminal"] = program.terminal.is_some().into();
-        process["args"] = program.words.into();
+        process.set_env(Some(env.iter().map(|(name, value)| format!("{name}={value}")).collect()));
+        process.set_terminal(Some(program.terminal.is_some()));
+        process.set_args(Some(program.words.into()));
         if let Some(folder) = program.folder {
-            let base = Path::new(process["cwd"].as_str().unwrap_or("/"));
-            process["cwd"] = json!(base.join(folder));
+            process.set_cwd(process.cwd().join(folder));
         }
         Ok(process)
     }
@@ -126,7 +126,7 @@ impl Running {
     fn change_user(
         &self,
         wanted: &str,
-        process: &mut Value,
+        process: &mut Process,
         env: &mut BTreeMap<String, String>,
     ) -> Result<(), ExecError> {
         let plan = Plan::load(&self.service).map_err(io::Error::other)?;
@@ -135,11 +135,11 @@ impl Running {
         // Many containers make their users when they start, so the image does not know them.
         let user = User::find(&self.root.proc_path(), wanted, &planned.container.groups)
             .map_err(|why| ExecError::CannotStart(why.to_string()))?;
-        let groups: BTreeSet<_> = user.groups.iter().chain([&user.gid]).collect();
-        process["user"] = json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups});
-        let all = process["capabilities"]["bounding"].take();
-        let held = if user.uid == 0 { all.clone() } else { json!([]) };
-        process["capabilities"] = json!({"bounding": all, "effective": held, "permitted": held});
+        let all = process.capabilities().as_ref().and_then(|it| it.bounding().clone());
+        let all = all.unwrap_or_default();
+        let held = if user.uid == 0 { all.clone() } else { Capabilities::new() };
+        process.set_user(user.describe());
+        process.set_capabilities(Some(bundle::capability_sets(all, held)));
         let has_home = planned.container.env.contains_key("HOME")
             || planned.image.env.iter().any(|pair| pair.starts_with("HOME="));
         if !has_home {

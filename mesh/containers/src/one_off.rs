@@ -14,15 +14,13 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock;
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::Pid;
-use serde_json::Value;
 
+use super::bundle::{self, CONFIG};
 use super::error::SetupError;
 use super::exec::{ExecError, Program, Running, launch};
 use super::plan::{FOLDER, Plan, Planned};
 use super::runc::Runc;
 use super::{apparmor, devices, init, memory, mounts, root};
-
-const CONFIG: &str = "config.json";
 
 /// A container that is removed after one run.
 #[derive(Debug)]
@@ -99,6 +97,7 @@ impl OneOff {
         program: &Program<'_>,
         entrypoint: Option<&[String]>,
     ) -> Result<(), ExecError> {
+        bundle::check_ulimits(&self.model.container).map_err(cannot_start)?;
         let mut changed = self.model.clone();
         if entrypoint.is_some() || !program.words.is_empty() {
             changed.container.command = Some(program.words.to_vec());
@@ -111,26 +110,31 @@ impl OneOff {
         }
         let (root, runc) =
             (root::path(&self.runc.bundle), Runc::new(&self.service, &changed.container.name));
-        let text = fs::read(runc.bundle.join(CONFIG))?;
-        let mut config: Value = serde_json::from_slice(&text).map_err(io::Error::from)?;
+        let mut config = bundle::read(&runc.bundle)?;
         let model =
             Running { service: self.service.clone(), runc, root: Folder::open_root(&root)? };
         let words = &init::wrap_argv(&changed, changed.argv());
-        config["process"] = model.describe(&Program { words, ..*program })?;
-        config["root"]["path"] = root.to_string_lossy().into();
-        let cgroup = Path::new(config["linux"]["cgroupsPath"].as_str().unwrap_or_default());
-        let cgroup = cgroup.with_file_name(&self.runc.name);
-        config["linux"]["cgroupsPath"] = cgroup.to_string_lossy().into();
+        config.set_process(Some(model.describe(&Program { words, ..*program })?));
+        if let Some(it) = config.root_mut() {
+            it.set_path(root);
+        }
+        if let Some(cgroup) =
+            config.linux_mut().as_mut().and_then(|it| it.cgroups_path_mut().as_mut())
+        {
+            cgroup.set_file_name(&self.runc.name);
+        }
         // As with Docker, it does not share the volumes that only the image asks for.
         let of_image =
             changed.mounts().into_iter().filter(|it| !changed.container.mounts.contains(it));
         let of_image: Vec<_> = of_image.map(|it| it.target).collect();
-        if let Some(mounts) = config["mounts"].as_array_mut() {
-            mounts.retain(|it| of_image.iter().all(|target| it["destination"] != **target));
+        if let Some(mounts) = config.mounts_mut() {
+            mounts.retain(|it| {
+                of_image.iter().all(|target| it.destination().as_os_str() != &**target)
+            });
         }
         let mut file = Folder::open(&self.runc.bundle)?.create(CONFIG, 0o600)?;
-        file.write_all(config.to_string().as_bytes())?;
-        devices::refresh(&self.runc.bundle.join(CONFIG), &changed.container)
+        file.write_all(&serde_json::to_vec(&config).map_err(io::Error::from)?)?;
+        devices::refresh(&self.runc.bundle, &changed.container)
             .map_err(|error| ExecError::CannotStart(error.to_string()))
     }
 }

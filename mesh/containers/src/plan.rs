@@ -11,6 +11,7 @@ pub use hedgerow_shim::view::CONTAINERS as FOLDER;
 use hedgerow_shim::view::SHARED_LIST;
 use serde::{Deserialize, Serialize};
 
+use super::bundle::CONFIG;
 use super::mounts::{board, targets};
 use super::reports::Reports;
 use super::runc::Runc;
@@ -127,9 +128,7 @@ impl Plan {
     pub fn remove_secrets(&self, service: &Path) {
         let bundles =
             self.containers.iter().map(|it| Runc::new(service, &it.container.name).bundle);
-        for file in
-            bundles.map(|it| it.join("config.json")).chain([service.join(FOLDER).join(FILE)])
-        {
+        for file in bundles.map(|it| it.join(CONFIG)).chain([service.join(FOLDER).join(FILE)]) {
             // The supervisor may have ended before it wrote the file.
             let _ = fs::remove_file(file);
         }

@@ -5,33 +5,44 @@
 
 use std::env::consts::ARCH;
 
+use oci_spec::OciSpecError;
+use oci_spec::runtime::LinuxSeccompAction::{ScmpActAllow, ScmpActErrno};
+use oci_spec::runtime::LinuxSeccompOperator::{
+    self, ScmpCmpEq, ScmpCmpGt, ScmpCmpLt, ScmpCmpMaskedEq,
+};
+use oci_spec::runtime::{
+    Arch, Capabilities, Capability, LinuxSeccomp, LinuxSeccompArgBuilder, LinuxSeccompBuilder,
+    LinuxSyscall, LinuxSyscallBuilder,
+};
 use rustix::io::Errno;
 use rustix::thread::UnshareFlags;
-use serde_json::{Value, json};
 
-/// The profile for a container with these capabilities, such as `CAP_KILL`.
-pub(super) fn profile(capabilities: &[String]) -> Value {
-    let has = |name: &str| capabilities.iter().any(|it| it.strip_prefix("CAP_") == Some(name));
-    let granted = BY_CAPABILITY.iter().filter(|(name, _)| has(name)).map(|(_, calls)| calls);
-    let mut names: Vec<&str> =
-        ALWAYS.iter().chain(granted).flat_map(|calls| calls.split_whitespace()).collect();
+/// The profile for a container with these capabilities.
+pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSpecError> {
+    let granted = BY_CAPABILITY.iter().filter(|(it, _)| capabilities.contains(it));
+    let lists = ALWAYS.iter().chain(granted.map(|(_, calls)| calls));
+    let mut names: Vec<_> = lists.flat_map(|it| it.split_whitespace()).map(String::from).collect();
     names.sort_unstable();
     names.dedup();
-    let mut rules = vec![json!({"names": names, "action": ALLOW})];
-    rules.extend(PERSONALITIES.map(|it| allow_if("personality", "EQ", it)));
+    let mut rules = vec![LinuxSyscallBuilder::default().names(names).action(ScmpActAllow).build()];
+    rules.extend(PERSONALITIES.map(|it| allow_if("personality", ScmpCmpEq, it)));
     rules.extend([
-        allow_if("socket", "LT", AF_ALG),
-        allow_if("socket", "EQ", AF_ALG + 1),
-        allow_if("socket", "GT", AF_VSOCK),
+        allow_if("socket", ScmpCmpLt, AF_ALG),
+        allow_if("socket", ScmpCmpEq, AF_ALG + 1),
+        allow_if("socket", ScmpCmpGt, AF_VSOCK),
     ]);
-    if !has("SYS_ADMIN") {
+    if !capabilities.contains(&Capability::SysAdmin) {
         // The flags, masked with the value, must be 0.
-        rules.push(allow_if("clone", "MASKED_EQ", NAMESPACES.bits()));
+        rules.push(allow_if("clone", ScmpCmpMaskedEq, NAMESPACES.bits()));
         // A filter cannot read the flags of `clone3`. After `ENOSYS`, the C library uses `clone`.
-        let missing = Errno::NOSYS.raw_os_error();
-        rules.push(json!({"names": ["clone3"], "action": REFUSE, "errnoRet": missing}));
+        let rule = LinuxSyscallBuilder::default().names(["clone3".to_owned()]).action(ScmpActErrno);
+        rules.push(rule.errno_ret(Errno::NOSYS.raw_os_error().unsigned_abs()).build());
     }
-    json!({"defaultAction": REFUSE, "architectures": architectures(), "syscalls": rules})
+    LinuxSeccompBuilder::default()
+        .default_action(ScmpActErrno)
+        .architectures(architectures())
+        .syscalls(rules.into_iter().collect::<Result<Vec<_>, _>>()?)
+        .build()
 }
 
 /// Whether the kernel can filter system calls.
@@ -40,23 +51,30 @@ pub(super) fn is_available() -> bool {
 }
 
 /// Allows a call if `comparison` holds between the first argument and `value`.
-fn allow_if(name: &str, comparison: &str, value: u32) -> Value {
-    let test = json!({"index": 0, "op": format!("SCMP_CMP_{comparison}"), "value": value});
-    json!({"names": [name], "action": ALLOW, "args": [test]})
+fn allow_if(
+    name: &str,
+    comparison: LinuxSeccompOperator,
+    value: u32,
+) -> Result<LinuxSyscall, OciSpecError> {
+    let test =
+        LinuxSeccompArgBuilder::default().index(0_usize).op(comparison).value(value).build()?;
+    LinuxSyscallBuilder::default()
+        .names([name.to_owned()])
+        .action(ScmpActAllow)
+        .args([test])
+        .build()
 }
 
 /// A program of another architecture is killed. The kernel, this program and the image may each have 32 or 64 bits. runc adds
 /// its own architecture.
-fn architectures() -> &'static [&'static str] {
+fn architectures() -> &'static [Arch] {
     match ARCH {
-        "x86" | "x86_64" => &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
-        "arm" | "aarch64" => &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],
+        "x86" | "x86_64" => &[Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32],
+        "arm" | "aarch64" => &[Arch::ScmpArchAarch64, Arch::ScmpArchArm],
         _ => &[],
     }
 }
 
-const ALLOW: &str = "SCMP_ACT_ALLOW";
-const REFUSE: &str = "SCMP_ACT_ERRNO";
 /// Sockets to the kernel's ciphers, and to the host of a virtual machine. No network namespace confines them.
 const AF_ALG: u32 = 38;
 const AF_VSOCK: u32 = 40;
@@ -71,26 +89,26 @@ const NAMESPACES: UnshareFlags = UnshareFlags::NEWCGROUP
     .union(UnshareFlags::NEWUTS);
 
 /// The calls that come with a capability.
-const BY_CAPABILITY: [(&str, &str); 14] = [
-    ("BPF", "bpf"),
-    ("DAC_READ_SEARCH", "open_by_handle_at"),
-    ("PERFMON", "perf_event_open"),
-    ("SYSLOG", "syslog"),
+const BY_CAPABILITY: [(Capability, &str); 14] = [
+    (Capability::Bpf, "bpf"),
+    (Capability::DacReadSearch, "open_by_handle_at"),
+    (Capability::Perfmon, "perf_event_open"),
+    (Capability::Syslog, "syslog"),
     (
-        "SYS_ADMIN",
+        Capability::SysAdmin,
         "clone clone3 setns unshare sethostname setdomainname
          mount umount umount2 mount_setattr move_mount open_tree fsopen fsconfig fsmount fspick quotactl quotactl_fd
          bpf perf_event_open syslog fanotify_init lookup_dcookie lsm_get_self_attr lsm_set_self_attr lsm_list_modules",
     ),
-    ("SYS_BOOT", "reboot"),
-    ("SYS_CHROOT", "chroot"),
-    ("SYS_MODULE", "init_module finit_module delete_module"),
-    ("SYS_NICE", "mbind get_mempolicy set_mempolicy set_mempolicy_home_node"),
-    ("SYS_PACCT", "acct"),
-    ("SYS_PTRACE", "kcmp pidfd_getfd process_madvise"),
-    ("SYS_RAWIO", "ioperm iopl"),
-    ("SYS_TIME", "clock_settime clock_settime64 settimeofday stime"),
-    ("SYS_TTY_CONFIG", "vhangup"),
+    (Capability::SysBoot, "reboot"),
+    (Capability::SysChroot, "chroot"),
+    (Capability::SysModule, "init_module finit_module delete_module"),
+    (Capability::SysNice, "mbind get_mempolicy set_mempolicy set_mempolicy_home_node"),
+    (Capability::SysPacct, "acct"),
+    (Capability::SysPtrace, "kcmp pidfd_getfd process_madvise"),
+    (Capability::SysRawio, "ioperm iopl"),
+    (Capability::SysTime, "clock_settime clock_settime64 settimeofday stime"),
+    (Capability::SysTtyConfig, "vhangup"),
 ];
 
 /// The calls that every container has.

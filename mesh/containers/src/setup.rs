@@ -1,7 +1,7 @@
 //! Makes the files of each container, and describes it for runc.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use super::bundle::{self, Environment};
 use super::cgroup::Parent;
@@ -61,7 +61,8 @@ impl Setup<'_> {
             ],
             cgroup: &self.cgroup,
         };
-        write("config.json", bundle::describe(planned, &environment)?.to_string())?;
+        let config = bundle::describe(planned, &environment)?;
+        write(bundle::CONFIG, serde_json::to_string(&config).map_err(io::Error::from)?)?;
         Ok(())
     }
 }

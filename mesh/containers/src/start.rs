@@ -11,7 +11,7 @@ use super::error::RuncError;
 use super::mounts::board::real_path;
 use super::plan::Planned;
 use super::runc::Runc;
-use super::{apparmor, devices, mounts, root};
+use super::{apparmor, bundle, devices, mounts, root};
 
 /// Starts a container with the files that its mounts have at this moment. No checkpoint is made meanwhile.
 pub(super) async fn start(
@@ -19,6 +19,7 @@ pub(super) async fn start(
     planned: &Planned,
     runc: &Runc,
 ) -> Result<Child, RuncError> {
+    bundle::check_ulimits(&planned.container)?;
     let root = root::path(&runc.bundle);
     let streams = group.streams(runc);
     let prepare = || mounts::prepare(&group.service, &group.plan, planned, &root);
@@ -30,7 +31,7 @@ pub(super) async fn start(
         let _no_checkpoint = group.starts.read().await;
         root::add_runtime_files(&root, planned)?;
         apparmor::refresh(&runc.bundle);
-        devices::refresh(&runc.bundle.join("config.json"), &planned.container)?;
+        devices::refresh(&runc.bundle, &planned.container)?;
         if !prepare()?.has_nested_target || others.is_empty() {
             return runc.start(None, streams).await;
         }

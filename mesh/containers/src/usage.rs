@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::cgroup;
 use super::container::Group;
 use super::names::owner;
 use super::plan::Planned;
 use super::runc::Runc;
+use super::{bundle, cgroup};
 
 /// The key of a [`Usage`] in a description.
 pub(super) const KEY: &str = "usage";
@@ -36,18 +34,17 @@ impl Usage {
     pub(super) fn of(group: &Group, planned: &Planned) -> Option<Self> {
         let runc = Runc::new(&group.service, &planned.container.name);
         let pid = runc.pid().filter(|_| group.states.borrow()[&runc.name].runs())?;
-        let config = fs::read(runc.bundle.join("config.json")).ok()?;
-        let config: Value = serde_json::from_slice(&config).ok()?;
-        let path = config["linux"]["cgroupsPath"].as_str()?;
+        let config = bundle::read(&runc.bundle).ok()?;
+        let path = config.linux().as_ref()?.cgroups_path().as_ref()?;
         let (board_cpu_ns, cores) = board_cpu()?;
         let has_network = !owner(&group.plan, &planned.container).host_network;
         let table = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
         Some(Self {
-            run: format!("{}-{pid}", path.rsplit('-').next()?),
-            cpu_ns: cgroup::cpu_ns(Path::new(path))?,
+            run: format!("{}-{pid}", path.to_str()?.rsplit('-').next()?),
+            cpu_ns: cgroup::cpu_ns(path)?,
             board_cpu_ns,
             cores,
-            memory: cgroup::memory_bytes(Path::new(path)),
+            memory: cgroup::memory_bytes(path),
             interfaces: table.lines().filter(|_| has_network).filter_map(interface).collect(),
         })
     }

@@ -2,9 +2,11 @@
 
 #![warn(clippy::disallowed_methods)]
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;
+use oci_spec::runtime;
 
 use super::error::SetupError;
 
@@ -26,6 +28,15 @@ impl User {
         more_groups: &[String],
     ) -> Result<Self, SetupError> {
         Self::lookup(&read(root, "etc/passwd"), &read(root, "etc/group"), wanted, more_groups)
+    }
+
+    /// The ids for runc.
+    pub(super) fn describe(&self) -> runtime::User {
+        // A setgid program must not let the user drop the primary group.
+        let groups: BTreeSet<_> = self.groups.iter().copied().chain([self.gid]).collect();
+        let mut user = runtime::User::default();
+        user.set_uid(self.uid).set_gid(self.gid).set_additional_gids(Some(Vec::from_iter(groups)));
+        user
     }
 
     fn lookup(
