@@ -15,6 +15,7 @@ use hedgerow_replication::btrfs::{Image, Snapshots, subvolume};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CaptureOptions, CkptId, Layer, Store, StoreConfig};
+use hedgerow_sys::mounts::Mount;
 
 const PAGE: u64 = 4096;
 
@@ -56,13 +57,10 @@ impl Board {
 
     /// Bytes that were written to the disk of this board.
     fn written(&self) -> Result<u64, Box<dyn Error>> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        let disk = self.disk.to_string_lossy();
-        let mount = mounts.lines().find(|line| line.split(' ').nth(4) == Some(&disk));
-        let device =
-            mount.and_then(|line| line.split(' ').find_map(|word| word.strip_prefix("/dev/")));
-        let counts =
-            fs::read_to_string(format!("/sys/block/{}/stat", device.ok_or("not mounted")?))?;
+        let mount = Mount::all()?.into_iter().find(|it| it.point == self.disk);
+        let source = mount.ok_or("not mounted")?.source;
+        let device = Path::new("/sys/block").join(source.strip_prefix("/dev")?);
+        let counts = fs::read_to_string(device.join("stat"))?;
         let sectors = counts.split_whitespace().nth(6).ok_or("no count of written sectors")?;
         Ok(sectors.parse::<u64>()? * 512)
     }
