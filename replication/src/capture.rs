@@ -27,9 +27,9 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod legacy;
 mod open;
 mod read;
-mod snapshot;
 mod tracked;
 mod walk;
 mod watch;
@@ -41,8 +41,8 @@ use std::path::{Path, PathBuf};
 use hedgerow_sys::beneath::Folder;
 use thiserror::Error;
 
+pub use self::legacy::capture_changes;
 pub use self::open::{OpenFiles, shared_mappings};
-pub use self::snapshot::capture_changes;
 use self::tracked::CachedEntry;
 pub use self::tracked::{Scan, TrackedFolder};
 pub use self::walk::is_copied_xattr;

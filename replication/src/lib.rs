@@ -90,13 +90,13 @@
 //! garbage. Checksums and hashes detect damage, but they do not prove the sender: authenticate the head of a delta.
 //! A state has at most 16 GB of content.
 
-pub mod btrfs;
 pub mod capture;
 pub mod chunk;
 mod codec;
 mod cursor;
 pub mod delta;
 mod hash;
+mod legacy;
 pub mod log;
 pub mod manifest;
 pub mod path;
@@ -110,6 +110,7 @@ mod wire;
 
 pub use capture::{CaptureOptions, Captured, capture};
 pub use chunk::ChunkId;
+pub use legacy::btrfs;
 pub use manifest::{CkptId, Layer, ManifestHash, SealedManifest};
 pub use receive::Receiver;
 pub use restore::restore;

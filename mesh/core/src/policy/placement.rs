@@ -5,6 +5,7 @@
 //! choose alike. See `docs/design/placement.md`.
 
 mod fitness;
+mod legacy;
 mod refusals;
 
 use core::cmp::Reverse;
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::fitness::Requirements;
 pub(crate) use self::fitness::meets_conditions;
+pub use self::legacy::{choose_active, choose_standby};
 use self::refusals::{Refusal, Refusals};
 use super::capacity::{Capacity, Load, Loads};
 use super::paths::{is_metered, is_relayed};
@@ -497,42 +499,6 @@ pub fn keeps_memory(row: &Row, spec: &ServiceSpec, members: &Members) -> Result<
         }
     }
     Ok(())
-}
-
-/// The best board to run `instance`, if all instances of the table are small.
-///
-/// # Errors
-/// No board fits, and why.
-pub fn choose_active(
-    instance: &Instance,
-    spec: &ServiceSpec,
-    members: &Members,
-    table: &Table,
-    master: &NodeId,
-    silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoCapacity> {
-    let (specs, directory) = Default::default();
-    let mut placer = Placer::new((members, &specs, &directory), table, *master);
-    placer.remove(instance);
-    placer.active((instance, spec), silent, Spare::Kept)
-}
-
-/// The best board to stand by for `row`, if all instances of the table are small.
-///
-/// # Errors
-/// No board fits, and why.
-pub fn choose_standby(
-    row: &Row,
-    spec: &ServiceSpec,
-    members: &Members,
-    table: &Table,
-    master: &NodeId,
-    silent: &BTreeSet<NodeId>,
-) -> Result<NodeId, NoCapacity> {
-    let (specs, directory) = Default::default();
-    let mut placer = Placer::new((members, &specs, &directory), table, *master);
-    placer.remove(&row.instance());
-    placer.standby((row, spec), silent)
 }
 
 #[cfg(test)]
