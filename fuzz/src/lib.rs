@@ -8,7 +8,7 @@
 //! |---|---|
 //! | the seeds under `corpus/`, and thousands of seeded random changes of them | `cargo test -p hedgerow-fuzz -- --include-ignored` |
 //! | one file, for instance what a fuzzer found | `cargo run -p hedgerow-fuzz -- TARGET FILE…` |
-//! | libFuzzer, coverage-guided, for as long as you like | see `src/main.rs` |
+//! | libFuzzer, coverage-guided, for as long as you like | `fuzz/run [TARGET…]` |
 //!
 //! Each input that has found a bug stays as a file in `corpus/TARGET/`, and runs as a regression test.
 //!
@@ -16,17 +16,30 @@
 //! also try the input with a corrected checksum. A hostile peer can correct checksums and hashes, and a
 //! member can sign its own data.
 
+mod archive;
+mod backup;
 mod bytes;
+mod compose;
 mod delta;
+mod disk;
+mod group;
 mod log;
 mod node;
 mod records;
 mod restore;
 mod scene;
 mod state;
+mod streams;
+mod text;
 mod updates;
 mod volume;
 mod wire;
+
+// The unit tests in the program's files run with the program.
+#[cfg(not(test))]
+mod program;
+#[cfg(not(test))]
+use program::{base, operations};
 
 pub use delta::{delta, pack};
 pub use log::log;
@@ -50,12 +63,24 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Builds the initial inputs from real messages.
     pub seeds: fn() -> Vec<Seed>,
-    /// Number of mutated inputs that the tests try, about ten seconds in a debug build.
+    /// Number of mutated inputs that the tests try, at most ten seconds in a debug build.
     pub mutations: u32,
 }
 
+/// The target for the parsers of a module.
+macro_rules! group {
+    ($module:ident) => {
+        Target {
+            name: stringify!($module),
+            run: |data| group::run($module::PARSERS, data),
+            seeds: || group::seeds($module::PARSERS),
+            mutations: 1_000,
+        }
+    };
+}
+
 /// Every target.
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 19] = [
     Target { name: "delta", run: delta, seeds: delta::delta_seeds, mutations: 20_000 },
     Target { name: "frame", run: frame, seeds: wire::frame_seeds, mutations: 100_000 },
     Target { name: "journal", run: journal, seeds: wire::journal_seeds, mutations: 10_000 },
@@ -69,6 +94,12 @@ pub const TARGETS: [Target; 13] = [
     Target { name: "transfer", run: transfer, seeds: state::transfer_seeds, mutations: 20_000 },
     Target { name: "updates", run: updates, seeds: updates::seeds, mutations: 1_000 },
     Target { name: "volume", run: volume, seeds: volume::seeds, mutations: 1_000 },
+    group!(archive),
+    group!(backup),
+    group!(compose),
+    group!(disk),
+    group!(streams),
+    group!(text),
 ];
 
 /// The target with this name.

@@ -1,16 +1,6 @@
 //! `cargo run -p hedgerow-fuzz -- TARGET FILE…` runs one target on files, for instance on one that a
 //! fuzzer found. Built with `--cfg fuzzing` this is libFuzzer instead, on the target that
-//! `HEDGEROW_FUZZ` names. A stable toolchain will do (no sanitizers, but this crate has no unsafe code):
-//!
-//! ```sh
-//! S=-Cllvm-args=-sanitizer-coverage
-//! export CARGO_TARGET_DIR=target/fuzz CARGO_BUILD_TARGET=$(rustc --print host-tuple)
-//! RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module $S-level=4 $S-inline-8bit-counters $S-pc-table \
-//!     -Ccodegen-units=1 -Cdebug-assertions -Coverflow-checks" \
-//!     cargo build --release -p hedgerow-fuzz --bin hedgerow-fuzz
-//! cp -r fuzz/corpus/node /tmp/node   # it adds what it finds
-//! HEDGEROW_FUZZ=node $CARGO_TARGET_DIR/$CARGO_BUILD_TARGET/release/hedgerow-fuzz /tmp/node -max_len=16384
-//! ```
+//! `HEDGEROW_FUZZ` names. `fuzz/run` builds and runs it that way.
 
 #![cfg_attr(fuzzing, no_main)]
 

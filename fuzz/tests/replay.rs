@@ -53,7 +53,8 @@ macro_rules! mutations {
     };
 }
 
-mutations!(delta frame journal log manifest node pack records restore ticket transfer updates volume);
+mutations!(delta frame journal log manifest node pack records restore ticket transfer updates volume
+    archive backup compose disk streams text);
 
 fn mutate(target: Target) {
     let seeds: Vec<Vec<u8>> = (target.seeds)().into_iter().map(|(_, bytes)| bytes).collect();

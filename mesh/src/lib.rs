@@ -101,6 +101,9 @@ mod copies;
 #[cfg(feature = "control")]
 #[doc(hidden)]
 pub mod federation;
+#[cfg(feature = "orders")]
+#[doc(hidden)]
+pub mod fuzz;
 #[cfg(feature = "hosted")]
 pub mod hosted;
 #[cfg(feature = "membership")]

@@ -25,7 +25,7 @@ mod members;
 mod memory;
 mod meta;
 mod operate;
-mod queue;
+pub(crate) mod queue;
 mod resolve;
 mod route;
 #[cfg(feature = "net")]

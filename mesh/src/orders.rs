@@ -41,7 +41,7 @@ mod preview;
 mod progress;
 mod released;
 mod resume;
-mod revisions;
+pub(crate) mod revisions;
 mod rollback;
 mod routing;
 mod run;

@@ -17,6 +17,8 @@
 
 mod check;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod inventory;
 mod keep;
 mod key;

@@ -23,7 +23,7 @@ const FILE_SYSTEM_ENTRIES: [&str; 3] = ["lost+found", "System Volume Information
 
 /// A folder with backups, and its key. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Repository(Arc<(Target, MasterKey)>);
+pub struct Repository(pub(crate) Arc<(Target, MasterKey)>);
 
 /// The backups of a repository.
 #[derive(Debug, Default)]

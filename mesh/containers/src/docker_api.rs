@@ -8,7 +8,7 @@
 //!
 //! Each container has its own view, with only the containers that share one of its networks.
 
-mod filters;
+pub(crate) mod filters;
 mod json;
 mod routes;
 mod stats;

@@ -22,6 +22,8 @@ mod docker_api;
 mod error;
 pub mod exec;
 mod failures;
+#[doc(hidden)]
+pub mod fuzz;
 mod init;
 pub mod memory;
 mod mounts;

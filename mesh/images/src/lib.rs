@@ -19,6 +19,8 @@ mod error;
 mod fetch;
 mod files;
 mod free_space;
+#[doc(hidden)]
+pub mod fuzz;
 mod health;
 mod recipe;
 mod refusals;

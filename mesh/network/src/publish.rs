@@ -26,6 +26,13 @@ mod tunnel;
 mod udp;
 mod upstream;
 
+#[doc(hidden)]
+pub mod fuzz {
+    #[cfg(feature = "services")]
+    pub use super::http::fuzz::rewrite_request;
+    pub use super::tunnel::fuzz::{paced, pipe, read_pieces};
+}
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

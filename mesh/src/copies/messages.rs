@@ -144,7 +144,7 @@ pub(crate) struct Want {
 
 /// A state by name and content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct HeldState {
+pub(crate) struct HeldState {
     /// Its name.
     pub(super) id: CheckpointId,
     /// The hash of its manifest, or of its root.
@@ -153,7 +153,7 @@ pub(super) struct HeldState {
 
 /// A message from the board that has the state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Response {
+pub(crate) enum Response {
     /// The state is being packed.
     Wait,
     /// The state is not sent, for this reason.

@@ -1,6 +1,6 @@
 //! Queues: messages that stay on the disk of their sender until a receiver has acknowledged them.
 
-mod outbox;
+pub(crate) mod outbox;
 mod sender;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 mod changes;
 mod mounted;
-mod redact;
+pub(crate) mod redact;
 mod settings;
 mod written;
 

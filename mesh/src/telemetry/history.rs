@@ -4,6 +4,8 @@
 //! side, and join without a peak for a service that has moved.
 
 mod file;
+#[cfg(feature = "orders")]
+pub(crate) mod fuzz;
 mod points;
 #[cfg(test)]
 mod tests;

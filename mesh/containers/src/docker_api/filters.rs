@@ -12,10 +12,10 @@ pub(super) const CONTAINER_KEYS: &[&str] =
 /// The keys for events.
 pub(super) const EVENT_KEYS: &[&str] = &["container", "event", "image", "label", "scope", "type"];
 /// The keys for lists of networks.
-pub(super) const NETWORK_KEYS: &[&str] = &["driver", "id", "name", "scope"];
+pub(crate) const NETWORK_KEYS: &[&str] = &["driver", "id", "name", "scope"];
 
 #[derive(Debug, Default)]
-pub(super) struct Filters(BTreeMap<String, Vec<String>>);
+pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
 /// Clients write the values of a key in either form.
 #[derive(Deserialize)]
@@ -27,7 +27,7 @@ enum Values {
 
 /// Why the filters of a request are refused.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FilterError {
+pub(crate) enum FilterError {
     #[error("invalid filter: {0}")]
     Json(#[from] serde_json::Error),
     #[error("invalid filter '{}': Hedgerow knows {}", .0, .1.join(", "))]
@@ -35,7 +35,7 @@ pub(super) enum FilterError {
 }
 
 impl Filters {
-    pub(super) fn read(text: &str, keys: &'static [&'static str]) -> Result<Self, FilterError> {
+    pub(crate) fn read(text: &str, keys: &'static [&'static str]) -> Result<Self, FilterError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
@@ -89,7 +89,7 @@ impl Filters {
             })
     }
 
-    pub(super) fn matches_network(&self, name: &str, id: &str) -> bool {
+    pub(crate) fn matches_network(&self, name: &str, id: &str) -> bool {
         self.matches_all(|key, value| match key {
             "driver" => value == "bridge",
             "id" => id.starts_with(value),

@@ -9,6 +9,7 @@
 
 mod body;
 mod client;
+pub(super) mod fuzz;
 mod headers;
 mod instance;
 mod port;

@@ -6,6 +6,7 @@
 //! A client's stream consists of length-prefixed frames, called [`pieces`]. The first piece names the service and its
 //! port. A peer never names an address, so it can reach only the services that run on this board.
 
+pub(super) mod fuzz;
 mod inbound;
 mod local_proxies;
 pub mod named;

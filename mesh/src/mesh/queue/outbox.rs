@@ -38,7 +38,7 @@ const SEGMENT_IDS: u64 = 1 << 16;
 const IDS_PER_SECOND: u64 = 1_000_000;
 
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(crate) struct Outbox {
     folder: PathBuf,
     /// The durable length of each segment. The newest one is never removed, because its name keeps the ids rising.
     segments: BTreeMap<u64, u64>,
@@ -50,7 +50,7 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn open(folder: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(folder: PathBuf) -> io::Result<Self> {
         let mut segments = BTreeMap::new();
         for entry in unless_missing(fs::read_dir(&folder))?.into_iter().flatten() {
             let entry = entry?;
@@ -102,7 +102,7 @@ impl Outbox {
     }
 
     /// The oldest messages without an acknowledgement, and the position behind them.
-    pub(super) fn next_batch(&mut self) -> io::Result<Option<(Vec<Record>, Position)>> {
+    pub(crate) fn next_batch(&mut self) -> io::Result<Option<(Vec<Record>, Position)>> {
         loop {
             let Some((first, range)) = self.unsent().next() else { return Ok(None) };
             let (path, length) =
@@ -127,7 +127,7 @@ impl Outbox {
         }
     }
 
-    pub(super) fn acknowledge(&mut self, end: Position) -> io::Result<()> {
+    pub(crate) fn acknowledge(&mut self, end: Position) -> io::Result<()> {
         self.sent = end;
         while let Some(oldest) = self.segments.range(..end.0).next().map(|it| *it.0) {
             unless_missing(fs::remove_file(self.path(oldest)))?;

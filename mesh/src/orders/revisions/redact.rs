@@ -3,7 +3,7 @@
 //! Declared secrets and the values in files of variables are always hidden. Elsewhere, a secret is recognised by its name or by
 //! its form. For those who are not operators, nothing about the environment is guessed: see [`environment`].
 
-mod environment;
+pub(crate) mod environment;
 
 use std::collections::{BTreeMap, BTreeSet};
 

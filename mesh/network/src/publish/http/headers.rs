@@ -8,7 +8,6 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{Method, Uri, Version};
 
-use super::client::Caller;
 use super::request::Refusal;
 
 pub(super) const SHARD: HeaderName = HeaderName::from_static("hedgerow-shard");
@@ -33,10 +32,11 @@ pub(super) struct RequestOptions {
     pub(super) is_upgrade: bool,
 }
 
-/// Rewrites the head of a client's request before it is forwarded to an instance.
+/// Rewrites the head of a client's request before it is forwarded to an instance. `address` is that of the client.
 pub(super) fn rewrite_request(
     head: &mut Parts,
-    caller: &Caller,
+    address: &HeaderValue,
+    default_host: impl FnOnce() -> String,
 ) -> Result<RequestOptions, Refusal> {
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
@@ -49,7 +49,7 @@ pub(super) fn rewrite_request(
     {
         return Err(Refusal::Coding);
     }
-    normalize_host(head, caller)?;
+    normalize_host(head, default_host)?;
     let headers = &mut head.headers;
     let shard = headers.get(SHARD).map(|it| it.to_str().ok()?.parse().ok());
     let shard = shard.map(|it| it.ok_or(Refusal::BadShard)).transpose()?;
@@ -60,11 +60,11 @@ pub(super) fn rewrite_request(
     let is_upgrade = upgrade.is_some();
     set_upgrade(headers, upgrade);
     match headers.entry(FORWARDED_FOR) {
-        Entry::Vacant(entry) => drop(entry.insert(caller.address.clone())),
+        Entry::Vacant(entry) => drop(entry.insert(address.clone())),
         Entry::Occupied(mut entry) => {
-            let all = entry.iter().chain([&caller.address]).map(HeaderValue::as_bytes);
+            let all = entry.iter().chain([address]).map(HeaderValue::as_bytes);
             let all = HeaderValue::from_bytes(&Vec::from_iter(all).join(&b", "[..]));
-            entry.insert(all.unwrap_or_else(|_| caller.address.clone()));
+            entry.insert(all.unwrap_or_else(|_| address.clone()));
         }
     }
     // A proxy in front of this port may have terminated TLS.
@@ -88,10 +88,10 @@ pub(super) fn rewrite_trailers(trailers: &mut HeaderMap) {
 }
 
 /// Ensures that there is exactly one `Host` header, and no host in the request target (RFC 9112, section 3.2).
-fn normalize_host(head: &mut Parts, caller: &Caller) -> Result<(), Refusal> {
+fn normalize_host(head: &mut Parts, default: impl FnOnce() -> String) -> Result<(), Refusal> {
     let host = match (head.uri.authority(), head.headers.get_all(HOST).iter().count()) {
         (None, 1) => return Ok(()),
-        (None, 0) if head.version == Version::HTTP_10 => caller.host(),
+        (None, 0) if head.version == Version::HTTP_10 => default(),
         (Some(authority), 0 | 1) => {
             let host = authority.as_str().rsplit('@').next().unwrap_or_default().to_owned();
             head.uri = head.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();

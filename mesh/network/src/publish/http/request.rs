@@ -133,7 +133,8 @@ impl Drop for Attempt<'_> {
 impl Exchange<'_> {
     async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let (port, (mut head, body)) = (&self.caller.port, request.into_parts());
-        let options = headers::rewrite_request(&mut head, self.caller)?;
+        let options =
+            headers::rewrite_request(&mut head, &self.caller.address, || self.caller.host())?;
         if !port.has(options.shard) {
             return Err(options.shard.map_or(Refusal::NoInstance, |_| Refusal::NoSuchShard));
         }

@@ -24,7 +24,7 @@ pub(super) fn setting(line: &str) -> Option<&str> {
 
 /// A compose file without the values below `environment`, the `args` of a build, and the extensions that aliases refer
 /// to. That includes the values that no container gets: comments, and services of other profiles.
-pub(super) fn without_values(text: &str) -> String {
+pub(crate) fn without_values(text: &str) -> String {
     // The indentation of the key, and that of its entries.
     let mut block: Option<(usize, Option<usize>)> = None;
     let lines = text.split_inclusive('\n').map(|raw| {
