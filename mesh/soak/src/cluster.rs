@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use hedgerow_testkit::{
@@ -83,6 +83,10 @@ impl Cluster {
             megabytes.div_ceil(PHOTO_MEGABYTES)
         );
         let photos = self.exec("photos", &script)?;
+        ensure!(
+            photos.lines().count() as u64 * PHOTO_MEGABYTES >= megabytes,
+            "checksums are missing"
+        );
         self.back_up()?;
         self.until_protected()?;
         for client in Client::ALL {
@@ -176,6 +180,18 @@ impl Cluster {
         })
     }
 
+    /// The active and the standby of a service.
+    pub(crate) fn boards_of(&mut self, name: &str) -> Result<[usize; 2]> {
+        let mut found = None;
+        self.until(&format!("{name} has a standby"), |it| {
+            let row = it.services(it.observer).into_iter().find(|row| row["instance"] == name);
+            let board = |role| row.as_ref()?.get(role)?.as_str()?.strip_prefix("pi-")?.parse().ok();
+            found = board("active").zip(board("standby"));
+            found.is_some()
+        })?;
+        Ok(found.unwrap().into())
+    }
+
     fn services(&self, board: usize) -> Vec<Value> {
         let body = get_within(&self.mesh.boards[board].home, "/v1/status", TICK * 8);
         let status: Value = serde_json::from_str(&body.unwrap_or_default()).unwrap_or_default();
@@ -214,7 +230,7 @@ impl Cluster {
 
     /// Waits until each client writes again, and reads all acknowledged writes back.
     pub(crate) fn audit(&mut self) -> Result<()> {
-        let start = self.record.now();
+        let (start, date) = (self.record.now(), SystemTime::now());
         for client in Client::ALL {
             self.until(&format!("{client:?} writes again"), |it| {
                 it.record.writes.get(&client).into_iter().flatten().any(|it| it.at > start)
@@ -228,8 +244,12 @@ impl Cluster {
             }
         }
         for name in SERVICES {
-            if runs_overlap(&fs::read_to_string(self.folder.path().join("heartbeats").join(name))?)
-            {
+            let file = self.folder.path().join("heartbeats").join(name);
+            let is_fresh = |_: &mut Self| {
+                file.metadata().and_then(|it| it.modified()).is_ok_and(|it| it > date)
+            };
+            self.until(&format!("{name} writes a heartbeat"), is_fresh)?;
+            if runs_overlap(&fs::read_to_string(file)?) {
                 self.record.fail(format!("{name} had two active copies"));
             }
         }

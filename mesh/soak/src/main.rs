@@ -16,7 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum as _};
 
 use crate::cluster::Cluster;
 use crate::nemesis::{Fault, Nemesis};
@@ -49,6 +49,8 @@ fn main() -> Result<()> {
     let out = options.out.clone().unwrap_or(format!("target/soak/{}", options.seed).into());
     fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
     let program = options.program.canonicalize().context("cannot find the program")?;
+    let has_name = program.to_string_lossy().contains(resources::PROGRAM);
+    ensure!(has_name, "name the program `{}`, so that its processes are found", resources::PROGRAM);
     let mut cluster = Cluster::new(&program, options.megabytes, &out)?;
     // The test kit panics at a timeout. The page is most useful then.
     let result = catch_unwind(AssertUnwindSafe(|| run(&mut cluster, &options)));
@@ -70,5 +72,8 @@ fn run(cluster: &mut Cluster, options: &Options) -> Result<()> {
         nemesis.run_round(cluster)?;
         cluster.audit()?;
     }
+    let mut untried = Fault::value_variants().to_vec();
+    untried.retain(|fault| cluster.record.rounds.iter().all(|it| it.fault != *fault));
+    cluster.record.note(format!("faults that were not tried: {untried:?}"));
     cluster.last_audit(&photos)
 }

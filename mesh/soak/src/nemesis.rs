@@ -74,9 +74,16 @@ impl Nemesis {
             self.pending.clone_from(&self.repeated);
         }
         let fault = self.pending.swap_remove(self.rng.below(self.pending.len() as u64) as usize);
-        let boards =
-            Vec::from_iter((0..BOARDS).filter(|it| *it != self.spared || !fault.needs_boot()));
-        let (board, service) = (*self.rng.pick(&boards), *self.rng.pick(&SERVICES));
+        // Services gather on few boards, so a random board would often be idle.
+        let service = *self.rng.pick(&SERVICES);
+        let mut boards = cluster.boards_of(service)?;
+        if self.rng.below(3) == 0 {
+            boards.reverse();
+        }
+        if fault.needs_boot() && boards[0] == self.spared {
+            boards.reverse();
+        }
+        let board = boards[0];
         let target = match fault {
             Fault::Blackout | Fault::ProgramUpdate | Fault::Backup => "all".to_owned(),
             Fault::ServiceUpdate => service.to_owned(),

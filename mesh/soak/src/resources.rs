@@ -12,6 +12,9 @@ pub(crate) const RESOURCES: [(&str, &str); 5] = [
     ("Used disk space", " GB"),
 ];
 
+/// A part of the path of the program, also after an update.
+pub(crate) const PROGRAM: &str = "hedgerow";
+
 pub(crate) type Usage = [f64; RESOURCES.len()];
 
 /// `daemon` is any process in the board's own namespaces.
@@ -21,7 +24,7 @@ pub(crate) fn measure(daemon: u32, card: &Path) -> Option<Usage> {
     let (mut kibibytes, mut files, mut threads) = (0.0, 0, 0.0);
     for process in fs::read_dir("/proc").ok()?.flatten().map(|it| it.path()) {
         let link = |name| fs::read_link(process.join(name)).unwrap_or_default();
-        if link("ns/time") == board && link("exe").to_string_lossy().contains("hedgerow") {
+        if link("ns/time") == board && link("exe").to_string_lossy().contains(PROGRAM) {
             let status = fs::read_to_string(process.join("status")).unwrap_or_default();
             kibibytes += field(&status, "RssAnon:").unwrap_or(0.0);
             threads += field(&status, "Threads:").unwrap_or(0.0);
