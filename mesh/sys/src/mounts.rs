@@ -104,7 +104,9 @@ impl Entry {
     }
 
     fn parse(line: &[u8]) -> Option<Self> {
-        let fields = line.split(u8::is_ascii_whitespace).filter(|it| !it.is_empty());
+        // The kernel escapes no other white space in a path.
+        let fields = line.trim_ascii_end().split(|it| matches!(it, b' ' | b'\t'));
+        let fields = fields.filter(|it| !it.is_empty());
         let mut fields = fields.take_while(|it| !it.starts_with(b"#"));
         Some(Self {
             source: path(fields.next()?),
@@ -168,6 +170,12 @@ mod tests {
         let table = b"/dev/sda / ext4 rw\n /data overlay rw\n";
         assert_eq!(Entry::holding_in(table, Path::new("/data/a")).unwrap().kind, "overlay");
         assert_eq!(Entry::parse_all("LABEL=usb /mnt/usb").len(), 1);
+    }
+
+    #[test]
+    fn a_carriage_return_does_not_end_a_mount_point() {
+        let table = b"/dev/sda / ext4 rw\nnone /data\rold tmpfs rw\n";
+        assert_eq!(Entry::holding_in(table, Path::new("/data/a")).unwrap().kind, "ext4");
     }
 
     #[test]
