@@ -79,11 +79,11 @@ pub(crate) struct Header {
 
 /// One version of a file, a folder or a link. An unknown value is None.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct Entry {
-    /// Its path in the volume.
+    /// Its path in the volume. It has no default, because an empty path is the volume itself.
     #[serde(serialize_with = "escape", deserialize_with = "unescape")]
     pub(crate) name: PathBuf,
+    #[serde(default)]
     pub(crate) form: Form,
     pub(crate) len: Option<u64>,
     /// Whole seconds, because an archive stores no fractions.
@@ -92,6 +92,7 @@ pub(crate) struct Entry {
     /// The [`fingerprint`] of the content, or of the target of a link.
     pub(crate) hash: Option<String>,
     /// When `run` has sent this version, unix seconds. 0: with the import.
+    #[serde(default)]
     pub(crate) sent_at: u64,
 }
 
