@@ -81,7 +81,9 @@ impl Files {
         if let Some(all) = file.get_mut("services") {
             all.value = Value::Map(enabled);
         }
-        let mut yaml = format!("name: {}", scalar(&name));
+        // A shortened name may end with `-`, and would name another service when it is read again.
+        let written = if service_name(&name) == name { &name } else { &project.name };
+        let mut yaml = format!("name: {}", scalar(&written.replace('$', "$$")));
         write_value(&mut yaml, &file, 0);
         Ok(Resolved { name, services, volumes, external_volumes, yaml: yaml + "\n" })
     }
@@ -125,7 +127,9 @@ fn scalar(text: &str) -> String {
     let escaped = text.chars().map(|it| match it {
         '"' | '\\' => format!("\\{it}"),
         '\n' => "\\n".to_owned(),
-        _ if it.is_control() => format!("\\u{:04x}", u32::from(it)),
+        _ if it.is_control() || matches!(it, '\u{fffe}' | '\u{ffff}') => {
+            format!("\\u{:04x}", u32::from(it))
+        }
         _ => it.to_string(),
     });
     format!("\"{}\"", escaped.collect::<String>())
