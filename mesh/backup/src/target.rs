@@ -178,7 +178,7 @@ fn sftp_address<'a>(first: &str, rest: &'a str, text: &'a str) -> Option<(String
         }
     };
     let is_host = !host.is_empty() && !host.starts_with('-') && !host.contains(char::is_whitespace);
-    (is_host && !matches!(folder, "" | "/" | "~" | "~/")).then_some((host, folder))
+    (is_host && !matches!(folder.trim_end_matches('/'), "" | "~")).then_some((host, folder))
 }
 
 #[cfg(test)]
