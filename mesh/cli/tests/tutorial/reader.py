@@ -52,6 +52,8 @@ class Reader:
     def act(self, action: Action) -> None:
         if action.text == "unplug the active board":
             self.unplugged = self.active()
+            if self.unplugged.type("findmnt --types fuse.hedgerow").code != 0:
+                raise Failure(f"{self.unplugged.name} has not mounted the file server of the write log")
             self.unplugged.unplug()
         elif action.text == "plug it in" and self.unplugged:
             self.unplugged.plug_in()
