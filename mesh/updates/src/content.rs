@@ -5,16 +5,21 @@
 //! hashes say which chunks are there.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use hedgerow_replication::vfs::{Vfs, VfsFile};
+use hedgerow_sys::write_behind::WriteBehind;
 
 use crate::bits::Bits;
 use crate::index::{Chunk, split_chunks};
 use crate::{Id, Index, disk};
 
 const FOLDER: &str = "content";
+/// A content is synced after so many bytes, because the fsyncs of services wait behind each sync. Chunks arrive in any order, so
+/// they are no appends.
+const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -29,6 +34,7 @@ pub(crate) struct Item {
     /// The positions in the index of each missing chunk. A content may have the same chunk many times.
     missing: BTreeMap<Id, Vec<usize>>,
     file: Box<dyn VfsFile>,
+    unsynced_bytes: usize,
 }
 
 impl Store {
@@ -87,6 +93,11 @@ impl Store {
         let Some(positions) = item.missing.get(&id) else { return Ok(()) };
         for position in positions {
             item.file.write_at(item.index.chunks[*position].offset, bytes)?;
+            item.unsynced_bytes += bytes.len();
+            if item.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+                item.unsynced_bytes = 0;
+                item.file.sync_data()?;
+            }
         }
         if item.missing.len() == 1 {
             finalize(&*self.disk, content, &mut *item.file)?;
@@ -141,7 +152,7 @@ impl Store {
         if missing.is_empty() && !is_final {
             finalize(&*self.disk, content, &mut *file)?;
         }
-        self.items.insert(content, Item { index, have, missing, file });
+        self.items.insert(content, Item { index, have, missing, file, unsynced_bytes: 0 });
         Ok(())
     }
 }
@@ -157,8 +168,25 @@ impl Item {
 /// # Errors
 /// The content is missing or damaged, or a write to `to` fails.
 pub fn read_content(disk: &dyn Vfs, content: Id, to: &mut dyn Write) -> io::Result<()> {
+    each_chunk(disk, content, |_, bytes| to.write_all(bytes))
+}
+
+/// As [`read_content`], into an empty file. A later sync of that file has little left to write.
+pub(crate) fn copy_content(disk: &dyn Vfs, content: Id, mut to: &File) -> io::Result<()> {
+    let write_behind = WriteBehind::default();
+    each_chunk(disk, content, |offset, bytes| {
+        to.write_all(bytes)?;
+        write_behind.after_append(to, offset..offset + bytes.len() as u64)
+    })
+}
+
+fn each_chunk(
+    disk: &dyn Vfs,
+    content: Id,
+    mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
     let (index, file) = (read_index(disk, content)?, disk.open(&path(content, ""))?);
-    index.chunks.iter().try_for_each(|chunk| to.write_all(&read_chunk(&*file, chunk)?))
+    index.chunks.iter().try_for_each(|chunk| visit(chunk.offset, &read_chunk(&*file, chunk)?))
 }
 
 fn read_index(disk: &dyn Vfs, content: Id) -> io::Result<Index> {
@@ -184,4 +212,26 @@ fn path(content: Id, suffix: &str) -> String {
 
 fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the stored release is damaged")
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::vfs::{Loss, MemVfs};
+
+    use super::*;
+
+    #[test]
+    fn a_download_reaches_the_disk_while_it_arrives() {
+        let mut bytes = vec![0; 10 * UNSYNCED_BYTES_MAX];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        let (disk, index) = (Arc::new(MemVfs::new(1)), Index::of(&bytes[..]).unwrap());
+        let (content, mut store) = (index.id(), Store::open(disk.clone()).unwrap());
+        store.begin(content, index).unwrap();
+        disk.sync_folder(FOLDER).unwrap();
+        store.add_from(content, &bytes[..9 * UNSYNCED_BYTES_MAX]).unwrap();
+
+        disk.crash(Loss::Whole);
+        let percent = Store::open(disk).unwrap().get(content).unwrap().percent();
+        assert!(percent >= 75, "{percent}");
+    }
 }

@@ -16,6 +16,7 @@ use hedgerow_replication::vfs::Vfs;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{link, remove, sync_parent, with_suffix};
+use crate::content::copy_content;
 use crate::{Installed, Kind, Release, read_content};
 
 const ORIGINAL: &str = "original";
@@ -79,14 +80,15 @@ impl Slots {
         let (slot, draft) = (self.path(new.slot), self.folder().join(DRAFT));
         make_folders(&self.folder())?;
         remove(&slot)?;
-        read_content(store, new.release.content, &mut File::create(&draft)?)?;
         if matches!(new.release.kind, Kind::File | Kind::Program) {
+            copy_content(store, new.release.content, &File::create(&draft)?)?;
             fs::set_permissions(
                 &draft,
                 Permissions::from_mode(if new.release.executable { 0o755 } else { 0o644 }),
             )?;
             fs::rename(&draft, &slot)?;
         } else {
+            read_content(store, new.release.content, &mut File::create(&draft)?)?;
             make_folders(&slot)?;
             // The `tar` crate writes nothing outside of the slot, and sets no setuid bit.
             let mut archive = tar::Archive::new(BufReader::new(File::open(&draft)?));
