@@ -235,7 +235,7 @@ async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result
         ) => {
             let warning =
                 format!("{error}. {name} stays the image of the last `run` on this board.");
-            orders.report(Progress::Warning(&warning));
+            orders.warn_of_unsent(warning);
             Some(digest)
         }
         // docker may have a much older image of this name, which must not run on the newer data.

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use super::jobs::ONCE;
 use super::run::Prepared;
-use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths};
+use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths, trial};
 use crate::runtime::calendar::Calendar;
 
 /// A placeholder for the digest of an image that a preview does not read.
@@ -66,7 +66,7 @@ pub struct Preview {
     pub set_aside: Vec<String>,
     /// The warnings that `run` would give.
     pub warnings: Vec<String>,
-    /// Those of the warnings that name changes of mounted files which `run` would not send.
+    /// Those of the warnings that name changes of mounted files or images which `run` would not apply.
     #[serde(skip)]
     pub unsent: Vec<String>,
     /// Why `run` would give no order. It would end with the first of these.
@@ -176,6 +176,7 @@ impl Orders {
             }
             Prepared::Placed { spec, encrypted, .. } => {
                 dry.check_data(&spec, run).await.map(drop).or_else(|error| dry.refuse(error))?;
+                trial::report_moved_tags(&dry, run, &spec, &draft);
                 (spec, *encrypted, false)
             }
         };
@@ -211,6 +212,12 @@ impl Orders {
 
     pub(super) fn is_preview(&self) -> bool {
         self.preview.is_some()
+    }
+
+    /// Warns of a change that the order leaves out. `diff` shows these warnings, too.
+    pub(super) fn warn_of_unsent(&self, warning: String) {
+        self.report(Progress::Warning(&warning));
+        self.previews(|preview| preview.unsent.push(warning));
     }
 
     /// Returns the error. A preview records it and continues.

@@ -1,10 +1,11 @@
 //! `rollback` and `pull`: orders that begin with a revision, and not with files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_core::service::containers::Image;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::is_path;
 
@@ -20,6 +21,9 @@ pub struct Pulled {
     pub images: BTreeMap<String, String>,
     /// None: no image has changed.
     pub started: Option<Started>,
+    /// The tags that [`Orders::pull_unattended`] has left out.
+    #[doc(hidden)]
+    pub rolled_back: BTreeSet<String>,
 }
 
 impl Orders {
@@ -99,6 +103,16 @@ impl Orders {
     /// # Errors
     /// The service is stopped, or a registry does not answer. Then nothing has changed. Or as for [`Orders::run`].
     pub async fn pull(&self, service: &str) -> Result<Pulled> {
+        self.pull_images(service, false).await
+    }
+
+    /// As [`Orders::pull`], but an image that a rollback has replaced does not return.
+    #[doc(hidden)]
+    pub async fn pull_unattended(&self, service: &str) -> Result<Pulled> {
+        self.pull_images(service, true).await
+    }
+
+    async fn pull_images(&self, service: &str, keeps_rollback: bool) -> Result<Pulled> {
         let history = self.known_history(service).await?;
         let mut revision = history.require_current(service)?.clone();
         self.check_signed(&history, &revision, false)?;
@@ -119,6 +133,7 @@ impl Orders {
             return Err(Error::refused("stopped", message));
         }
         let (mut newest, mut changed) = (BTreeMap::<String, String>::new(), BTreeMap::new());
+        let mut rolled_back = BTreeSet::new();
         for image in all.containers.iter_mut().map(|container| &mut container.image) {
             if is_path(&image.name) || revision.written.local_images.contains(&image.name) {
                 let note = format!(
@@ -132,13 +147,16 @@ impl Orders {
                 let digest = images::newest(self, image, &mut all.logins).await?;
                 newest.insert(image.name.clone(), digest);
             }
-            if image.digest != newest[&image.name] {
-                image.digest.clone_from(&newest[&image.name]);
+            let new = Image { digest: newest[&image.name].clone(), ..image.clone() };
+            if new != *image && keeps_rollback && history.has_rolled_back(&new) {
+                rolled_back.insert(new.name);
+            } else if new != *image {
+                *image = new;
                 changed.insert(image.name.clone(), image.digest.clone());
             }
         }
         if changed.is_empty() {
-            return Ok(Pulled { images: changed, started: None });
+            return Ok(Pulled { images: changed, started: None, rolled_back });
         }
         revision.spec.later.containers = Text::capped(&all.to_json()?);
         self.keep_count(&history, &mut revision.spec).await?;
@@ -149,7 +167,45 @@ impl Orders {
             let images: Vec<&str> = changed.keys().map(String::as_str).collect();
             *message = format!("the registry has a new {}, and {message}", images.join(", "));
         }
-        Ok(Pulled { images: changed, started: Some(started?) })
+        Ok(Pulled { images: changed, started: Some(started?), rolled_back })
+    }
+
+    /// Keeps the present image of each tag whose registry still has the image that a rollback has replaced. That image
+    /// has passed its trial before, so another trial would not protect the service.
+    pub(super) fn keep_rollback(
+        &self,
+        run: &Run,
+        spec: &mut ServiceSpec,
+        history: &History,
+    ) -> Result<()> {
+        let is_exact = run.is_release || matches!(run.source, Source::Revision(_));
+        let current = history.current().filter(|it| !is_exact && !it.is_revoked);
+        let Some((current, mut all)) = current.zip(spec.containers()) else { return Ok(()) };
+        let (present, mut kept) = (current.images(), BTreeSet::new());
+        for image in all.containers.iter_mut().map(|it| &mut it.image) {
+            // The user has built or pulled these.
+            let is_chosen = current.written.local_images.contains(&image.name)
+                || run.kept_images.contains(&image.name);
+            if let Some(old) = present.iter().find(|it| it.name == image.name)
+                && *old != *image
+                && !is_chosen
+                && !is_path(&image.name)
+                && history.has_rolled_back(image)
+            {
+                image.clone_from(old);
+                kept.insert(&old.name);
+            }
+        }
+        if !kept.is_empty() {
+            spec.later.containers = Text::capped(&all.to_json()?);
+        }
+        let (name, program) = (&spec.name, &self.program);
+        for tag in kept {
+            self.warn_of_unsent(format!(
+                "{name} keeps its image, because the newest {tag} was rolled back. `{program} pull {name}` tries that one again"
+            ));
+        }
+        Ok(())
     }
 
     /// Orders a service without the trial that a `pull` has added, if only that trial keeps it from having `count` instances.
@@ -267,7 +323,29 @@ impl Run {
     }
 }
 
+impl History {
+    /// Whether a rollback has replaced this image.
+    fn has_rolled_back(&self, image: &Image) -> bool {
+        let has_it = |it: &Revision| it.images().contains(image);
+        let rollbacks = self
+            .revisions
+            .iter()
+            .filter(|it| it.cause.starts_with("rollback") && !it.is_revoked && !has_it(it));
+        rollbacks.filter_map(|it| Revision::numbered(&self.revisions, it.previous?)).any(has_it)
+    }
+}
+
 impl Revision {
+    fn images(&self) -> Vec<Image> {
+        self.spec
+            .containers()
+            .unwrap_or_default()
+            .containers
+            .into_iter()
+            .map(|it| it.image)
+            .collect()
+    }
+
     /// The revision with this number. Two operators may have given the same number at the same time: then it is the later one.
     pub fn numbered(all: &[Self], number: u32) -> Option<&Self> {
         all.iter().rfind(|it| it.number == number)

@@ -233,6 +233,7 @@ impl Orders {
             // The resumed data keeps its images, even if a tag has moved.
             keep_images(&mut spec, &resumed.spec)?;
         }
+        self.keep_rollback(run, &mut spec, &history)?;
         if is_described {
             self.add_default_log(&mut spec, &history).await?;
         }
@@ -284,9 +285,8 @@ impl Orders {
             }
         }
         let wants_trial = spec.later.update_by_move;
-        let encrypted;
         let unchanged = self.unchanged(&spec, &draft, is_secret).await?;
-        (spec, encrypted) = match unchanged.filter(|_| !run.drops_trial) {
+        let (spec, encrypted) = match unchanged.filter(|_| !run.drops_trial) {
             Some(current) => current,
             None => (spec.clone(), encrypt(spec).await?),
         };

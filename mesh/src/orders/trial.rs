@@ -48,12 +48,7 @@ pub(super) async fn choose(
     draft: &Draft,
 ) -> Result<Trial> {
     let (name, by_move, moved) = (&spec.name, spec.later.update_by_move, moved_tags(spec, draft));
-    // A kept image changes only if the user has pulled it.
-    for tag in moved.iter().filter(|it| draft.source.is_none() && !run.kept_images.contains(*it)) {
-        orders.report(Progress::Warning(&format!(
-            "the tag {tag} has moved, so {name} also gets a new image. To keep an image, name it by its digest"
-        )));
-    }
+    report_moved_tags(orders, run, spec, draft);
     let is_wanted = (by_move || !moved.is_empty())
         && run.choices.update != Some(UpdateBy::Restart)
         && spec.later.job.is_none()
@@ -85,6 +80,21 @@ pub(super) async fn choose(
         )));
     }
     Ok(trial)
+}
+
+/// Names the images that change although their names stay. `pull` names them in its result.
+pub(super) fn report_moved_tags(orders: &Orders, run: &Run, spec: &ServiceSpec, draft: &Draft) {
+    let name = &spec.name;
+    for tag in moved_tags(spec, draft).iter().filter(|_| draft.source.is_none()) {
+        // A kept image changes only if the user has pulled it.
+        if run.kept_images.contains(tag) {
+            orders.report(Progress::Note(&format!("{name} gets the pulled image {tag}.")));
+        } else {
+            orders.report(Progress::Warning(&format!(
+                "the tag {tag} has moved, so {name} also gets a new image. To keep an image, name it by its digest"
+            )));
+        }
+    }
 }
 
 /// Lets the standby try the images of a `pull`, if it can and no data would stay behind. A takeover then stays
@@ -172,7 +182,7 @@ async fn await_result(
                     Err(Error::NotRunning { message, instance: Some(Box::new(it)) })
                 }
                 _ => {
-                    warn_if_skipped(orders, trial, before, &it, was_tried);
+                    report_result(orders, trial, before, &it, was_tried);
                     Ok(())
                 }
             };
@@ -183,9 +193,9 @@ async fn await_result(
     Err(Error::NotRunning { message, instance: None })
 }
 
-/// Tells the user if a version runs without the trial that was chosen for it. The boards skip a trial if they have no
+/// Tells the user whether a version has had the trial that was chosen for it. The boards skip a trial if they have no
 /// state to which the old version could return.
-fn warn_if_skipped(
+fn report_result(
     orders: &Orders,
     trial: Trial,
     before: &InstanceView,
@@ -201,6 +211,9 @@ fn warn_if_skipped(
     } else if before.service_state() != ServiceState::Running && !saw_trial {
         "its old version was not running"
     } else {
+        if saw_trial && !after.failing {
+            orders.report(Progress::Note("The new version has passed its trial."));
+        }
         return;
     };
     let (name, program) = (after.service(), &orders.program);

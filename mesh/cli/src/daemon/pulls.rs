@@ -84,7 +84,13 @@ async fn pull(
         }
     }
     refuse_stopped(&stopped)?;
-    let (state, result) = match orders.pull(service).await {
+    let (state, result) = match orders.pull_unattended(service).await {
+        Ok(it) if it.images.is_empty() && !it.rolled_back.is_empty() => {
+            let tags = Vec::from_iter(it.rolled_back).join(", ");
+            return Ok(format!(
+                "{service} is left out, because the newest {tags} was rolled back."
+            ));
+        }
         Ok(it) if it.images.is_empty() => return Ok(pulled(service, &it.images)),
         Ok(it) => ("updated", Ok(pulled(service, &it.images))),
         Err(error @ Error::Reverted { .. }) => ("reverted", Err(Failure::from(error))),

@@ -337,7 +337,7 @@ impl Edits<'_> {
         if is_same {
             return it.listing;
         }
-        self.warn(format!(
+        self.orders.warn_of_unsent(format!(
             "{} has changed, but `run` does not send the edits: {why}",
             shown(it.path)
         ));
@@ -366,7 +366,7 @@ impl Edits<'_> {
         let was_missing = self.current.is_some() && !self.old.seeds.contains_key(it.volume);
         let is_complete = it.before.as_ref().map_or(was_missing, |it| it.rest.is_empty());
         if !is_complete && it.before.as_ref().is_none_or(|before| before.rest != it.listing.rest) {
-            self.warn(format!(
+            self.orders.warn_of_unsent(format!(
                 "an earlier release has imported {}, and has not listed all its files. If `run` does not name a file that \
                  you have edited, copy it with `{} cp`",
                 shown(it.path),
@@ -393,9 +393,11 @@ impl Edits<'_> {
         let both =
             others.iter().filter(|(_, live)| **live == Live::Other).map(|(it, _)| &*it.new.name);
         if both.clone().next().is_some() {
+            // A fetched copy of a file that the service keeps writing differs again at once.
+            let remove = if it.tree.file.is_none() { "move yours out of the folder, " } else { "" };
             let part = format!(
-                "Both you and the service have changed or removed {}. To keep the version of the service, fetch it with `{} cp`, \
-                 or undo your edit. To replace it with yours, add `--set-aside`",
+                "Both you and the service have changed or removed {}. To keep the version of the service, {remove}undo your edit, \
+                 or stop the service and fetch its version with `{} cp`. To replace it with yours, add `--set-aside`",
                 self.name_some(it, both),
                 self.orders.program
             );
@@ -421,7 +423,7 @@ impl Edits<'_> {
         };
         let names = removed.iter().map(|(it, _)| &*it.new.name);
         if compared.has_files {
-            self.warn(format!(
+            self.orders.warn_of_unsent(format!(
                 "these files are gone, but stay in the volume {}, because {why}: {}. `{} exec` can remove them there",
                 it.volume,
                 self.name_some(it, names.clone()),
@@ -453,11 +455,6 @@ impl Edits<'_> {
             0 => text,
             more => format!("{text} and {more} more"),
         }
-    }
-
-    fn warn(&self, warning: String) {
-        self.orders.report(Progress::Warning(&warning));
-        self.orders.previews(|preview| preview.unsent.push(warning));
     }
 }
 

@@ -124,6 +124,11 @@ fn a_file_that_both_have_changed_is_named_and_nothing_changes() {
     let (diff, warnings) = home.diff();
     assert!(diff.contains("main.yaml") && warnings.contains("config/own.json"), "{diff}{warnings}");
 
+    assert!(refusal.err.contains("move yours out of the folder"), "{refusal:?}");
+    fs::remove_file(home.config.join("own.json")).unwrap();
+    let preview = home.shells.try_run("home", &APP, &["--dry-run"]).json();
+    assert!(!preview["edits"].to_string().contains("own.json"), "{preview}");
+    home.edit("own.json", "edited ");
     home.run(&["--set-aside"]);
     assert_eq!(home.inside("cat main.yaml own.json db"), "edited edited live ");
     assert_eq!(home.set_aside("own.json"), ["live "]);
