@@ -44,6 +44,18 @@ fn tip(error: &Error) -> Option<&'static str> {
         {
             "to remove a target, delete its `[[alert]]` section from hedgerow.toml in the data folder of each board that has it"
         }
+        ("inspect", _) => {
+            "`hedgerow why SERVICE` prints the state of a service, and `hedgerow show SERVICE --settings` its settings"
+        }
+        ("image" | "images" | "rmi" | "system", _) => {
+            "`hedgerow show SERVICE` names the images of a service, and `hedgerow prune` removes unused ones"
+        }
+        ("volume", _) => {
+            "volumes belong to their service: `hedgerow compose config --volumes` lists them, and `hedgerow prune` removes unused ones"
+        }
+        ("rollback", ErrorKind::UnknownArgument) if matches!(&*argument, "-y" | "--yes") => {
+            "leave it out: `rollback` asks no question"
+        }
         ("config", _) => {
             "`hedgerow show` prints the files of a service, and `hedgerow run --dry-run` checks those of this folder"
         }

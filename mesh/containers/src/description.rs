@@ -17,7 +17,7 @@ use super::plan::{Plan, Planned};
 use super::usage::{self, Usage};
 
 /// The label in which the reader of compose files puts `container_name`.
-const NAME_LABEL: &str = "hedgerow.container_name";
+pub const NAME_LABEL: &str = "hedgerow.container_name";
 /// nginx-proxy reads its routes from these variables.
 const PROXY_VARIABLES: [&str; 5] =
     ["VIRTUAL_DEST", "VIRTUAL_HOST", "VIRTUAL_PATH", "VIRTUAL_PORT", "VIRTUAL_PROTO"];

@@ -49,6 +49,8 @@ mod usage;
 mod user;
 mod volumes;
 
+#[doc(hidden)]
+pub use description::NAME_LABEL;
 pub use network::probe::{EgressError, probe_egress};
 pub use root::LAYERS;
 pub use supervisor::main;

@@ -75,7 +75,7 @@ pub enum ImageError {
     /// The registry answers without TLS, and the settings do not allow that.
     #[error(
         "the registry {registry} has no TLS. If you trust the network, write `insecure_registries = [\"{registry}\"]` under \
-         [registries] in hedgerow.toml: in the data folder of this computer, and on each board. For a mirror, begin its address with http://"
+         [registries] in hedgerow.toml, on this computer and on each board. A mirror needs http://"
     )]
     NoTls {
         /// The registry that was asked.

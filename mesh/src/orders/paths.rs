@@ -71,7 +71,11 @@ impl Orders {
             {
                 self.write_record(&name, STATE_PATHS, &json);
             }
-            let is_plain = |it: &&Decision| it.reason == Reason::Beside || is_socket(&it.path);
+            let is_plain = |it: &&Decision| {
+                it.reason == Reason::Beside
+                    || it.reason == Reason::System && !it.is_writable
+                    || is_socket(&it.path)
+            };
             for decision in compose.paths.iter().filter(|it| !is_plain(it)) {
                 self.report(Progress::Note(&decision.to_string()));
             }

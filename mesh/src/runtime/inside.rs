@@ -23,6 +23,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Component, Path, PathBuf};
 use std::process::Stdio;
 
+use hedgerow_containers::NAME_LABEL;
 use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source, VOLUMES};
 use hedgerow_core::service::order::Instance;
@@ -326,7 +327,14 @@ impl Site {
             all.iter().map(|it| format!("{name}/{}", it.name)).collect::<Vec<_>>().join(", ");
         match wanted {
             None if all.len() <= 1 => Ok(all.pop()),
-            None => Err(RefusalKind::Ambiguous.because(format!("name one container: {names}"))),
+            // A project often has the `container_name` of its main container.
+            None => all
+                .into_iter()
+                .find(|it| it.options().labels.get(NAME_LABEL) == Some(name))
+                .map(Some)
+                .ok_or_else(|| {
+                    RefusalKind::Ambiguous.because(format!("name one container: {names}"))
+                }),
             Some(_) if all.is_empty() => {
                 Err(RefusalKind::NotFound.because(format!("{name} has no containers")))
             }

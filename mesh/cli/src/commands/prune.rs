@@ -20,10 +20,10 @@ pub(crate) async fn prune(context: &Context, mut args: PruneArgs) -> Outcome {
     let (boards, mut found) = find(context, &mut args).await?;
     if args.dry_run || found.items.is_empty() {
         found.done = if args.dry_run { "listed" } else { "pruned" };
-        return context.show(&found, to_text);
+        return context.show(&found, |it| to_text(it, true));
     }
     if !context.json {
-        print(&to_text(&found))?;
+        print(&to_text(&found, !args.yes))?;
     }
     if !args.yes && !confirm(context, "Remove this permanently?", NO_TERMINAL)? {
         return print("Nothing was removed.");
@@ -51,7 +51,7 @@ pub(crate) fn confirm(context: &Context, question: &str, no_terminal: &str) -> O
     }
 }
 
-fn to_text(found: &Pruned) -> String {
+fn to_text(found: &Pruned, can_keep: bool) -> String {
     let mut lines = Vec::new();
     for Item { board, left, .. } in &found.items {
         let of = left.service.as_ref().map(|name| format!("{name} ")).unwrap_or_default();
@@ -65,7 +65,7 @@ fn to_text(found: &Pruned) -> String {
         true => "There is nothing to remove.".to_owned(),
         false => format!("Together {}.", HumanBytes(found.bytes)),
     });
-    if found.items.iter().any(|it| it.left.at.is_some()) {
+    if can_keep && found.items.iter().any(|it| it.left.at.is_some()) {
         let back = "To get files back, run `hedgerow cp -a PATH/. SERVICE:FOLDER` on their board. For a \
                     volume, add the name of its folder to PATH. Unpack a .tar file first.";
         lines.push(text::wrap(back, 2));

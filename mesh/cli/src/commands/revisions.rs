@@ -7,6 +7,8 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use hedgerow::orders::Revision;
+
 pub(crate) use self::diff::{DiffArgs, diff};
 use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
@@ -98,7 +100,8 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
         for (it, revision) in listed.iter().zip(&all) {
             let changed = changes(&all, revision);
             let revoked = it.revoked.then(|| "its operator is revoked".to_owned());
-            let what = [Some(it.cause.clone()), changed, revoked].into_iter().flatten();
+            let failed = has_failed_trial(&all, revision).then(|| "failed its trial".to_owned());
+            let what = [Some(it.cause.clone()), failed, changed, revoked].into_iter().flatten();
             table.row(vec![
                 format!("{}{}", it.revision, if it.present { " present" } else { "" }),
                 it.at.map_or("-".to_owned(), |at| local(at).chars().take(16).collect()),
@@ -112,6 +115,16 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
         }
         table.render()
     })
+}
+
+/// A revision is stored before its trial. That has failed if its predecessor still ran at the next order, or runs now.
+fn has_failed_trial(all: &[Revision], it: &Revision) -> bool {
+    let ran_afterwards = match all.iter().find(|next| next.number > it.number) {
+        // A restored revision has the predecessor of the one that it repeats.
+        Some(next) => next.previous.filter(|_| next.cause != "restore"),
+        None => all.iter().find(|it| it.is_present).map(|it| it.number),
+    };
+    !it.is_everywhere && !it.is_present && it.previous.is_some() && ran_afterwards == it.previous
 }
 
 /// Orders an earlier revision again.

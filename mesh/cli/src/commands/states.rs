@@ -25,10 +25,13 @@ use crate::operations::states::{At, ask, at};
 pub(crate) async fn states(context: &Context, name: &ShortName) -> Outcome {
     let listed = ask(context, name).await?;
     context.show(&listed, |listed| {
+        // A rollback stores its state again, but the data is as old as the second table says.
+        let mut others = listed.base.clone();
+        others.states.retain(|it| listed.before_updates.iter().all(|kept| kept.state != it.state));
         let tables = match &listed.before_updates[..] {
-            [] => to_text(listed),
-            kept if listed.states.is_empty() && listed.silent.is_empty() => before_updates(kept),
-            kept => format!("{}\n{}", to_text(listed), before_updates(kept)),
+            [] => to_text(&others),
+            kept if others.states.is_empty() && others.silent.is_empty() => before_updates(kept),
+            kept => format!("{}\n{}", to_text(&others), before_updates(kept)),
         };
         match listed.stored_bytes.filter(|bytes| *bytes > 0).map(HumanBytes) {
             Some(space) => format!(

@@ -44,10 +44,13 @@ pub(crate) fn started_result(context: &Context, started: &Started) -> OrderResul
 
 /// Prints the instance that has made an order fail.
 pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outcome<T> {
-    if let Err(Error::NotRunning { instance: Some(instance), .. }) = &result
+    if let Err(Error::NotRunning { instance: Some(instance), message }) = &result
         && context.is_command_line()
     {
-        context.show(&**instance, to_text)?;
+        context.show(&**instance, |it| match message.contains(&it.why) {
+            true => to_text(&InstanceView { why: String::new(), ..it.clone() }),
+            false => to_text(it),
+        })?;
     }
     Ok(result?)
 }

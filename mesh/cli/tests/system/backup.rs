@@ -339,7 +339,8 @@ fn a_service_that_cannot_be_read_does_not_stop_the_others_and_keeps_its_last_cop
 
     // The board comes back with a new card and its old name.
     until("its board is down", || founder.ps()[0]["state"] == "down");
-    user_files.try_json(&founder, "restore --from usb app --yes").failure(11, "incomplete");
+    let failed = user_files.try_json(&founder, "restore --from usb app --yes");
+    assert!(failed.failure(11, "incomplete").contains("look at `ps` first"));
     let new = Board::joined(&founder, "guest");
     user_files.try_json(&founder, "restore --from usb app --yes").json();
     let mark = |board: &Board| fs::read(board.home.join("services/app/state/mark")).unwrap();

@@ -181,14 +181,20 @@ fn an_interrupted_one_off_command_leaves_the_project_down_or_is_reported() {
 #[test]
 fn ps_lists_ports_and_never_a_dead_board() {
     let Some(shop) = Home::new("sd", "").map(Project::new) else { return };
-    let file = FRAGILE.replace("restart: always", "ports: ['8080:80']");
+    let file = FRAGILE.replace("restart: always", "ports: ['8080:80']\n    container_name: shop");
+    let file = file.replace("depends_on: [db]", "volumes: ['/etc/localtime:/etc/localtime:ro']");
     fs::write(shop.folder.join("compose.yaml"), file).unwrap();
-    shop.ok("run --constraint 'node.hostname != pi-0'");
+    let ran = shop.hedgerow("run --constraint 'node.hostname != pi-0'");
+    assert!(ran.code == Some(0) && !ran.err.contains("localtime"), "{ran:?}");
     shop.home.until(0, "it is protected", |it| it["ready"] == true);
     let row = |text: &str| serde_json::from_str::<Value>(text).unwrap();
     let before = row(&shop.ok("compose ps -a --format json db"));
     assert_eq!(before["Ports"], "8080->80");
     let host = if before["Board"] == "pi-1" { 1 } else { 2 };
+    let keyless = shop.home.boards[3 - host].home.display();
+    assert!(shop.ok(&format!("--home {keyless} compose ps")).contains("8080->80"));
+    assert_eq!(shop.ok("exec shop cat /data/rows"), "first\n");
+    assert!(shop.hedgerow("logs shop/web").err.contains("--board"));
     assert!(shop.home.lan.plug(host, false));
     shop.home.lan.kill_all(host);
     until("the standby lists the container", || {
@@ -218,6 +224,18 @@ fn a_rollback_finds_a_volume_that_was_dropped_while_a_container_was_stopped() {
     shop.ok("compose up -d --set-aside");
     shop.ok("rollback shop");
     assert_eq!(shop.ok("compose exec db cat /data/rows"), "kept\n");
+
+    // A single container that fails takes its service with it.
+    let alone = FRAGILE
+        .split("  web:")
+        .next()
+        .unwrap()
+        .replace("./data:", "old:")
+        .replace("[ ! -e", "[ -e");
+    fs::write(shop.folder.join("compose.yaml"), format!("{alone}volumes: {{old: }}")).unwrap();
+    let failed = shop.hedgerow("compose up -d");
+    assert!(failed.err.contains("ended") && !failed.out.contains("ended"), "{failed:?}");
+    until("`ps` lists it", || shop.ok("compose ps").contains("restarting"));
 }
 
 #[test]
@@ -241,7 +259,8 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     shop.hedgerow("-o json compose run --rm -v /tmp:/backup db ls").failure(2, "usage");
     let message = shop.hedgerow("-o json compose down -v").failure(1, "leaves-data");
     assert!(message.contains("show shop --to"), "{message}");
-    shop.ok("compose up -d");
+    let same = shop.hedgerow("compose up -d");
+    assert!(same.code == Some(0) && same.err.contains("keeps its present version"), "{same:?}");
     assert!(!shop.ok("history shop").contains("2 present"), "`up` has kept the option of `run`");
 
     // A migration must not run with the old image.
@@ -320,6 +339,13 @@ fn a_schedule_tries_newer_images_and_reports_each_result() {
     shop.ok("start pull-shop");
     assert_eq!(version(), "2\n");
     until("the update is reported", || alert("updated").is_some_and(|it| it.contains(IMAGE)));
+
+    shop.ok("rollback shop");
+    shop.ok("start pull-shop");
+    assert_eq!(version(), "\n", "the rollback holds");
+    shop.ok("compose pull");
+    let said = shop.hedgerow("compose up -d").err;
+    assert!(said.contains("gets the pulled image") && said.contains("passed its trial"), "{said}");
 
     shop.push("BAD=yes");
     shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");

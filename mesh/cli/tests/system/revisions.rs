@@ -86,7 +86,8 @@ fn files_and_secrets_outlive_the_board_that_ordered_them() {
 
     let shown = third.text(&["show", "greeter"]).out;
     assert!(shown.contains("# Greets.") && shown.contains(r#"GREETING = "moin""#), "{shown}");
-    let diff = third.text(&["diff", "greeter"]).out;
+    let Outcome { out: diff, err, .. } = third.text(&["diff", "greeter"]);
+    assert!(err.contains("`--secrets`"), "{err}");
     assert!(diff.contains(r#"-env = { GREETING = "hello" }"#), "{diff}");
     assert!(diff.contains("+env.WORD = <hidden>"), "{diff}");
     let all = [
@@ -209,6 +210,8 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     assert_eq!(history(&home.boards[0], "shop"), ["1 run true", "2 pull false"]);
 
     push(&home, "two");
+    let preview = command(&home, &folder, &["run", "--dry-run"]).json();
+    assert!(preview["warnings"].to_string().contains("site:1 has moved"), "{preview}");
     let newer = command(&home, &folder, &["pull", "--check"]).json();
     assert!(newer["shop"]["127.0.0.1:5000/site:1"].is_string());
     assert_eq!(history(&home.boards[0], "shop").len(), 2);
@@ -236,9 +239,18 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     until("the image from before the failed one serves", || home.page(0, "version") == "one");
 
     fs::write(copy.join("shop/site/big"), "small").unwrap();
+    let warnings = command(&home, &copy.join("shop"), &["diff"]).json()["warnings"].to_string();
+    assert!(warnings.contains("site:1 was rolled back"), "{warnings}");
     command(&home, &copy.join("shop"), &["run"]).json();
+    let all = command(&home, &folder, &["history"]).json();
+    assert_eq!(all[4]["images"], all[0]["images"], "the rollback holds");
     let listed = home.boards[0].text(&["history", "shop"]).prose();
     assert!(listed.contains("content of site") && !listed.contains("seeds"), "{listed}");
+    assert_eq!(listed.matches("failed its trial").count(), 1, "{listed}");
+
+    fs::write(folder.join("compose.yaml"), SITE.replace("site:1", "site:missing")).unwrap();
+    let warnings = command(&home, &folder, &["diff"]).json()["warnings"].to_string();
+    assert!(warnings.contains("an image was not compared"), "{warnings}");
 }
 
 #[test]

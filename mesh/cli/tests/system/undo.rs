@@ -54,6 +54,7 @@ fn one_board_undoes_an_update_with_its_data_and_redoes_it() {
 
     let (said, start) = start_after(board, dir, &["rollback", "db", "--with-data"], "v1");
     assert_eq!(start, "v1: v1 v1-stop");
+    assert_eq!(board.text(&["states", "db"]).out.matches(&state).count(), 1);
     assert!(said.contains("rollback db 2 --with-data"), "{said}");
     let (_, start) = start_after(board, dir, &["rollback", "db", "2", "--with-data"], "v2");
     assert!(start.starts_with("v2: v1 v1-stop v2"), "{start}");
@@ -71,6 +72,7 @@ fn one_board_undoes_an_update_with_its_data_and_redoes_it() {
     let failed = run(board, dir, "v3", "");
     let said = format!("{}{}", failed.out, failed.err);
     assert!(failed.code != Some(0) && said.contains(" --with-data` undoes"), "{said}");
+    assert!(said.contains("` undoes it; after a data migration"), "{said}");
 
     run(board, dir, "v4", "keep_states = { update_days = 0 }").json();
     until("the states have expired", || kept(board).is_empty());

@@ -67,7 +67,8 @@ impl Advice {
         let command = format!("{program} rollback {service} {}", self.revision);
         match self.with_data {
             true => format!(
-                "if its last update is the cause, `{command} --with-data` undoes it and sets the newer data aside"
+                "if its last update is the cause, `{command}` undoes it; after a data migration, \
+                 `{command} --with-data` undoes both and sets the newer data aside"
             ),
             false => format!("if its last update is the cause, `{command}` undoes it"),
         }

@@ -32,6 +32,15 @@ const STEMS: [&str; 10] = [
 ];
 /// In a mounted text, also the ends of names such as `accessKey` and `bindpw`.
 const ENDS: [&str; 3] = ["key", "pass", "pw"];
+/// Directives of web servers that pass a request on. With another syntax, `proxy_pass` may be a password.
+const FORWARDS: [&str; 6] = [
+    "proxy_pass http://",
+    "proxy_pass https://",
+    "ProxyPass /",
+    "fastcgi_pass ",
+    "grpc_pass grpc",
+    "uwsgi_pass ",
+];
 /// A name with one of these suffixes gives the location of a secret, and not its value.
 const LOCATIONS: [&str; 3] = ["file", "path", "dir"];
 /// A shorter value is hidden only beside its name. Elsewhere it is mostly something else.
@@ -148,6 +157,7 @@ impl Hider {
         let has_suffix =
             |word: &str| ENDS.iter().any(|end| word.to_ascii_lowercase().ends_with(end));
         let has_secret = |text: &str| {
+            let text = FORWARDS.iter().fold(text.to_owned(), |text, it| text.replace(it, " "));
             text.split(|c| !is_in_name(c)).any(|word| is_secret_name(word) || has_suffix(word))
         };
         let is_secret = !is_configuration(name) || has_secret(name);
@@ -434,12 +444,15 @@ mod tests {
             ("a.yaml", "network_key:\n  - aster\n\n  - aster\ntokens:\n- aster"),
             ("secrets.yaml", "wifi: aster"),
             ("db.txt", "aster"),
+            ("a.conf", "proxy_pass aster\nproxy_pass http://me:aster@app;"),
             ("a.json", "\"accessKey\": \"aster\",\n\"dbPass\": \"aster\""),
             ("a.ini", "[passwords]\nadmin = aster"),
         ] {
             assert!(!shown(name, text).contains("aster"), "{name}");
         }
         assert_eq!(shown("a.yaml", "password: aster\nport: 80"), "<hidden>\nport: 80");
+        let nginx = "location / { proxy_pass http://notes:80; }";
+        assert_eq!(shown("a.conf", nginx), nginx);
     }
 
     #[test]

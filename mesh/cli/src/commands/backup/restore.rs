@@ -22,6 +22,9 @@ use crate::operations::backup::restore::{service, skip_jobs, skip_untrusted};
 use crate::operations::backup::{counted, extract};
 use crate::operations::states;
 
+const RETRY: &str = "\nRepeat the command to retry only these services. But look at `ps` first: a service that only could not start \
+                     keeps trying, and a repeat sets aside what it has written since.";
+
 /// The arguments of `restore`.
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("has_files").args(["from", "path"]).multiple(true))]
@@ -128,8 +131,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
     context.show(&done, |done| done.to_text(context, &place))?;
     let lines: String =
         done.failed.iter().map(|(name, why)| format!("\n  {name}: {why}")).collect();
-    let advice =
-        if args.to.is_none() { "\nRepeat the command to retry only these services." } else { "" };
+    let advice = if args.to.is_none() { RETRY } else { "" };
     let message = format!("these services were not restored:{lines}{advice}");
     if done.failed.is_empty() {
         Ok(())

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hedgerow::control::schema::{
     ContainerState, ContainerView, Detail, InstanceView, ServiceState,
 };
-use hedgerow::orders::Error;
+use hedgerow::orders::{Error, Revision};
 use hedgerow_compose::{Known, Options};
 use hedgerow_core::service::containers::Container;
 use serde::Serialize;
@@ -107,11 +107,13 @@ pub(super) async fn ps(project: &Project<'_>, args: PsArgs) -> Outcome {
 async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
     let Some(live) = project.live().await? else { return Ok(Vec::new()) };
     let ((instances, mut details), mut rows) = (listed(project).await?, Vec::new());
-    // Only an operator may read the revision.
-    let ordered =
-        project.revision().await.ok().and_then(|it| it.spec.containers()).unwrap_or_default();
+    // Only operators and the boards of the service may read the revision.
+    let revisions = project.context.orders().revisions_for_logs(project.name()).await;
+    let present = revisions.unwrap_or_default().into_iter().find(|it| it.is_present);
+    let left_stopped = present.as_ref().map(Revision::stopped_containers).unwrap_or_default();
+    let ordered = present.and_then(|it| it.spec.containers()).unwrap_or_default();
     for view in instances {
-        let containers = match details.remove(&view.instance) {
+        let mut containers = match details.remove(&view.instance) {
             Some(detail) => detail.containers,
             None if live.is_stopped() || view.job.is_some() => stopped(project).await?,
             None => {
@@ -122,6 +124,7 @@ async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
                 return Err(Failure::failed(message));
             }
         };
+        mark_restarting(&view, &mut containers, &left_stopped);
         rows.extend(containers.into_iter().map(|it| Row {
             name: format!("{}/{}", view.instance, it.name),
             project: project.name().to_owned(),
@@ -142,6 +145,17 @@ async fn rows(project: &Project<'_>) -> Outcome<Vec<Row>> {
         }));
     }
     Ok(rows)
+}
+
+/// Between two starts of a service that fails, its board lists each container as stopped.
+fn mark_restarting(view: &InstanceView, all: &mut [ContainerView], left_stopped: &Set) {
+    if view.failing && view.job.is_none() && view.service_state() == ServiceState::Starting {
+        for it in all {
+            if it.state == ContainerState::Stopped && !left_stopped.contains(&it.name) {
+                it.state = ContainerState::Restarting;
+            }
+        }
+    }
 }
 
 /// The instances, and the containers that their present boards report. It waits for a takeover that is in progress.
@@ -220,4 +234,24 @@ fn list(project: &Project<'_>, names: Set) -> Outcome {
         return Ok(());
     }
     project.context.show(&Vec::from_iter(names), |all| all.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_containers_of_a_crash_loop_are_restarting() {
+        use ContainerState::{Restarting, Stopped};
+        for (state, expected) in [("starting", Restarting), ("stopped", Stopped)] {
+            let mut all = ["db", "tool"].map(|name| {
+                let mut it = ContainerView::default();
+                (it.name, it.state) = (name.to_owned(), Stopped);
+                it
+            });
+            let view = InstanceView { state, failing: true, ..InstanceView::default() };
+            mark_restarting(&view, &mut all, &["tool".to_owned()].into());
+            assert_eq!(all.map(|it| it.state), [expected, Stopped]);
+        }
+    }
 }

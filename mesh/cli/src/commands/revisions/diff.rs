@@ -34,7 +34,7 @@ struct Compared {
     to: Option<u32>,
     /// In the unified format. Empty: nothing differs.
     diff: String,
-    /// The changes of mounted files that `run` would not send, and the data for which it would refuse the order.
+    /// The changes that `run` would not apply, and the data or images for which it would refuse the order.
     warnings: Vec<String>,
 }
 
@@ -56,6 +56,9 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
             warnings = preview.unsent;
             warnings.extend(preview.refused.into_iter().filter_map(|refusal| match refusal {
                 hedgerow::orders::Error::LeavesData { parts, .. } => Some(parts),
+                hedgerow::orders::Error::Image(why) => {
+                    Some(format!("an image was not compared: {why}"))
+                }
                 _ => None,
             }));
             let local =
@@ -75,6 +78,9 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
         true => "Nothing differs.".to_owned(),
         false => printable(&it.diff),
     })?;
+    if compared.diff.lines().any(|it| it.starts_with(['+', '-']) && it.contains("<hidden>")) {
+        context.note("`--secrets` shows what is hidden.");
+    }
     compared.warnings.iter().for_each(|warning| context.note(&format!("warning: {warning}")));
     Ok(())
 }

@@ -122,8 +122,12 @@ pub(crate) async fn read(
                 && args.since.or(args.until).is_none()
                 && args.tail.is_none()
             {
+                let hint = match all[0].view {
+                    Some(_) => " If it ran on another board before, add `--board NAME`.",
+                    None => "",
+                };
                 context.note(&format!(
-                    "{} has written nothing on {} yet.",
+                    "{} has written nothing on {} yet.{hint}",
                     all[0].origin,
                     log.name()
                 ));

@@ -95,7 +95,8 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     });
     site.settle();
     assert!(listed(operator).iter().any(|it| it["reason"] == "images"));
-    operator.json(&["prune", "--yes"]);
+    let pruned = operator.text(&["prune", "--yes"]);
+    assert!(pruned.code == Some(0) && !pruned.out.contains("To get files back"), "{pruned:?}");
     assert_eq!(listed(operator), Vec::<serde_json::Value>::new());
     site.order(&["failover", "store"]);
     site.settle();
