@@ -165,6 +165,8 @@ impl Authority {
             })
             .collect();
         eligible.sort_unstable();
+        // A new board gets a vote at once if a witness votes. It takes that of a board that is down, if there is one.
+        let has_witness = self.table.voters.iter().any(|it| ctx.members.is_witness(it));
         let mut wanted: Vec<NodeId> = self
             .table
             .voters
@@ -172,6 +174,7 @@ impl Authority {
             .filter(|node| {
                 **node == me
                     || (fitness(node) == Fitness::Healthy
+                        && (ctx.members.is_up(node) || !has_witness)
                         && !ctx.members.is_witness(node)
                         && !self.table.is_draining_or_leaving(node))
             })
