@@ -53,8 +53,8 @@ mod tests {
     use crate::node::handshake::tests::{connect, node, receive};
     use crate::parts::call_context::samples::{at, board};
     use crate::state::directory::Announcement;
-    use crate::state::table::Table;
     use crate::state::table::samples::row;
+    use crate::state::table::{Row, Table};
     use crate::trust::power::PowerClaims;
     use crate::wire::gossip::{Fact, Facts};
 
@@ -73,6 +73,20 @@ mod tests {
             }
             node.called_at = at(now_s * 1000);
             assert_eq!(node.is_rebooting(&peer.id()), expected, "after {now_s} s");
+        }
+    }
+
+    #[test]
+    fn a_standby_protects_nothing_once_it_has_announced_a_reboot() {
+        for reboots in [false, true] {
+            let ((mut node, _), mut peer) = (node(), board(2, |_| ()));
+            let reboot_began = reboots.then(|| node.clock.shown(at(10)));
+            peer.set_power(&PowerClaims { reboot_began, ..PowerClaims::default() });
+            connect(&mut node, &peer, 10);
+            receive(&mut node, 11, peer.id(), peer.hello(false).into());
+            let row =
+                Row { ready: true, able: Some(true), ..row("kv", node.me.id(), Some(peer.id())) };
+            assert_eq!(node.is_protected(&row), !reboots);
         }
     }
 

@@ -230,8 +230,9 @@ impl Node {
         Protection { members: &self.members, specs: &self.specs, directory: &self.directory }
     }
 
+    /// A standby that has announced a reboot counts as up for some seconds after its power is off.
     pub(super) fn is_protected(&self, row: &Row) -> bool {
-        self.protection().of(row).is_ok()
+        self.protection().of(row).is_ok_and(|standby| !self.is_rebooting(&standby))
     }
 
     /// Whether the standby tries to continue after the death of the active, even if it may lack data.
@@ -453,10 +454,10 @@ impl Node {
         if row.standby.is_some() && row.fill.is_some() {
             return Some(ServiceReason::StandbyReplaced);
         }
-        let gap = self.protection().of(row).err();
-        if gap.is_some() && row.standby.is_some_and(|it| self.is_rebooting(&it)) {
+        if row.standby.is_some_and(|it| self.is_rebooting(&it)) {
             return Some(ServiceReason::StandbyAwayNoRoom(STANDBY_REBOOTS.to_owned()));
         }
+        let gap = self.protection().of(row).err();
         if matches!(gap, None | Some(Gap::Filling))
             && let Some((standby, reasons)) = self.stuck_standby(row)
         {
