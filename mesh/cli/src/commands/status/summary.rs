@@ -85,7 +85,9 @@ impl Screen<'_> {
                 tables::details(status)
             );
         };
-        let (problems, notices) = (group_problems(problems), group_problems(&status.notices));
+        let (problems, mut notices) = (group_problems(problems), group_problems(&status.notices));
+        // This notice never ends, so it must not push others off the screen.
+        notices.sort_by_key(|it| it.first.code == BoardFinding::WITNESS);
         let mut top = vec![head];
         top.extend(problems.is_empty().then(|| wrap(all_is_well(status), 2)));
         if is_verbose {
@@ -138,11 +140,9 @@ impl Screen<'_> {
 }
 
 fn all_is_well(status: &Status) -> &'static str {
+    let is_rebooting = status.notices.iter().any(|it| it.code == BoardFinding::REBOOTING);
     match status.survives {
-        _ if status.suspect == 1
-            && status.notices.iter().any(|it| it.code == BoardFinding::REBOOTING)
-            && status.down == 0 =>
-        {
+        _ if is_rebooting && (status.suspect == 0 || status.suspect == 1 && status.down == 0) => {
             "A board is rebooting."
         }
         _ if status.suspect > 0 => {
@@ -163,6 +163,7 @@ fn is_alone(it: &InstanceView, status: &Status) -> bool {
     let instances = status.workloads.iter().filter(|other| other.service() == it.service());
     it.service_state() == ServiceState::Running
         && it.standby.is_none()
+        && it.job.is_none()
         && !it.is_everywhere()
         && instances.count() == 1
 }
@@ -309,6 +310,22 @@ mod tests {
     fn all_is_not_well_while_a_board_is_suspect() {
         let mut status = status(&json!([]));
         status.seen.suspect = 1;
+        assert!(!text(&status, false).contains("All is well"));
+    }
+
+    #[test]
+    fn the_notice_of_a_witness_comes_last() {
+        let mut status = status(&json!([]));
+        status.notices =
+            [BoardFinding::WITNESS, "alerts"].map(|it| MeshProblem::new(it, "nas", it)).into();
+        let text = text(&status, false);
+        assert!(text.find("nas: alerts").unwrap() < text.find("nas: witness").unwrap(), "{text}");
+    }
+
+    #[test]
+    fn all_is_not_well_while_a_board_reboots() {
+        let mut status = status(&json!([]));
+        status.notices.push(MeshProblem::new(BoardFinding::REBOOTING, "shed", "rebooting"));
         assert!(!text(&status, false).contains("All is well"));
     }
 
