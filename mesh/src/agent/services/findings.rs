@@ -10,6 +10,7 @@ use hedgerow_core::interface::reason::{BoardReason, Reason};
 use hedgerow_core::interface::views::{FsyncState, ServiceState};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
+use hedgerow_core::service::drill::NEEDS_NETWORK;
 use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::members::MEMBERS_MAX;
@@ -264,7 +265,7 @@ impl Client {
         }
         all.extend(fsyncs(view));
         all.extend(self.services.compression.progress(name).map(notice("copying")));
-        all.extend(failed_drill(view).map(problem("drill-failed")));
+        all.extend(failed_drill(view));
         #[cfg(feature = "containers")]
         {
             let runs = runs_here && view.service_state() == ServiceState::Running;
@@ -386,19 +387,23 @@ fn stable_addresses(view: &InstanceView) -> Vec<String> {
 }
 
 /// Why the standby could not start its copy when it tried that last.
-fn failed_drill(view: &InstanceView) -> Option<String> {
+fn failed_drill(view: &InstanceView) -> Option<Remark> {
     let drill = view.drill.as_ref().filter(|drill| !drill.fault.is_empty())?;
     let fault = clean(&drill.fault);
     let (name, standby) = (&view.instance, view.standby.as_ref()?);
     if !drill.has_failed() {
-        return Some(format!("its copy on {standby} is not tested: {fault}"));
+        // An operator can give a drill more space or memory. But a proxy always needs its upstreams.
+        let is_problem = !fault.starts_with(NEEDS_NETWORK);
+        let text = format!("its copy on {standby} is not tested: {fault}");
+        return Some(Remark { code: "drill-failed", is_problem, text });
     }
     let end = if view.ordinal == 0 { ".0" } else { "" };
-    Some(format!(
+    let text = format!(
         "unprotected: its copy on {standby} did not work in a drill: {fault}. The output is in run/drill/{name}{end} in the \
          data folder there. A drill has no network. If the service or its check needs one, the copy may be good: repeat \
          its `run` with `--drill off`"
-    ))
+    );
+    Some(Remark::problem("drill-failed", text))
 }
 
 fn update(update: &Update) -> Remark {

@@ -13,6 +13,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::containers::Container;
+use hedgerow_core::service::drill::NEEDS_NETWORK;
 use hedgerow_core::service::networks::OWN;
 use hedgerow_core::service::spec::{OnIsolation, ServiceSpec};
 use hedgerow_shim::client::after;
@@ -59,8 +60,7 @@ pub(super) enum DrillError {
     Ended(Exit),
     /// The copy was restored and started. Because of the first words, `Drill::has_failed` does not count this.
     #[error(
-        "a drill needs a service that works without a network, and this one probably needs another service (`run \
-         --drill off` ends its drills): {0}"
+        "{NEEDS_NETWORK}, and this one probably needs another service (`run --drill off` ends its drills): {0}"
     )]
     NoNetwork(Exit),
 }
