@@ -294,12 +294,19 @@ impl Facts<'_> {
             ),
             false => (format!("down for {time}"), "its power and network"),
         };
+        let text =
+            if name == board.name { text } else { format!("{text} (it is named {})", board.name) };
         let mut problem = MeshProblem::new("board-down", &name, text).with_impact(impact);
         if let Some(master) =
             self.status.master.as_ref().filter(|it| it.voters.contains(&board.name))
             && matches!(master.why, Reason::Master(MasterReason::OneLossFromStop { .. }))
         {
             problem.text.push_str("; if one more voter fails, nothing can be changed");
+        }
+        if let Some([voter]) = self.status.master.as_ref().map(|it| &it.voters[..])
+            && self.is_witness(&board.node)
+        {
+            problem.text = format!("{}; if {voter} crashes, no board takes over", problem.text);
         }
         if let Some(power) = board.power.as_ref().filter(|it| it.phase != PowerPhase::Awake) {
             problem.text = format!("{}; it {}", problem.text, power.why);

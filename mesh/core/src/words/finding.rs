@@ -111,7 +111,9 @@ impl fmt::Display for StandbyFinding {
                 )
             }
             Self::Fetching => f.write_str("holds its state, and is getting its images ready"),
-            Self::NotFilled => f.write_str("is the standby, but does not hold a usable state yet"),
+            Self::NotFilled => {
+                f.write_str("is the standby, but its copy is incomplete or out of date")
+            }
         }
     }
 }

@@ -97,7 +97,7 @@ impl Explain for ServiceReason {
             Self::Down(active) => write!(
                 f,
                 "its board {active} is down, and no other board that is up may take over; the \
-                 service runs again when {active} returns"
+                 service runs again when {active} returns. `{hedgerow} recover` can use an older copy, if a board has one"
             ),
             Self::StateLost(active) => {
                 write!(f, "its state on {active} is lost; its standby takes over, if there is one with a usable copy")
@@ -170,6 +170,7 @@ write!(f, "{exit} until its board reaches the standby or a master")
                 "unprotected: its standby is not up; another board replaces it if it stays away",
             ),
             Self::StandbyAwayNoRoom(why) if why == STANDBY_REBOOTS => write!(f, "unprotected while {why}"),
+            Self::StandbyAwayNoRoom(why) if why == NO_OTHER_BOARD => f.write_str("unprotected until its standby is up again"),
             Self::StandbyAwayNoRoom(reasons) => write!(
                 f,
                 "unprotected: its standby is not up, and no other board has capacity to replace it ({reasons}); add a \

@@ -168,7 +168,7 @@ impl Facts<'_> {
         let problem = |code, text: &str| entry(code, view, text).with_next(about("why"));
         let (is_problem, new) = match assessment {
             Assessment::Fails(how) => (true, failing(how)),
-            _ if record.keeps_failing => (true, failing("it has ended repeatedly")),
+            _ if record.keeps_failing => (true, failing("it has failed repeatedly")),
             Assessment::Healthy => return,
             Assessment::InTransition
                 if awaits_lease(it) && record.without_lease > LEASE_TIMEOUT =>

@@ -139,6 +139,15 @@ fn what_an_operator_has_chosen_is_not_wrong() {
 }
 
 #[test]
+fn a_dead_board_is_named_also_if_its_replacement_has_that_name() {
+    let mut fixture = Fixture::of(3).without(1);
+    fixture.status.nodes[2].name = "b1".to_owned();
+    let problem = &fixture.diagnose().problems[0];
+    assert_eq!(problem.subject, id(1).short());
+    assert!(problem.text.contains("it is named b1"), "{}", problem.text);
+}
+
+#[test]
 fn a_drained_board_is_missed_if_a_service_still_ran_there() {
     let mut fixture =
         Fixture::of(3).without(0).with("web", "down", ServiceReason::Down("b0".into()));
@@ -270,6 +279,14 @@ fn a_witness_that_is_alone_does_not_advise_a_recovery() {
     assert!(advises(&fixture));
     fixture.findings.push(BoardFinding::notice(BoardFinding::WITNESS, id(0), String::new()));
     assert!(!advises(&fixture));
+}
+
+#[test]
+fn a_witness_that_has_lost_its_vote_leaves_a_warning() {
+    let mut fixture = Fixture::of(3).without(2);
+    fixture.findings.push(BoardFinding::notice(BoardFinding::WITNESS, id(2), String::new()));
+    fixture.master().voters = vec!["b0".to_owned()];
+    assert!(fixture.diagnose().problems[0].text.ends_with("if b0 crashes, no board takes over"));
 }
 
 #[test]
