@@ -11,7 +11,7 @@ mod clients;
 #[cfg(feature = "containers")]
 mod containers;
 pub(crate) mod data;
-mod drills;
+pub(crate) mod drills;
 mod error;
 pub(crate) mod everywhere;
 mod freezer;

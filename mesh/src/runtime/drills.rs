@@ -41,6 +41,9 @@ const WEAR_BYTES_PER_S: u64 = (2 << 30) / (24 * 3600);
 const PAUSE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// If the node does not ask about an instance for this time, this board is not its standby.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+/// How the fault of a drill begins that leaves an operator nothing to fix, as with a proxy. Other boards read this text.
+pub(crate) const ONLY_NEEDS_NETWORK: &str =
+    "a drill needs a service that works without a network. This one writes no data";
 
 /// The drills of this board.
 #[derive(Debug)]
@@ -148,7 +151,8 @@ impl Drills {
             run::drill(&self.home, self.backends.clone(), job, store, &self.cancelled, &written);
         // The disk may have failed since the last check.
         let outcome = outcome.map_err(|why| why.unless_disk_fails(probe(&self.home)));
-        let lacked_network = matches!(outcome, Err(DrillError::NoNetwork(_)));
+        let lacked_network =
+            matches!(outcome, Err(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
         let (ended, fault, pause) = match outcome {
             _ if self.cancelled.load(Ordering::Acquire) => return,
             Ok(Outcome::NoCopy) => return,

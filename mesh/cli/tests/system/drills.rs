@@ -84,7 +84,5 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
             why.contains("another service") && why.contains("exit code 7") && it["ready"] == true
         })
     });
-    let problems = founder.status().unwrap()["problems"].to_string();
-    assert!(!problems.contains("drill-failed"), "{problems}");
     founder.json(&["failover", "app"]);
 }

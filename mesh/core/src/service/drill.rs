@@ -19,9 +19,6 @@ const HARMLESS: [&str; 2] = ["/etc/", "/usr/"];
 /// How the fault of a drill begins that its board could not hold. A fault has no code, so these texts are part of the
 /// wire format.
 const NOT_HELD: [&str; 2] = ["a drill needs ", "the standby has too little free memory"];
-/// How the fault begins if the copy has started, but the service needs another one.
-#[doc(hidden)]
-pub const NEEDS_NETWORK: &str = "a drill needs a service that works without a network";
 
 /// The result of a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

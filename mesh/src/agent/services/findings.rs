@@ -10,7 +10,6 @@ use hedgerow_core::interface::reason::{BoardReason, Reason};
 use hedgerow_core::interface::views::{FsyncState, ServiceState};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
-use hedgerow_core::service::drill::NEEDS_NETWORK;
 use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::members::MEMBERS_MAX;
@@ -27,6 +26,7 @@ use crate::board::home::Home;
 use crate::board::home::{FEDERATION, GATEWAY_FAULT};
 use crate::copies::compression::DeltaView;
 use crate::copies::{in_place, limit, scrub};
+use crate::runtime::drills::ONLY_NEEDS_NETWORK;
 use crate::runtime::write_log;
 
 /// No file below these paths outlives a reboot.
@@ -392,8 +392,7 @@ fn failed_drill(view: &InstanceView) -> Option<Remark> {
     let fault = clean(&drill.fault);
     let (name, standby) = (&view.instance, view.standby.as_ref()?);
     if !drill.has_failed() {
-        // An operator can give a drill more space or memory. But a proxy always needs its upstreams.
-        let is_problem = !fault.starts_with(NEEDS_NETWORK);
+        let is_problem = !fault.starts_with(ONLY_NEEDS_NETWORK);
         let text = format!("its copy on {standby} is not tested: {fault}");
         return Some(Remark { code: "drill-failed", is_problem, text });
     }

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::error::Error;
+use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +13,9 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
-use hedgerow_core::service::containers::Container;
-use hedgerow_core::service::drill::NEEDS_NETWORK;
+use hedgerow_core::service::containers::{Container, Source};
 use hedgerow_core::service::networks::OWN;
-use hedgerow_core::service::spec::{OnIsolation, ServiceSpec};
+use hedgerow_core::service::spec::OnIsolation;
 use hedgerow_shim::client::after;
 use hedgerow_shim::judge::Judge;
 use tokio::sync::mpsc;
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
+use super::ONLY_NEEDS_NETWORK;
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
 use crate::copies::store_worker::Queue;
@@ -60,9 +61,13 @@ pub(super) enum DrillError {
     Ended(Exit),
     /// The copy was restored and started. Because of the first words, `Drill::has_failed` does not count this.
     #[error(
-        "{NEEDS_NETWORK}, and this one probably needs another service (`run --drill off` ends its drills): {0}"
+        "a drill needs a service that works without a network, and this one probably needs another service (`run \
+         --drill off` ends its drills): {0}"
     )]
     NoNetwork(Exit),
+    /// As `NoNetwork`, but damaged data cannot be the cause.
+    #[error("{ONLY_NEEDS_NETWORK}: {0}")]
+    OnlyNoNetwork(Exit),
 }
 
 impl DrillError {
@@ -72,14 +77,37 @@ impl DrillError {
     }
 
     /// The error for a copy that was restored, but did not come up.
-    fn not_up(spec: &ServiceSpec, exit: Exit) -> Self {
+    fn not_up(Job { spec, folder, .. }: &Job, exit: Exit) -> Self {
         let containers = spec.containers().unwrap_or_default().containers;
         let needs_others =
             !spec.later.access.networks.is_empty() || containers.iter().any(reaches_others);
         // No other service explains a program that cannot even be started.
         let has_started = !matches!(exit, Exit::Failed { .. });
-        if needs_others && has_started { Self::NoNetwork(exit) } else { Self::Ended(exit) }
+        if !needs_others || !has_started {
+            return Self::Ended(exit);
+        }
+        match spec.state.as_ref().is_none_or(|it| is_read_only(&folder.join(&**it), &containers)) {
+            true => Self::OnlyNoNetwork(exit),
+            false => Self::NoNetwork(exit),
+        }
     }
+}
+
+/// Whether the containers only read the volumes in this folder. The folder also has the volumes that an image declares.
+fn is_read_only(volumes: &Path, containers: &[Container]) -> bool {
+    let is_only_read = |name: OsString| {
+        let mounts = containers.iter().flat_map(|it| &it.mounts);
+        let mut mounts = mounts
+            .filter(|it| matches!(&it.source, Source::Volume(path) if Path::new(path).starts_with(&name)))
+            .peekable();
+        // Hedgerow's own entries are hidden.
+        (mounts.peek().is_some() || name.as_encoded_bytes().starts_with(b"."))
+            && mounts.all(|it| it.read_only)
+    };
+    !containers.is_empty()
+        && volumes
+            .read_dir()
+            .is_ok_and(|mut all| all.all(|it| it.is_ok_and(|it| is_only_read(it.file_name()))))
 }
 
 /// Whether the settings of a container connect it to something outside of its service.
@@ -156,8 +184,8 @@ struct Drill<'a> {
 
 impl Drill<'_> {
     async fn watch(&mut self, cancelled: &AtomicBool) -> Result<Instant, DrillError> {
-        let Job { instance, spec, .. } = self.job;
-        let not_up = |exit| DrillError::not_up(spec, exit);
+        let (job, instance) = (self.job, &self.job.instance);
+        let not_up = |exit| DrillError::not_up(job, exit);
         let (mut started, mut judge) = (false, Judge::default());
         let reserve = memory_bytes("MemTotal") / MEMORY_RESERVE_PART;
         while !cancelled.load(Ordering::Acquire) {

@@ -16,6 +16,7 @@ use hedgerow_core::words;
 
 use crate::agent::EventLine;
 use crate::agent::problems::Examined;
+use crate::runtime::drills::ONLY_NEEDS_NETWORK;
 
 /// The last state that was seen.
 #[derive(Default, Debug)]
@@ -174,6 +175,7 @@ impl Changes {
             _ => {}
         }
         if let Some(drill) = view.drill.as_ref().filter(|it| !it.fault.is_empty())
+            && !drill.fault.starts_with(ONLY_NEEDS_NETWORK)
             && std::mem::replace(&mut known.failed_drill, drill.at) != drill.at
         {
             let standby = view.standby.as_deref().unwrap_or_default();
