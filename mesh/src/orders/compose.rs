@@ -143,6 +143,11 @@ impl Orders {
         Ok(())
     }
 
+    /// After a rollback, a download of the replaced image would count as new again.
+    pub(super) fn forget_downloads(&self, service: &str) {
+        let _ = fs::remove_file(self.record_path(service, DOWNLOADS));
+    }
+
     fn downloads(&self, service: &str) -> Downloads {
         let json = fs::read(self.record_path(service, DOWNLOADS)).unwrap_or_default();
         serde_json::from_slice(&json).unwrap_or_default()

@@ -50,6 +50,7 @@ impl Orders {
         self.mention_data(&history.revisions, &target).await;
         let (number, spec) = (target.number, target.spec.clone());
         let run = Run { set_aside, ..Run::of_revision(target, format!("rollback to {number}")) };
+        self.forget_downloads(service);
         let started = self.run(&run).await?;
         if let Started::Running(view) = &started {
             edits::warn_of_gaps(self, &spec, view).await;

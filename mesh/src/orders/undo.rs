@@ -69,6 +69,7 @@ impl Orders {
         for index in 0..views.len() {
             before.push(newest(index).await);
         }
+        self.forget_downloads(service);
         let started = self.run_with_states(run, states).await?;
         // The way back needs a state of each shard.
         let mut is_kept = true;

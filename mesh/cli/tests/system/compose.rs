@@ -334,6 +334,7 @@ fn a_schedule_tries_newer_images_and_reports_each_result() {
     shop.ok("compose up -d");
     shop.hedgerow("-o json pull --schedule '0 4 29 2 *' --job shop").failure(1, "conflict");
     shop.push("VERSION=2");
+    shop.ok("compose pull");
     shop.ok("pull --schedule '0 4 29 2 *'");
     assert_eq!(version(), "\n", "nothing changes before the due time");
     shop.ok("start pull-shop");
@@ -342,6 +343,7 @@ fn a_schedule_tries_newer_images_and_reports_each_result() {
 
     shop.ok("rollback shop");
     shop.ok("start pull-shop");
+    shop.ok("compose up -d");
     assert_eq!(version(), "\n", "the rollback holds");
     shop.ok("compose pull");
     let said = shop.hedgerow("compose up -d").err;
@@ -362,4 +364,23 @@ fn a_schedule_tries_newer_images_and_reports_each_result() {
     shop.ok("pull --schedule '0 4 29 2 *' --board pi-2 --job keyless");
     shop.hedgerow("-o json start keyless").failure(1, "job-failed");
     assert!(shop.ok("logs keyless").contains("operator"));
+}
+
+#[test]
+fn a_drill_without_a_network_is_a_problem_only_if_the_data_could_be_the_cause() {
+    let Some(shop) = Home::new("sd", "").map(Project::new) else { return };
+    for (mode, list) in [("ro", "notices"), ("rw", "problems")] {
+        let needs_route = "sh -c '{ read a && read b; } </proc/net/route && exec sleep 1000'";
+        let file = format!(
+            "{{name: {mode}, services: {{web: {{image: '{IMAGE}', command: \"{needs_route}\", network_mode: host, \
+             volumes: ['./data:/data:{mode}']}}}}}}"
+        );
+        fs::write(shop.folder.join("compose.yaml"), file).unwrap();
+        shop.ok("run --drill 2s");
+        until(&format!("the drill of {mode} is among the {list}"), || {
+            let status = shop.home.boards[0].status().unwrap();
+            let mut all = status[list].as_array().into_iter().flatten();
+            all.any(|it| it["code"] == "drill-failed" && it["subject"] == mode)
+        });
+    }
 }
