@@ -100,7 +100,7 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
         for (it, revision) in listed.iter().zip(&all) {
             let changed = changes(&all, revision);
             let revoked = it.revoked.then(|| "its operator is revoked".to_owned());
-            let failed = has_failed_trial(&all, revision).then(|| "failed its trial".to_owned());
+            let failed = is_unapplied(&all, revision).then(|| "not applied".to_owned());
             let what = [Some(it.cause.clone()), failed, changed, revoked].into_iter().flatten();
             table.row(vec![
                 format!("{}{}", it.revision, if it.present { " present" } else { "" }),
@@ -117,8 +117,8 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
     })
 }
 
-/// A revision is stored before its trial. That has failed if its predecessor still ran at the next order, or runs now.
-fn has_failed_trial(all: &[Revision], it: &Revision) -> bool {
+/// A revision is stored before its trial. It was not applied if its predecessor still ran at the next order, or runs now.
+fn is_unapplied(all: &[Revision], it: &Revision) -> bool {
     let ran_afterwards = match all.iter().find(|next| next.number > it.number) {
         // A restored revision has the predecessor of the one that it repeats.
         Some(next) => next.previous.filter(|_| next.cause != "restore"),

@@ -246,7 +246,7 @@ fn pull_takes_a_newer_image_only_if_it_passes_its_trial() {
     assert_eq!(all[4]["images"], all[0]["images"], "the rollback holds");
     let listed = home.boards[0].text(&["history", "shop"]).prose();
     assert!(listed.contains("content of site") && !listed.contains("seeds"), "{listed}");
-    assert_eq!(listed.matches("failed its trial").count(), 1, "{listed}");
+    assert_eq!(listed.matches("not applied").count(), 1, "{listed}");
 
     fs::write(folder.join("compose.yaml"), SITE.replace("site:1", "site:missing")).unwrap();
     let warnings = command(&home, &folder, &["diff"]).json()["warnings"].to_string();

@@ -89,11 +89,13 @@ pub(super) async fn up(project: &Project<'_>, args: UpArgs) -> Outcome {
         && before.view.spec == live.view.spec
         && live.view.job.is_none()
     {
-        let pull = context.command("compose pull");
-        context.note(&format!(
-            "{} keeps its present version. For newer images, first run `{pull}`.",
-            project.name()
-        ));
+        if !run.kept_images.is_empty() {
+            let pull = context.command("compose pull");
+            context.note(&format!(
+                "{} keeps its present version. For newer images, first run `{pull}`.",
+                project.name()
+            ));
+        }
         if args.force_recreate {
             restart_target(context, &project.target(), None, |_| Ok(())).await?;
         } else if !live.view.is_everywhere() {
