@@ -370,9 +370,9 @@ fn a_schedule_tries_newer_images_and_reports_each_result() {
 fn a_drill_without_a_network_is_a_problem_only_if_the_data_could_be_the_cause() {
     let Some(shop) = Home::new("sd", "").map(Project::new) else { return };
     for (mode, list) in [("ro", "notices"), ("rw", "problems")] {
-        let needs_route = "sh -c '{ read a && read b; } </proc/net/route && exec sleep 1000'";
+        let needs_cable = "sh -c '[ -e /proc/sys/net/ipv4/conf/cable ] && exec sleep 1000'";
         let file = format!(
-            "{{name: {mode}, services: {{web: {{image: '{IMAGE}', command: \"{needs_route}\", network_mode: host, \
+            "{{name: {mode}, services: {{web: {{image: '{IMAGE}', command: \"{needs_cable}\", network_mode: host, \
              volumes: ['./data:/data:{mode}']}}}}}}"
         );
         fs::write(shop.folder.join("compose.yaml"), file).unwrap();
