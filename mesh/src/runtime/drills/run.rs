@@ -27,6 +27,7 @@ use super::super::{REPORTS_MAX, Reported};
 use super::ONLY_NEEDS_NETWORK;
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
+use crate::board::health::probe;
 use crate::copies::store_worker::Queue;
 use crate::runtime::backend::{Backend, Backends, Job, Run, observe};
 use crate::runtime::error::StartError;
@@ -71,8 +72,13 @@ pub(super) enum DrillError {
 }
 
 impl DrillError {
-    /// Blames the disk instead of the copy, if a probe of the disk has failed too.
+    /// Blames the disk instead of the copy, if it was full, or if a probe of it has failed too.
     pub(super) fn unless_disk_fails(self, probed: io::Result<()>) -> Self {
+        // The removal of a half-written copy frees space, so the probe passes. Errors of other threads arrive as text.
+        let full = io::Error::from(rustix::io::Errno::NOSPC);
+        if matches!(&self, Self::Sandbox(why) if why.to_string().contains(&full.to_string())) {
+            return Self::Disk(full);
+        }
         probed.err().map_or(self, Self::Disk)
     }
 
@@ -165,7 +171,9 @@ pub(super) fn drill(
         starter.run(thread, &copy, &run, State::InPlace)
     });
     tasks.block_on(async {
-        let watched = drill.watch(cancelled).await;
+        // A disk that has filled is full only until the sandbox is removed.
+        let watched =
+            drill.watch(cancelled).await.map_err(|why| why.unless_disk_fails(probe(home)));
         let _ = timeout(LEASE, drill.kill()).await;
         if let Some(fork) = &sandbox.fork {
             written.set(fork.written());
@@ -244,6 +252,15 @@ mod tests {
         assert!(after(Ok(())).has_failed());
         let read_only = after(Err(io::ErrorKind::ReadOnlyFilesystem.into()));
         assert!(!read_only.has_failed() && read_only.fault.contains("card"));
+    }
+
+    #[test]
+    fn a_disk_that_fills_during_the_copy_does_not_count_against_the_copy() {
+        let blames_disk = |path| {
+            let why = format!("could not write: {}", std::fs::write(path, "x").unwrap_err());
+            matches!(DrillError::Sandbox(why.into()).unless_disk_fails(Ok(())), DrillError::Disk(_))
+        };
+        assert!(blames_disk("/dev/full") && !blames_disk("/dev"));
     }
 
     #[test]
