@@ -33,7 +33,9 @@ use crate::copies::store_worker::Queue;
 const SHIMS: &str = "drill";
 /// The first drill waits for this time: a new service has little state yet.
 const FIRST_AFTER: Duration = Duration::from_secs(60);
-/// A drill that has failed is repeated after this time.
+/// The cause of a single failure is often gone after this time, as with a disk that was full or slow.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// The least time between the further tries.
 const RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// Drills of a state in place write this much on average: 2 GiB per day.
 const WEAR_BYTES_PER_S: u64 = (2 << 30) / (24 * 3600);
@@ -54,13 +56,13 @@ pub(super) struct Drills {
     workers: Workers,
     schedule: Mutex<Schedule>,
     cancelled: AtomicBool,
+    is_sick: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 struct Schedule {
     all: BTreeMap<Instance, Entry>,
     thread: Option<thread::JoinHandle<()>>,
-    is_sick: bool,
 }
 
 #[derive(Debug)]
@@ -68,7 +70,16 @@ struct Entry {
     order: SpecHash,
     checked_at: Instant,
     due: Instant,
+    results: Results,
+}
+
+#[derive(Debug, Default)]
+struct Results {
     last: Option<Drill>,
+    /// The result of this board that the active shows. It outlives a restart of this agent.
+    announced: Option<Drill>,
+    /// Whether the last drill has found a fault of the copy or of the disk.
+    needs_repair: bool,
     /// Whether a drill has failed, and the store has not checked its copy since.
     needs_verification: bool,
 }
@@ -83,7 +94,8 @@ impl Drills {
         let leftover = Some(sandbox::scratch(&home)).filter(|leftover| leftover.exists());
         let thread = leftover.and_then(|leftover| spawn(move || sandbox::remove(&leftover)));
         let schedule = Mutex::new(Schedule { thread, ..Schedule::default() });
-        Arc::new(Self { home, backends, workers, schedule, cancelled: AtomicBool::new(false) })
+        let (cancelled, is_sick) = Default::default();
+        Arc::new(Self { home, backends, workers, schedule, cancelled, is_sick })
     }
 
     /// Called when this board is the standby of a service and could start it. Reports the last drill, and begins the
@@ -95,8 +107,7 @@ impl Drills {
         store: Option<Queue>,
     ) {
         let Some(every) = job.spec.drill_every() else { return };
-        let (Schedule { all, thread, is_sick }, now) =
-            (&mut *locked(&self.schedule), Instant::now());
+        let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
         all.retain(|instance, entry| {
             now < entry.checked_at + FORGOTTEN_AFTER
                 && (*instance != job.instance || entry.order == order)
@@ -105,15 +116,14 @@ impl Drills {
             order,
             checked_at: now,
             due: now + every.min(FIRST_AFTER),
-            last: None,
-            needs_verification: false,
+            results: Results::default(),
         };
         let entry = all.entry(job.instance.clone()).or_insert(first);
         entry.checked_at = now;
-        if let Some(last) = &entry.last {
+        if let Some(last) = &entry.results.last {
             self.workers.report(&job.instance, Report::Drilled(last.clone()));
         }
-        if !*is_sick
+        if !self.is_sick.load(Ordering::Acquire)
             && entry.due <= now
             && thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
         {
@@ -129,12 +139,20 @@ impl Drills {
         schedule
             .all
             .get_mut(instance)
-            .is_some_and(|entry| std::mem::take(&mut entry.needs_verification))
+            .is_some_and(|entry| std::mem::take(&mut entry.results.needs_verification))
+    }
+
+    /// Notes the result that the active of an instance shows.
+    pub(super) fn set_announced(&self, instance: &Instance, drill: Option<&Drill>) {
+        if let Some(entry) = locked(&self.schedule).all.get_mut(instance) {
+            entry.results.announced =
+                drill.filter(|it| it.node == self.backends.shims.node).cloned();
+        }
     }
 
     /// A sick board holds no drill: a failure would say nothing about the copy.
     pub(super) fn set_sick(&self, is_sick: bool) {
-        locked(&self.schedule).is_sick = is_sick;
+        self.is_sick.store(is_sick, Ordering::Release);
         if is_sick {
             self.cancel();
         }
@@ -151,34 +169,56 @@ impl Drills {
             run::drill(&self.home, self.backends.clone(), job, store, &self.cancelled, &written);
         // The disk may have failed since the last check.
         let outcome = outcome.map_err(|why| why.unless_disk_fails(probe(&self.home)));
-        let lacked_network =
-            matches!(outcome, Err(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
-        let (ended, fault, pause) = match outcome {
+        let (ended, error) = match outcome {
             _ if self.cancelled.load(Ordering::Acquire) => return,
             Ok(Outcome::NoCopy) => return,
-            Ok(Outcome::Works(since)) => (since, String::new(), every),
-            Err(why) => (Instant::now(), why.to_string(), every.min(RETRY_DELAY)),
+            Ok(Outcome::Works(since)) => (since, None),
+            Err(why) => (Instant::now(), Some(why)),
         };
         let took_ms = u32::try_from((ended - began).as_millis()).unwrap_or(u32::MAX);
-        match fault.is_empty() {
-            true => tracing::info!(%instance, took_ms, "its copy has passed a drill"),
-            false => tracing::warn!(%instance, "its copy did not work in a drill: {fault}"),
+        match &error {
+            None => tracing::info!(%instance, took_ms, "its copy has passed a drill"),
+            Some(why) => tracing::warn!(%instance, "its copy did not work in a drill: {why}"),
         }
-        let (node, fault) = (self.backends.shims.node, Text::capped(&fault));
-        let drill = Drill { node, at: unix_now(), took_ms, fault };
-        // The operator's interval counts, and `status` must not show a failure long after its repair.
-        let is_bound = job.spec.later.drill_ms.is_some() || drill.has_failed();
-        let pause = pause.max(pause_for_wear(written.get(), is_bound.then_some(every)));
+        let fault = Text::capped(&error.as_ref().map(ToString::to_string).unwrap_or_default());
+        let drill = Drill { node: self.backends.shims.node, at: unix_now(), took_ms, fault };
+        // The operator's interval counts.
+        let for_wear = pause_for_wear(written.get(), job.spec.later.drill_ms.map(|_| every));
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
-            entry.needs_verification = !drill.fault.is_empty() && !lacked_network;
-            // A drill that could not be held must not hide a failure.
-            let was_held = drill.fault.is_empty() || drill.has_failed() || lacked_network;
-            let drill =
-                entry.last.take().filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
-            (entry.due, entry.last) = (Instant::now() + pause, Some(drill.clone()));
+            let (drill, pause) = entry.results.record(drill, error.as_ref(), every, for_wear);
+            entry.due = Instant::now() + pause;
             self.workers.report(instance, Report::Drilled(drill));
         }
+    }
+}
+
+impl Results {
+    /// Returns the result to report, and the time until the next drill.
+    fn record(
+        &mut self,
+        drill: Drill,
+        error: Option<&DrillError>,
+        every: Duration,
+        for_wear: Duration,
+    ) -> (Drill, Duration) {
+        let lacked_network =
+            matches!(error, Some(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
+        let needs_repair = drill.has_failed() || matches!(error, Some(DrillError::Disk(_)));
+        let is_repeated = std::mem::replace(&mut self.needs_repair, needs_repair);
+        let pause = match error {
+            None => every.max(for_wear),
+            Some(_) if !needs_repair => every.min(RETRY_DELAY).max(for_wear),
+            // `status` must not show a fault long after its repair.
+            Some(_) if is_repeated => RETRY_DELAY.max(for_wear).min(every),
+            Some(_) => every.min(FIRST_RETRY_DELAY),
+        };
+        self.needs_verification = error.is_some() && !lacked_network;
+        // A drill that could not be held must not hide a failure.
+        let was_held = error.is_none() || drill.has_failed() || lacked_network;
+        let before = self.last.take().or(self.announced.take());
+        let drill = before.filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
+        (self.last.insert(drill).clone(), pause)
     }
 }
 
@@ -194,7 +234,45 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>>
 
 #[cfg(test)]
 mod tests {
+    use hedgerow_core::base::id::Keypair;
+
     use super::*;
+
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+
+    /// Records a daily drill of a large copy.
+    fn record(results: &mut Results, error: Option<&DrillError>) -> (Drill, Duration) {
+        let fault = Text::capped(&error.map(ToString::to_string).unwrap_or_default());
+        let drill = Drill { node: Keypair::from_seed(&[1; 32]).public(), at: 1, took_ms: 1, fault };
+        results.record(drill, error, DAY, DAY * 10)
+    }
+
+    fn bad_copy_and_bad_disk() -> [DrillError; 2] {
+        let disk = DrillError::Disk(std::io::ErrorKind::StorageFull.into());
+        [DrillError::Sandbox("a chunk is damaged".to_owned().into()), disk]
+    }
+
+    #[test]
+    fn only_the_first_fault_in_a_row_is_retried_soon() {
+        for error in &bad_copy_and_bad_disk() {
+            let mut results = Results::default();
+            let pauses =
+                [Some(error), Some(error), None, Some(error)].map(|it| record(&mut results, it).1);
+            assert_eq!(pauses, [FIRST_RETRY_DELAY, DAY, DAY * 10, FIRST_RETRY_DELAY]);
+        }
+    }
+
+    #[test]
+    fn a_full_disk_hides_no_failure_from_before_a_restart() {
+        let [copy, disk] = bad_copy_and_bad_disk();
+        let announced = Some(record(&mut Results::default(), Some(&copy)).0);
+        let mut results = Results { announced: announced.clone(), ..Results::default() };
+        assert!(record(&mut results, Some(&disk)).0.has_failed());
+        assert!(!record(&mut results, None).0.has_failed());
+        // The active may not know of the pass yet.
+        results.announced = announced;
+        assert!(!record(&mut results, Some(&disk)).0.has_failed());
+    }
 
     #[test]
     fn a_large_copy_is_drilled_less_often() {

@@ -30,9 +30,13 @@ struct Standby {
 }
 
 impl Workloads {
-    /// Reads the health of this board, and its roles in the placement table. Call it before a check.
-    pub(crate) fn follow_standbys(&self, node: &Node) {
+    /// Ends a drill as soon as this board is sick. Such a board may lose its roles, and then has no further check.
+    pub(crate) fn follow_health(&self, node: &Node) {
         self.drills.set_sick(node.members().is_sick(&node.id()));
+    }
+
+    /// Reads the roles of this board in the placement table. Call it before a check.
+    pub(crate) fn follow_standbys(&self, node: &Node) {
         let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
         let mut all = locked(&self.standbys.0);
         let before = std::mem::take(&mut *all);
@@ -42,6 +46,9 @@ impl Workloads {
             let standby =
                 Standby { active: row.active, is_stopped: row.retiring, ready_in, reserved };
             all.insert(row.instance(), standby);
+            let serving = node.directory().serving(&row.instance());
+            self.drills
+                .set_announced(&row.instance(), serving.and_then(|it| it.later.drill.as_ref()));
         }
     }
 }

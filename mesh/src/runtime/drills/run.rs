@@ -38,6 +38,8 @@ const KILL_BOUND: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A drill ends if less than this part of the memory is free. Otherwise the kernel might kill a real service.
 const MEMORY_RESERVE_PART: u64 = 10;
+/// With less free space, a service may have failed because of the disk. PostgreSQL removes a half-written file of 16 MiB.
+const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// Why a copy has not passed a drill.
 #[derive(Debug, thiserror::Error)]
@@ -172,8 +174,8 @@ pub(super) fn drill(
     });
     tasks.block_on(async {
         // A disk that has filled is full only until the sandbox is removed.
-        let watched =
-            drill.watch(cancelled).await.map_err(|why| why.unless_disk_fails(probe(home)));
+        let probed = || check_space(home, FREE_BYTES_MIN).and_then(|()| probe(home));
+        let watched = drill.watch(cancelled).await.map_err(|why| why.unless_disk_fails(probed()));
         let _ = timeout(LEASE, drill.kill()).await;
         if let Some(fork) = &sandbox.fork {
             written.set(fork.written());
@@ -181,6 +183,13 @@ pub(super) fn drill(
         }
         watched.map(Outcome::Works)
     })
+}
+
+/// The probe writes as root, so it may use reserved blocks that the service does not get.
+fn check_space(home: &Path, bytes_min: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(home)?;
+    let is_full = disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes_min;
+    if is_full { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
 }
 
 struct Drill<'a> {
@@ -261,6 +270,7 @@ mod tests {
             matches!(DrillError::Sandbox(why.into()).unless_disk_fails(Ok(())), DrillError::Disk(_))
         };
         assert!(blames_disk("/dev/full") && !blames_disk("/dev"));
+        assert_eq!([u64::MAX, 1].map(|it| check_space(Path::new("."), it).is_ok()), [false, true]);
     }
 
     #[test]

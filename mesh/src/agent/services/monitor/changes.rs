@@ -179,7 +179,8 @@ impl Changes {
             && std::mem::replace(&mut known.failed_drill, drill.at) != drill.at
         {
             let standby = view.standby.as_deref().unwrap_or_default();
-            let text = format!("the copy of {name} on {standby} failed its drill: {}", drill.fault);
+            let result = if drill.has_failed() { "failed its drill" } else { "was not tested" };
+            let text = format!("the copy of {name} on {standby} {result}: {}", drill.fault);
             emit("drill-failed", standby, text);
         }
         let is_reverted = matches!(view.update, Some(Update::Reverted(_)));
