@@ -129,8 +129,7 @@ pub(crate) async fn restore(context: &Context, args: RestoreArgs) -> Outcome {
         }
     };
     context.show(&done, |done| done.to_text(context, &place))?;
-    let lines: String =
-        done.failed.iter().map(|(name, why)| format!("\n  {name}: {why}")).collect();
+    let lines = failure_lines(&done.failed);
     let advice = if args.to.is_none() { RETRY } else { "" };
     let message = format!("these services were not restored:{lines}{advice}");
     if done.failed.is_empty() {
@@ -208,6 +207,16 @@ async fn into_mesh(
     Ok(())
 }
 
+/// One line for each cause, with all services that share it.
+fn failure_lines(failed: &BTreeMap<String, String>) -> String {
+    let mut causes = BTreeMap::<&str, Vec<&str>>::new();
+    for (name, why) in failed {
+        causes.entry(why).or_default().push(name);
+    }
+    let lines = causes.iter().map(|(why, names)| format!("\n  {}: {why}", names.join(", ")));
+    BTreeSet::from_iter(lines).into_iter().collect()
+}
+
 fn names<'a>(services: impl Iterator<Item = &'a Chosen>) -> String {
     services.map(|it| &*it.name).collect::<Vec<_>>().join(", ")
 }
@@ -233,5 +242,17 @@ impl Done {
             text += &format!(" {}", states::way_back(context, &self.replaced));
         }
         text::wrap(&text, 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn services_with_the_same_error_share_a_line() {
+        let failed = [("blog", "no master"), ("db", "damaged"), ("wiki", "no master")];
+        let failed = failed.map(|(name, why)| (name.to_owned(), why.to_owned())).into();
+        assert_eq!(failure_lines(&failed), "\n  blog, wiki: no master\n  db: damaged");
     }
 }
