@@ -18,6 +18,9 @@ use crate::operations::states::export::{self, Archived};
 use crate::operations::states::output::is_stdout;
 use crate::operations::states::{At, ask, at};
 
+const GIVEN_STATES: &str = "A state 0.NUMBER comes from an import, a backup or an update. It is \
+                            listed last, whatever its time.";
+
 /// Lists the states of a service that can be restored, with their times and boards.
 ///
 /// # Errors
@@ -78,6 +81,11 @@ fn to_text(listed: &StatesView) -> String {
         ),
         false => table.render(),
     };
+    if listed.states.iter().any(|it| matches!(it.state.parse(), Ok(At::State(id)) if id.is_given()))
+    {
+        text += &wrap(GIVEN_STATES, 2);
+        text.push('\n');
+    }
     if !listed.silent.is_empty() {
         let silent = listed.silent.join(", ");
         text += &wrap(&format!("No answer from {silent}: there may be more states."), 2);
@@ -159,7 +167,7 @@ mod tests {
             role: role.to_owned(),
             pinned,
         };
-        let listed = StatesView {
+        let mut listed = StatesView {
             service: "notes".to_owned(),
             states: vec![
                 state("16.40", "pi-1", "active", Some(1_798_030_805), false),
@@ -179,5 +187,12 @@ mod tests {
             "{text}"
         );
         assert!(lines[3].contains("pi-3"), "{text}");
+
+        listed.states.push(state("0.8815263748190237461", "pi-1", "active", None, false));
+        let text = to_text(&listed);
+        assert!(
+            text.contains("\nA state 0.NUMBER comes") && text.contains("\nNo answer"),
+            "{text}"
+        );
     }
 }
