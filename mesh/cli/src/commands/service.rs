@@ -26,6 +26,7 @@ use crate::base::exit::Outcome;
 use crate::base::output::Ran;
 use crate::base::text;
 use crate::operations::service::choices::Choices;
+use crate::operations::service::logs::show_last_output;
 use crate::operations::service::{addresses, head, show_stuck, started_result, to_text};
 use crate::operations::target;
 
@@ -72,6 +73,7 @@ pub(crate) async fn run(
     {
         started = context.orders().run(&run).await;
     }
+    show_last_output(context, started.as_ref().err()).await;
     let started = show_stuck(context, started)?;
     // A service that has a port or an address needs no hint on how to reach it.
     let without_address = match &started {

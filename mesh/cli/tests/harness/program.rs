@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use hedgerow_testkit::{Board, Outcome, finish};
+
 /// The path of the program.
 pub(crate) const HEDGEROW: &str = env!("CARGO_BIN_EXE_hedgerow");
 
@@ -23,4 +25,12 @@ pub(crate) fn assert_fits_screen(text: &str) {
 /// The permission bits of a file.
 pub(crate) fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+/// Runs a file at a terminal, and types `answer`.
+pub(crate) fn at_terminal(board: &Board, file: &str, answer: &str) -> Outcome {
+    let line = format!("{HEDGEROW} --home {} run {file}", board.home.display());
+    let mut terminal = Command::new("script");
+    terminal.args(["-qec", &line, "/dev/null"]);
+    finish(terminal, answer)
 }

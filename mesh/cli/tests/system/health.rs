@@ -3,11 +3,11 @@
 use std::fs;
 use std::net::TcpStream;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, has_programs, until};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::program::HEDGEROW;
+use crate::harness::program::{HEDGEROW, at_terminal};
 
 /// Answers over HTTP with the status that the file `status` in its folder names, or with 200.
 const HTTP_SERVER: &str = r#"
@@ -127,4 +127,22 @@ fn a_health_command_runs_as_a_part_of_its_service() {
     });
     fs::remove_file(folder.join("hang")).unwrap();
     until("it works again", || endpoint(&founder).is_some());
+}
+
+#[test]
+fn only_a_terminal_gets_the_last_output_of_a_service_that_does_not_start() {
+    if !has_programs(&["script"]) {
+        return;
+    }
+    let board = Board::founder(HEDGEROW);
+    let text = r#"command = ["/bin/sh", "-c", "seq -f line-%g 9 >&2; exit 3"]"#;
+    let shown = at_terminal(&board, &file(&board, &format!("name = 'first'\n{text}")), "");
+    assert_eq!(shown.code, Some(1), "{shown:?}");
+    assert!(
+        shown.out.contains("The last output of first:") && shown.out.contains(" line-9"),
+        "{shown:?}"
+    );
+    assert!(!shown.out.contains("line-2"), "{shown:?}");
+    let piped = board.text(&["run", &file(&board, &format!("name = 'second'\n{text}"))]);
+    assert!(piped.code == Some(1) && !piped.err.contains("last output"), "{piped:?}");
 }

@@ -14,6 +14,7 @@ use crate::base::output::OrderResult;
 use crate::base::text::{print_stderr, wrap};
 use crate::commands::service::{question, show_started};
 use crate::operations::service::lifecycle::restart_target;
+use crate::operations::service::logs::show_last_output;
 use crate::operations::service::{RecordedOptions, show_stuck};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -189,6 +190,7 @@ pub(super) async fn order(project: &Project<'_>, run: &mut Run) -> Outcome<Start
     {
         started = context.orders().up(name, run).await;
     }
+    show_last_output(context, started.as_ref().err()).await;
     show_stuck(context, started)
 }
 

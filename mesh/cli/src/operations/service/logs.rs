@@ -3,6 +3,7 @@
 //! First the stored lines of all boards are fetched, and merged by time. With `--follow`, each instance is then
 //! followed from its last line.
 
+mod failure;
 mod follow;
 mod print;
 mod reader;
@@ -17,6 +18,7 @@ use hedgerow_core::service::order::Instance;
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 
+pub(crate) use self::failure::show_last_output;
 use self::follow::{Follower, MeshView};
 pub(crate) use self::print::Sent;
 use self::print::{Format, Origin, Printer};

@@ -1,20 +1,11 @@
 //! `run` after `rm` continues with the data, and `show --to` gives the present files.
 
 use std::fs;
-use std::process::Command;
 
-use hedgerow_testkit::{Board, Outcome, finish, has_programs, until};
+use hedgerow_testkit::{Board, has_programs, until};
 
 use super::{Site, content};
-use crate::harness::program::HEDGEROW;
-
-/// Runs a file at a terminal, and types `answer`.
-fn at_terminal(board: &Board, file: &str, answer: &str) -> Outcome {
-    let line = format!("{HEDGEROW} --home {} run {file}", board.home.display());
-    let mut terminal = Command::new("script");
-    terminal.args(["-qec", &line, "/dev/null"]);
-    finish(terminal, answer)
-}
+use crate::harness::program::{HEDGEROW, at_terminal};
 
 #[test]
 fn each_shard_continues_with_its_data_if_the_operator_wants_that() {

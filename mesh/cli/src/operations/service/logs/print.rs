@@ -51,10 +51,10 @@ struct Entry<'a> {
 #[schemars(rename = "LogLine")]
 pub(crate) struct Sent {
     /// When it was written, unix milliseconds. 0: unknown.
-    at_ms: i64,
+    pub(super) at_ms: i64,
     instance: String,
     /// None: a process or the supervisor has written it.
-    container: Option<String>,
+    pub(super) container: Option<String>,
     /// `out` or `err`.
     stream: String,
     /// Without colours and control characters.
