@@ -78,7 +78,7 @@ struct Results {
     last: Option<Drill>,
     /// The result of this board that the active shows. It outlives a restart of this agent.
     announced: Option<Drill>,
-    /// Whether the last drill has found a fault of the copy or of the disk.
+    /// Whether `last` shows a fault of the copy or of the disk.
     needs_repair: bool,
     /// Whether a drill has failed, and the store has not checked its copy since.
     needs_verification: bool,
@@ -204,6 +204,10 @@ impl Results {
     ) -> (Drill, Duration) {
         let lacked_network =
             matches!(error, Some(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
+        // A drill that could not be held must not hide a failure.
+        let was_held = error.is_none() || drill.has_failed() || lacked_network;
+        let before = self.last.take().or(self.announced.take());
+        let drill = before.filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
         let needs_repair = drill.has_failed() || matches!(error, Some(DrillError::Disk(_)));
         let is_repeated = std::mem::replace(&mut self.needs_repair, needs_repair);
         let pause = match error {
@@ -214,10 +218,6 @@ impl Results {
             Some(_) => every.min(FIRST_RETRY_DELAY),
         };
         self.needs_verification = error.is_some() && !lacked_network;
-        // A drill that could not be held must not hide a failure.
-        let was_held = error.is_none() || drill.has_failed() || lacked_network;
-        let before = self.last.take().or(self.announced.take());
-        let drill = before.filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
         (self.last.insert(drill).clone(), pause)
     }
 }
@@ -260,6 +260,13 @@ mod tests {
                 [Some(error), Some(error), None, Some(error)].map(|it| record(&mut results, it).1);
             assert_eq!(pauses, [FIRST_RETRY_DELAY, DAY, DAY * 10, FIRST_RETRY_DELAY]);
         }
+    }
+
+    #[test]
+    fn a_failure_is_retried_daily_also_if_a_retry_lacks_memory() {
+        let ([copy, _], mut results) = (bad_copy_and_bad_disk(), Results::default());
+        record(&mut results, Some(&copy));
+        assert_eq!(record(&mut results, Some(&DrillError::NoMemory)).1, DAY);
     }
 
     #[test]
