@@ -142,11 +142,10 @@ impl Drills {
             .is_some_and(|entry| std::mem::take(&mut entry.results.needs_verification))
     }
 
-    /// Notes the result that the active of an instance shows.
-    pub(super) fn set_announced(&self, instance: &Instance, drill: Option<&Drill>) {
+    /// Notes the result that the active of an instance shows, and the version that it runs.
+    pub(super) fn set_announced(&self, instance: &Instance, shown: Option<(SpecHash, &Drill)>) {
         if let Some(entry) = locked(&self.schedule).all.get_mut(instance) {
-            entry.results.announced =
-                drill.filter(|it| it.node == self.backends.shims.node).cloned();
+            entry.set_announced(shown.filter(|(_, it)| it.node == self.backends.shims.node));
         }
     }
 
@@ -190,6 +189,14 @@ impl Drills {
             entry.due = Instant::now() + pause;
             self.workers.report(instance, Report::Drilled(drill));
         }
+    }
+}
+
+impl Entry {
+    /// During an update, the active still shows the result of the former version.
+    fn set_announced(&mut self, shown: Option<(SpecHash, &Drill)>) {
+        self.results.announced =
+            shown.filter(|(order, _)| *order == self.order).map(|(_, drill)| drill.clone());
     }
 }
 
@@ -279,6 +286,18 @@ mod tests {
         // The active may not know of the pass yet.
         results.announced = announced;
         assert!(!record(&mut results, Some(&disk)).0.has_failed());
+    }
+
+    #[test]
+    fn a_new_version_does_not_inherit_the_failure_of_the_former_one() {
+        let ([copy, disk], now) = (bad_copy_and_bad_disk(), Instant::now());
+        let failed = record(&mut Results::default(), Some(&copy)).0;
+        let shows_failure = |order| {
+            let mut entry = Entry { order, checked_at: now, due: now, results: Results::default() };
+            entry.set_announced(Some(([1; 32], &failed)));
+            record(&mut entry.results, Some(&disk)).0.has_failed()
+        };
+        assert_eq!([[1; 32], [2; 32]].map(shows_failure), [true, false]);
     }
 
     #[test]

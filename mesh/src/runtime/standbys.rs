@@ -47,8 +47,8 @@ impl Workloads {
                 Standby { active: row.active, is_stopped: row.retiring, ready_in, reserved };
             all.insert(row.instance(), standby);
             let serving = node.directory().serving(&row.instance());
-            self.drills
-                .set_announced(&row.instance(), serving.and_then(|it| it.later.drill.as_ref()));
+            let shown = serving.and_then(|it| Some((it.spec, it.later.drill.as_ref()?)));
+            self.drills.set_announced(&row.instance(), shown);
         }
     }
 }
