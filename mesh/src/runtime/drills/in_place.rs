@@ -67,7 +67,7 @@ impl Origin<'_> {
             return Ok(None);
         }
         let size = fstatvfs(&disk).map(|it| it.f_blocks.saturating_mul(it.f_frsize))?;
-        let reserve = RESERVE_BYTES.min(size / RESERVE_PART);
+        let reserve = fork_reserve(size);
         let rows = totals.entries * ENTRY_ROW_BYTES + totals.chunks * CHUNK_ROW_BYTES;
         check_space(&disk, rows + reserve)?;
         let [store, service, scratch] = [self.store, self.service, scratch].map(Path::to_owned);
@@ -160,6 +160,11 @@ impl Origin<'_> {
         let path = root.path(slot.number)?.unwrap_or_default();
         find_chunk(&self.queue, state, (slot, id), &String::from_utf8_lossy(&path))
     }
+}
+
+/// The bytes that a fork leaves free on a disk of this size. No drill of a state begins with less.
+pub(super) fn fork_reserve(disk_bytes: u64) -> u64 {
+    RESERVE_BYTES.min(disk_bytes / RESERVE_PART)
 }
 
 fn copy_bytes(totals: &Totals) -> u64 {

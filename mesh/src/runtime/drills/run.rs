@@ -25,6 +25,7 @@ use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::ONLY_NEEDS_NETWORK;
+use super::in_place::fork_reserve;
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
 use crate::board::health::probe;
@@ -174,7 +175,7 @@ pub(super) fn drill(
     });
     tasks.block_on(async {
         // A disk that has filled is full only until the sandbox is removed.
-        let probed = || check_space(home, FREE_BYTES_MIN).and_then(|()| probe(home));
+        let probed = || check_space(home).and_then(|()| probe(home));
         let watched = drill.watch(cancelled).await.map_err(|why| why.unless_disk_fails(probed()));
         let _ = timeout(LEASE, drill.kill()).await;
         if let Some(fork) = &sandbox.fork {
@@ -186,10 +187,15 @@ pub(super) fn drill(
 }
 
 /// The probe writes as root, so it may use reserved blocks that the service does not get.
-fn check_space(home: &Path, bytes_min: u64) -> io::Result<()> {
+fn check_space(home: &Path) -> io::Result<()> {
     let disk = rustix::fs::statvfs(home)?;
-    let is_full = disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes_min;
-    if is_full { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+    if is_full(free, size) { Err(rustix::io::Errno::NOSPC.into()) } else { Ok(()) }
+}
+
+/// Space that is enough to begin a drill must not excuse its failure. Otherwise no drill on a small disk could ever fail.
+fn is_full(free_bytes: u64, disk_bytes: u64) -> bool {
+    free_bytes < FREE_BYTES_MIN.min(fork_reserve(disk_bytes) / 2)
 }
 
 struct Drill<'a> {
@@ -270,7 +276,15 @@ mod tests {
             matches!(DrillError::Sandbox(why.into()).unless_disk_fails(Ok(())), DrillError::Disk(_))
         };
         assert!(blames_disk("/dev/full") && !blames_disk("/dev"));
-        assert_eq!([u64::MAX, 1].map(|it| check_space(Path::new("."), it).is_ok()), [false, true]);
+        assert!(is_full(16 << 20, 8 << 30) && is_full(1 << 20, 64 << 20));
+    }
+
+    #[test]
+    fn the_space_with_which_a_drill_begins_excuses_no_failure() {
+        // Some file systems report no size.
+        for size in [0, 64 << 20, 300 << 20, 8 << 30] {
+            assert!(!is_full(fork_reserve(size), size), "{size}");
+        }
     }
 
     #[test]
