@@ -57,7 +57,7 @@ pub(super) enum DrillError {
     Disk(io::Error),
     #[error(transparent)]
     Sandbox(Box<dyn Error>),
-    #[error(transparent)]
+    #[error("a drill needs resources that the standby lacks: {0}")]
     Tasks(io::Error),
     #[error(transparent)]
     Start(#[from] StartError),

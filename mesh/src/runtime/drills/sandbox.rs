@@ -51,9 +51,10 @@ impl Sandbox {
         written: &Cell<u64>,
     ) -> Result<Option<Self>, Box<dyn Error>> {
         unshare(UnshareFlags::NEWNET | UnshareFlags::NEWNS)
-            .map_err(|error| format!("a drill needs an agent that runs as root ({error})"))?;
-        mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
-        netlink::loopback_up()?;
+            .map_err(needs("an agent that runs as root"))?;
+        mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
+            .map_err(needs("its own mounts"))?;
+        netlink::loopback_up().map_err(needs("its own network"))?;
         let mut sandbox = Self { scratch: scratch(home), fork: None };
         remove(&sandbox.scratch);
         let [upper, work] = ["upper", "work"].map(|name| sandbox.scratch.join(name));
@@ -81,18 +82,15 @@ impl Sandbox {
             }
             // The service may have run on this board. The files of that run must not show through.
             let state = top.folder(&**state)?.open_itself()?;
-            fsetxattr(
-                state,
-                hedgerow_shim::overlay::opaque_attribute(),
-                b"y",
-                XattrFlags::empty(),
-            )?;
+            fsetxattr(state, hedgerow_shim::overlay::opaque_attribute(), b"y", XattrFlags::empty())
+                .map_err(needs("extended attributes in the data folder"))?;
         }
         match job.spec.later.containers.is_empty() {
             // The program and its settings may be in the folder of the service.
-            true => overlay::mount(&job.folder, &upper, &work, &job.folder)?,
+            true => overlay::mount(&job.folder, &upper, &work, &job.folder)
+                .map_err(needs("an overlay file system"))?,
             // The writable layer of a container cannot be on an overlay.
-            false => mount_bind(&upper, &job.folder)?,
+            false => mount_bind(&upper, &job.folder).map_err(needs("its own mounts"))?,
         }
         if let Some((fork, state)) = sandbox.fork.as_mut().zip(job.spec.state.as_ref()) {
             fork.mount(&job.folder.join(&**state), cancelled)?;
@@ -106,6 +104,11 @@ impl Drop for Sandbox {
         self.fork = None;
         remove(&self.scratch);
     }
+}
+
+/// Marks an error as a lack of the board, which does not count against the copy.
+fn needs<E: Error>(what: &'static str) -> impl FnOnce(E) -> String {
+    move |error| format!("a drill needs {what} ({error})")
 }
 
 pub(super) fn scratch(home: &Path) -> PathBuf {
