@@ -447,7 +447,7 @@ impl Services {
     /// Called after each round of inputs.
     pub(super) fn watch(&mut self, node: &Node) {
         self.workloads.workers().follow_trials(node);
-        self.workloads.follow_health(node);
+        self.workloads.follow_drills(node);
         self.sweeper.watch(node);
         self.lineage.watch(node, &self.copies);
         self.assignments.watch(node);

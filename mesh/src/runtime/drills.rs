@@ -1,6 +1,7 @@
 //! Decides when a standby runs a [drill](hedgerow_core::service::drill). A board runs one at a time, and ends it when a
 //! real service starts.
 
+mod failure;
 pub(crate) mod fork;
 mod in_place;
 mod run;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::Report;
+use hedgerow_core::node::Node;
 use hedgerow_core::service::drill::Drill;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
@@ -71,13 +73,13 @@ struct Entry {
     checked_at: Instant,
     due: Instant,
     results: Results,
+    /// The stamp of the active's announcement for which a failure was repeated.
+    repeated_for: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Results {
     last: Option<Drill>,
-    /// The result of this board that the active shows. It outlives a restart of this agent.
-    announced: Option<Drill>,
     /// Whether `last` shows a fault of the copy or of the disk.
     needs_repair: bool,
     /// Whether a drill has failed, and the store has not checked its copy since.
@@ -107,16 +109,17 @@ impl Drills {
         store: Option<Queue>,
     ) {
         let Some(every) = job.spec.drill_every() else { return };
+        let last = failure::load(&self.home, &job.instance, order)
+            .filter(|it| it.node == self.backends.shims.node);
+        self.set_version(&job.instance, order);
         let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
-        all.retain(|instance, entry| {
-            now < entry.checked_at + FORGOTTEN_AFTER
-                && (*instance != job.instance || entry.order == order)
-        });
+        all.retain(|_, entry| now < entry.checked_at + FORGOTTEN_AFTER);
         let first = Entry {
             order,
             checked_at: now,
             due: now + every.min(FIRST_AFTER),
-            results: Results::default(),
+            results: Results { last, ..Results::default() },
+            repeated_for: None,
         };
         let entry = all.entry(job.instance.clone()).or_insert(first);
         entry.checked_at = now;
@@ -142,10 +145,21 @@ impl Drills {
             .is_some_and(|entry| std::mem::take(&mut entry.results.needs_verification))
     }
 
-    /// Notes the result that the active of an instance shows, and the version that it runs.
-    pub(super) fn set_announced(&self, instance: &Instance, shown: Option<(SpecHash, &Drill)>) {
-        if let Some(entry) = locked(&self.schedule).all.get_mut(instance) {
-            entry.set_announced(shown.filter(|(_, it)| it.node == self.backends.shims.node));
+    /// Forgets the drills of all other versions. A result names no version, so the active would take it for this one.
+    pub(super) fn set_version(&self, instance: &Instance, order: SpecHash) {
+        locked(&self.schedule).all.retain(|it, entry| it != instance || entry.order == order);
+    }
+
+    /// An active that has restarted knows no failure. Its service must not count as protected until the next check.
+    pub(super) fn repeat_failures(&self, node: &Node) {
+        for (instance, entry) in &mut locked(&self.schedule).all {
+            if let Some(failed) = entry.results.last.as_ref().filter(|it| it.has_failed())
+                && let Some(serving) = node.directory().serving(instance)
+                && serving.spec == entry.order
+                && entry.repeated_for.replace(serving.stamp) != Some(serving.stamp)
+            {
+                self.workers.report(instance, Report::Drilled(failed.clone()));
+            }
         }
     }
 
@@ -187,16 +201,13 @@ impl Drills {
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
             let (drill, pause) = entry.results.record(drill, error.as_ref(), every, for_wear);
             entry.due = Instant::now() + pause;
-            self.workers.report(instance, Report::Drilled(drill));
+            self.workers.report(instance, Report::Drilled(drill.clone()));
+            // The node takes this lock, and must not wait for the disk.
+            drop(schedule);
+            if let Err(error) = failure::save(&self.home, instance, order, &drill) {
+                tracing::warn!(%instance, %error, "cannot store the result of its drill");
+            }
         }
-    }
-}
-
-impl Entry {
-    /// During an update, the active still shows the result of the former version.
-    fn set_announced(&mut self, shown: Option<(SpecHash, &Drill)>) {
-        self.results.announced =
-            shown.filter(|(order, _)| *order == self.order).map(|(_, drill)| drill.clone());
     }
 }
 
@@ -213,8 +224,7 @@ impl Results {
             matches!(error, Some(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
         // A drill that could not be held must not hide a failure.
         let was_held = error.is_none() || drill.has_failed() || lacked_network;
-        let before = self.last.take().or(self.announced.take());
-        let drill = before.filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
+        let drill = self.last.take().filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
         let needs_repair = drill.has_failed() || matches!(error, Some(DrillError::Disk(_)));
         let is_repeated = std::mem::replace(&mut self.needs_repair, needs_repair);
         let pause = match error {
@@ -277,27 +287,11 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_hides_no_failure_from_before_a_restart() {
-        let [copy, disk] = bad_copy_and_bad_disk();
-        let announced = Some(record(&mut Results::default(), Some(&copy)).0);
-        let mut results = Results { announced: announced.clone(), ..Results::default() };
-        assert!(record(&mut results, Some(&disk)).0.has_failed());
-        assert!(!record(&mut results, None).0.has_failed());
-        // The active may not know of the pass yet.
-        results.announced = announced;
-        assert!(!record(&mut results, Some(&disk)).0.has_failed());
-    }
-
-    #[test]
-    fn a_new_version_does_not_inherit_the_failure_of_the_former_one() {
-        let ([copy, disk], now) = (bad_copy_and_bad_disk(), Instant::now());
-        let failed = record(&mut Results::default(), Some(&copy)).0;
-        let shows_failure = |order| {
-            let mut entry = Entry { order, checked_at: now, due: now, results: Results::default() };
-            entry.set_announced(Some(([1; 32], &failed)));
-            record(&mut entry.results, Some(&disk)).0.has_failed()
-        };
-        assert_eq!([[1; 32], [2; 32]].map(shows_failure), [true, false]);
+    fn a_full_disk_hides_no_failure() {
+        let ([copy, disk], mut results) = (bad_copy_and_bad_disk(), Results::default());
+        let errors = [Some(&copy), Some(&disk), None, Some(&disk)];
+        let has_failed = errors.map(|it| record(&mut results, it).0.has_failed());
+        assert_eq!(has_failed, [true, true, false, false]);
     }
 
     #[test]

@@ -30,8 +30,9 @@ struct Standby {
 }
 
 impl Workloads {
-    /// Ends a drill as soon as this board is sick. Such a board may lose its roles, and then has no further check.
-    pub(crate) fn follow_health(&self, node: &Node) {
+    /// Tells the drills what cannot wait for the next check. A sick board may lose its roles, and then has no further check.
+    pub(crate) fn follow_drills(&self, node: &Node) {
+        self.drills.repeat_failures(node);
         self.drills.set_sick(node.members().is_sick(&node.id()));
     }
 
@@ -46,9 +47,7 @@ impl Workloads {
             let standby =
                 Standby { active: row.active, is_stopped: row.retiring, ready_in, reserved };
             all.insert(row.instance(), standby);
-            let serving = node.directory().serving(&row.instance());
-            let shown = serving.and_then(|it| Some((it.spec, it.later.drill.as_ref()?)));
-            self.drills.set_announced(&row.instance(), shown);
+            self.drills.set_version(&row.instance(), row.spec);
         }
     }
 }

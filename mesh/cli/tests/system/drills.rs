@@ -1,6 +1,7 @@
 //! Drills: a standby test-starts a service from its copy of the data, without any effect that clients could notice.
 
 use std::fs;
+use std::time::SystemTime;
 
 use hedgerow_testkit::{Board, skip, temp_dir, until};
 
@@ -84,5 +85,30 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
             why.contains("another service") && why.contains("exit code 7") && it["ready"] == true
         })
     });
+    until("an event says so", || founder.text(&["events"]).prose().contains("was not tested"));
     founder.json(&["failover", "app"]);
+}
+
+#[test]
+fn a_failed_drill_outlives_a_restart_of_all_agents() {
+    if !rustix::process::geteuid().is_root() {
+        return skip("only root may hold drills");
+    }
+    let mut active = Board::founder(HEDGEROW);
+    until("a master is elected", || active.status().unwrap()["master"]["reigns"] == true);
+    let address = active.nodes()[0]["addresses"][0].as_str().unwrap().to_owned();
+    active.json(&["run", &file(&active, &DEPENDENT.replace("networks", "# networks"))]);
+    let mut standby = Board::joined(&active, "guest");
+    until("a drill fails", || service(&active)["drill"].is_object());
+    until("the failure is stored", || standby.home.join(".hedgerow-drills/app.0").exists());
+
+    standby.kill();
+    active.kill();
+    let killed = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    active.up_as(active.command(&["up", "--name", "founder", "--no-mdns", "--listen", &address]));
+    standby.up("guest");
+    until("it is unprotected because of the drill before the restart", || {
+        let it = service(&active);
+        it["drill"]["at"].as_u64().is_some_and(|at| at <= killed) && it["ready"] == false
+    });
 }
