@@ -325,7 +325,10 @@ mod tests {
     fn an_upload_is_not_old_while_it_is_written() {
         let home = hedgerow_testkit::temp_dir();
         let uploads = Uploads::at(home.path());
-        let import = uploads.begin_import("web", (0, 0), None).unwrap();
+        let import = match uploads.begin_import("web", (0, 0), None) {
+            Err(UploadError::Unsuitable) => return hedgerow_testkit::skip("an import needs root"),
+            import => import.unwrap(),
+        };
         let is_old_later = || {
             let folder = fs::File::open(uploads.path("web", uploads.list()[0].id)).unwrap();
             folder.set_modified(std::time::SystemTime::now() - 2 * KEPT_FOR).unwrap();
