@@ -150,7 +150,7 @@ impl Drills {
         locked(&self.schedule).all.retain(|it, entry| it != instance || entry.order == order);
     }
 
-    /// An active that has restarted knows no failure. Its service must not count as protected until the next check.
+    /// Reports each failure again without waiting for the next check. An active loses the failure when it restarts.
     pub(super) fn repeat_failures(&self, node: &Node) {
         for (instance, entry) in &mut locked(&self.schedule).all {
             if let Some(failed) = entry.results.last.as_ref().filter(|it| it.has_failed())

@@ -106,7 +106,7 @@ impl Drop for Sandbox {
     }
 }
 
-/// Marks an error as a lack of the board, which does not count against the copy.
+/// Names what the board lacks. Such an error does not count against the copy.
 fn needs<E: Error>(what: &'static str) -> impl FnOnce(E) -> String {
     move |error| format!("a drill needs {what} ({error})")
 }
