@@ -142,11 +142,16 @@ impl Failover {
         instance: &Instance,
         drill: Drill,
     ) {
-        let reported = ctx.directory.serving(instance);
-        if let Some(reported) =
-            reported.filter(|reported| reported.later.drill.as_ref() != Some(&drill))
-        {
-            ctx.send(reported.node, Drilled { instance: instance.clone(), drill });
+        let row = ctx.directory.newest().and_then(|newest| newest.table.row(instance));
+        let active = match ctx.directory.serving(instance) {
+            Some(it) => (it.later.drill.as_ref() != Some(&drill)).then_some(it.node),
+            // After a restart of all boards, nothing is announced about an instance until it runs.
+            None => row.filter(|_| drill.has_failed()).map(|row| row.active),
+        };
+        if let Some(active) = active.filter(|it| ctx.members.is_up(it)) {
+            // A stopped instance has no lease that keeps this link open.
+            ctx.links.want_until(active, ctx.now + DRILLS_APART_MIN, ctx.now);
+            ctx.send(active, Drilled { instance: instance.clone(), drill });
         }
     }
 
@@ -158,12 +163,39 @@ impl Failover {
             |row: &&Row| ctx.specs.get(&row.spec).is_some_and(|it| it.drill_every().is_some());
         let row = self.assignments.get(&instance).map(|it| &it.row);
         let standby = row.filter(has_drills).and_then(|row| row.standby);
-        let reported =
-            ctx.directory.serving(&instance).filter(|reported| reported.later.drill.is_some());
-        let is_due =
-            reported.is_none_or(|reported| ctx.now.since(Time(reported.stamp)) >= DRILLS_APART_MIN);
-        if standby == Some(from) && drill.node == from && is_due {
-            self.amend_serving(ctx, &instance, |serving| serving.later.drill = Some(drill));
+        let life = ctx.me.record().incarnation;
+        let reported = ctx.directory.serving(&instance);
+        let is_due = reported
+            .filter(|it| it.later.drill.is_some() && it.life == life)
+            .is_none_or(|it| ctx.now.since(Time(it.stamp)) >= DRILLS_APART_MIN);
+        if standby != Some(from) || drill.node != from || !is_due {
+            return;
+        }
+        match self.serving_while_not_running(ctx, &instance) {
+            Some(mut serving) => {
+                serving.later.drill = Some(drill);
+                self.publish_serving(ctx, &Serving { life, stamp: ctx.now.0, ..serving });
+            }
+            None => self.amend_serving(ctx, &instance, |it| it.later.drill = Some(drill)),
+        }
+    }
+
+    /// The report about a local instance that has ended, is starting, or is stopped.
+    fn serving_while_not_running(
+        &self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+    ) -> Option<Serving> {
+        let it = self.assignments.get(instance).filter(|it| it.run != Run::Running)?;
+        let new = || self.new_serving(ctx, instance, &List::new());
+        match ctx.directory.serving(instance) {
+            Some(reported) if !reported.runs && reported.node == ctx.me.id() => {
+                Some(reported.clone())
+            }
+            _ if it.run == Run::Starting => new(),
+            // This agent may never have started it.
+            _ if it.row.retiring && !it.has_shim() => Some(Serving { spec: it.row.spec, ..new()? }),
+            _ => None,
         }
     }
 
@@ -185,7 +217,11 @@ impl Failover {
         };
         let mut serving = Serving { stamp: ctx.now.0, ..reported.clone() };
         amend(&mut serving);
-        if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
+        self.publish_serving(ctx, &serving);
+    }
+
+    fn publish_serving(&mut self, ctx: &CallContext<'_>, serving: &Serving) {
+        if let Ok(signed) = Signed::seal(serving, ctx.me.keypair()) {
             self.notices.push(Notice::Serving(Box::new(signed)));
         }
     }
@@ -199,6 +235,18 @@ impl Failover {
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         assignment.job.is_announced = assignment.is_prepared_job();
+        if let Some(serving) = self.new_serving(ctx, instance, ports) {
+            self.publish_serving(ctx, &serving);
+        }
+    }
+
+    fn new_serving(
+        &self,
+        ctx: &CallContext<'_>,
+        instance: &Instance,
+        ports: &List<(Name, u16), PORTS_MAX>,
+    ) -> Option<Serving> {
+        let assignment = self.assignments.get(instance)?;
         let host = host_of(ctx);
         let endpoints = ports.iter().map(|(name, port)| Endpoint {
             name: name.clone(),
@@ -219,7 +267,7 @@ impl Failover {
         // A stop or a restart does not change what a drill has shown.
         let run = (assignment.row.epoch, assignment.workload.started_by);
         let before = ctx.directory.serving(instance).filter(|it| (it.epoch, it.spec) == run);
-        let serving = Serving {
+        Some(Serving {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
             life: ctx.me.record().incarnation,
@@ -243,10 +291,7 @@ impl Failover {
                     None => ctx.directory.offer(instance).cloned().unwrap_or_default(),
                 },
             },
-        };
-        if let Ok(signed) = Signed::seal(&serving, ctx.me.keypair()) {
-            self.notices.push(Notice::Serving(Box::new(signed)));
-        }
+        })
     }
 }
 
