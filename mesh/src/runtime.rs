@@ -360,6 +360,9 @@ impl Workloads {
             .filter_map(|(it, is_tried)| Some((self.store_workers.known(it)?, *is_tried)))
             .collect();
         self.checks.spawn((instance.clone(), order), move || {
+            if update.is_none() {
+                drills.before_standby_check(&instance, order);
+            }
             let prepare = |backend: &dyn Backend, job: &Job| {
                 let Some(PlannedUpdate { replaced: old, next, .. }) = &update else {
                     return Ok(());

@@ -9,6 +9,7 @@ mod sandbox;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,6 +24,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
 
+pub(crate) use self::failure::retain_failures;
 #[cfg(test)]
 pub(crate) use self::in_place::Origin;
 use self::run::{DrillError, Outcome};
@@ -43,8 +45,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(3600);
 const WEAR_BYTES_PER_S: u64 = (2 << 30) / (24 * 3600);
 /// No size makes drills rarer than this.
 const PAUSE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// If the node does not ask about an instance for this time, this board is not its standby.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+/// A failure is reported this often until the active announces it.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How the fault of a drill begins that leaves an operator nothing to fix, as with a proxy. Other boards read this text.
 pub(crate) const ONLY_NEEDS_NETWORK: &str =
     "a drill needs a service that works without a network. This one writes no data";
@@ -57,6 +59,7 @@ pub(super) struct Drills {
     /// Reports the results to the node.
     workers: Workers,
     schedule: Mutex<Schedule>,
+    writing: Mutex<()>,
     cancelled: AtomicBool,
     is_sick: AtomicBool,
 }
@@ -70,16 +73,18 @@ struct Schedule {
 #[derive(Debug)]
 struct Entry {
     order: SpecHash,
-    checked_at: Instant,
-    due: Instant,
+    /// None until this board could start the service.
+    due: Option<Instant>,
     results: Results,
-    /// The stamp of the active's announcement for which a failure was repeated.
-    repeated_for: Option<u64>,
+    /// When a failure was repeated, and the stamp of the active's announcement at that time.
+    repeated: Option<(Instant, Option<u64>)>,
 }
 
 #[derive(Debug, Default)]
 struct Results {
     last: Option<Drill>,
+    /// Whether the disk lacks `last`.
+    is_unsaved: bool,
     /// Whether `last` shows a fault of the copy or of the disk.
     needs_repair: bool,
     /// Whether a drill has failed, and the store has not checked its copy since.
@@ -96,8 +101,21 @@ impl Drills {
         let leftover = Some(sandbox::scratch(&home)).filter(|leftover| leftover.exists());
         let thread = leftover.and_then(|leftover| spawn(move || sandbox::remove(&leftover)));
         let schedule = Mutex::new(Schedule { thread, ..Schedule::default() });
-        let (cancelled, is_sick) = Default::default();
-        Arc::new(Self { home, backends, workers, schedule, cancelled, is_sick })
+        let (writing, cancelled, is_sick) = Default::default();
+        Arc::new(Self { home, backends, workers, schedule, writing, cancelled, is_sick })
+    }
+
+    /// Reads the failure that an earlier agent has stored, and stores a result that the disk has refused so far. Call it
+    /// before each check of a standby: that check may take long, or fail. Blocks.
+    pub(super) fn before_standby_check(&self, instance: &Instance, order: SpecHash) {
+        let last = failure::load(&self.home, instance, order)
+            .filter(|it| it.node == self.backends.shims.node);
+        let results = Results { last, ..Results::default() };
+        let first = Entry { order, due: None, results, repeated: None };
+        locked(&self.schedule).all.entry(instance.clone()).or_insert(first);
+        if let Err(error) = self.store_result(instance) {
+            tracing::debug!(%instance, %error, "still cannot store the result of its drill");
+        }
     }
 
     /// Called when this board is the standby of a service and could start it. Reports the last drill, and begins the
@@ -109,25 +127,14 @@ impl Drills {
         store: Option<Queue>,
     ) {
         let Some(every) = job.spec.drill_every() else { return };
-        let last = failure::load(&self.home, &job.instance, order)
-            .filter(|it| it.node == self.backends.shims.node);
-        self.set_version(&job.instance, order);
         let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
-        all.retain(|_, entry| now < entry.checked_at + FORGOTTEN_AFTER);
-        let first = Entry {
-            order,
-            checked_at: now,
-            due: now + every.min(FIRST_AFTER),
-            results: Results { last, ..Results::default() },
-            repeated_for: None,
-        };
-        let entry = all.entry(job.instance.clone()).or_insert(first);
-        entry.checked_at = now;
+        let Some(entry) = all.get_mut(&job.instance).filter(|it| it.order == order) else { return };
+        let due = *entry.due.get_or_insert(now + every.min(FIRST_AFTER));
         if let Some(last) = &entry.results.last {
             self.workers.report(&job.instance, Report::Drilled(last.clone()));
         }
         if !self.is_sick.load(Ordering::Acquire)
-            && entry.due <= now
+            && due <= now
             && thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
         {
             self.cancelled.store(false, Ordering::Release);
@@ -145,20 +152,31 @@ impl Drills {
             .is_some_and(|entry| std::mem::take(&mut entry.results.needs_verification))
     }
 
-    /// Forgets the drills of all other versions. A result names no version, so the active would take it for this one.
-    pub(super) fn set_version(&self, instance: &Instance, order: SpecHash) {
-        locked(&self.schedule).all.retain(|it, entry| it != instance || entry.order == order);
+    /// Forgets the drills of former roles and versions. A result names no version, so the active would take it for the new one.
+    pub(super) fn follow_table(&self, node: &Node) {
+        let Some(newest) = node.directory().newest() else { return };
+        locked(&self.schedule).all.retain(|instance, entry| {
+            newest.table.row(instance).is_some_and(|row| {
+                row.spec == entry.order && [row.standby, row.fill].contains(&Some(node.id()))
+            })
+        });
     }
 
-    /// Reports each failure again without waiting for the next check. An active loses the failure when it restarts.
+    /// Reports each failure and its end again, without waiting for the next check. An active loses the failure when it restarts.
     pub(super) fn repeat_failures(&self, node: &Node) {
         for (instance, entry) in &mut locked(&self.schedule).all {
-            if let Some(failed) = entry.results.last.as_ref().filter(|it| it.has_failed())
-                && let Some(serving) = node.directory().serving(instance)
-                && serving.spec == entry.order
-                && entry.repeated_for.replace(serving.stamp) != Some(serving.stamp)
-            {
-                self.workers.report(instance, Report::Drilled(failed.clone()));
+            let Some(last) = &entry.results.last else { continue };
+            let serving = node.directory().serving(instance);
+            let stamp = serving.map(|it| it.stamp);
+            let announced = serving.and_then(|it| it.later.drill.as_ref());
+            let is_missing = announced != Some(last)
+                && (last.has_failed() || announced.is_some_and(Drill::has_failed))
+                && serving.is_none_or(|it| it.spec == entry.order || !it.runs);
+            let is_due =
+                |(at, seen): (Instant, _)| seen != stamp || at.elapsed() >= REPEAT_INTERVAL;
+            if is_missing && entry.repeated.is_none_or(is_due) {
+                entry.repeated = Some((Instant::now(), stamp));
+                self.workers.report(instance, Report::Drilled(last.clone()));
             }
         }
     }
@@ -200,14 +218,29 @@ impl Drills {
         let mut schedule = locked(&self.schedule);
         if let Some(entry) = schedule.all.get_mut(instance).filter(|entry| entry.order == order) {
             let (drill, pause) = entry.results.record(drill, error.as_ref(), every, for_wear);
-            entry.due = Instant::now() + pause;
-            self.workers.report(instance, Report::Drilled(drill.clone()));
-            // The node takes this lock, and must not wait for the disk.
-            drop(schedule);
-            if let Err(error) = failure::save(&self.home, instance, order, &drill) {
-                tracing::warn!(%instance, %error, "cannot store the result of its drill");
-            }
+            entry.due = Some(Instant::now() + pause);
+            self.workers.report(instance, Report::Drilled(drill));
         }
+        drop(schedule);
+        if let Err(error) = self.store_result(instance) {
+            tracing::warn!(%instance, %error, "cannot store the result of its drill");
+        }
+    }
+
+    fn store_result(&self, instance: &Instance) -> io::Result<()> {
+        // Without this lock, an older result could be written last.
+        let _writing = locked(&self.writing);
+        // The node takes the lock of the schedule, and must not wait for the disk.
+        let unsaved = locked(&self.schedule).all.get_mut(instance).and_then(|entry| {
+            let is_unsaved = std::mem::take(&mut entry.results.is_unsaved);
+            Some((entry.order, entry.results.last.clone().filter(|_| is_unsaved)?))
+        });
+        let Some((order, drill)) = unsaved else { return Ok(()) };
+        failure::save(&self.home, instance, order, &drill).inspect_err(|_| {
+            if let Some(entry) = locked(&self.schedule).all.get_mut(instance) {
+                entry.results.is_unsaved = true;
+            }
+        })
     }
 }
 
@@ -235,6 +268,7 @@ impl Results {
             Some(_) => every.min(FIRST_RETRY_DELAY),
         };
         self.needs_verification = error.is_some() && !lacked_network;
+        self.is_unsaved = true;
         (self.last.insert(drill).clone(), pause)
     }
 }
@@ -265,7 +299,7 @@ mod tests {
     }
 
     fn bad_copy_and_bad_disk() -> [DrillError; 2] {
-        let disk = DrillError::Disk(std::io::ErrorKind::StorageFull.into());
+        let disk = DrillError::Disk(io::ErrorKind::StorageFull.into());
         [DrillError::Sandbox("a chunk is damaged".to_owned().into()), disk]
     }
 

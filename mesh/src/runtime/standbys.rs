@@ -32,12 +32,14 @@ struct Standby {
 impl Workloads {
     /// Tells the drills what cannot wait for the next check. A sick board may lose its roles, and then has no further check.
     pub(crate) fn follow_drills(&self, node: &Node) {
+        self.drills.follow_table(node);
         self.drills.repeat_failures(node);
         self.drills.set_sick(node.members().is_sick(&node.id()));
     }
 
     /// Reads the roles of this board in the placement table. Call it before a check.
     pub(crate) fn follow_standbys(&self, node: &Node) {
+        self.drills.follow_table(node);
         let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
         let mut all = locked(&self.standbys.0);
         let before = std::mem::take(&mut *all);
@@ -47,7 +49,6 @@ impl Workloads {
             let standby =
                 Standby { active: row.active, is_stopped: row.retiring, ready_in, reserved };
             all.insert(row.instance(), standby);
-            self.drills.set_version(&row.instance(), row.spec);
         }
     }
 }

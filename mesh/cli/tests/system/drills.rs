@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::SystemTime;
 
-use hedgerow_testkit::{Board, skip, temp_dir, until};
+use hedgerow_testkit::{Board, Hardware, Unflushed, WeakMesh, skip, temp_dir, until};
 
 use crate::harness::program::HEDGEROW;
 use crate::health::{file, service};
@@ -89,26 +89,58 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
     founder.json(&["failover", "app"]);
 }
 
-#[test]
-fn a_failed_drill_outlives_a_restart_of_all_agents() {
-    if !rustix::process::geteuid().is_root() {
-        return skip("only root may hold drills");
-    }
-    let mut active = Board::founder(HEDGEROW);
-    until("a master is elected", || active.status().unwrap()["master"]["reigns"] == true);
-    let address = active.nodes()[0]["addresses"][0].as_str().unwrap().to_owned();
-    active.json(&["run", &file(&active, &DEPENDENT.replace("networks", "# networks"))]);
-    let mut standby = Board::joined(&active, "guest");
-    until("a drill fails", || service(&active)["drill"].is_object());
-    until("the failure is stored", || standby.home.join(".hedgerow-drills/app.0").exists());
+/// Where a standby stores the failure of [`run_failing`].
+const STORED: &str = ".hedgerow-drills/app.0";
 
-    standby.kill();
-    active.kill();
-    let killed = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    active.up_as(active.command(&["up", "--name", "founder", "--no-mdns", "--listen", &address]));
-    standby.up("guest");
-    until("it is unprotected because of the drill before the restart", || {
-        let it = service(&active);
-        it["drill"]["at"].as_u64().is_some_and(|at| at <= killed) && it["ready"] == false
-    });
+/// Runs a service on two boards until it has failed a drill. Returns its standby.
+fn run_failing(boards: &[Board]) -> &Board {
+    let text = DEPENDENT.replace("networks", "# networks");
+    boards[0].json(&["run", &file(&boards[0], &text)]);
+    until("a drill fails", || service(&boards[0])["drill"].is_object());
+    let standby = service(&boards[0])["standby"].take();
+    &boards[usize::from(standby == "pi-1")]
+}
+
+fn two_weak_boards() -> Option<WeakMesh> {
+    let mut mesh = WeakMesh::new(HEDGEROW, &[Hardware::default(); 2])?;
+    mesh.start(&["--preset", "wan"]);
+    Some(mesh)
+}
+
+#[test]
+fn a_failed_drill_outlives_a_power_cut_of_all_boards() {
+    let Some(mut mesh) = two_weak_boards() else { return };
+    let stored = run_failing(&mesh.boards).home.join(STORED);
+    until("the failure is stored", || stored.exists());
+    // A stopped service has no drills, so only the stored failure can end its protection.
+    mesh.boards[0].json(&["stop", "app"]);
+    mesh.cut_power(&[0, 1], Unflushed::Lost);
+    let cut = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    (0..2).for_each(|it| mesh.boot(it));
+    let shows_failure = |state: &str| {
+        mesh.boards.iter().map(service).all(|it| {
+            let is_old = it["drill"]["at"].as_u64().is_some_and(|at| at <= cut);
+            it["state"] == state && it["ready"] == false && is_old
+        })
+    };
+    until("the stopped service is unprotected", || shows_failure("stopped"));
+    mesh.boards[0].json(&["start", "app"]);
+    until("the running service is unprotected", || shows_failure("running"));
+}
+
+#[test]
+fn a_failed_drill_is_stored_when_the_disk_allows_it_and_ends_with_its_service() {
+    let Some(mesh) = two_weak_boards() else { return };
+    for board in &mesh.boards {
+        fs::create_dir_all(board.home.join(STORED)).unwrap();
+    }
+    let standby = run_failing(&mesh.boards);
+    mesh.boards[0].json(&["stop", "app"]);
+    until("it cannot be stored", || standby.log().contains("cannot store the result"));
+    let stored = standby.home.join(STORED);
+    fs::remove_dir(&stored).unwrap();
+    until("the failure is stored", || stored.is_file());
+
+    mesh.boards[0].json(&["rm", "app"]);
+    until("the failure is removed", || !stored.exists());
 }

@@ -106,7 +106,7 @@ const ALLOWED_TO_REPLACE: &[(&str, usize, &str)] = &[
         6,
         "records; files that are set aside or in an undo",
     ),
-    ("src/runtime/drills/failure.rs", 1, "the result of a drill"),
+    ("src/runtime/drills/failure.rs", 2, "the result of a drill"),
     ("src/runtime/drills/fork/files.rs", 3, "the fork of a drill"),
     ("src/runtime/drills/fork/fuse.rs", 2, "the fork of a drill"),
 ];

@@ -42,6 +42,17 @@ pub(super) fn save(
     }
 }
 
+/// Removes the failures of all other instances. A service that is created again with the same file has other data.
+pub(crate) fn retain_failures(home: &Path, exists: impl Fn(&Instance) -> bool) {
+    let Ok(folder) = Folder::open(home.join(FOLDER)) else { return };
+    for name in folder.list().into_iter().flatten().flatten() {
+        if name.to_str().and_then(Instance::with_ordinal).is_some_and(|it| !exists(&it)) {
+            // If the file stays, the first drill of the new service replaces it.
+            let _ = folder.remove_file(&name);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use hedgerow_core::base::bounded::Text;
