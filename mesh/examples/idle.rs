@@ -2,7 +2,7 @@
 //!
 //! `cargo build --release && cargo run --release -p hedgerow --example idle -- --boards 5 --minutes 10`
 //!
-//! Starts real boards (the `hedgerow` binary beside this one), lets them join and settle, waits, and
+//! Starts real boards (`HEDGEROW_MEASURE`, or the `hedgerow` binary beside this one), lets them join and settle, waits, and
 //! prints for each of them memory, processor time and bytes on the wire. The numbers include every process
 //! of Hedgerow, and runc, but not the programs of the services. As root each board gets a network namespace
 //! of its own, all on one bridge, so that its bytes can be counted (with the headers of Ethernet, IP and
@@ -227,8 +227,11 @@ fn start(board: &mut Board, index: usize, lan: Option<&Lan>, preset: &str) {
     }
 }
 
-/// Cargo puts examples below the binaries.
 fn program() -> Result<PathBuf> {
+    if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
+        return Ok(program.into());
+    }
+    // Cargo puts examples below the binaries.
     let example = std::env::current_exe()?;
     let program = example.ancestors().nth(2).ok_or("no folder")?.join("hedgerow");
     if program.exists() { Ok(program) } else { Err("first: cargo build --release".into()) }

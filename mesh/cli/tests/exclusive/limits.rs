@@ -260,8 +260,7 @@ async fn flood_topic(ticket: &Ticket, address: &str) {
 fn flooded_topic_on_a_slow_link() {
     // On loopback, a queue grows only on a busy computer. So here the master forwards the flood over a slow link.
     let Some(lab) = Lab::or_skip() else { return };
-    let program =
-        std::env::var_os("HEDGEROW_MEASURE").unwrap_or(env!("CARGO_BIN_EXE_hedgerow").into());
+    let program = crate::harness::program::HEDGEROW;
     let host = |name| lab.site(Nat::Public, Link::WAN).unwrap().host(name).unwrap();
     let hub = hedgerow_lab::Board::found(program.as_ref(), host("hub"), &[]).unwrap();
     let barn = hub.invite(host("barn"), &["--label", "runs=yes"]).unwrap();

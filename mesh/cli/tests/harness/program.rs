@@ -7,8 +7,11 @@ use std::process::Command;
 
 use hedgerow_testkit::{Board, Outcome, finish};
 
-/// The path of the program.
-pub(crate) const HEDGEROW: &str = env!("CARGO_BIN_EXE_hedgerow");
+/// The path of the program. A measurement names that of the package in `HEDGEROW_MEASURE`.
+pub(crate) const HEDGEROW: &str = match option_env!("HEDGEROW_MEASURE") {
+    Some(program) => program,
+    None => env!("CARGO_BIN_EXE_hedgerow"),
+};
 
 /// The program, without settings from the environment of the tests.
 pub(crate) fn hedgerow() -> Command {

@@ -68,9 +68,6 @@ impl Fixture {
         let mut boards: Vec<Board> = Vec::new();
         for name in ["target", "second", "third"] {
             let mut board = Board::new(HEDGEROW);
-            if let Some(program) = std::env::var_os("HEDGEROW_MEASURE") {
-                board.program = program.into();
-            }
             board.init_or_join(boards.first());
             let mut up = board.up_command(name);
             up.args(["--listen", "/ip4/127.0.0.1/udp/0/quic-v1", "--label", &format!("is={name}")]);
