@@ -193,8 +193,12 @@ impl Failover {
                 Some(reported.clone())
             }
             _ if it.run == Run::Starting => new(),
-            // This agent may never have started it.
-            _ if it.row.retiring && !it.has_shim() => Some(Serving { spec: it.row.spec, ..new()? }),
+            reported if it.row.retiring && !it.has_shim() => {
+                // This agent may never have started the instance, or its trial.
+                let mut serving = Serving { spec: it.row.spec, ..new()? };
+                serving.later.update = reported.and_then(|it| it.later.update.clone());
+                Some(serving)
+            }
             _ => None,
         }
     }
