@@ -164,10 +164,12 @@ fn an_interrupted_one_off_command_leaves_the_project_down_or_is_reported() {
     assert!(!is_reported());
     shop.ok("compose down");
     let interrupt = |signal: &str| {
-        shop.shell(&format!(
-            "$0 compose run --rm db sh -c 'trap exit TERM; while sleep 0.1; do :; done' >/dev/null 2>&1 & \
-             while $0 -o json ps | grep -q '\"state\": *\"stopped'; do :; done; kill -{signal} $!; wait"
-        ))
+        let outcome = shop.shell(&format!(
+            "$0 compose run --rm db sh -c 'trap exit TERM; while sleep 0.1; do :; done' >&2 & \
+             while $0 ps | grep -q '^shop  *stopped'; do kill -0 $! || exit; done; \
+             kill -{signal} $! && wait"
+        ));
+        assert_eq!(outcome.code, Some(0), "{outcome:?}\n{}", shop.home.boards[0].log());
     };
     interrupt("TERM");
     assert!(shop.home.service(0)["state"] == "stopped" && !is_reported());
