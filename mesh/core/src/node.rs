@@ -10,9 +10,11 @@ mod commands;
 mod compatibility;
 pub mod confirmation;
 mod departure;
+mod drills;
 mod findings;
 mod handshake;
 mod health;
+mod incarnations;
 mod jobs;
 mod lineage;
 mod log;
@@ -66,6 +68,7 @@ use crate::state::links::Links;
 use crate::state::members::Members;
 use crate::state::specs::Specs;
 use crate::trust::effective_time::EffectiveTime;
+use crate::trust::failed_drills::CopyId;
 use crate::trust::myself::OwnIdentity;
 use crate::trust::ticket::{Address, Bootstrap, Revoked};
 
@@ -125,6 +128,7 @@ pub struct Node {
     receivers: retirement::Receivers,
     other_memory: capacity::OtherMemory,
     health: crate::policy::health::Assessment,
+    failed_drills: BTreeSet<CopyId>,
     /// The time of the last call.
     called_at: Time,
     stalls: stalls::Stalls,
@@ -177,6 +181,9 @@ impl Node {
             Input::Paths(update) => self.on_paths(now, update, out),
             Input::Health(sample) => self.judge_health(now, Some(sample), out),
             Input::MemoryLimitFault(fault) => self.on_memory_limit_fault(now, fault, out),
+            Input::StoredDrillFailure { node, order, ordinal } => {
+                self.on_stored_drill_failure(now, node, CopyId::new(&order, ordinal), out);
+            }
             Input::Lineage(report) => _ = self.on_lineage(now, report),
             Input::OtherMemory(bytes) => self.on_other_memory(now, bytes, out),
             Input::Discovered { node, address } => self.on_discovered(now, node, &address),
@@ -190,6 +197,9 @@ impl Node {
             Input::Persisted { op, result } => self.on_persisted(now, op, result, out),
             Input::Workload { instance, report: Report::Commit { ticket } } => {
                 self.on_commit(now, &instance, ticket, out);
+            }
+            Input::Workload { instance, report: Report::Drilled(drill) } => {
+                self.on_drill(now, &instance, drill, out);
             }
             Input::Workload { instance, report } => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
@@ -522,30 +532,6 @@ impl Node {
         }
     }
 
-    /// Takes an incarnation above `above` and announces it. If no reserved incarnation is left, reserves some
-    /// first.
-    fn raise_incarnation(&mut self, now: Time, above: Incarnation, out: &mut Effects) {
-        match self.me.rise_above(above) {
-            Ok(()) => {
-                let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
-                membership.announce_self(&mut ctx);
-                if let Some(upto) = self.me.wants_reserve() {
-                    self.reserve(upto, None, out);
-                }
-            }
-            Err(upto) => self.reserve(upto, Some(above), out),
-        }
-    }
-
-    fn reserve(&mut self, upto: Incarnation, refute: Option<Incarnation>, out: &mut Effects) {
-        let in_progress =
-            self.ops.any(|p| matches!(p, Purpose::Incarnations(other, _) if *other >= upto));
-        if !in_progress {
-            let purpose = Purpose::Incarnations(upto, refute);
-            self.ops.persist(Record::Incarnations { upto }, purpose, out);
-        }
-    }
-
     fn act_on_notices(&mut self, now: Time, out: &mut Effects) {
         if let Some(announcement) = self.authority.take_announcement() {
             let (Parts { membership, .. }, mut ctx) = self.ctx(now, out);
@@ -618,6 +604,7 @@ impl Node {
 
     fn act_on_membership(&mut self, now: Time, out: &mut Effects) {
         self.resume_sickness(now, out);
+        self.resume_failed_drills(now, out);
         for notice in self.membership.take_notices() {
             match notice {
                 Notice::Chosen => {
@@ -627,6 +614,7 @@ impl Node {
                     failover.on_table(&mut ctx);
                     failover.follow_lineages(&mut ctx);
                     copies.on_table(&mut ctx);
+                    self.announce_failed_drills(now, out);
                     self.follow_power(now, out);
                     self.follow_retirements(now);
                     self.run_lineages(now, out);

@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod clones;
 pub mod effective_time;
+pub(crate) mod failed_drills;
 pub(crate) mod health;
 pub(crate) mod judge;
 pub mod memory_limits;

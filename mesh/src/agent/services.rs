@@ -71,6 +71,7 @@ use crate::copies::log::{self, Session};
 use crate::copies::store_worker::{StoreWorkerError, StoreWorkers};
 use crate::copies::undo::NextVersion;
 use crate::copies::undo::preflight::PlannedUpdate;
+use crate::runtime::drills::stored_failures;
 use crate::runtime::hosts::Hosts;
 use crate::runtime::usage::Metering;
 use crate::runtime::{PauseReport, Reported, Start, Workloads};
@@ -505,6 +506,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
         let (store_workers, held) = StoreWorkers::open(&home)?;
         let mut inputs = store_workers.dates();
         inputs.extend(lineage::first_inputs(&home, &store_workers));
+        inputs.extend(stored_failures(&home));
         Ok::<_, StoreWorkerError>((store_workers, held, inputs))
     };
     let opened = tokio::task::spawn_blocking(open).await;

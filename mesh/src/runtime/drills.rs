@@ -24,7 +24,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
 
-pub(crate) use self::failure::retain_failures;
+pub(crate) use self::failure::{retain_failures, stored_failures};
 #[cfg(test)]
 pub(crate) use self::in_place::Origin;
 use self::run::{DrillError, Outcome};
@@ -105,21 +105,27 @@ impl Drills {
         Arc::new(Self { home, backends, workers, schedule, writing, cancelled, is_sick })
     }
 
-    /// Reads the failure that an earlier agent has stored, and stores a result that the disk has refused so far. Call it
-    /// before each check of a standby: that check may take long, or fail. Blocks.
+    /// Reads the failure that an earlier agent has stored, reports the last result, and stores it if the disk has refused
+    /// it so far. Call it before each check of a standby: that check may take long, or fail. Blocks.
     pub(super) fn before_standby_check(&self, instance: &Instance, order: SpecHash) {
         let last = failure::load(&self.home, instance, order)
             .filter(|it| it.node == self.backends.shims.node);
         let results = Results { last, ..Results::default() };
         let first = Entry { order, due: None, results, repeated: None };
-        locked(&self.schedule).all.entry(instance.clone()).or_insert(first);
+        let mut schedule = locked(&self.schedule);
+        // A new entry may be of a former version, until `follow_table` has seen it.
+        let known = schedule.all.get(instance).filter(|it| it.order == order);
+        if let Some(last) = known.and_then(|it| it.results.last.clone()) {
+            self.workers.report(instance, Report::Drilled(last));
+        }
+        schedule.all.entry(instance.clone()).or_insert(first);
+        drop(schedule);
         if let Err(error) = self.store_result(instance) {
             tracing::debug!(%instance, %error, "still cannot store the result of its drill");
         }
     }
 
-    /// Called when this board is the standby of a service and could start it. Reports the last drill, and begins the
-    /// next one if it is due.
+    /// Called when this board is the standby of a service and could start it. Begins the next drill if it is due.
     pub(super) fn on_standby_check(
         self: &Arc<Self>,
         job: &Job,
@@ -130,9 +136,6 @@ impl Drills {
         let (Schedule { all, thread }, now) = (&mut *locked(&self.schedule), Instant::now());
         let Some(entry) = all.get_mut(&job.instance).filter(|it| it.order == order) else { return };
         let due = *entry.due.get_or_insert(now + every.min(FIRST_AFTER));
-        if let Some(last) = &entry.results.last {
-            self.workers.report(&job.instance, Report::Drilled(last.clone()));
-        }
         if !self.is_sick.load(Ordering::Acquire)
             && due <= now
             && thread.as_ref().is_none_or(thread::JoinHandle::is_finished)
@@ -256,8 +259,8 @@ impl Results {
         let lacked_network =
             matches!(error, Some(DrillError::NoNetwork(_) | DrillError::OnlyNoNetwork(_)));
         // A drill that could not be held must not hide a failure.
-        let was_held = error.is_none() || drill.has_failed() || lacked_network;
-        let drill = self.last.take().filter(|it| it.has_failed() && !was_held).unwrap_or(drill);
+        let drill =
+            self.last.take().filter(|it| it.has_failed() && !drill.was_held()).unwrap_or(drill);
         let needs_repair = drill.has_failed() || matches!(error, Some(DrillError::Disk(_)));
         let is_repeated = std::mem::replace(&mut self.needs_repair, needs_repair);
         let pause = match error {
@@ -286,6 +289,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>>
 #[cfg(test)]
 mod tests {
     use hedgerow_core::base::id::Keypair;
+    use hedgerow_core::interface::io::Exit;
 
     use super::*;
 
@@ -326,6 +330,15 @@ mod tests {
         let errors = [Some(&copy), Some(&disk), None, Some(&disk)];
         let has_failed = errors.map(|it| record(&mut results, it).0.has_failed());
         assert_eq!(has_failed, [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_copy_that_only_lacks_its_network_ends_a_failure() {
+        for lacks_network in [DrillError::NoNetwork, DrillError::OnlyNoNetwork] {
+            let ([copy, _], mut results) = (bad_copy_and_bad_disk(), Results::default());
+            record(&mut results, Some(&copy));
+            assert!(!record(&mut results, Some(&lacks_network(Exit::Stopped))).0.has_failed());
+        }
     }
 
     #[test]

@@ -92,13 +92,16 @@ fn a_service_that_needs_another_one_stays_protected_if_it_does_not_come_up_in_a_
 /// Where a standby stores the failure of [`run_failing`].
 const STORED: &str = ".hedgerow-drills/app.0";
 
-/// Runs a service on two boards until it has failed a drill. Returns its standby.
+/// Runs a service on weak boards until it has failed a drill. Returns its standby.
 fn run_failing(boards: &[Board]) -> &Board {
     let text = DEPENDENT.replace("networks", "# networks");
     boards[0].json(&["run", &file(&boards[0], &text)]);
     until("a drill fails", || service(&boards[0])["drill"].is_object());
-    let standby = service(&boards[0])["standby"].take();
-    &boards[usize::from(standby == "pi-1")]
+    &boards[board_with(boards, "standby")]
+}
+
+fn board_with(boards: &[Board], role: &str) -> usize {
+    service(&boards[0])[role].as_str().unwrap().trim_start_matches("pi-").parse().unwrap()
 }
 
 fn two_weak_boards() -> Option<WeakMesh> {
@@ -143,4 +146,42 @@ fn a_failed_drill_is_stored_when_the_disk_allows_it_and_ends_with_its_service() 
 
     mesh.boards[0].json(&["rm", "app"]);
     until("the failure is removed", || !stored.exists());
+}
+
+/// Whether `status` on this board names the failed drill of the stopped service.
+fn knows_failure(board: &Board) -> bool {
+    let it = service(board);
+    let has_problem = board.status().is_some_and(|it| it.to_string().contains("drill-failed"));
+    it["state"] == "stopped" && it["ready"] == false && has_problem
+}
+
+#[test]
+fn the_members_remember_a_failed_drill_without_the_active_and_the_disk_of_the_standby() {
+    let Some(mut mesh) = WeakMesh::new(HEDGEROW, &[Hardware::default(); 3]) else { return };
+    mesh.start(&["--preset", "wan"]);
+    for board in &mesh.boards {
+        fs::create_dir_all(board.home.join(STORED)).unwrap();
+    }
+    run_failing(&mesh.boards);
+    until("it is announced", || mesh.boards.iter().all(|it| service(it)["drill"].is_object()));
+    until("only the drill prevents a move", || {
+        mesh.boards[0].text(&["failover", "app"]).err.contains("drill")
+    });
+    mesh.boards[0].json(&["stop", "app"]);
+    until("all boards know the failure", || mesh.boards.iter().all(knows_failure));
+    let active = board_with(&mesh.boards, "active");
+    let others = [(active + 1) % 3, (active + 2) % 3];
+
+    // The others store the record long before they notice this death.
+    mesh.cut_power(&[active], Unflushed::Lost);
+    until("the active is down", || mesh.boards[others[0]].status().unwrap()["up"] == 2);
+    mesh.cut_power(&others, Unflushed::Lost);
+    others.iter().for_each(|it| mesh.boot(*it));
+    until("the standby has got its failure back", || {
+        others.iter().all(|it| knows_failure(&mesh.boards[*it]))
+    });
+
+    // The standby still takes over.
+    mesh.boards[others[0]].json(&["start", "app"]);
+    until("it runs", || service(&mesh.boards[others[0]])["state"] == "running");
 }

@@ -82,3 +82,6 @@ impl Survival {
 pub const NO_OTHER_BOARD: &str = "no other board is up";
 /// The reason why a standby that is away is not replaced.
 pub(crate) const STANDBY_REBOOTS: &str = "its standby is rebooting";
+/// The reason why a standby protects nothing, while the active does not announce the cause.
+#[doc(hidden)]
+pub const DRILL_FAILED: &str = "its copy on the standby did not work in a drill";

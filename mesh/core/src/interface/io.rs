@@ -219,6 +219,15 @@ pub enum Input {
         /// The kill bound of the shim. That of an adopted shim may come from another preset.
         kill_bound_ms: u32,
     },
+    /// An earlier process has stored the failure of a drill. Given at the start, so that the first record has it.
+    StoredDrillFailure {
+        /// The standby of that drill. A copied data folder may have the failures of another board.
+        node: NodeId,
+        /// The hash of the order.
+        order: [u8; 32],
+        /// The number of the instance.
+        ordinal: u16,
+    },
 }
 
 /// Something that the driver must do.

@@ -7,7 +7,7 @@ use super::Node;
 use super::jobs::with_job;
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
-use crate::interface::capacity::STANDBY_REBOOTS;
+use crate::interface::capacity::{DRILL_FAILED, STANDBY_REBOOTS};
 use crate::interface::io::InstanceView;
 use crate::interface::reason::{CommitBlocker, Finding, Reason, ServiceReason, StandbyFinding};
 use crate::interface::views::{ServiceState, UNKNOWN};
@@ -169,9 +169,7 @@ impl Node {
             address_fault: fault.unwrap_or_default(),
             ordinal: row.ordinal,
             update: live_report.and_then(|it| it.later.update.clone()),
-            drill: live_report
-                .and_then(|it| it.later.drill.clone())
-                .filter(|it| row.standby == Some(it.node)),
+            drill: live_report.and_then(|_| self.drill_view(row)).cloned(),
             job,
             fsync: self.fsync_view(row, here, serving).to_owned(),
             scaling: (row.ordinal == 0).then(|| self.scaling_view(row)).flatten(),
@@ -474,7 +472,8 @@ impl Node {
         use ServiceReason as R;
         Some(match gap {
             // The view has the drill, and the agent explains it.
-            Gap::DrillFailed(_) => return None,
+            Gap::DrillFailed(_) if self.drill_view(row).is_some() => return None,
+            Gap::DrillFailed(_) => R::NoRoomForStandby(DRILL_FAILED.to_owned()),
             Gap::NoStandby => self.why_no_standby(row).map_or(R::NoStandby, R::NoRoomForStandby),
             Gap::Unable(standby) => {
                 let (standby, service) = (self.name_of(&standby), row.instance().to_string());

@@ -7,7 +7,7 @@ use crate::base::id::NodeId;
 use crate::service::drill::Drill;
 use crate::service::exit::ExitKind;
 use crate::state::directory::Directory;
-use crate::state::members::Members;
+use crate::state::members::{Member, Members};
 use crate::state::specs::Specs;
 use crate::state::table::Row;
 
@@ -111,10 +111,15 @@ impl<'a> Protection<'a> {
     /// Whether the copy on the standby `node` did not work in its last drill. A former standby holds no more drills, so
     /// its failure could never end.
     pub(crate) fn has_failed_drill(self, row: &Row, node: &NodeId) -> bool {
-        row.standby == Some(*node) && self.drill(row, node).is_some_and(Drill::has_failed)
+        let is_in_record = |it: &Member| it.record.failed_drills().contains(row.copy_id());
+        // A standby of an earlier release tells only the active.
+        row.standby == Some(*node)
+            && (self.members.get(node).is_some_and(is_in_record)
+                || self.drill(row, node).is_some_and(Drill::has_failed))
     }
 
-    fn drill(self, row: &Row, node: &NodeId) -> Option<&'a Drill> {
+    /// The last drill of `node`, as the active has announced it.
+    pub(crate) fn drill(self, row: &Row, node: &NodeId) -> Option<&'a Drill> {
         self.directory.serving(&row.instance())?.later.drill.as_ref().filter(|it| it.node == *node)
     }
 

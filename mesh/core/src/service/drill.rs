@@ -19,6 +19,8 @@ const HARMLESS: [&str; 2] = ["/etc/", "/usr/"];
 /// How the fault of a drill begins that its board could not hold. A fault has no code, so these texts are part of the
 /// wire format.
 const NOT_HELD: [&str; 2] = ["a drill needs ", "the standby has too little free memory"];
+/// How the fault begins if the copy has started, but the service needs another one. The runtime has two such texts.
+const NEEDS_NETWORK: &str = "a drill needs a service that works without a network";
 
 /// The result of a drill.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,6 +40,12 @@ impl Drill {
     /// Whether the copy was tried and did not work. A drill that lacked rights, space or memory says nothing about it.
     pub fn has_failed(&self) -> bool {
         !self.fault.is_empty() && !NOT_HELD.iter().any(|it| self.fault.starts_with(it))
+    }
+
+    /// Whether the copy was tried. Only such a drill replaces a failure.
+    #[doc(hidden)]
+    pub fn was_held(&self) -> bool {
+        self.fault.is_empty() || self.has_failed() || self.fault.starts_with(NEEDS_NETWORK)
     }
 }
 

@@ -17,6 +17,7 @@ use crate::base::extensions::{ExtensionError, Extensions};
 use crate::base::id::{Epoch, NodeId, Term};
 use crate::service::order::Instance;
 use crate::service::spec::service_name;
+use crate::trust::failed_drills::CopyId;
 use crate::trust::record::Name;
 
 /// Rows of a table.
@@ -183,6 +184,11 @@ impl Row {
     /// The boards that get the states of the instance.
     pub(crate) fn targets(&self) -> impl Iterator<Item = NodeId> {
         self.standby.into_iter().chain(self.fill)
+    }
+
+    /// The name of this version of the instance in the record of its standby.
+    pub(crate) fn copy_id(&self) -> CopyId {
+        CopyId::new(&self.spec, self.ordinal)
     }
 
     /// Whether this epoch follows one that no board has handed over.

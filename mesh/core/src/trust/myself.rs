@@ -4,6 +4,7 @@
 //! blocks, so a refutation does not wait for a slow disk.
 
 use super::clones::Statement;
+use super::failed_drills::FailedDrills;
 use super::health::Health;
 use super::memory_limits::MemoryLimitFault;
 use super::power::PowerClaims;
@@ -178,6 +179,16 @@ impl OwnIdentity {
         true
     }
 
+    /// Sets the failed drills of this board. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
+    pub(crate) fn set_failed_drills(&mut self, failed: &FailedDrills) -> bool {
+        if self.record.failed_drills() == *failed {
+            return false;
+        }
+        self.record.set_failed_drills(failed);
+        self.signed = seal(&self.config, &self.record);
+        true
+    }
+
     /// Sets what this node says about power. Returns whether that has changed, as [`OwnIdentity::set_addresses`] does.
     pub(crate) fn set_power(&mut self, claims: &PowerClaims) -> bool {
         if self.record.power() == *claims {
@@ -260,6 +271,6 @@ impl OwnIdentity {
 
 fn seal(config: &Config, record: &NodeRecord) -> Signed<NodeRecord> {
     // The limit is 4 KiB. 8 addresses and 8 labels at their limits take about 2.5 KiB. The extensions of this
-    // version add less than 1 KiB.
+    // version add less than 1.2 KiB.
     Signed::seal(record, &config.keypair).expect("a record is below the limit")
 }

@@ -15,7 +15,8 @@ use crate::base::signed::Signable;
 pub const NAME_BYTES_MAX: usize = 63;
 /// The most labels of one board.
 pub const LABELS_MAX: usize = 8;
-/// The most signed extensions (fields of later versions) of one record.
+/// The most signed extensions (fields of later versions) of one record. All are in use, so a new field goes to the end of
+/// one of them.
 pub const EXTENSIONS_MAX: usize = 8;
 /// The largest extension, bytes.
 pub const EXTENSION_BYTES_MAX: usize = 256;

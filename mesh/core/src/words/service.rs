@@ -4,7 +4,7 @@ use core::fmt;
 
 use super::{Explain, Terms};
 use crate::base::id::NodeId;
-use crate::interface::capacity::{NO_OTHER_BOARD, STANDBY_REBOOTS};
+use crate::interface::capacity::{DRILL_FAILED, NO_OTHER_BOARD, STANDBY_REBOOTS};
 use crate::interface::reason::{CommitBlocker, ServiceReason};
 use crate::policy::protection::Protection;
 use crate::service::exit::PAUSED;
@@ -144,6 +144,11 @@ write!(f, "{exit} until its board reaches the standby or a master")
                  file and give it to `{hedgerow} run` again",
             ),
             Self::NoRoomForStandby(reasons) if reasons == NO_OTHER_BOARD => write!(f, "unprotected: {reasons} to be its standby"),
+            Self::NoRoomForStandby(why) if why == DRILL_FAILED => write!(
+                f,
+                "unprotected: {why}. The output is in run/drill in the data folder there. Drills are repeated while \
+                 the service runs. If it needs its network to start, repeat its `run` with `--drill off`"
+            ),
             Self::NoRoomForStandby(reasons) if reasons.contains("node.hostname ==") => write!(
                 f,
                 "unprotected: no other board has capacity to be its standby ({reasons}); if it must stay on its \

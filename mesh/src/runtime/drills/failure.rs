@@ -3,9 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hedgerow_core::interface::io::Input;
 use hedgerow_core::service::drill::Drill;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
+use hedgerow_core::state::table::ROWS_MAX;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::files::sync_folder;
 
@@ -18,9 +20,25 @@ fn path(instance: &Instance) -> PathBuf {
 
 /// The failure of this version, if it has one. The next drill replaces a damaged file.
 pub(super) fn load(home: &Path, instance: &Instance, order: SpecHash) -> Option<Drill> {
-    let bytes = Folder::open(home).ok()?.read(path(instance), BYTES_MAX).ok()?;
-    let (failed, drill): (SpecHash, Drill) = serde_json::from_slice(&bytes).ok()?;
+    let (failed, drill) = read(home, instance)?;
     (failed == order).then_some(drill)
+}
+
+fn read(home: &Path, instance: &Instance) -> Option<(SpecHash, Drill)> {
+    let bytes = Folder::open(home).ok()?.read(path(instance), BYTES_MAX).ok()?;
+    serde_json::from_slice(&bytes).ok()
+}
+
+/// All failures, for a node that starts. Blocks.
+pub(crate) fn stored_failures(home: &Path) -> Vec<Input> {
+    let Ok(folder) = Folder::open(home.join(FOLDER)) else { return Vec::new() };
+    let names = folder.list().into_iter().flatten().flatten().take(ROWS_MAX);
+    let inputs = names.filter_map(|name| {
+        let instance = Instance::with_ordinal(name.to_str()?)?;
+        let (order, Drill { node, .. }) = read(home, &instance)?;
+        Some(Input::StoredDrillFailure { node, order, ordinal: instance.ordinal })
+    });
+    inputs.collect()
 }
 
 /// Stores a failure. Any other result removes it.
@@ -72,6 +90,8 @@ mod tests {
                 Some(drill).filter(Drill::has_failed)
             );
             assert_eq!(load(home.path(), &instance, [2; 32]), None);
+            let input = Input::StoredDrillFailure { node, order: [1; 32], ordinal: 0 };
+            assert_eq!(stored_failures(home.path()).pop(), (!fault.is_empty()).then_some(input));
         }
     }
 }

@@ -204,7 +204,7 @@ impl Membership {
             return ctx.misbehaved(from, "a record that cannot be read");
         };
         if claimed.node == ctx.me.id() {
-            return self.recall_sickness(ctx, signed);
+            return self.recall_faults(ctx, signed);
         }
         // New members come as `Joined`. If this fact came first, the next comparison of digests fetches the `Joined`.
         let Some(member) = ctx.members.get(&claimed.node) else { return };
@@ -248,7 +248,7 @@ impl Membership {
         let was_up = before.is_some_and(|member| member.standing == Liveness::Up);
         let power = record.power();
         let moved = before.is_none_or(|it| must_remember(&it.record, &record));
-        self.return_sickness(ctx, &record);
+        self.return_faults(ctx, &record);
         // After a restart, a board behind a forwarded port learns its outside address only if a member dials it there.
         if let Some(Member { record: old, .. }) = before
             && (old.reachability, record.reachability)
@@ -382,7 +382,7 @@ impl Membership {
 }
 
 /// Whether a record has changed in what this board must know after a restart: how to reach the member, whether it
-/// sleeps, how to wake it, and whether it is sick.
+/// sleeps, how to wake it, whether it is sick, and which of its drills have failed.
 fn must_remember(old: &NodeRecord, new: &NodeRecord) -> bool {
     let power = |record: &NodeRecord| {
         let claims = record.power();
@@ -392,6 +392,7 @@ fn must_remember(old: &NodeRecord, new: &NodeRecord) -> bool {
         || old.reachability != new.reachability
         || power(old) != power(new)
         || old.health().sickness != new.health().sickness
+        || old.failed_drills() != new.failed_drills()
 }
 
 /// Whether a board came in with a revoked ticket: after the revocation, or through somebody who is no member. A
@@ -449,7 +450,8 @@ fn on_recovered(ctx: &mut CallContext<'_>, signed: &SignedOrder) {
     }
 }
 
-/// Whether the same process reports another health. A restart skips the reserved incarnations.
+/// Whether the same process reports another health, or other failed drills. A restart skips the reserved incarnations.
 fn is_health_report(old: &NodeRecord, new: &NodeRecord) -> bool {
-    old.health() != new.health() && new.incarnation.0.abs_diff(old.incarnation.0) <= 1
+    (old.health() != new.health() || old.failed_drills() != new.failed_drills())
+        && new.incarnation.0.abs_diff(old.incarnation.0) <= 1
 }
