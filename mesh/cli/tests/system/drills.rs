@@ -162,6 +162,12 @@ fn the_members_remember_a_failed_drill_without_the_active_and_the_disk_of_the_st
     for board in &mesh.boards {
         fs::create_dir_all(board.home.join(STORED)).unwrap();
     }
+    // Any board may become the active, and stay off.
+    for key in ["operator.key", "operator.credential"] {
+        let copy = mesh.boards[1].home.join(key);
+        fs::copy(mesh.boards[0].home.join(key), &copy).unwrap();
+        fs::File::open(copy).unwrap().sync_all().unwrap();
+    }
     run_failing(&mesh.boards);
     until("it is announced", || mesh.boards.iter().all(|it| service(it)["drill"].is_object()));
     until("only the drill prevents a move", || {
@@ -182,6 +188,6 @@ fn the_members_remember_a_failed_drill_without_the_active_and_the_disk_of_the_st
     });
 
     // The standby still takes over.
-    mesh.boards[others[0]].json(&["start", "app"]);
+    mesh.boards[usize::from(active == 0)].json(&["start", "app"]);
     until("it runs", || service(&mesh.boards[others[0]])["state"] == "running");
 }
