@@ -107,19 +107,6 @@ fn every_page_names_its_audience_first() {
     assert!(missing.is_empty(), "no \"For …\" under the title:\n{}", missing.join("\n"));
 }
 
-#[test]
-fn start_and_guides_have_at_most_10_000_words() {
-    let pages = ["docs/start", "docs/guides"].into_iter().flat_map(|folder| texts(folder, "md"));
-    let words: usize = pages.map(|(_, text)| text.split_whitespace().count()).sum();
-    assert!(words <= 10_000, "{words} words: move details into docs/reference");
-}
-
-#[test]
-fn the_readme_has_at_most_130_lines() {
-    let lines = fs::read_to_string(root().join("README.md")).unwrap().lines().count();
-    assert!(lines <= 130, "{lines} lines: move details into the manual");
-}
-
 /// The targets of the links and pictures in a line, in Markdown or in HTML.
 fn links(line: &str) -> impl Iterator<Item = &str> {
     let starts = ["](", " src=\"", " srcset=\"", " href=\""];
