@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn envelopes_name_rules_that_there_are_and_the_page_names_the_faults() {
-        let page = include_str!("../../../docs/develop/scenarios.md");
+        let page = hedgerow_testkit::read_page("docs/develop/scenarios.md");
         let faults = [
             Fault::ClonedIdentity { node: 0, onto: 1 },
             Fault::RecoverMesh { node: 0, dead: vec![1] },

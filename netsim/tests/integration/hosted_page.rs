@@ -157,11 +157,12 @@ fn smallest(plan: &Plan) -> Option<String> {
     Some(scenario::text(&small.plan, "a number is forgotten"))
 }
 
-const PAGE: &str = include_str!("../../../docs/reference/hosted-simulation.md");
+const PAGE: &str = "docs/reference/hosted-simulation.md";
 
 #[test]
 fn the_code_of_the_page_is_in_this_file() {
-    let blocks: Vec<&str> = PAGE.split("```rust\n").skip(1).collect();
+    let page = hedgerow_testkit::read_page(PAGE);
+    let blocks: Vec<&str> = page.split("```rust\n").skip(1).collect();
     assert_eq!(blocks.len(), 8);
     for block in blocks {
         let block = block.split("```").next().unwrap();

@@ -7,11 +7,12 @@ use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::scenario;
 use hedgerow_netsim::world::run;
 
-const PAGE: &str = include_str!("../../../docs/develop/scenarios.md");
+const PAGE: &str = "docs/develop/scenarios.md";
 const HEAD: &str = "about = \"x\"\nnodes = 3\nhorizon = \"40s\"\n";
 
 fn examples() -> Vec<Plan> {
-    let blocks = PAGE.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let page = hedgerow_testkit::read_page(PAGE);
+    let blocks = page.split("```toml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     blocks.map(|text| scenario::parse(Path::new("scenarios.md"), text).unwrap()).collect()
 }
 
@@ -27,13 +28,14 @@ fn the_examples_meet_their_expectations() {
 
 #[test]
 fn the_page_names_every_fault_and_every_expectation() {
+    let page = hedgerow_testkit::read_page(PAGE);
     for (table, tag) in [("fault", "at = \"1s\"\ndo"), ("expect", "by = \"1s\"\nthat")] {
         let text = format!("{HEAD}[[{table}]]\n{tag} = \"nothing\"\n");
         let error = scenario::parse(Path::new("x.toml"), &text).unwrap_err().what;
         let known: Vec<&str> = error.split('`').skip(3).step_by(2).collect();
         assert!(known.len() > 15, "{error}");
         for name in known {
-            assert!(PAGE.contains(&format!("`{name}`")), "{name} is not on the page");
+            assert!(page.contains(&format!("`{name}`")), "{name} is not on the page");
         }
     }
 }

@@ -11,7 +11,7 @@ fn a_good_image_is_committed_and_bad_ones_fall_back() {
     demo.env("HEDGEROW", env!("CARGO_BIN_EXE_hedgerow"));
     let outcome = finish_within(demo, "", 3 * TIMEOUT);
     // The manual shows this output.
-    let readme = include_str!("../../../../examples/ab-image/README.md");
+    let readme = hedgerow_testkit::read_page("examples/ab-image/README.md");
     let expected = readme.split("```text\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!((outcome.code, &*outcome.out), (Some(0), expected), "{}", outcome.err);
 }

@@ -312,7 +312,7 @@ mod tests {
         struct File {
             power: Power,
         }
-        let guide = include_str!("../../../../../docs/reference/power.md");
+        let guide = hedgerow_testkit::read_page("docs/reference/power.md");
         let examples = guide.split("```toml\n").skip(1).filter_map(|it| it.split("```").next());
         let checked = examples.map(|it| toml::from_str::<File>(it).unwrap().power.check().unwrap());
         assert!(checked.count() >= 5);
