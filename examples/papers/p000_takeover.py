@@ -13,7 +13,7 @@ from frame import Plot, Report, Row, Setup, Table, output
 
 
 def run(setup: Setup) -> Report:
-    program = setup.program("HEDGEROW_TAKEOVER", "-p", "hedgerow-netsim", "--example", "takeover")
+    program = setup.program("HEDGEROW_TAKEOVER", "-p", "hedgerow-netsim", "--features", "measure", "--example", "takeover")
     text = output(program, "--grid", "--runs", "1" if setup.is_quick else "20")
     runs = Table.parse("runs", "Each run", text, is_shown=False)
     cells = dict.fromkeys(tuple((key, row[key]) for key in ("engine", "every_s", "lease_s", "grace_s")) for row in runs.rows)

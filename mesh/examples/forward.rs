@@ -1,4 +1,4 @@
-//! `cargo run --release -p hedgerow --example forward`
+//! `cargo run --release -p hedgerow --features measure --example forward`
 //!
 //! Forwards connections to one service in three ways: over its published port, with HAProxy and with socat (both from
 //! Debian). Prints the throughput of a download, and the round trip of 64 bytes. The methods take turns, and each value is

@@ -1,6 +1,6 @@
 //! Measures what a mesh costs while nothing happens.
 //!
-//! `cargo build --release && cargo run --release -p hedgerow --example idle -- --boards 5 --minutes 10`
+//! `cargo build --release -p hedgerow-cli && cargo run --release -p hedgerow --features measure --example idle -- --boards 5 --minutes 10`
 //!
 //! Starts real boards (`HEDGEROW_MEASURE`, or the `hedgerow` binary beside this one), lets them join and settle, waits, and
 //! prints for each of them memory, processor time and bytes on the wire. The numbers include every process
@@ -234,5 +234,9 @@ fn program() -> Result<PathBuf> {
     // Cargo puts examples below the binaries.
     let example = std::env::current_exe()?;
     let program = example.ancestors().nth(2).ok_or("no folder")?.join("hedgerow");
-    if program.exists() { Ok(program) } else { Err("first: cargo build --release".into()) }
+    if program.exists() {
+        Ok(program)
+    } else {
+        Err("first: cargo build --release -p hedgerow-cli".into())
+    }
 }

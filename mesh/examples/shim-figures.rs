@@ -1,6 +1,6 @@
 //! Measures the shim on this board.
 //!
-//! `cargo run --release -p hedgerow --no-default-features --features workloads --example shim-figures [RUNS]`
+//! `cargo run --release -p hedgerow --no-default-features --features workloads,measure --example shim-figures [RUNS]`
 //!
 //! Prints one line for each value: the time for a start, a kill, a kill by the shim's death, a kill at lease expiry
 //! (fence), also after a pause, and a freeze (p50, p99, worst of RUNS, 50 by default), and the memory of shim and init.

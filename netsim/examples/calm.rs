@@ -1,7 +1,7 @@
 //! Counts the needless takeovers and the pauses of a service on boards that stall, with the presets `auto` and `wan`.
 //!
 //! ```text
-//! cargo run --release -p hedgerow-netsim --example calm
+//! cargo run --release -p hedgerow-netsim --features measure --example calm
 //! ```
 //!
 //! simulates a week of Wi-Fi. No board fails, so each takeover is needless. Both presets get the same stalls: in half of

@@ -1,7 +1,7 @@
 //! Prints what the first board of a scenario sees at given times, in the forms of `GET /v1/status` and `GET /v1/events`.
 //!
 //! ```text
-//! $ cargo run -p hedgerow-netsim --example view -- netsim/scenarios/large/fifty-boards.toml 149s 165s
+//! $ cargo run -p hedgerow-netsim --features measure --example view -- netsim/scenarios/large/fifty-boards.toml 149s 165s
 //! {"at_ms":…,"events":[…],"status":{…}}
 //! {"at_ms":…,"events":[…],"status":{…}}
 //! ```

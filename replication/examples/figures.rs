@@ -1,4 +1,4 @@
-//! `cargo run --release -p hedgerow-replication --example figures -- [MEGABYTES] [DIRTY_PERMILLE] [FOLDER]`
+//! `cargo run --release -p hedgerow-replication --features measure --example figures -- [MEGABYTES] [DIRTY_PERMILLE] [FOLDER]`
 //!
 //! Measures one change of a state, from the capture to a durable copy and back to a folder. Prints the bytes and
 //! milliseconds of each step. Then measures a service that writes a few pages between captures.

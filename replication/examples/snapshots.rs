@@ -1,4 +1,4 @@
-//! `cargo run --release -p hedgerow-replication --example snapshots -- [MEGABYTES] [FILES] [ROUNDS] [FOLDER]`
+//! `cargo run --release -p hedgerow-replication --features measure --example snapshots -- [MEGABYTES] [FILES] [ROUNDS] [FOLDER]`
 //!
 //! How long a service is paused for a state, how much is written to the disks, and how long a takeover needs, when
 //! both boards hold snapshots. In each round, five pages of a large file change. Defaults: 256 MB, 1000 idle files, 50

@@ -1,4 +1,4 @@
-//! `cargo run -p hedgerow-files --example serve -- STATE WORK`, as root. It prints `ready N`.
+//! `cargo run -p hedgerow-files --features measure --example serve -- STATE WORK`, as root. It prints `ready N`.
 //!
 //! Mounts over the folder `STATE` until stdin closes, and simulates an agent that acknowledges each fsync at once. The
 //! log and the socket are in the folder `WORK`. Use this program to test other tools on the mount.

@@ -1,4 +1,4 @@
-//! `cargo run --release -p hedgerow-volume --example index -- GB FILES` measures the index of a synthetic volume.
+//! `cargo run --release -p hedgerow-volume --features measure --example index -- GB FILES` measures the index of a synthetic volume.
 //!
 //! It prints one line for each step. One file has half of the data, and one folder has half of the files. Only the index
 //! is written, in `TMPDIR`. The kernel's page cache stays warm.

@@ -1,7 +1,7 @@
 //! Compares the membership of Hedgerow and of foca (SWIM) on the same links.
 //!
 //! ```text
-//! cargo run --release -p hedgerow-netsim --example compare -- --quick
+//! cargo run --release -p hedgerow-netsim --features measure --example compare -- --quick
 //! ```
 //!
 //! prints one table (and each line on stderr as soon as it is measured), the messages that our bytes consist

@@ -1,5 +1,5 @@
 //! ```text
-//! cargo run --release -p hedgerow-netsim --example model
+//! cargo run --release -p hedgerow-netsim --features measure --example model
 //!
 //! fsyncs: 1 active, 2 targets, rows under way <= 3, any restarts
 //!   204016 unique states

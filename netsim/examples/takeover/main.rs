@@ -1,7 +1,7 @@
 //! Measures how long takeovers take, and what else must happen after a fault.
 //!
 //! ```text
-//! cargo run --release -p hedgerow-netsim --example takeover
+//! cargo run --release -p hedgerow-netsim --features measure --example takeover
 //! ```
 //!
 //! runs each fault with each preset and each loss on many seeds, while all invariants are checked. It prints

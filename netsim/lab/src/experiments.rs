@@ -78,7 +78,7 @@ impl Arguments {
         drop(Lab::new()?);
         setup.program = setup.program.canonicalize().with_context(|| {
             format!(
-                "no program at {}: run `cargo build --release`, or give --program",
+                "no program at {}: run `cargo build --release -p hedgerow-cli`, or give --program",
                 setup.program.display()
             )
         })?;
