@@ -34,6 +34,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{CellId, Keypair, NodeId};
 use hedgerow_core::base::machine::Time;
@@ -48,6 +49,7 @@ use hedgerow_core::words::Terms;
 use hedgerow_network::publish::Task;
 use hedgerow_network::swarm::{NatSettings, SwarmConfig, SwarmError};
 use hedgerow_network::{publish, swarm};
+use hedgerow_sys::tasks::spawn;
 use hedgerow_sys::{clock, random_seed};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
@@ -203,8 +205,21 @@ impl Node {
     }
 
     /// As [`Node::start`], for a program that hosts services itself. `terms` selects the wording of advice in the log.
+    ///
+    /// An `async fn` is compiled in each crate that awaits it. With the box, the driver is compiled once, and with the
+    /// optimisation of this crate.
+    pub(crate) fn start_hosting(
+        settings: Settings,
+        nat: NatSettings,
+        options: Options,
+        hardware: facts::Hardware,
+        terms: &'static Terms,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::start_parts(settings, nat, options, hardware, terms))
+    }
+
     #[allow(clippy::too_many_lines, reason = "it only connects the parts")]
-    pub(crate) async fn start_hosting(
+    async fn start_parts(
         settings: Settings,
         nat: NatSettings,
         options: Options,
@@ -277,7 +292,7 @@ impl Node {
         Ok(Self {
             id,
             client,
-            task: tokio::spawn(driver.run()),
+            task: spawn(driver.run()),
             #[cfg(feature = "net")]
             hosts,
             _publisher: publisher,

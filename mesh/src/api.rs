@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -92,7 +93,7 @@ impl Control {
         let for_clients = with_clusters(for_clients, false);
         let for_clients = routes::clusters::limit_clients(for_clients, &node, federation);
         let clients = accept_clients(for_clients, node, stopped.clone());
-        let task = tokio::spawn(async {
+        let task = spawn(async {
             tokio::join!(clients, accept(listener, routers, stopped));
         });
         Ok(Self { socket, stop, task })
@@ -174,7 +175,7 @@ async fn accept(listener: UnixListener, routers: Routers, stopped: watch::Receiv
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let Some(router) = routers.of(&stream) else { continue };
-                    connections.spawn(serve(stream, router, stopped.clone(), permit));
+                    connections.spawn_boxed(serve(stream, router, stopped.clone(), permit));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the control socket accepts no connections; trying again");
@@ -201,7 +202,7 @@ async fn accept_clients(router: Router, node: NodeClient, stopped: watch::Receiv
         while let Ok(permit) = free.clone().acquire_owned().await
             && let Some(stream) = streams.recv().await
         {
-            connections.spawn(serve(stream, router.clone(), stopped.clone(), permit));
+            connections.spawn_boxed(serve(stream, router.clone(), stopped.clone(), permit));
             while connections.try_join_next().is_some() {}
         }
     };

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use hedgerow_core::base::id::{MeshId, NodeId};
 use hedgerow_network::swarm::client::Session;
+use hedgerow_sys::tasks::spawn;
 use tokio::io::AsyncReadExt as _;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Mutex;
@@ -182,7 +183,7 @@ async fn connect(
         let _ = profile.write();
     }
     let session = Arc::new(found.line.into_session());
-    Ok(Link { board, watch: tokio::spawn(watch(session.clone())), session })
+    Ok(Link { board, watch: spawn(watch(session.clone())), session })
 }
 
 async fn watch(session: Arc<Session>) {

@@ -58,6 +58,7 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::members::Members;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -274,7 +275,7 @@ impl Copies {
         let (fetcher, swarm, inputs) = (self.fetcher.clone(), swarm.clone(), self.inputs.clone());
         let job = Job { instance: instance.clone(), id, from };
         let (of, store_workers) = (instance.clone(), self.store_workers.clone());
-        let task = self.tasks.spawn(async move {
+        let task = self.tasks.spawn_boxed(async move {
             let result = fetcher.fetch(&swarm, job).await;
             if result.as_ref().is_err_and(FetchError::is_own_disk)
                 && let Some(queue) = store_workers.known(&of)
@@ -352,7 +353,7 @@ impl Copies {
     ) {
         self.reap();
         let inputs = self.inputs.clone();
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             match serve.await {
                 Err(WireError::Garbled(what)) => {
                     let _ = inputs.send(Input::Garbled { from: peer, what }).await;

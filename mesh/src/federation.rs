@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hedgerow_core::base::id::{MeshId, PublicKey};
 use hedgerow_core::trust::remote::Access;
 use hedgerow_network::swarm::NatSettings;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -102,7 +103,7 @@ impl Federation {
         shared.node.serve_gateway_requests(requests::server(&shared)).await;
         shared.node.allow_remote(Access::Read).await;
         let mut survey = JoinSet::new();
-        survey.spawn(survey::run(shared.clone(), node.id()));
+        survey.spawn_boxed(survey::run(shared.clone(), node.id()));
         self.0.send_replace(Some(shared));
         Ok(Gateway { node, federation: self.clone(), _survey: survey })
     }

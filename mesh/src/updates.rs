@@ -26,6 +26,8 @@ use std::sync::{Arc, mpsc as sync};
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_sys::tasks::spawn;
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_updates::federation::Inventory;
 use hedgerow_updates::{Id, Status};
 use serde::{Deserialize, Serialize};
@@ -184,7 +186,7 @@ impl Updates {
         };
         std::thread::Builder::new()
             .name("hedgerow-update".to_owned())
-            .spawn(move || worker::run(&board, &inbox, &lock))?;
+            .spawn_boxed(move || worker::run(&board, &inbox, &lock))?;
         Ok(updates)
     }
 
@@ -203,7 +205,7 @@ impl Updates {
     }
 
     pub(super) fn on_stream(&self, peer: NodeId, stream: BulkStream) {
-        tokio::spawn(streams::receive(peer, stream, self.handle.events.clone()));
+        spawn(streams::receive(peer, stream, self.handle.events.clone()));
     }
 }
 

@@ -15,6 +15,7 @@ use clap_complete::env::{Bash, EnvCompleter, Fish, Zsh};
 use clap_complete::{ArgValueCompleter, CompleteEnv, CompletionCandidate, PathCompleter};
 use hedgerow::control::schema::{BoardState, Detail, InstanceView, NodeView};
 use hedgerow_core::words::shell::quote;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use crate::args::{Args, Shell};
 use crate::base::client::segment;
@@ -103,7 +104,7 @@ impl NameKinds {
             })
         };
         // Without the thread, or after any failure in it, there are no names.
-        let _ = thread::Builder::new().spawn(ask);
+        let _ = thread::Builder::new().spawn_boxed(ask);
         let names = names.recv_timeout(TIMEOUT).unwrap_or_default().into_iter();
         // Other boards choose their names, and bash puts them into the command line as they are.
         let names = names.filter(|name| name.starts_with(&typed) && quote(name) == *name);

@@ -31,6 +31,7 @@ use std::time::Duration;
 use aide::axum::ApiRouter;
 use axum::http::StatusCode;
 use axum::{Extension, Router, middleware};
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 use tokio::sync::oneshot;
 
@@ -129,7 +130,7 @@ impl Server {
                 }
             })
         };
-        let thread = std::thread::Builder::new().name("api".to_owned()).spawn(move || {
+        let thread = std::thread::Builder::new().name("api".to_owned()).spawn_boxed(move || {
             if let Err(failure) = work() {
                 tracing::error!("the API does not answer: {}", failure.message);
             }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_sys::beneath::{Folder, Pinned};
+use hedgerow_sys::tasks::{SpawnTask as _, spawn};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -69,7 +70,7 @@ impl Sockets {
             let hostname = planned.map(|it| it.hostname().to_owned()).unwrap_or_default();
             let views = view::follow(agent_link.clone(), container.clone());
             let api = Api::new(agent_link.clone(), container, hostname, views);
-            tokio::spawn(accept(listener, Arc::new(api), agent_link.group.is_dumping.subscribe()));
+            spawn(accept(listener, Arc::new(api), agent_link.group.is_dumping.subscribe()));
         }
     }
 }
@@ -100,7 +101,7 @@ async fn accept(listener: UnixListener, api: Arc<Api>, mut is_dumping: watch::Re
                     });
                     let mut http = http1::Builder::new();
                     http.max_buf_size(REQUEST_BYTES_MAX);
-                    connections.spawn(http.serve_connection(TokioIo::new(stream), answer));
+                    connections.spawn_boxed(http.serve_connection(TokioIo::new(stream), answer));
                 }
                 Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             },

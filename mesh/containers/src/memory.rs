@@ -25,13 +25,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use hedgerow_core::base::id::Digest16;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::tasks::spawn_blocking;
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{MountFlags, mount};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
 use tokio::process::Child;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 pub use self::saved::discard;

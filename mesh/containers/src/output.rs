@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use hedgerow_shim::logs::LABEL_END;
+use hedgerow_sys::tasks::spawn;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
@@ -17,10 +18,10 @@ const LINE_WAIT: Duration = Duration::from_secs(5);
 pub(super) fn forward(runc: &mut Child, name: &str) {
     let label = format!("{name}{LABEL_END}");
     if let Some(out) = runc.stdout.take() {
-        tokio::spawn(label_lines(out, tokio::io::stdout(), label.clone()));
+        spawn(label_lines(out, tokio::io::stdout(), label.clone()));
     }
     if let Some(err) = runc.stderr.take() {
-        tokio::spawn(label_lines(err, tokio::io::stderr(), label));
+        spawn(label_lines(err, tokio::io::stderr(), label));
     }
 }
 

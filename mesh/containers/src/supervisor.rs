@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_network::publish::supervisor_socket;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn};
 use rustix::fs::Mode;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
@@ -77,7 +78,7 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let group = Arc::new(Group::new(service, plan, saved, with_new_data));
     let agent_link = AgentLink::start(group.clone(), Arc::new(router), listener, interceptor);
     names::start(&agent_link, name_sockets).map_err(|error| cannot("serve names", error))?;
-    tokio::spawn(names::follow_board(group.clone()));
+    spawn(names::follow_board(group.clone()));
     api.serve(&agent_link);
     let ports = Ports::open(&agent_link);
     // No client is served until all memory is restored, because the agent tries another state if the restore fails.
@@ -91,12 +92,12 @@ async fn supervise(service: &Path) -> Result<(), Failure> {
     let mut running = JoinSet::new();
     for planned in &group.plan.containers {
         let runc = restored.remove(&planned.container.name);
-        running.spawn(Container::new(group.clone(), planned.clone()).supervise(runc));
+        running.spawn_boxed(Container::new(group.clone(), planned.clone()).supervise(runc));
     }
     if let Some(memory) = memory {
-        tokio::spawn(memory.serve(group.clone()));
+        spawn(memory.serve(group.clone()));
     }
-    tokio::spawn(signs::observe(group.clone()));
+    spawn(signs::observe(group.clone()));
     watch(&group, running, stop, &reports, &ports).await
 }
 
@@ -114,7 +115,7 @@ async fn watch(
     let mut runs = group.runs.subscribe();
     loop {
         for container in group.revive() {
-            running.spawn(container.supervise(None));
+            running.spawn_boxed(container.supervise(None));
         }
         let works = |state: &State| matches!(state, State::Healthy | State::Ended(0));
         reports.report_works(states.borrow_and_update().values().all(works));

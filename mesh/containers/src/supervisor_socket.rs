@@ -10,6 +10,7 @@ use hedgerow_core::service::networks::Protocol;
 use hedgerow_network::publish::supervisor_socket::{
     ANSWER_MAX, Call, Descriptions, NeighbourView, Operation, Outgoing, Request, SupervisorSocket,
 };
+use hedgerow_sys::tasks::spawn;
 use serde::Serialize;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -52,8 +53,8 @@ impl AgentLink {
     ) -> Arc<Self> {
         let (is_open, neighbours, agent) = Default::default();
         let agent_link = Arc::new(Self { group, router, is_open, neighbours, agent });
-        tokio::spawn(agent_link.clone().accept(listener));
-        tokio::spawn(agent_link.clone().queue_calls(interceptor));
+        spawn(agent_link.clone().accept(listener));
+        spawn(agent_link.clone().queue_calls(interceptor));
         agent_link
     }
 
@@ -90,7 +91,7 @@ impl AgentLink {
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let this = self.clone();
-                    tokio::spawn(async move { this.answer(SupervisorSocket::new(stream)?).await });
+                    spawn(async move { this.answer(SupervisorSocket::new(stream)?).await });
                 }
                 Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             }
@@ -216,7 +217,7 @@ impl AgentLink {
                     let sender = agent.wait_for(is_connected).await.ok()?.clone()?;
                     sender.send(call).await.ok().map(|()| drop(permit))
                 };
-                tokio::spawn(timeout(AGENT_TIMEOUT, enqueue));
+                spawn(timeout(AGENT_TIMEOUT, enqueue));
             }
         }
     }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hedgerow_core::interface::io::PublishedView;
+use hedgerow_sys::tasks::spawn;
 use mdns_sd::{HostnameResolutionEvent, IfKind, ServiceDaemon, ServiceInfo};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -76,7 +77,7 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
         false => hosts.into_iter().map(IfKind::Addr).collect(),
     };
     let responder = Arc::new(Responder { interfaces, daemon: Mutex::default(), conflicts });
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let mut claims: BTreeMap<String, (Claim, Task)> = BTreeMap::new();
         loop {
             let current = places.borrow_and_update().to_vec();
@@ -94,7 +95,7 @@ pub fn start<F: Future<Output = Vec<String>> + Send>(
             for (service, claim) in wanted {
                 claims.entry(service.clone()).or_insert_with(|| {
                     let holder = Holder { responder: responder.clone(), service, full_name: None };
-                    (claim.clone(), Task(tokio::spawn(holder.hold(claim))))
+                    (claim.clone(), Task(spawn(holder.hold(claim))))
                 });
             }
             if places.changed().await.is_err() {

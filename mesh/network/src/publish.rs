@@ -41,6 +41,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_sys::os::allow_nonlocal_bind;
+use hedgerow_sys::tasks::spawn;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -69,7 +70,7 @@ pub struct Task(JoinHandle<()>);
 
 impl Task {
     fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(work))
+        Self(spawn(work))
     }
 }
 

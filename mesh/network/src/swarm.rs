@@ -53,6 +53,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::policy::paths::PathEvent;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::bulk::{BulkError, BulkStream};
@@ -254,7 +255,7 @@ async fn start_with(
     let (events, event_outbox) = mpsc::channel(EVENTS_MAX);
     let mut task = Task::new(&config, hello_timeout, hub.clone(), command_inbox, events)?;
     task.listen(&config.listen).await?;
-    tokio::spawn(task.supervise());
+    spawn(task.supervise());
     Ok((Swarm { me: config.identity.public(), hub, commands }, event_outbox))
 }
 

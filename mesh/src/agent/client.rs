@@ -8,6 +8,7 @@ use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::interface::reason::Reason;
 use hedgerow_core::words::{Explain as _, Terms};
 use hedgerow_network::publish;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -102,7 +103,7 @@ impl Client {
     /// Runs a task that ends with the node.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         let requests = self.requests.clone();
-        self.runtime.spawn(async move {
+        self.runtime.spawn_boxed(async move {
             tokio::select! {
                 biased;
                 () = requests.closed() => {}

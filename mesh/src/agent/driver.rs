@@ -21,6 +21,7 @@ use hedgerow_core::{wire, words};
 use hedgerow_network::publish::Places;
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
 use hedgerow_sys::clock::{self, unix_now};
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tracing::Level;
 
@@ -288,7 +289,7 @@ impl Driver {
             self.services.stop_everywhere();
         }
         if let Some(home) = self.state.unmarked.take_if(|_| self.node.is_clone()) {
-            tokio::task::spawn_blocking(move || home.mark_as_clone());
+            spawn_blocking(move || home.mark_as_clone());
         }
         if let Event::Halted { why } = &event {
             self.state.halted = Some(why.clone());

@@ -13,6 +13,7 @@ use std::thread;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{Effect, Input};
 use hedgerow_core::interface::recording::{Call, Head, digest};
+use hedgerow_sys::threads::SpawnThread as _;
 
 /// Capacity of the queue of calls that are not written yet.
 const WAITING_MAX: usize = 4096;
@@ -37,7 +38,7 @@ impl Recorder {
         let (lines, written) = sync_channel(WAITING_MAX);
         let bytes = head.len() as u64;
         let path = path.display().to_string();
-        thread::Builder::new().name("recorder".to_owned()).spawn(move || {
+        thread::Builder::new().name("recorder".to_owned()).spawn_boxed(move || {
             if let Err(error) = write(file, &head, &written) {
                 tracing::warn!(%error, path, "the recording ends here");
             }

@@ -37,6 +37,7 @@ use hedgerow_core::trust::remote::{Challenge, ServiceTask, SignedRequest, Task, 
 use hedgerow_network::swarm::client::Line;
 use hedgerow_network::swarm::{BulkError, Swarm};
 use hedgerow_sys::clock;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tracing::Level;
@@ -169,14 +170,18 @@ impl Remote {
             credential: node.members().get(&node.id()).map(|me| me.credential.clone()),
             control: self.control.clone(),
         };
-        self.clients.spawn(connection.serve(line));
+        self.clients.spawn_boxed(connection.serve(line));
     }
 
     /// Serves a stream that a member has opened.
     pub(super) fn serve(&mut self, from: NodeId, stream: impl Stream) {
         while self.sessions.try_join_next().is_some() {}
         if self.sessions.len() < SESSIONS_MAX {
-            self.sessions.spawn(session::serve(self.client.clone(), from, Channel::new(stream)));
+            self.sessions.spawn_boxed(session::serve(
+                self.client.clone(),
+                from,
+                Channel::new(stream),
+            ));
         }
     }
 
@@ -194,7 +199,7 @@ impl Remote {
             }
             Call::Open(target, answer) => {
                 let swarm = swarm.clone();
-                tokio::spawn(async move { drop(answer.send(open(&swarm, target).await)) });
+                spawn(async move { drop(answer.send(open(&swarm, target).await)) });
             }
             Call::Authorize(request, answer) => {
                 let verdict =

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use hedgerow_network::swarm::{self, Swarm, SwarmConfig, SwarmEvent};
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -32,7 +33,7 @@ impl Restart {
     /// Begins the attempts, and returns at once.
     pub(super) fn begin(&mut self) {
         let config = self.config.clone();
-        self.task.spawn(async move {
+        self.task.spawn_boxed(async move {
             loop {
                 match swarm::start(config.clone()).await {
                     Ok(started) => return started,

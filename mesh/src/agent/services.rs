@@ -48,6 +48,7 @@ use hedgerow_core::trust::record::Board;
 use hedgerow_network::names::{self, Conflicts, Names};
 use hedgerow_network::publish::{self, Places};
 use hedgerow_network::swarm::{Swarm, SwarmEvent};
+use hedgerow_sys::tasks::{spawn, spawn_blocking};
 use tokio::sync::{broadcast, mpsc, watch};
 
 pub use self::alerts::{ALERTS_TOPIC, AlertCall};
@@ -244,19 +245,19 @@ impl Services {
         #[cfg(feature = "orders")]
         self.updates.give_orders_to(Arc::new(client.clone()));
         #[cfg(feature = "orders")]
-        tokio::spawn(client.clone().forget_former_identities());
+        spawn(client.clone().forget_former_identities());
         client.host_maps(hosts);
         client.spawn(client.clone().declare_maps(None));
         self.upload_fetcher.start(client.clone());
         self.workloads.read_through(client.reader());
         telemetry::start(client.clone(), self.metering.gauge.clone());
-        tokio::spawn(client.clone().supply_free_cpu());
+        spawn(client.clone().supply_free_cpu());
         let (gauge, with_others) = (self.metering.gauge.clone(), self.other_memory.is_some());
-        tokio::spawn(client.clone().supply_free_capacity(gauge, with_others));
+        spawn(client.clone().supply_free_capacity(gauge, with_others));
         scaling::start(&client, self.policies.clone());
-        tokio::spawn(client.clone().send_magic_packets(client.switches()));
-        tokio::spawn(client.clone().replicate_undo_states());
-        tokio::spawn(client.clone().scrub_monthly());
+        spawn(client.clone().send_magic_packets(client.switches()));
+        spawn(client.clone().replicate_undo_states());
+        spawn(client.clone().scrub_monthly());
         self.assignments.start(client);
     }
 
@@ -512,7 +513,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
         inputs.extend(lineage::first_inputs(&home, &store_workers));
         Ok::<_, StoreWorkerError>((store_workers, held, inputs))
     };
-    let opened = tokio::task::spawn_blocking(open).await;
+    let opened = spawn_blocking(open).await;
     let failed = |source| StartError::System { what: "the stores of copies", source };
     opened
         .map_err(|error| failed(io::Error::other(error)))?

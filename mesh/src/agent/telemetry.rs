@@ -23,6 +23,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_sys::tasks::spawn;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -178,7 +179,7 @@ impl Client {
         if cached.send_if_modified(CachedReport::begin_asking) {
             let (client, cached) = (self.clone(), cached.clone());
             // The task continues if this caller gives up.
-            tokio::spawn(async move {
+            spawn(async move {
                 let report = client.report_of(board).await;
                 cached.send_modify(|cached| cached.take(report));
             });

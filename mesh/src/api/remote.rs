@@ -4,6 +4,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::tasks::spawn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{BufReader, copy_buf, split};
 use tokio::sync::Semaphore;
@@ -65,7 +66,7 @@ pub(super) async fn join(
         )
     })?;
     let far = far.await?;
-    tokio::spawn(async move {
+    spawn(async move {
         let Ok(near) = hyper::upgrade::on(request).await else { return };
         let ((from_near, mut to_near), (from_far, mut to_far)) =
             (split(TokioIo::new(near)), split(far));

@@ -22,8 +22,9 @@ use std::{fs, io};
 
 use hedgerow_core::interface::health::HealthSample;
 use hedgerow_core::interface::io::{Exit, Input, NotFetched, Report};
+use hedgerow_sys::tasks::spawn_blocking;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::disk::Disk;
@@ -202,7 +203,7 @@ fn repeat<T: Send + Sync + 'static>(
         }
     };
     let builder = thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-    Ok(builder.spawn(run)?.thread().clone())
+    Ok(builder.spawn_boxed(run)?.thread().clone())
 }
 
 /// Empty if the file cannot be read.

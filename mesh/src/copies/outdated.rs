@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_volume::state::{ROOT, View as _};
 
 use super::folder::is_own_folder;
@@ -81,7 +82,7 @@ impl StoreWorker {
             }
         };
         let thread = std::thread::Builder::new().name("hedgerow-delete".to_owned());
-        self.deletion = Some(Deletion(thread.spawn(delete).ok()));
+        self.deletion = Some(Deletion(thread.spawn_boxed(delete).ok()));
     }
 }
 

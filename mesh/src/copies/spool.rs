@@ -13,6 +13,7 @@ use std::sync::Arc;
 use hedgerow_replication::Ancestor;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::{TransferError, TransferHeader, encode};
+use hedgerow_sys::tasks::spawn_blocking;
 
 use super::messages::Want;
 use super::serve::{PackError, states_of};
@@ -90,7 +91,7 @@ impl Packed {
                     file.read_exact_at(&mut bytes, start)?;
                     Ok(bytes)
                 };
-                tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+                spawn_blocking(read).await.map_err(io::Error::other)?
             }
         }
     }

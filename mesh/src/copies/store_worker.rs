@@ -27,6 +27,7 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store, StoreConfig};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_updates::steps::Programs;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use tokio::sync::{mpsc, oneshot};
@@ -312,7 +313,7 @@ impl StoreWorkers {
         };
         std::thread::Builder::new()
             .name("hedgerow-copies".to_owned())
-            .spawn(serve)
+            .spawn_boxed(serve)
             .map_err(|source| StoreWorkerError::Io { path, source })?;
         let queue = Queue { instance: instance.clone(), jobs, inbox_lock };
         all.insert(instance, queue.clone());

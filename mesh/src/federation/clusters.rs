@@ -128,7 +128,7 @@ fn claim(gateway: NodeId) -> Vec<u8> {
 impl Report {
     /// None: the cluster report is malformed, or `gateway` is not a board of the cluster that it names.
     pub(super) fn of(gateway: NodeId, text: &str) -> Option<Self> {
-        let cluster_report: ClusterReport = serde_json::from_str(text).ok()?;
+        let cluster_report: ClusterReport = serde_json::from_slice(text.as_bytes()).ok()?;
         let MembershipProof { root, credential, board, signature } =
             codec::decode(&BASE64.decode(cluster_report.proof.as_bytes()).ok()?).ok()?;
         let grant = credential.verify_node(&root, &board).ok()?;

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::MeshId;
 use hedgerow_replication::vfs::OsVfs;
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_updates::federation::{ClusterRollout, Held, Inventory, StoredRelease, hold};
 use hedgerow_updates::message::Versions;
 use hedgerow_updates::{Status, read_metadata};
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 use super::{Shared, full_id};

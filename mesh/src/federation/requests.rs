@@ -8,6 +8,7 @@ use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use hedgerow_core::base::id::{MeshId, NodeId};
 use hedgerow_core::interface::io::{Command, Reply, ReplyError};
 use hedgerow_core::interface::views::BoardState;
+use hedgerow_sys::tasks::spawn;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -122,7 +123,7 @@ impl Shared {
     }
 
     async fn serve(&self, from: NodeId, request: &str) -> Result<Box<dyn Stream>, ServeError> {
-        match serde_json::from_str(request).map_err(|_| ServeError::UnknownRequest)? {
+        match serde_json::from_slice(request.as_bytes()).map_err(|_| ServeError::UnknownRequest)? {
             GatewayRequest::Board(board) => Ok(Box::new(self.connect(board).await?)),
             GatewayRequest::Backups => {
                 let clusters = self.clusters();
@@ -174,7 +175,7 @@ pub(super) fn server(shared: &Arc<Shared>) -> Server {
 
 fn as_stream(channel: Channel) -> Box<dyn Stream> {
     let (near, far) = tokio::io::duplex(4 * CHUNK_BYTES_MAX);
-    tokio::spawn(async move { channel.splice(far).await });
+    spawn(async move { channel.splice(far).await });
     Box::new(near)
 }
 

@@ -15,6 +15,7 @@ use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, Resol
 use hedgerow_core::interface::views::{BoardState, LinkState};
 use hedgerow_network::publish::service_of;
 use hedgerow_sys::os::{reset, socket_cookie};
+use hedgerow_sys::tasks::spawn;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -63,7 +64,7 @@ impl Streams {
     pub(super) fn start(client: Client, mut moves: Moves) -> Self {
         let streams = Self::default();
         let this = streams.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 let has_silent_board = this.end_outdated(&client).await;
                 tokio::select! {

@@ -15,6 +15,7 @@ use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::order::Action;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::files::write_durably;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -130,7 +131,7 @@ impl Declared {
         client.set_desired(desired.clone());
         let (sender, progress) = watch::channel(Progress::Waits);
         let declared = Self { client: client.clone(), progress, may_declare: desired.may_declare };
-        tokio::spawn(async move {
+        spawn(async move {
             let done = match &operator {
                 Some(operator) => declare(&client, operator, &desired, &record).await,
                 None => await_operator(&client, &desired, &record, &sender).await,

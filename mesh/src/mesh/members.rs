@@ -8,6 +8,7 @@ use std::time::Duration;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Event, NodeView, Reply, StatusView, ViewState};
 use hedgerow_core::interface::views::{BoardState, LinkState};
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -190,7 +191,7 @@ pub(super) async fn left(client: &Client) {
 /// Updates the list until the node stops.
 pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>) {
     let (sender, members) = watch::channel(Members(Arc::new([])));
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let (past, mut events) = client.node_events();
         let (mut contacts, mut delay) = (Contacts::default(), POLL_INTERVAL);
         past.iter().for_each(|past| contacts.on_event(&past.event));

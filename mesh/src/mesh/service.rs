@@ -13,6 +13,7 @@ use hedgerow_core::service::spec::{
     Commit, Later, Port, Publish, Replicate, ServiceSpec, SpecError,
 };
 use hedgerow_core::trust::record::Name;
+use hedgerow_sys::tasks::spawn_blocking;
 
 use super::declared::{Declared, SettingsRecord, view};
 use super::{Fault, Hosted, InstanceView, Mesh, MeshError, OperatorKey, Restored, operate};
@@ -196,7 +197,7 @@ impl<'a> ServiceBuilder<'a> {
         let (of, here, signals_ready) = (name.to_string(), mesh.share(), self.signals_ready);
         let restore = move |state: &Restored| restore(state, here.share());
         let register = move || hosts.register(&of, &home, &first, signals_ready, restore);
-        let registered = tokio::task::spawn_blocking(register);
+        let registered = spawn_blocking(register);
         registered
             .await
             .unwrap_or_else(|panic| Err(panic.into()))

@@ -17,8 +17,8 @@ use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::{ImageError, is_path};
 use hedgerow_sys::files::write_durably;
 use hedgerow_sys::random_seed;
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::process::Command;
-use tokio::task::spawn_blocking;
 
 use super::preview::UNREAD;
 use super::{Error, Orders, Progress, Result};

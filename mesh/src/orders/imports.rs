@@ -19,7 +19,7 @@ use hedgerow_compose::{Compose, Import, Kept};
 use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_images::{Packed, VolumeArchive};
 use hedgerow_sys::beneath::{Folder, Resolution};
-use tokio::task::spawn_blocking;
+use hedgerow_sys::tasks::spawn_blocking;
 
 use self::large::Large;
 use super::{Error, Orders, Progress, Result, images};

@@ -413,7 +413,10 @@ impl History {
         for held in answers {
             for sealed in held.revisions.iter().filter(|it| it.open(&held.root, service).is_some())
             {
-                let Ok(revision) = serde_json::from_str::<Revision>(&sealed.body) else { continue };
+                let Ok(revision) = serde_json::from_slice::<Revision>(sealed.body.as_bytes())
+                else {
+                    continue;
+                };
                 let ended_by = sealed.ended_by().unwrap_or_default();
                 let is_revoked = ended_by.iter().any(|it| revoked.contains(it));
                 if seen.insert((revision.number, revision.at, revision.digest)) {

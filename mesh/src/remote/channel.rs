@@ -16,6 +16,7 @@ use hedgerow_core::trust::remote::{
     Challenge, REQUEST_BYTES_MAX, ServiceTask, SignedRequest, Task,
 };
 use hedgerow_network::pace::Pace;
+use hedgerow_sys::tasks::spawn;
 use hedgerow_sys::{clock, frame};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -119,7 +120,7 @@ impl Channel {
             unacked: VecDeque::new(),
         });
         let (shared, answers) = (flow.clone(), outbox.clone());
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             // After a failed write, the last frames of the other side are still read.
             tokio::select! {
                 _ = read(reader, &arrived, &shared, &answers) => {}

@@ -9,6 +9,7 @@ use std::thread;
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::workers::locked;
 
@@ -35,10 +36,11 @@ impl Checks {
         }
         drop(all);
         let guard = CheckGuard(self.clone(), version);
-        let spawned = thread::Builder::new().name("hedgerow-check".to_owned()).spawn(move || {
-            check();
-            drop(guard);
-        });
+        let spawned =
+            thread::Builder::new().name("hedgerow-check".to_owned()).spawn_boxed(move || {
+                check();
+                drop(guard);
+            });
         if let Err(error) = spawned {
             tracing::warn!(%error, "cannot check whether a service could be started");
         }

@@ -12,6 +12,7 @@ use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_network::publish::supervisor_socket;
 use hedgerow_shim::sockets;
 use hedgerow_shim::view::CONTAINERS;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::Workloads;
 use super::workers::Order;
@@ -62,7 +63,7 @@ impl Workloads {
                 worker.send(Order::Stop);
             }
         };
-        if thread::Builder::new().name("hedgerow-clients".to_owned()).spawn(wait).is_err() {
+        if thread::Builder::new().name("hedgerow-clients".to_owned()).spawn_boxed(wait).is_err() {
             self.stop(instance, false);
         }
     }

@@ -23,6 +23,7 @@ use hedgerow_core::service::drill::{Drill, DrillResult};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::watch;
 
 use self::failure::{CopyKey, ResultFile};
@@ -194,5 +195,5 @@ impl Drills {
 
 /// If no thread can be started, the next call tries again.
 fn spawn(work: impl FnOnce() + Send + 'static) -> Option<thread::JoinHandle<()>> {
-    thread::Builder::new().name("hedgerow-drill".to_owned()).spawn(work).ok()
+    thread::Builder::new().name("hedgerow-drill".to_owned()).spawn_boxed(work).ok()
 }

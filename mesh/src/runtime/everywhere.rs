@@ -17,6 +17,7 @@ use hedgerow_core::service::order::{Condition, Instance};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::record::Name;
 use hedgerow_network::swarm::Swarm;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::{mpsc, watch};
 
 pub(crate) use self::resources::Resources;
@@ -127,7 +128,7 @@ impl Everywhere {
             (watch::Sender::default(), watch::channel(BTreeMap::new()));
         let reconciler = reconciler::Reconciler::new(backends, workers.clone(), services);
         let reconciler =
-            tokio::spawn(reconciler.run(desired.subscribe(), reported, sender)).abort_handle();
+            spawn(reconciler.run(desired.subscribe(), reported, sender)).abort_handle();
         Self { workers, node, desired, observed, reconciler }
     }
 

@@ -17,6 +17,7 @@ use std::sync::{Arc, mpsc as sync};
 use std::time::Duration;
 
 use hedgerow_core::service::health::{Check, Health, LocalPort};
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -121,7 +122,11 @@ impl Checks {
         let (sender, verdicts) = sync::sync_channel(2);
         let task = Task { health: health.clone(), target, port, is_frozen, verdicts: sender, wake };
         let (is_paused, pauses) = watch::channel(false);
-        Some(Self { verdicts, is_paused, task: runtime.spawn(task.run(pauses)).abort_handle() })
+        Some(Self {
+            verdicts,
+            is_paused,
+            task: runtime.spawn_boxed(task.run(pauses)).abort_handle(),
+        })
     }
 
     /// The service is paused for lack of a lease, or continues.

@@ -15,6 +15,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_shim::instance::JOB_VARIABLES;
 use hedgerow_shim::{instance, wire};
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use self::reads::Reader;
 use super::Workloads;
@@ -37,7 +38,7 @@ impl Workloads {
     pub(crate) fn report_due_times(&self, instance: Instance, question: Question) {
         let workers = self.workers();
         // The time zone is a file on a disk that may hang.
-        let _ = thread::Builder::new().name("hedgerow-due".to_owned()).spawn(move || {
+        let _ = thread::Builder::new().name("hedgerow-due".to_owned()).spawn_boxed(move || {
             let answer = Calendar::answer(&question).map_err(|why| why.to_string());
             workers.report(&instance, Report::DueTimes { question, answer });
         });

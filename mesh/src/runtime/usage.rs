@@ -17,6 +17,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_shim::cgroup::Cgroup;
 use hedgerow_shim::process::ProcessRuntime;
 use hedgerow_shim::tree;
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::process::{Pid, getpid};
 use tokio::sync::{mpsc, oneshot};
 
@@ -113,7 +114,7 @@ impl Meter {
     pub(crate) fn start(mut self, with_others: bool) -> io::Result<Metering> {
         let ((sender, others), (ask, requests)) = (mpsc::channel(1), sync::sync_channel(1));
         let gauge = Gauge(ask);
-        thread::Builder::new().name("hedgerow-usage".to_owned()).spawn(move || {
+        thread::Builder::new().name("hedgerow-usage".to_owned()).spawn_boxed(move || {
             let mut reported = Instant::now();
             loop {
                 let wait = (INTERVAL + TIME_TOLERANCE).saturating_sub(reported.elapsed());

@@ -14,6 +14,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
 use hedgerow_shim::client::Extender;
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::Pid;
 use rustix::time::{ClockId, clock_gettime};
@@ -171,7 +172,7 @@ impl Workers {
         let workers = self.clone();
         self.all().insert(instance.clone(), worker);
         let spawned =
-            std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn(move || {
+            std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn_boxed(move || {
                 let report = match work(&thread) {
                     Ok(exit) => Report::Ended { epoch, exit },
                     Err(NotRun::Failed(why)) => {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::words::plain::clean;
 use hedgerow_core::words::shell::quoted;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::oneshot;
 
 use super::tasks::{Job, StepError};
@@ -86,7 +87,7 @@ impl Job<'_> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let ((done, result), (_is_wanted, unwanted)) = (mpsc::channel(), oneshot::channel::<()>());
         // A dedicated thread, because a file on a mount that hangs must not hold the step beyond its deadline.
-        thread::Builder::new().name("hedgerow-order".to_owned()).spawn(move || {
+        thread::Builder::new().name("hedgerow-order".to_owned()).spawn_boxed(move || {
             runtime.block_on(async {
                 tokio::select! {
                     biased;

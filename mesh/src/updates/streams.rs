@@ -11,6 +11,7 @@ use futures::AsyncWriteExt;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::swarm::{BulkStream, Swarm, read_frame};
 use hedgerow_sys::frame;
+use hedgerow_sys::tasks::SpawnTask as _;
 use hedgerow_updates::message::MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -40,7 +41,7 @@ impl Outbox {
         self.0.retain(|_, (queue, _)| !queue.is_closed());
         let (queue, permits) = self.0.entry(to).or_insert_with(|| {
             let (queue, queued) = mpsc::channel(QUEUE_MAX);
-            runtime.spawn(send(swarm.clone(), to, queued));
+            runtime.spawn_boxed(send(swarm.clone(), to, queued));
             (queue, Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)))
         });
         if let Ok(permits) = permits.clone().try_acquire_many_owned(message.len() as u32) {

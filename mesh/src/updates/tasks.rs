@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use hedgerow_replication::vfs::OsVfs;
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_updates::steps::{self, Programs, Slots};
 use hedgerow_updates::{Installed, Kind, Step, Task};
 
@@ -124,7 +125,7 @@ pub(super) fn spawn(
             let _ = board.handle.events.send(Event::Done(name, result));
         }
     };
-    thread::Builder::new().name("hedgerow-step".to_owned()).spawn(work).map(drop)
+    thread::Builder::new().name("hedgerow-step".to_owned()).spawn_boxed(work).map(drop)
 }
 
 impl Job<'_> {

@@ -22,8 +22,13 @@ pub mod mounts;
 #[doc(hidden)]
 #[cfg_attr(target_os = "macos", path = "os/macos.rs")]
 pub mod os;
+#[cfg(feature = "tasks")]
+#[doc(hidden)]
+pub mod tasks;
 #[doc(hidden)]
 pub mod text;
+#[doc(hidden)]
+pub mod threads;
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub mod write_behind;

@@ -3,9 +3,9 @@
 use std::io;
 use std::process::Stdio;
 
+use hedgerow_sys::tasks::spawn_blocking;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
-use tokio::task::spawn_blocking;
 
 /// The variables that a child inherits. The other variables configure the agent and its systemd unit.
 const INHERITED: [&str; 5] = ["PATH", "HOME", "USER", "LANG", "TZ"];

@@ -17,6 +17,7 @@ use hedgerow::client::Gateway;
 use hedgerow::control::ShortPath;
 use hedgerow::control::schema::Problem;
 use hedgerow::net::remote::Stream;
+use hedgerow_sys::tasks::spawn;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
@@ -238,7 +239,7 @@ impl Client {
             .await
             .map_err(|error| connection_lost(&error))?;
         // The task ends with the connection, and its errors also reach the request.
-        tokio::spawn(connection.with_upgrades());
+        spawn(connection.with_upgrades());
         let head =
             self.authorization.iter().fold(head, |head, it| head.header("authorization", it));
         let request = head

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::termios::{LocalModes, tcgetattr};
 use zeroize::Zeroizing;
 
@@ -52,7 +53,8 @@ pub(crate) fn ask(question: &str) -> Result<Passphrase, String> {
 /// would be visible. The echo is left to `rpassword`, because that also restores it at Ctrl-C.
 fn ask_hidden(question: &str) -> io::Result<Passphrase> {
     let mut terminal = File::options().write(true).open("/dev/tty")?;
-    let reader = thread::Builder::new().spawn(|| rpassword::read_password().map(Zeroizing::new))?;
+    let reader =
+        thread::Builder::new().spawn_boxed(|| rpassword::read_password().map(Zeroizing::new))?;
     while !reader.is_finished() {
         if !tcgetattr(&terminal).is_ok_and(|it| it.local_modes.contains(LocalModes::ECHO)) {
             terminal.write_all(format!("{question}: ").as_bytes())?;

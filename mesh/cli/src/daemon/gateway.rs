@@ -13,6 +13,8 @@ use hedgerow::federation::{FAULT, FOLDER, Federation, Gateway};
 use hedgerow::net::{Client, Home, KeyFile, Settings};
 use hedgerow_core::interface::io::{Command, Reply, ViewState};
 use hedgerow_core::trust::record::Name;
+use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -41,7 +43,7 @@ pub(crate) struct Board {
 /// Dropping the result stops the second node.
 pub(crate) fn start(board: Board) -> JoinSet<()> {
     let mut task = JoinSet::new();
-    task.spawn(async move {
+    task.spawn_boxed(async move {
         let folder = board.home.join(FOLDER);
         loop {
             let is_there = tokio::fs::try_exists(&folder).await.unwrap_or(false);
@@ -57,7 +59,7 @@ pub(crate) fn start(board: Board) -> JoinSet<()> {
 /// Returns when the folder is gone. The thread also ends when this future is dropped.
 async fn on_thread(board: Board, folder: PathBuf) -> io::Result<()> {
     let (mut ended, wait) = oneshot::channel();
-    std::thread::Builder::new().name("hedgerow-gateway".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("hedgerow-gateway".to_owned()).spawn_boxed(move || {
         // The lines of both nodes go into one log.
         let _span = tracing::error_span!("federation").entered();
         let result = supervise(&board, &folder, &mut ended);

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use hedgerow_sys::threads::SpawnThread as _;
+
 const LINES_MAX: usize = 1024;
 const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -34,7 +36,7 @@ impl LogOutput {
         let ((lines, queue), backlog) = (sync_channel(LINES_MAX), Arc::<Backlog>::default());
         let own = backlog.clone();
         let thread = std::thread::Builder::new().name("hedgerow-log".to_owned());
-        thread.spawn(move || forward(&queue, &own, output))?;
+        thread.spawn_boxed(move || forward(&queue, &own, output))?;
         Ok(Self { lines, backlog })
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use hedgerow::net::Client;
 use hedgerow_core::interface::io::Command;
 use hedgerow_core::interface::power::{Hook, PowerEvent, Switch};
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::RwLock;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
@@ -44,10 +45,10 @@ impl PowerTasks {
         let (settings, mut tasks) = (Arc::new(settings), JoinSet::new());
         let switching = Arc::new(RwLock::new(()));
         if settings.suspend.is_some() || !settings.of.is_empty() || settings.wake_on_lan.is_some() {
-            tasks.spawn(run_hooks(settings.clone(), node.clone(), switching.clone()));
+            tasks.spawn_boxed(run_hooks(settings.clone(), node.clone(), switching.clone()));
         }
         if settings.suspend.is_some() && settings.sleep_after.0.is_some() {
-            tasks.spawn(measure(node.clone()));
+            tasks.spawn_boxed(measure(node.clone()));
         }
         let (every, client) = (settings.heartbeat_every.0, node.clone());
         // A node that hangs never returns from this request.
@@ -58,7 +59,7 @@ impl PowerTasks {
         let watchdog = settings.watchdog.clone().map(|path| Arc::new(Watchdog::new(path)));
         if let Some(watchdog) = watchdog.clone() {
             let feed = move || std::future::ready(watchdog.feed());
-            tasks.spawn(heartbeat::beat(every, is_responsive.clone(), feed));
+            tasks.spawn_boxed(heartbeat::beat(every, is_responsive.clone(), feed));
         }
         if let Some(line) = settings.heartbeat.clone() {
             let limit = settings.hook_timeout.0;
@@ -66,7 +67,7 @@ impl PowerTasks {
                 let line = line.clone();
                 async move { line.run(None, Some(limit)).await.map_err(|it| it.of("heartbeat")) }
             };
-            tasks.spawn(heartbeat::beat(every, is_responsive, run));
+            tasks.spawn_boxed(heartbeat::beat(every, is_responsive, run));
         }
         Self { settings, watchdog, switching, _tasks: tasks }
     }
@@ -123,7 +124,7 @@ async fn run_hooks(settings: Arc<Power>, node: Client, switching: Arc<RwLock<()>
                 // The table has one command for each board, so these are few.
                 Ok(switch) => {
                     let (settings, node, switching) = (settings.clone(), node.clone(), switching.clone());
-                    running.spawn(async move {
+                    running.spawn_boxed(async move {
                         // The hook `suspend` may wait for the end of this agent.
                         let _held = if switch.how == Hook::Suspend { None } else { Some(switching.read().await) };
                         run_hook(settings, node, switch).await;

@@ -7,6 +7,8 @@ use std::thread;
 use hedgerow::control::schema::{ContainerState, ServiceState};
 use hedgerow::net::{Client, PullCall};
 use hedgerow::orders::{Error, Progress};
+use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -26,7 +28,7 @@ pub(super) fn start(context: &Context, client: &Client, news: mpsc::Sender<News>
         }
     });
     let (mut task, mut calls) = (JoinSet::new(), client.pull_calls());
-    task.spawn(async move {
+    task.spawn_boxed(async move {
         while let Some(PullCall { job, service, answer, .. }) = calls.recv().await {
             let (context, news) = (context.clone(), news.clone());
             let work = async move || {
@@ -36,7 +38,7 @@ pub(super) fn start(context: &Context, client: &Client, news: mpsc::Sender<News>
                 Ok(())
             };
             // An order makes blocking calls. Without the thread, the dropped answer tells the job.
-            let _ = thread::Builder::new().spawn(move || block_on(work()));
+            let _ = thread::Builder::new().spawn_boxed(move || block_on(work()));
         }
     });
     task

@@ -32,6 +32,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use clap::ValueEnum;
 use hedgerow::workload::lease::LeaseFile;
+use hedgerow_sys::tasks::spawn;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -115,7 +116,7 @@ async fn accept(listener: TcpListener, router: Router) -> io::Error {
         let served = http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));
-        tokio::spawn(async move {
+        spawn(async move {
             // An error means that the client has disconnected.
             let _ = served.await;
             drop(permit);

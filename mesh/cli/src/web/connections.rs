@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
+use hedgerow_sys::tasks::SpawnTask as _;
 use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -69,7 +70,7 @@ pub(super) async fn accept(listener: TcpListener, mut tls: Option<Tls>, router: 
             let _ = timeout(PAUSE, tasks.join_next()).await;
         }
         let (acceptor, auth) = (tls.as_mut().map(Tls::acceptor), AuthFlag::default());
-        let task = tasks.spawn(accept_tls(stream, acceptor, router.clone(), auth.clone()));
+        let task = tasks.spawn_boxed(accept_tls(stream, acceptor, router.clone(), auth.clone()));
         open.push_back(Open { since: Instant::now(), auth, task });
     }
 }

@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use hedgerow::control::schema::{EventLine, Telemetry};
+use hedgerow_sys::tasks::spawn;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
@@ -123,7 +124,7 @@ impl<C> Shared<C> {
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         running.upgrade().unwrap_or_else(|| {
             let (channel, work) = start();
-            let poller = Arc::new(Poller { channel, task: tokio::spawn(work).abort_handle() });
+            let poller = Arc::new(Poller { channel, task: spawn(work).abort_handle() });
             *running = Arc::downgrade(&poller);
             poller
         })

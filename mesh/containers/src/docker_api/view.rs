@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::service::networks::Member;
 use hedgerow_network::publish::supervisor_socket::NeighbourView;
+use hedgerow_sys::tasks::spawn;
 use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -63,7 +64,7 @@ pub(super) fn follow(agent_link: Arc<AgentLink>, container: String) -> Views {
         (agent_link.group.states.subscribe(), agent_link.neighbours());
     let mut failing = agent_link.group.failing.subscribe();
     let deadline = Instant::now() + NEIGHBOUR_WAIT;
-    tokio::spawn(async move {
+    spawn(async move {
         loop {
             let before = sender.borrow().clone();
             let (view, is_complete) = {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hedgerow_core::service::networks::{Member, OWN, Protocol};
 use hedgerow_network::publish::supervisor_socket::NeighbourView;
+use hedgerow_sys::tasks::spawn;
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{A, PTR};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -66,8 +67,8 @@ pub(crate) fn start(agent_link: &Arc<AgentLink>, sockets: Vec<NameSockets>) -> i
             began,
             has_named_network,
         });
-        tokio::spawn(server.clone().datagrams(Arc::new(UdpSocket::from_std(udp)?)));
-        tokio::spawn(server.connections(TcpListener::from_std(tcp)?));
+        spawn(server.clone().datagrams(Arc::new(UdpSocket::from_std(udp)?)));
+        spawn(server.connections(TcpListener::from_std(tcp)?));
     }
     Ok(())
 }
@@ -80,7 +81,7 @@ impl Server {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
             let (this, socket, question) =
                 (self.clone(), socket.clone(), buffer[..length].to_vec());
-            tokio::spawn(async move {
+            spawn(async move {
                 let answer = this.answer(&question, Protocol::Udp).await?;
                 socket.send_to(&answer, client).await.ok()
             });
@@ -95,7 +96,7 @@ impl Server {
             match listener.accept().await {
                 Ok((client, _)) => {
                     let this = self.clone();
-                    tokio::spawn(async move { (this.serve_tcp(client).await, permit) });
+                    spawn(async move { (this.serve_tcp(client).await, permit) });
                 }
                 Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
             }

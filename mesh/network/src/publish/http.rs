@@ -20,6 +20,7 @@ use std::rc::{Rc, Weak};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, thread};
 
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc;
@@ -81,7 +82,7 @@ impl Balancer {
             return Ok(thread.clone());
         }
         let (thread, new_clients) = mpsc::channel(QUEUED_CLIENTS_MAX);
-        thread::Builder::new().name("balancer".to_owned()).spawn(move || {
+        thread::Builder::new().name("balancer".to_owned()).spawn_boxed(move || {
             match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime.block_on(serve(new_clients)),
                 Err(error) => tracing::warn!(%error, "cannot start the HTTP balancer"),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hedgerow_core::interface::views::NO_EPOCH;
 use hedgerow_core::service::networks::Protocol;
+use hedgerow_sys::tasks::SpawnTask as _;
 use rustix::net::sockopt;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::net::{TcpListener, TcpStream};
@@ -63,7 +64,7 @@ pub(super) async fn serve(listener: TcpListener, upstream: Upstream, capacity: C
         }
         let (upstream, picker, traffic) =
             (upstream.clone(), picker.clone(), capacity.traffic.clone());
-        connections.spawn(async move {
+        connections.spawn_boxed(async move {
             forward(client, upstream, &picker, &traffic).await;
             drop(permit);
         });

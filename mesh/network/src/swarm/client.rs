@@ -11,6 +11,7 @@ use std::{fmt, io};
 
 use futures::AsyncWriteExt as _;
 use hedgerow_sys::frame;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -70,7 +71,11 @@ impl Line {
         let mut config = Config::default();
         let windows = STREAMS_MAX * yamux::DEFAULT_CREDIT as usize + EXTRA_WINDOW_BYTES;
         config.set_max_num_streams(STREAMS_MAX).set_max_connection_receive_window(Some(windows));
-        tasks.spawn(multiplex(Connection::new(stream, config, mode), open_requests, arrivals));
+        tasks.spawn_boxed(multiplex(
+            Connection::new(stream, config, mode),
+            open_requests,
+            arrivals,
+        ));
         Session { requests, arrived: Mutex::new(arrived), tasks: tasks.into() }
     }
 }

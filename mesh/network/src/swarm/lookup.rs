@@ -7,6 +7,7 @@ use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 
 use futures::future::join_all;
+use hedgerow_sys::threads::SpawnThread as _;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 use tokio::sync::oneshot;
@@ -57,7 +58,7 @@ fn with_ips(address: &Multiaddr, ips: &[IpAddr]) -> Vec<Multiaddr> {
 /// of tokio.
 async fn lookup_ips(name: String) -> io::Result<Vec<IpAddr>> {
     let (sender, receiver) = oneshot::channel();
-    std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("lookup".to_owned()).spawn_boxed(move || {
         let ips = (&*name, 0).to_socket_addrs().map(|all| all.map(|it| it.ip()).collect());
         let _sent_or_closed = sender.send(ips);
     })?;

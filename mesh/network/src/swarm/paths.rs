@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::policy::paths::PathEvent;
+use hedgerow_sys::tasks::SpawnTask as _;
 use libp2p::swarm::{ConnectionId, SwarmEvent as Libp2pEvent};
 use libp2p::{ping, relay};
 use tokio::sync::watch;
@@ -214,7 +215,7 @@ impl Paths {
         self.routes.on_alive(&peer, stream.connection());
         let address = self.routes.direct_address(&peer, stream.connection());
         let hub = self.hub.clone();
-        self.jobs.spawn(async move {
+        self.jobs.spawn_boxed(async move {
             query::answer(&hub, peer, address, stream).await;
             JobResult::Nothing
         });

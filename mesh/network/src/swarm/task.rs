@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::tasks::spawn;
 use libp2p::core::transport::{ListenerId, TransportError};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::toggle::Toggle;
@@ -399,7 +400,7 @@ fn catching_executor(
 ) -> impl Fn(Pin<Box<dyn Future<Output = ()> + Send>>) + Send {
     move |task| {
         let panicked = panicked.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
                 // If the channel is full, another panic is being reported already.
                 let _ignored = panicked.try_send(panic_text(&*panic));

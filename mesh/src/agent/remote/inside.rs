@@ -8,6 +8,7 @@ use std::time::Duration;
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::trust::remote::{ServiceTask, Verb};
 use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
+use hedgerow_sys::tasks::spawn_blocking;
 use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -91,7 +92,7 @@ async fn run_helper(
     let (mut site, home) =
         (client.site(task.service.clone()).await.map_err(failed)?, client.home.clone());
     // This blocks: it reads the disk, and the lookup of a user may query a server.
-    let started = tokio::task::spawn_blocking(move || {
+    let started = spawn_blocking(move || {
         let work = match task.verb {
             Verb::Exec => match details::<ExecDetails>(&task)? {
                 details if details.on_board => {

@@ -17,6 +17,7 @@ pub use hedgerow_shim::logs::utc;
 use hedgerow_shim::logs::{
     FILE_BYTES_MAX, FILES_MAX, LABEL_END, containers_in, older, path_of, unix_ms,
 };
+use hedgerow_sys::tasks::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -171,7 +172,7 @@ impl Reader {
             sleep(POLL_INTERVAL).await;
         }
         let mut this = self.clone();
-        let read = tokio::task::spawn_blocking(move || this.read().map(|batch| (batch, this)));
+        let read = spawn_blocking(move || this.read().map(|batch| (batch, this)));
         let batch;
         (batch, *self) = read.await??;
         Ok(Some(batch))

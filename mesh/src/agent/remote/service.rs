@@ -77,7 +77,7 @@ pub(super) async fn run(task: ServiceTask, client: &Client, channel: &Channel) -
 
 /// The arguments of a task.
 pub(super) fn details<T: DeserializeOwned>(task: &ServiceTask) -> Result<T, Failure> {
-    serde_json::from_str(&task.details)
+    serde_json::from_slice(task.details.as_bytes())
         .map_err(|error| failed(format!("the board does not understand the command: {error}")))
 }
 

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::trust::remote::Task;
+use hedgerow_sys::tasks::spawn_blocking;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
@@ -52,7 +53,7 @@ async fn start(words: &[&str], home: &Path) -> Result<Program, Failure> {
     hedgerow_shim::memory::raise_oom_score_of(command.as_std_mut());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     // A start reads the disk, which may stall.
-    let started = tokio::task::spawn_blocking(move || command.spawn().map(Program)).await;
+    let started = spawn_blocking(move || command.spawn().map(Program)).await;
     let hint = if program.contains(' ') { "; for a line of shell, use `sh -c`" } else { "" };
     started.map_err(failed)?.map_err(|error| {
         Failure::new("cannot-start", format!("cannot start {program}: {error}{hint}"))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::oneshot;
 
 use crate::agent::Client;
@@ -145,7 +146,7 @@ impl Client {
         // Not `spawn_blocking`: the runtime waits for such tasks when it stops, and a download can take an hour.
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("hedgerow-images".to_owned());
-        thread.spawn(move || drop(done.send(work(&images))))?;
+        thread.spawn_boxed(move || drop(done.send(work(&images))))?;
         result.await?.map_err(|error| ImagesError::Store(error.into()))
     }
 

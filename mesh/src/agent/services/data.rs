@@ -12,6 +12,7 @@ use hedgerow_core::service::order::{Instance, Update};
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::DataTask;
 use hedgerow_replication::btrfs::BtrfsError;
+use hedgerow_sys::threads::SpawnThread as _;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -254,7 +255,7 @@ pub(super) async fn on_thread<T: Send + 'static>(
 ) -> Result<T, Gone> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("hedgerow-data".to_owned());
-    thread.spawn(move || drop(done.send(work()))).map_err(|_| Gone)?;
+    thread.spawn_boxed(move || drop(done.send(work()))).map_err(|_| Gone)?;
     result.await.map_err(|_| Gone)
 }
 

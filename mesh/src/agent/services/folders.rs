@@ -8,7 +8,7 @@ use std::time::Duration;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
-use tokio::task::spawn_blocking;
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Services;

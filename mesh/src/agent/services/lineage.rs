@@ -15,7 +15,8 @@ use hedgerow_core::interface::lineage::{LineageReport, Preserve};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_sys::files::{sync_folder, write_durably};
-use tokio::task::{JoinHandle, spawn_blocking};
+use hedgerow_sys::tasks::spawn_blocking;
+use tokio::task::JoinHandle;
 
 use crate::board::home::LINEAGE;
 use crate::copies::Copies;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
+use hedgerow_sys::tasks::spawn;
 use hedgerow_updates::RolloutState;
 use tokio::time::{sleep, timeout};
 
@@ -136,7 +137,7 @@ impl Client {
     ) -> std::io::Result<()> {
         self.watcher.history().keep_in(&self.home, Arc::downgrade(lock))?;
         let client = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 () = client.clone().run_monitor(Changes::new(is_first_start)) => {}
                 _ = client.inspect_folders() => {}
@@ -166,7 +167,7 @@ impl Client {
         }
         history.undo_asked_at = Some(now);
         let (client, name) = (self.clone(), view.instance.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let listing = client
                 .ask_for_undo(board, &name, Question { wants_advice: true, wants_space: false })
                 .await;

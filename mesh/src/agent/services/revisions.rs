@@ -13,6 +13,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Version;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -51,7 +52,7 @@ struct Assignment {
 impl Assignments {
     /// Starts the task, which ends when `self` is dropped.
     pub(super) fn start(&self, client: Client) {
-        tokio::spawn(follow(client, self.services.subscribe()));
+        spawn(follow(client, self.services.subscribe()));
     }
 
     pub(super) fn watch(&mut self, node: &Node) {

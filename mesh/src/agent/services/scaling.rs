@@ -21,6 +21,7 @@ use hedgerow_core::service::scaling::PolicyName;
 use hedgerow_core::state::scales::Why;
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::clock::now_ns;
+use hedgerow_sys::tasks::spawn;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::metrics::Histories;
@@ -30,9 +31,9 @@ use crate::agent::{AskError, Client};
 
 /// Works until the node stops.
 pub(super) fn start(client: &Client, policies: Policies) {
-    tokio::spawn(provision(client.clone(), policies));
+    spawn(provision(client.clone(), policies));
     #[cfg(feature = "containers")]
-    tokio::spawn(retire::serve(client.clone()));
+    spawn(retire::serve(client.clone()));
 }
 
 async fn provision(client: Client, policies: Policies) -> Option<()> {

@@ -11,6 +11,7 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_replication::ChunkId;
 use hedgerow_replication::store::SliceStart;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::tasks::spawn;
 use hedgerow_volume::volume::{Chunk, Slot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -70,7 +71,7 @@ impl Pass {
             return client.scrub_job(&self.instance, end).await.map(|()| false);
         };
         // Damage that was found is handled even if the command is interrupted.
-        let step = tokio::spawn(client.clone().scrub_step(self.instance.clone(), at));
+        let step = spawn(client.clone().scrub_step(self.instance.clone(), at));
         let step = step.await.map_err(failed)??;
         self.found.include(step.found);
         self.volume_bytes = step.volume_bytes;
@@ -124,7 +125,7 @@ impl Client {
             running.retain(|_, task| !task.is_finished());
             running
                 .entry(repair.instance.clone())
-                .or_insert_with(|| tokio::spawn(self.clone().repair_for_service(repair)));
+                .or_insert_with(|| spawn(self.clone().repair_for_service(repair)));
         }
     }
 

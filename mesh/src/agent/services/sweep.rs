@@ -17,6 +17,7 @@ use hedgerow_core::service::spec::{Fsync, is_service_name};
 use hedgerow_core::state::table::{Row, Table, Version};
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use crate::board::home::{COPIES, SERVICES, further_instance};
 use crate::copies::aside::Aside;
@@ -209,7 +210,7 @@ impl Sweeper {
     fn start(&self, node: &Node) {
         let Some(sweep) = self.sweep(node) else { return };
         let thread = std::thread::Builder::new().name("hedgerow-sweep".to_owned());
-        if thread.spawn(move || sweep.run()).is_err() {
+        if thread.spawn_boxed(move || sweep.run()).is_err() {
             self.schedule_sweep();
         }
     }

@@ -13,6 +13,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use hedgerow_volume::parts::Part;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
@@ -51,7 +52,7 @@ pub(super) struct UploadFetcher {
 impl UploadFetcher {
     pub(super) fn start(&mut self, client: Client) {
         self.client = Some(client.clone());
-        self.tasks.spawn(async move {
+        self.tasks.spawn_boxed(async move {
             while clean_up(&client).await.is_ok() {
                 sleep(CLEANUP_INTERVAL).await;
             }
@@ -66,7 +67,7 @@ impl UploadFetcher {
             self.fetching.retain(|_, task| !task.is_finished());
             self.fetching.entry((instance.clone(), id)).or_insert_with(|| {
                 let (client, instance) = (client.clone(), instance.clone());
-                self.tasks.spawn(async move {
+                self.tasks.spawn_boxed(async move {
                     // An error means that the node has stopped.
                     let _ = fetch_with_retries(&client, &instance, id).await;
                     client.services.waiting.set(&instance, None);
@@ -285,7 +286,7 @@ pub(super) async fn download(
 async fn clean_up(client: &Client) -> Result<(), Gone> {
     let uploads = Uploads::at(&client.home);
     let listed = uploads.clone();
-    let mut all = tokio::task::spawn_blocking(move || listed.list()).await.unwrap_or_default();
+    let mut all = spawn_blocking(move || listed.list()).await.unwrap_or_default();
     if all.is_empty() {
         return Ok(());
     }

@@ -8,6 +8,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use hedgerow_core::interface::io::{NodeView, ReplyError};
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::threads::SpawnThread as _;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -154,6 +155,6 @@ impl Client {
 async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
     let thread = thread::Builder::new().name("hedgerow-history".to_owned());
-    thread.spawn(move || drop(done.send(work()))).ok()?;
+    thread.spawn_boxed(move || drop(done.send(work()))).ok()?;
     result.await.ok()
 }

@@ -9,7 +9,7 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_network::publish::PortTraffic;
 use hedgerow_network::publish::supervisor_socket::{ContainerState, ContainerView};
 use hedgerow_sys::clock::{now_ns, unix_now};
-use tokio::task::spawn_blocking;
+use hedgerow_sys::tasks::{spawn, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::CachedReport;
@@ -49,7 +49,7 @@ type Usages = BTreeMap<(Instance, Option<String>), Usage>;
 pub(in crate::agent) fn start(client: Client, gauge: Gauge) {
     let (usage, traffic) = (Usages::new(), Vec::new());
     let sampler = Sampler { client: client.clone(), gauge, usage, traffic, at_ns: now_ns() };
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             _ = sampler.run() => {}
             () = client.stopped() => {}
@@ -72,7 +72,7 @@ impl Sampler {
             if saved.elapsed() >= SAVE_INTERVAL {
                 saved = Instant::now();
                 let client = self.client.clone();
-                tokio::spawn(async move { client.save_telemetry().await });
+                spawn(async move { client.save_telemetry().await });
             }
             // A request that the last sample has already served may still wake this task.
             let wanted = async {

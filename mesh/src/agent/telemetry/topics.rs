@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::wire::topics::is_match;
+use hedgerow_sys::tasks::spawn;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::agent::Client;
@@ -17,7 +18,7 @@ impl Client {
     pub(crate) fn telemetry_topic(&self, pattern: String) -> Arc<Mailbox> {
         let (client, mailbox) = (self.clone(), Arc::<Mailbox>::default());
         let subscription = mailbox.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             client.poll_telemetry(&pattern, &mailbox).await;
             mailbox.close();
         });

@@ -30,9 +30,9 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_core::trust::secrets::SecretsKey;
 use hedgerow_sys::files::RESERVED;
 use hedgerow_sys::random_seed;
+use hedgerow_sys::tasks::{spawn, spawn_blocking};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{
@@ -133,7 +133,7 @@ async fn upload_update(State(gateway): State<Gateway>, body: Body) -> Result<Res
         }
     }
     // The updater opens the path later, so the file must stay open even if the client goes away.
-    let task = tokio::spawn(async move { (gateway.ask_updater(request).await, upload).0 });
+    let task = spawn(async move { (gateway.ask_updater(request).await, upload).0 });
     task.await.map_err(|_| Problem::bug())?
 }
 

@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures::stream;
 use hedgerow_core::service::containers::CONTAINERS_BYTES_MAX;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 
 use super::{Board, PATH_BYTES_MAX, Problem, answer, body_bytes, clean, ndjson};
@@ -46,7 +47,7 @@ pub(super) async fn pull(
             .map_err(|error| Problem::bad_request("bad-body", error.to_string()))?;
     // A slow reader gets only the newest line, and the download continues without a reader.
     let (sender, receiver) = watch::channel(Pulled::default());
-    tokio::spawn(async move {
+    spawn(async move {
         let progress_sender = sender.clone();
         let progress =
             move |bytes, of| drop(progress_sender.send_replace(Pulled { bytes, of, error: None }));

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::OpId;
 use hedgerow_core::interface::journal::{Durable, Record};
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::mpsc;
 
 use super::file::JournalFile;
@@ -73,7 +74,7 @@ impl Journal {
         let pending = Mutex::new(Pending { content: durable, ..Pending::default() });
         let shared = Arc::new(Shared { pending, changed: Condvar::new() });
         let ((sender, answers), own) = (mpsc::channel(RECORDS_MAX), shared.clone());
-        std::thread::Builder::new().name("hedgerow-disk".to_owned()).spawn(move || {
+        std::thread::Builder::new().name("hedgerow-disk".to_owned()).spawn_boxed(move || {
             own.serve(file, &disk, &sender);
             drop(lock);
         })?;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::bounded::{Blob, List};
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_network::swarm::BulkError;
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_volume::tree::{Hash, Root};
 use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, state};
@@ -78,7 +79,7 @@ impl Receiver<'_> {
         let (head, root) = self.fetch_index(link, hash, base).await?;
         let (activity, target) = (self.activity.clone(), root.clone());
         // This only reads, and takes minutes for a million files.
-        let checked = tokio::task::spawn_blocking(move || {
+        let checked = spawn_blocking(move || {
             activity.watch_this_thread();
             state::check(&head, &target).and_then(|()| Demand::between(&head, &target))
         });

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
 use super::{EpochMarker, FolderError, MARK, links};
@@ -82,7 +83,7 @@ fn is_empty_below_server(log: LogFolder) -> bool {
         answer.send(is_empty(&backing.proc_path())).ok()
     };
     let thread = std::thread::Builder::new().name("hedgerow-data".to_owned());
-    thread.spawn(ask).is_ok() && answered.recv_timeout(SERVER_WAIT) == Ok(true)
+    thread.spawn_boxed(ask).is_ok() && answered.recv_timeout(SERVER_WAIT) == Ok(true)
 }
 
 /// The message for an empty state folder, if the service writes beside it.

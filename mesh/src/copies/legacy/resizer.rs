@@ -6,6 +6,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use hedgerow_replication::btrfs::Image;
+use hedgerow_sys::threads::SpawnThread as _;
 
 /// Must be so short that other programs cannot fill the space that an image leaves free on its disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,7 +33,7 @@ impl Resizer {
                 works = follow(&image, works);
             }
         };
-        let thread = thread::Builder::new().name("hedgerow-image".to_owned()).spawn(follow);
+        let thread = thread::Builder::new().name("hedgerow-image".to_owned()).spawn_boxed(follow);
         let thread =
             thread.inspect_err(|error| tracing::warn!(%error, "a state folder cannot grow"));
         let _ = is_sized.recv();

@@ -18,11 +18,12 @@ use hedgerow_files::wire::{self, Progress, Request, Suspect};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Position};
+use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use rustix::fs::statvfs;
 use rustix::net::{SendFlags, send};
 use tokio::net::UnixDatagram;
 use tokio::sync::{Notify, mpsc, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::ends::{for_log, for_node};
@@ -250,8 +251,10 @@ impl Feeds {
             repairs: self.repairs.clone(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(feed.clone().follow_servers());
-        tasks.spawn(feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)));
+        tasks.spawn_boxed(feed.clone().follow_servers());
+        tasks.spawn_boxed(
+            feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)),
+        );
         Entry { feed, _tasks: tasks, pushes: BTreeMap::new() }
     }
 

@@ -18,6 +18,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Inbox, LogError};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{Access, access};
 use tokio::sync::watch;
 
@@ -116,7 +117,7 @@ impl Inboxes {
             }
             own.close();
         };
-        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn(write)?;
+        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
         self.sessions().insert(instance.clone(), session.clone());
         Ok(session)
     }

@@ -10,6 +10,7 @@ use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::Swarm;
 use hedgerow_replication::log::Position;
 use hedgerow_sys::clock;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,7 +42,7 @@ impl Push {
     ) -> Self {
         let (replace, mut task) = (Arc::new(Notify::new()), JoinSet::new());
         let replaced = replace.clone();
-        task.spawn(async move {
+        task.spawn_boxed(async move {
             loop {
                 tokio::select! {
                     () = replaced.notified() => {}

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Position};
+use hedgerow_sys::tasks::spawn_blocking;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{ReadWriteFlags, preadv2};
-use tokio::task::spawn_blocking;
 use zstd::zstd_safe::{CCtx, compress_bound, get_error_name};
 
 use super::messages::{BATCH_BYTES, Records};

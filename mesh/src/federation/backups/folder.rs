@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::fs::{self, File};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{Accept, IDLE_TIMEOUT};

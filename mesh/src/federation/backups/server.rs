@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::MeshId;
 use hedgerow_sys::files::write_durably;
+use hedgerow_sys::tasks::spawn;
 use serde::{Deserialize, Serialize};
 use tokio::io::BufReader;
 use tokio::time::timeout;
@@ -107,9 +108,7 @@ impl BackupServer {
         let lock = timeout(LOCK_TIMEOUT, lock.lock_owned()).await;
         let lock = lock.map_err(|_| OpenError::Busy)?;
         let (near, far) = tokio::io::duplex(64 << 10);
-        tokio::spawn(
-            async move { (serve(Box::new(far), &kept.folder, kept.bytes_max).await, lock) },
-        );
+        spawn(async move { (serve(Box::new(far), &kept.folder, kept.bytes_max).await, lock) });
         Ok(Box::new(near))
     }
 }

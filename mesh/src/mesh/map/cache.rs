@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use hedgerow_sys::files::write_durably;
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
 
 use crate::agent::Client;
 use crate::agent::maps::{BYTES_MAX, ENTRY_BYTES, Key, Versioned};

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -69,7 +70,7 @@ impl Sender {
     ) -> Result<T, MeshError> {
         // No later start of this board opens the outbox before this work has ended.
         let (this, home_lock) = (self.clone(), self.client.home_lock().ok_or(MeshError::Gone)?);
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_blocking(move || {
             let (mut outbox, _held) =
                 (this.outbox.lock().unwrap_or_else(PoisonError::into_inner), home_lock);
             match &mut *outbox {

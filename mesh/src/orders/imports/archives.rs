@@ -9,7 +9,8 @@ use hedgerow_compose::Import;
 use hedgerow_core::service::containers::{Containers, Seed, Source};
 use hedgerow_core::wire::WIRE_PLACES;
 use hedgerow_images::VolumeArchive;
-use tokio::task::spawn_blocking;
+use hedgerow_sys::tasks::spawn_blocking;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
 
@@ -84,7 +85,7 @@ fn opener(archive: VolumeArchive) -> OpenPart {
     Arc::new(move |_| {
         let ((from, to), archive) = (io::pipe()?, archive.clone());
         // After an error, the blob is too short or has another digest.
-        std::thread::Builder::new().spawn(move || drop(archive.write(to)))?;
+        std::thread::Builder::new().spawn_boxed(move || drop(archive.write(to)))?;
         Ok(Box::new(from) as Box<dyn Read + Send>)
     })
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_volume::parts::{PART_BYTES_MAX, Part};
 use tokio::sync::mpsc;
 use zstd::zstd_safe::compress_bound;
@@ -201,7 +202,7 @@ impl ChunkSource for Arriving {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(failed)
+    spawn_blocking(work).await.map_err(failed)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::words::plain::clean;
 use hedgerow_replication::chunk::ChunkSource;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_volume::parts::{Part, Source};
 use tokio::sync::oneshot;
 
@@ -167,7 +168,7 @@ pub(crate) fn on_thread<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
 ) -> impl Future<Output = Result<T>> + use<T, W> {
     let (done, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name("hedgerow-states".to_owned());
-    let started = thread.spawn(move || drop(done.send(work())));
+    let started = thread.spawn_boxed(move || drop(done.send(work())));
     async move {
         started.map_err(failed)?;
         result.await.map_err(failed)

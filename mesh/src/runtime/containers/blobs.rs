@@ -25,10 +25,10 @@ use std::sync::Mutex;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::BulkStream;
+use hedgerow_sys::tasks::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::spawn_blocking;
 
 use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
 use crate::copies::serve::{credited, paced};

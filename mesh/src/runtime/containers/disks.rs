@@ -21,6 +21,7 @@ use hedgerow_containers::plan::Plan;
 use hedgerow_core::service::containers::{Container, Source};
 use hedgerow_sys::beneath::{Folder, Refused, Resolution};
 use hedgerow_sys::mounts::Entry;
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use crate::runtime::error::OciError;
@@ -120,7 +121,8 @@ pub(super) fn record_in_background(service: &Path, plan: &Plan) {
     let record = move || {
         let _ = check_beside(&service, &running, &running);
     };
-    if let Err(error) = thread::Builder::new().name("hedgerow-disks".to_owned()).spawn(record) {
+    if let Err(error) = thread::Builder::new().name("hedgerow-disks".to_owned()).spawn_boxed(record)
+    {
         tracing::warn!(%error, "cannot record the disks of a service");
     }
 }

@@ -27,6 +27,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::process::geteuid;
 
 pub use self::examine::examine_forwarding;
@@ -89,7 +90,7 @@ impl Firewall {
             locked(&this.0.0).runs = true;
             let (handle, had_containers) = (this.clone(), had_containers(home));
             let thread = std::thread::Builder::new().name("hedgerow-rules".to_owned());
-            if let Err(error) = thread.spawn(move || handle.maintain(had_containers)) {
+            if let Err(error) = thread.spawn_boxed(move || handle.maintain(had_containers)) {
                 tracing::error!(%error, "cannot keep the firewall rules for containers");
                 this.stop();
             }

@@ -24,6 +24,7 @@ use hedgerow_images::{
 use hedgerow_network::swarm::{BulkStream, Swarm};
 use hedgerow_shim::init::SELF;
 use hedgerow_shim::view::RUNS_CONTAINERS;
+use hedgerow_sys::threads::SpawnThread as _;
 use rustix::process::geteuid;
 use tokio::sync::Semaphore;
 
@@ -282,7 +283,8 @@ impl Images {
             }
         };
         // If no thread can be started, the next call tries again.
-        let _ = std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn(clean_up);
+        let _ =
+            std::thread::Builder::new().name("hedgerow-images".to_owned()).spawn_boxed(clean_up);
     }
 
     /// The bytes of the unpacked images that none of these containers needs, and with `also_parts` of their downloads. They are

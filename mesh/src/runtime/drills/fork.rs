@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hedgerow_replication::{ChunkId, CkptId};
+use hedgerow_sys::threads::SpawnThread as _;
 use hedgerow_volume::volume::Slot;
 use rustix::mount::{UnmountFlags, unmount};
 use serde::de::DeserializeOwned;
@@ -104,7 +105,7 @@ impl Fork {
         let ((report, done), seen) = (sync_channel(1), Arc::<Mutex<Seen>>::default());
         let fork = Self { helper, line, done, seen: seen.clone(), mount_point: None, _pin: pin };
         let state = CkptId { epoch: task.state.0, seq: task.state.1 };
-        std::thread::Builder::new().name("hedgerow-fork".to_owned()).spawn(move || {
+        std::thread::Builder::new().name("hedgerow-fork".to_owned()).spawn_boxed(move || {
             let _ = answer(asked, (&queue, state), &report, &seen);
             locked(&seen).has_ended = true;
         })?;

@@ -22,6 +22,8 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::PORTS_MAX;
 use hedgerow_core::trust::record::Name;
 use hedgerow_sys::clock;
+use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -103,7 +105,7 @@ impl Live {
             Ok(future) => locked(&live.slot).future = Some(future),
             Err(_) => live.finish(End::Failed("it panicked".to_owned())),
         }
-        runtime.spawn(Driven(live.clone()));
+        runtime.spawn_boxed(Driven(live.clone()));
         live
     }
 
@@ -143,10 +145,11 @@ impl Live {
         }
         let live = self.clone();
         // Without a thread, only the deadline of the lease remains.
-        let _ = std::thread::Builder::new().name("hedgerow-kill".to_owned()).spawn(move || {
-            let future = locked(&live.slot).future.take();
-            live.discard(future);
-        });
+        let _ =
+            std::thread::Builder::new().name("hedgerow-kill".to_owned()).spawn_boxed(move || {
+                let future = locked(&live.slot).future.take();
+                live.discard(future);
+            });
     }
 
     fn discard(self: &Arc<Self>, future: Option<BoxFuture<'static, Result<(), Fault>>>) {

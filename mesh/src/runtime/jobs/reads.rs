@@ -13,6 +13,7 @@ use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::service::job::{READS, Read};
 use hedgerow_shim::owner::Owner;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::runtime::Handle;
 
 use crate::runtime::backend::Job;
@@ -75,7 +76,7 @@ pub(super) fn fetch(
     for (read, place) in places(job) {
         let (answer, answered) = sync_channel(1);
         let copied = reader.clone().copy(read.clone(), job.folder.join(&place));
-        let task = tasks.spawn(async move { answer.try_send(copied.await) });
+        let task = tasks.spawn_boxed(async move { answer.try_send(copied.await) });
         let copied = loop {
             match answered.recv_timeout(POLL_INTERVAL) {
                 Ok(copied) => break copied,

@@ -12,13 +12,13 @@ use hedgerow::control::schema::Imported;
 use hedgerow::net::updates;
 use hedgerow::orders::Error;
 use hedgerow_core::service::containers::Seed;
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_updates::{Id, Status};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::Request;
 use hyper::body::{Bytes, Frame};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt as _;
-use tokio::task::spawn_blocking;
 
 use super::{Client, parse, read_all};
 use crate::base::exit::{Failure, Outcome, fault};

@@ -15,8 +15,9 @@ use hedgerow::net::{ALERTS_TOPIC, AlertCall, AskError, Client, Home, Observed, T
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Event};
+use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
 use tokio::sync::mpsc;
-use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep_until, timeout};
 
 use self::settings_error::SettingsError;
@@ -92,7 +93,7 @@ pub(crate) fn start(
 ) -> (JoinSet<Result<(), AskError>>, mpsc::Sender<News>) {
     let (mut task, calls, (sender, news)) =
         (JoinSet::new(), client.alert_calls(), mpsc::channel(1));
-    task.spawn(run(home.clone(), client, calls, news));
+    task.spawn_boxed(run(home.clone(), client, calls, news));
     (task, sender)
 }
 
@@ -173,7 +174,7 @@ impl Alerts {
                 self.reports.senders(&self.status, id).first().is_some_and(|it| it.0.me);
             let Some(attempt) = notifier.begin(&snapshot, is_sender, now) else { continue };
             let (target, receiver) = (id.clone(), notifier.target.receiver.clone());
-            self.deliveries.spawn(async move {
+            self.deliveries.spawn_boxed(async move {
                 let (result, purpose) = match attempt {
                     Attempt::Probe => (probe(receiver).await, Purpose::Probe { began: now }),
                     Attempt::Deliver(message, entries) => {

@@ -13,6 +13,7 @@ use hedgerow_backup::{Item, Repository};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_replication::manifest::{Entry, Kind};
 use hedgerow_replication::path::RelPath;
+use hedgerow_sys::tasks::spawn_blocking;
 use serde::Serialize;
 
 use super::contents::{self, Description, SavedState};
@@ -197,7 +198,7 @@ impl Opened {
     ) -> Outcome<T> {
         match self {
             Self::Backup(mut state) => {
-                tokio::task::spawn_blocking(move || work(&mut *state)).await.map_err(failed)?
+                spawn_blocking(move || work(&mut *state)).await.map_err(failed)?
             }
             Self::Mesh(reader) => {
                 reader.read_parts(|mut it| work(&mut it)).await.map_err(Error::Refused)?

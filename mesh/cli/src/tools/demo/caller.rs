@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use hedgerow_sys::tasks::SpawnTask as _;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use tokio::task::JoinSet;
@@ -100,7 +101,7 @@ impl Caller {
             let (resolver, ledger, wait) =
                 (self.resolver.clone(), self.ledger.clone(), self.plan.timeout);
             let counts = (1..=values).filter(move |count| count % READERS as u64 == part);
-            work.spawn(async move {
+            work.spawn_boxed(async move {
                 let mut connection = None;
                 for count in counts {
                     while !write_one(&resolver, &ledger, &mut connection, (LOAD, count), wait).await
@@ -117,14 +118,14 @@ impl Caller {
     pub(super) fn start(&mut self) {
         self.start_writers();
         let (resolver, ledger) = (self.resolver.clone(), self.ledger.clone());
-        self.writers.spawn(read_loop(resolver, ledger, self.plan.read_timeout));
+        self.writers.spawn_boxed(read_loop(resolver, ledger, self.plan.read_timeout));
     }
 
     /// Starts to write forever.
     pub(super) fn start_writers(&mut self) {
         for number in 0..self.plan.connections {
             let (resolver, ledger) = (self.resolver.clone(), self.ledger.clone());
-            self.writers.spawn(write_loop(resolver, ledger, number, self.plan.clone()));
+            self.writers.spawn_boxed(write_loop(resolver, ledger, number, self.plan.clone()));
         }
     }
 
@@ -183,7 +184,7 @@ impl Caller {
         let mut readers = JoinSet::new();
         for part in acks.chunks(all.div_ceil(READERS).max(1)) {
             let (resolver, part, wait) = (self.resolver.clone(), part.to_vec(), self.plan.timeout);
-            readers.spawn(async move { missing(&resolver, part, wait).await });
+            readers.spawn_boxed(async move { missing(&resolver, part, wait).await });
         }
         async move {
             let late = |_| Failure::failed("timeout while the demo read its writes back");

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hedgerow::control::schema::{EventLine, InstanceView};
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -59,8 +60,8 @@ impl EventLog {
         let captured = Arc::new(Mutex::new(BTreeMap::new()));
         let mut tasks = JoinSet::new();
         for home in homes {
-            tasks.spawn(listen(home.clone(), received.clone()));
-            tasks.spawn(ask_for_age(home.clone(), name, captured.clone()));
+            tasks.spawn_boxed(listen(home.clone(), received.clone()));
+            tasks.spawn_boxed(ask_for_age(home.clone(), name, captured.clone()));
         }
         Self { received, captured, _tasks: tasks }
     }

@@ -14,6 +14,7 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::PublishedView;
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::trust::remote::Task;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -63,7 +64,7 @@ impl Clients {
         let links = try_join_all(links).await?;
         record.lock().groups.entry(name.clone()).or_default().service = group.service.to_string();
         for link in links {
-            tasks.spawn(link.supervise(name.clone(), orders.subscribe(), record.clone()));
+            tasks.spawn_boxed(link.supervise(name.clone(), orders.subscribe(), record.clone()));
         }
         Ok(Self { orders, links: tasks })
     }

@@ -13,6 +13,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_sys::tasks::SpawnTask as _;
 use reqwest::Url;
 use reqwest::redirect::Policy;
 use rustls::{ClientConfig, RootCertStore};
@@ -147,7 +148,7 @@ impl Load {
         while self.wakes_at() <= now {
             let due = self.wakes_at();
             if self.next.is_due && self.open.len() < OPEN_MAX {
-                self.open.spawn(self.sender.clone().ask(due));
+                self.open.spawn_boxed(self.sender.clone().ask(due));
             } else if self.next.is_due {
                 let (waited, why) = (now - due, Some(format!("{OPEN_MAX} requests are open")));
                 self.count(Done { due, waited, latency: waited, ending: Ending::Dropped, why });

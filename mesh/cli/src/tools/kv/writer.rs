@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver as SyncReceiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{io, thread};
 
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::control::{Committed, Control};
@@ -233,7 +234,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    thread::Builder::new().name(name.to_owned()).spawn_boxed(work).map(drop)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Orders read keys and parse files with blocking calls, and the server has one thread for all its connections.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,8 +17,11 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use futures::future::LocalBoxFuture;
 use futures::{Stream, StreamExt as _, stream};
 use hedgerow::orders::Progress;
+use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::threads::SpawnThread as _;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -187,27 +191,41 @@ pub(super) fn on_own_thread<T: Send + 'static, W: AsyncFnOnce() -> Outcome<T> + 
     permit: SemaphorePermit<'static>,
     work: W,
 ) -> impl Future<Output = Result<T, Problem>> + Send + use<T, W> {
-    let (runtime, (sender, result)) = (Handle::current(), oneshot::channel());
-    // A runtime waits for its own blocking threads when it ends, but it drops its tasks.
-    let (mut alive, ended) = oneshot::channel::<Infallible>();
-    runtime.spawn(async move { alive.closed().await });
-    let spawned = std::thread::Builder::new().name("request".to_owned()).spawn(move || {
-        let done = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                _ = ended => None,
-                done = Box::pin(work()) => Some(done),
-            }
-        });
-        drop(permit);
-        drop(done.map(|done| sender.send(done)));
-    });
+    let (sender, result) = oneshot::channel();
+    let spawned = spawn_request(Box::new(move || {
+        Box::pin(async move {
+            let done = work().await;
+            // The slot must be free before the caller can send its next request.
+            drop(permit);
+            drop(sender.send(done));
+        })
+    }));
+
     async move {
         let why = spawned.err().map(|error| format!(": {error}")).unwrap_or_default();
         let message = format!("the work has ended without a result{why}");
         let lost = |_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", message);
         Ok(result.await.map_err(lost)??)
     }
+}
+
+/// This function is not generic, so it is compiled once and not for each route.
+fn spawn_request(work: Box<dyn FnOnce() -> LocalBoxFuture<'static, ()> + Send>) -> io::Result<()> {
+    // A runtime waits for its own blocking threads when it ends, but it drops its tasks.
+    let runtime = Handle::current();
+    let (mut alive, ended) = oneshot::channel::<Infallible>();
+    runtime.spawn_boxed(async move { alive.closed().await });
+
+    let run = move || {
+        runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = ended => {}
+                () = work() => {}
+            }
+        });
+    };
+    std::thread::Builder::new().name("request".to_owned()).spawn_boxed(run).map(drop)
 }
 
 pub(super) fn event(name: &str, value: &impl Serialize) -> Event {

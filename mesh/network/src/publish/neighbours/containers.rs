@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use hedgerow_core::interface::neighbours::Neighbour;
 use hedgerow_core::service::networks::are_neighbours;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::net::{TcpStream, UdpSocket, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -169,12 +170,12 @@ async fn forward_calls(
         while calls.try_join_next().is_some() {}
         let Some(socket) = socket else { continue };
         if neighbour_call.network == WITH_USAGE {
-            calls.spawn(send_usage(tunnels.clone(), (own.to_owned(), instance), socket));
+            calls.spawn_boxed(send_usage(tunnels.clone(), (own.to_owned(), instance), socket));
             continue;
         }
         let (upstream, tunnels) =
             (upstream(tunnels, instance, Some(neighbour_call)), tunnels.clone());
-        calls.spawn(async move {
+        calls.spawn_boxed(async move {
             if let Some(first) = datagrams {
                 udp::forward(UdpSocket::from_std(socket.into())?, &first, upstream).await?;
             } else {

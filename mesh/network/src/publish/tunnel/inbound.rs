@@ -8,6 +8,7 @@ use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{PublishedView, Target};
 use hedgerow_core::service::networks::Protocol;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -24,7 +25,7 @@ impl Tunnels {
     /// Serves the clients of another board, until that board ends the stream.
     pub fn accept(self: &Arc<Self>, peer: NodeId, stream: BulkStream) {
         let this = self.clone();
-        tokio::spawn(session::serve(stream, move |client| this.clone().serve(peer, client)));
+        spawn(session::serve(stream, move |client| this.clone().serve(peer, client)));
     }
 
     async fn serve(

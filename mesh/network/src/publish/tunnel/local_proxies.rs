@@ -8,6 +8,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ResolvedView;
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::trust::ticket::host_in;
+use hedgerow_sys::tasks::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
@@ -55,9 +56,7 @@ impl Tunnels {
         let route = route.ok_or(io::ErrorKind::ConnectionAborted)?;
         let server = timeout(OPEN_TIMEOUT, tcp::open(&upstream, route.clone(), None)).await??;
         let (stream, client) = loopback_pair().await?;
-        tokio::spawn(
-            async move { tcp::proxy(client, server, &upstream, &route, Arc::default()).await },
-        );
+        spawn(async move { tcp::proxy(client, server, &upstream, &route, Arc::default()).await });
         Ok(stream)
     }
 

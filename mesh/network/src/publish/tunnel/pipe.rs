@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::AsyncWriteExt as _;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
@@ -141,7 +142,7 @@ impl Drop for Pipe {
         let mut inner =
             std::mem::replace(&mut self.inner, Box::new(futures::io::Cursor::new(Vec::new())));
         let (rest, permit) = (std::mem::take(&mut self.unwritten_length), self.permit.take());
-        self.runtime.spawn(async move {
+        self.runtime.spawn_boxed(async move {
             let _ = tokio::time::timeout(LINGER, inner.write_all(&rest)).await;
             drop(permit);
         });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, interval};
 use yamux::{Config, Connection, Mode};
@@ -53,7 +54,7 @@ impl Session {
         let (capacity, primary) = (Arc::new(Semaphore::new(clients)), swarm.primary(&node));
         let unanswered = Arc::new(Semaphore::new(UNANSWERED_MAX));
         let session = Self { requests, capacity: capacity.clone(), unanswered, primary };
-        tokio::spawn(async move {
+        spawn(async move {
             let Ok(stream) = swarm.open_tunnel(node).await else { return };
             let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Client);
             let (mut check, mut used) = (interval(Duration::from_secs(1)), Instant::now());
@@ -105,7 +106,7 @@ where
 {
     let mut muxer = Connection::new(Paced::new(stream), config(), Mode::Server);
     while let Some(Ok(stream)) = poll_fn(|cx| muxer.poll_next_inbound(cx)).await {
-        tokio::spawn(client(stream));
+        spawn(client(stream));
     }
 }
 

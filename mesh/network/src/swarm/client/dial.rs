@@ -11,6 +11,7 @@ use futures::future::{ready, select_ok};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::policy::paths::{ip_in, is_private};
+use hedgerow_sys::tasks::SpawnTask as _;
 use libp2p::core::transport::PortUse;
 use libp2p::core::upgrade::DeniedUpgrade;
 use libp2p::core::{Endpoint, Transport as _};
@@ -151,7 +152,7 @@ async fn open(
         }
     };
     let mut line = Line::new(stream);
-    line.tasks.spawn(swarm.for_each(|_| ready(())));
+    line.tasks.spawn_boxed(swarm.for_each(|_| ready(())));
     Ok(Dialled { line, key: ephemeral.public(), address: address.to_owned() })
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::policy::paths::{PathEvent, ip_in, is_private};
+use hedgerow_sys::tasks::SpawnTask as _;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError};
 use libp2p::{Multiaddr, Swarm};
@@ -179,7 +180,7 @@ impl Dials {
                 Lookup::Ended(found) => found,
                 unfinished => {
                     if let Lookup::Due(named) = unfinished {
-                        cx.jobs.spawn(async move {
+                        cx.jobs.spawn_boxed(async move {
                             JobResult::Resolved(peer, lookup::resolve(&named).await)
                         });
                     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::policy::paths::{PathEvent, ip_in, is_private};
 use hedgerow_core::trust::record::Reachability;
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::time::Instant;
 
 use super::query::{self, Port};
@@ -88,7 +89,7 @@ impl Reach {
             let (hub, ports) = (cx.hub.clone(), ports.clone());
             let check =
                 async move { JobResult::Checked(ip, query::check(&hub, checker, ports).await) };
-            cx.jobs.spawn(check);
+            cx.jobs.spawn_boxed(check);
         }
         let is_behind_nat = |(ip, host): (&IpAddr, &Host)| {
             ip.is_ipv4() && !cx.plan.is_own(*ip) && host.failures > 0

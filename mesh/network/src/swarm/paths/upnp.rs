@@ -10,6 +10,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use hedgerow_core::policy::paths::ip_in;
+use hedgerow_sys::tasks::SpawnTask as _;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -46,7 +48,7 @@ impl Upnp {
         self.due = Some(cx.now + RENEWAL);
         let permanent = self.permanent.clone();
         let receiver = on_thread(move || forward(ip, &ports, &permanent));
-        cx.jobs.spawn(async move {
+        cx.jobs.spawn_boxed(async move {
             JobResult::Mapped(receiver.await.unwrap_or(Err(UpnpError::NotAsked)))
         });
     }
@@ -67,7 +69,7 @@ impl Upnp {
 fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
     let (sender, receiver) = oneshot::channel();
     let thread = std::thread::Builder::new().name("upnp".into());
-    let _seen_by_the_receiver = thread.spawn(move || drop(sender.send(work())));
+    let _seen_by_the_receiver = thread.spawn_boxed(move || drop(sender.send(work())));
     receiver
 }
 

@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hedgerow_sys::files::write_durably;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::{History, KEPT_BYTES_MAX};
 use crate::board::home::HomeLock;
@@ -55,7 +56,7 @@ impl History {
                 }
             }
         };
-        std::thread::Builder::new().name("hedgerow-events".to_owned()).spawn(work).map(drop)
+        std::thread::Builder::new().name("hedgerow-events".to_owned()).spawn_boxed(work).map(drop)
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::policy::scaling::{BoardLoad, Fill, History, ServiceLoad, View};
+use hedgerow_sys::tasks::spawn;
 use tokio::sync::watch;
 
 use crate::agent::Client;
@@ -31,7 +32,7 @@ impl Histories {
             let cached = cached.unwrap_or_default();
             let asked_at = asked_at.filter(|at| at.elapsed() < HISTORY_KEPT).unwrap_or_else(|| {
                 let (client, name, cached) = (client.clone(), service.name.clone(), cached.clone());
-                tokio::spawn(async move {
+                spawn(async move {
                     client.past_demand(&name).await.map(|history| cached.send_replace(history))
                 });
                 Instant::now()

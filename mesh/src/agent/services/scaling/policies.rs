@@ -10,6 +10,7 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::policy::scaling::{PROPOSALS_MAX, Policy, Proposal, View, built_in};
 use hedgerow_core::service::scaling::{MANUAL, Scaling, ScalingError};
 use hedgerow_sys::clock::now_ns;
+use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -157,6 +158,6 @@ fn spawn(
             let _ = answer.send(proposals.take(PROPOSALS_MAX).map(Proposal::bounded).collect());
         }
     };
-    let spawned = thread::Builder::new().name("hedgerow-policy".to_owned()).spawn(work);
+    let spawned = thread::Builder::new().name("hedgerow-policy".to_owned()).spawn_boxed(work);
     spawned.map(|_| sender).map_err(|_| PolicyError::NoThread)
 }

@@ -9,8 +9,9 @@ use hedgerow_core::interface::scaling::{Provision, Retiring};
 use hedgerow_core::service::placement::CLIENTS_TIME_MAX;
 use hedgerow_core::state::scales::Why;
 use hedgerow_core::trust::record::Name;
+use hedgerow_sys::tasks::{SpawnTask as _, spawn, spawn_blocking};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::task::{AbortHandle, JoinError, JoinSet, spawn_blocking};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::agent::Client;
@@ -63,7 +64,7 @@ pub(super) async fn serve(client: Client) -> Option<()> {
         running.retain(|it, task| wanted.contains(it) && !task.is_finished());
         for retiring in wanted {
             let work = retire(client.clone(), retiring.clone());
-            running.entry(retiring).or_insert_with(|| tasks.spawn(work));
+            running.entry(retiring).or_insert_with(|| tasks.spawn_boxed(work));
         }
         tokio::select! {
             changed = moves.changed() => changed.ok()?,
@@ -116,8 +117,7 @@ async fn run(site: Site, retiring: Retiring) -> Result<(), RetireError> {
         site.spawn().map(|helper| (work, helper))
     });
     let (work, (helper, mut child)) = started.await??;
-    let output =
-        [tokio::spawn(tail_of(child.stderr.take())), tokio::spawn(tail_of(child.stdout.take()))];
+    let output = [spawn(tail_of(child.stderr.take())), spawn(tail_of(child.stdout.take()))];
     let ended = async {
         helper.send(&work, None).await?;
         match helper.receive().await?.0 {

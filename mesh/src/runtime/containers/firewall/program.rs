@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use hedgerow_core::words::plain::clean;
+use hedgerow_sys::threads::SpawnThread as _;
 
 use super::FirewallError;
 
@@ -24,7 +25,7 @@ pub(super) fn run(program: &'static str, words: &[&str]) -> Result<String, Firew
     let (out, err, (done, ended)) = (child.stdout.take(), child.stderr.take(), sync_channel(1));
     let read = move || done.send((text(out, OUTPUT_BYTES_MAX), text(err, ERROR_BYTES_MAX)));
     // If the thread cannot start, the channel closes, which counts as a timeout below.
-    let _ = thread::Builder::new().name("hedgerow-rules".to_owned()).spawn(read);
+    let _ = thread::Builder::new().name("hedgerow-rules".to_owned()).spawn_boxed(read);
     let Ok((out, err)) = ended.recv_timeout(RUN_TIMEOUT) else {
         let _ = child.kill();
         let _ = child.wait();

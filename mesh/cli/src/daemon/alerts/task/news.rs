@@ -1,6 +1,7 @@
 //! Messages about single results. They are no problems, so no ledger has them, and nothing repeats them.
 
 use hedgerow::net::{AskError, random_seed};
+use hedgerow_sys::tasks::SpawnTask as _;
 
 use super::test_message::DELIVERIES_MAX;
 use super::{Alerts, Delivered, Purpose};
@@ -33,7 +34,7 @@ impl Alerts {
         let id = data_encoding::HEXLOWER.encode(&random_seed()[..8]);
         let delivery =
             deliver(notifier.target.receiver.clone(), Message::news(&self.status, id, news));
-        self.deliveries.spawn(async move {
+        self.deliveries.spawn_boxed(async move {
             let failure = delivery.await.err().map(|it| it.to_string());
             Delivered { target, purpose: Purpose::News, failure }
         });

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 use futures::FutureExt as _;
 use hedgerow::net::{Home, write_durably};
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::tasks::spawn_blocking;
 use serde::{Deserialize, Serialize};
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 use crate::daemon::alerts::ledger::{Key, Ledger};
 use crate::daemon::alerts::notifier::Notifier;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use hedgerow::net::{AlertCall, AskError, random_seed};
 use hedgerow_core::base::id::NodeId;
+use hedgerow_sys::tasks::SpawnTask as _;
 
 use super::{Alerts, Delivered, Purpose};
 use crate::base::settings::alerts::TARGETS_MAX;
@@ -68,7 +69,7 @@ impl Alerts {
         let message =
             Message::test(&self.status, format!("{call:016x}-{}", self.status.node.short()));
         let delivery = deliver(notifier.target.receiver.clone(), message);
-        self.deliveries.spawn(async move {
+        self.deliveries.spawn_boxed(async move {
             let failure = delivery.await.err().map(|it| it.to_string());
             Delivered { target, purpose: Purpose::Test { call }, failure }
         });

@@ -9,6 +9,7 @@ use std::sync::{Mutex as Lock, PoisonError};
 use std::time::{Duration, Instant};
 
 use hedgerow::control::schema::ResolvedView;
+use hedgerow_sys::tasks::spawn;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -135,7 +136,7 @@ impl Connection {
         let _ = stream.set_nodelay(true);
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
         // The task ends with the connection, and its errors also reach the request.
-        tokio::spawn(connection);
+        spawn(connection);
         Some(Self { sender })
     }
 

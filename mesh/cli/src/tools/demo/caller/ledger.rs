@@ -12,6 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use hedgerow_sys::threads::SpawnThread as _;
+
 /// One acknowledged write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::tools::demo) struct Ack {
@@ -63,7 +65,7 @@ impl Ledger {
         let (lines, all) = channel();
         let out = File::create(&file)?;
         let thread =
-            thread::Builder::new().name("ledger".to_owned()).spawn(|| write_all(out, all))?;
+            thread::Builder::new().name("ledger".to_owned()).spawn_boxed(|| write_all(out, all))?;
         let state = State {
             acks: Vec::new(),
             failed: Vec::new(),

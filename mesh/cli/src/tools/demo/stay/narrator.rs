@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use hedgerow::control::schema::{BoardState, InstanceView, ServiceState, Status};
+use hedgerow_sys::tasks::SpawnTask as _;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -195,7 +196,7 @@ impl Narrator {
         if self.audit_at.take_if(|at| written >= *at).is_some() {
             let mut acks = session.caller.ledger().since(written.saturating_sub(WRITES_CHECKED));
             acks.retain(|ack| !session.lost.contains(&(ack.connection, ack.count)));
-            self.audit.spawn(session.caller.audit(acks, session.testbed.timeouts.standby()));
+            self.audit.spawn_boxed(session.caller.audit(acks, session.testbed.timeouts.standby()));
         }
         let Audit { all, lost } = match self.audit.try_join_next()?.ok()? {
             Ok(audit) => audit,

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -65,7 +66,7 @@ impl Proxy {
         for Port { number, listener } in [self.kv, self.web] {
             let listener = tokio::net::TcpListener::from_std(listener);
             let listener = listener.map_err(|error| cannot_listen(number, &error))?;
-            tasks.spawn(accept(listener, boards.clone(), number));
+            tasks.spawn_boxed(accept(listener, boards.clone(), number));
         }
         Ok(tasks)
     }
@@ -89,7 +90,7 @@ async fn accept(listener: tokio::net::TcpListener, boards: Arc<[Ipv4Addr]>, port
             open.join_next().await;
         }
         match listener.accept().await {
-            Ok((client, _)) => drop(open.spawn(pass(client, boards.clone(), port))),
+            Ok((client, _)) => drop(open.spawn_boxed(pass(client, boards.clone(), port))),
             Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hedgerow_sys::tasks::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Summary, WRITES_PER_SECOND_MIN, audit};
@@ -66,7 +67,7 @@ pub(super) async fn takeover(session: &mut Session, runs: u32, summary: &mut Sum
 async fn settle() {
     sleep(SETTLING).await;
     // An error means that this program is ending.
-    let _ = tokio::task::spawn_blocking(rustix::fs::sync).await;
+    let _ = spawn_blocking(rustix::fs::sync).await;
 }
 
 async fn kill_active(

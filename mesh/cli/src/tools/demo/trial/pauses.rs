@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use hedgerow_sys::tasks::SpawnTask as _;
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use rustix::process::{Pid, Signal};
@@ -134,7 +135,7 @@ impl Poll {
     fn start(resolver: Arc<Resolver>, timeout: Duration) -> Self {
         let answers = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
-        tasks.spawn(ask_all(resolver, timeout, answers.clone()));
+        tasks.spawn_boxed(ask_all(resolver, timeout, answers.clone()));
         Self { answers, _tasks: tasks }
     }
 
@@ -165,7 +166,7 @@ async fn ask_all(resolver: Arc<Resolver>, timeout: Duration, answers: Arc<Mutex<
         for address in resolver.discovered() {
             if !known.contains(&address) {
                 known.push(address.clone());
-                tasks.spawn(ask(address, timeout, answers.clone()));
+                tasks.spawn_boxed(ask(address, timeout, answers.clone()));
             }
         }
         sleep(ASK_EVERY).await;

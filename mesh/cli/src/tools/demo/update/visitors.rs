@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use hedgerow_sys::tasks::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -39,11 +40,11 @@ pub(super) struct Counts {
 impl Visitors {
     pub(super) fn start(boards: Arc<[SocketAddr]>) -> Self {
         let ((tally, counts), all) = (watch::channel(Counts::default()), boards.clone());
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             let mut ticks = interval(EVERY);
             for at in (0..all.len()).cycle() {
                 ticks.tick().await;
-                tokio::spawn(visit(all.clone(), at, tally.clone()));
+                spawn(visit(all.clone(), at, tally.clone()));
             }
         });
         Self { boards, counts, began: Instant::now(), task }

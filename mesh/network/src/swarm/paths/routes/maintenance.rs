@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use hedgerow_core::policy::paths::PathEvent;
+use hedgerow_sys::tasks::SpawnTask as _;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
@@ -122,7 +123,7 @@ impl PeerConnections {
         if it.probed_at.is_none() && cx.now >= it.last_received + quiet {
             it.probed_at = Some(cx.now);
             let hub = cx.hub.clone();
-            cx.jobs.spawn(async move {
+            cx.jobs.spawn_boxed(async move {
                 // The peer answers when a stream opens. The refusal of an old version is an answer, too.
                 match hub.open(peer, StreamKind::Paths).await {
                     Ok(stream) => JobResult::Alive(peer, stream.connection()),
@@ -195,7 +196,7 @@ impl PeerConnections {
         }
         it.observations = ((count + 1).min(10), cx.now + OBSERVATION_RETRY * (1 << count));
         let hub = cx.hub.clone();
-        cx.jobs.spawn(async move {
+        cx.jobs.spawn_boxed(async move {
             let observation = query::observation(&hub, peer, id, ip).await;
             observation.map_or(JobResult::Nothing, |observation| {
                 JobResult::Observed(peer, id, observation)
