@@ -12,6 +12,9 @@ Json = dict[str, Any]
 # rustdoc names the module that defines a foreign item, and that module is often private. Most items are
 # `std::MODULE::Name` or `CRATE::Name`. These are the others, by the beginning of their definition's path.
 PUBLIC_MODULES = {
+    "rustix::backend::io": "rustix::io",
+    "rustix::backend::net": "rustix::net",
+    "rustix::signal": "rustix::process",
     "axum::serve": "axum::serve",
     "clap_builder": "clap",
     "core::sync::atomic": "std::sync::atomic",
@@ -96,7 +99,7 @@ class Api:
         self.exports: dict[tuple[str, str], Export] = {}
         self.foreign_exports: list[str] = []
         self.imports: dict[str, str] = {}
-        self.name_counts = Counter([*PRELUDE, "Result", "Probe", "Implementor"])
+        self.name_counts = Counter([*PRELUDE, "Result", "Probe", "Implementor", "send"])
         for root in (Item(crate, crate["root"]) for crate in crates):
             self.walk(root, root.name)
         for export in self.exports.values():
@@ -109,6 +112,9 @@ class Api:
         for child in module.children(module.inner["items"]):
             source = child.inner if child.kind == "use" else child.json
             key, path = definition(child.crate, source["id"]), f"{prefix}::{source['name']}"
+            # These hidden modules expose private parsers to the fuzz targets, and may change in any release.
+            if child.kind == "module" and child.name == "fuzz":
+                continue
             if source.get("is_glob"):
                 self.walk(self.items[key], prefix)
             elif item := self.items.get(key):

@@ -3,7 +3,7 @@
 
 mod format_1;
 mod format_3;
-mod format_4;
+mod formats_4_and_5;
 mod large;
 
 use std::fs;
@@ -46,6 +46,7 @@ macro_rules! archive_tests {
 archive_tests!(small_format_1, "format-1.tar.gz");
 archive_tests!(small_format_3, "format-3.tar.gz");
 archive_tests!(small_format_4, "format-4.tar.gz");
+archive_tests!(small_format_5, "format-5.tar.gz");
 
 impl Release {
     /// Starts these boards. Each board listens on a new port, so the boards need a new ticket to find the first board.

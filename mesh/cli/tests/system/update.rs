@@ -19,6 +19,7 @@ use crate::images::{own_network, save_image_with};
 pub(crate) const RELEASE_0_1: &str = "5f2ce83";
 pub(crate) const RELEASE_0_3: &str = "7a045d4";
 pub(crate) const RELEASE_0_3_1: &str = "cf0cc37";
+const RELEASE_0_4: &str = "252f08d";
 
 /// Each board has a link to its own program in the service's folder, so the service is updated with it.
 const KV: &str = r#"
@@ -105,7 +106,16 @@ fn three_boards_of_0_3_are_updated_one_by_one_and_no_acknowledged_write_is_lost(
 #[test]
 fn three_boards_of_0_3_1_with_the_write_log_are_updated_one_by_one_and_no_acknowledged_write_is_lost()
  {
-    let Some(released) = released(RELEASE_0_3_1) else { return };
+    update_with_the_write_log(RELEASE_0_3_1);
+}
+
+#[test]
+fn three_boards_of_0_4_are_updated_one_by_one_and_no_acknowledged_write_is_lost() {
+    update_with_the_write_log(RELEASE_0_4);
+}
+
+fn update_with_the_write_log(commit: &str) {
+    let Some(released) = released(commit) else { return };
     if let Err(why) = hedgerow_files::check() {
         return skip(&why);
     }

@@ -1,10 +1,12 @@
-//! The data folders of release 0.3.1 after a crash of all boards: a write log, revisions, replicas, a job,
+//! The data folders of releases 0.3.1 and 0.4.0 after a crash of all boards: a write log, revisions, replicas, a job,
 //! data that is set aside, a token and a backup.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 
-use hedgerow_testkit::{Board, Lan, until};
+use hedgerow_testkit::{Board, Lan, temp_dir, until};
 use serde_json::Value;
 
 use super::Release;
@@ -17,60 +19,116 @@ const PIN: &str = "4711\n";
 const REVISION_1: &str = "start blackthorn colour=green\n";
 const REVISION_2: &str = "start hawthorn colour=green\n";
 
+/// What differs between the archives.
+struct Archive {
+    file: &'static str,
+    /// The boards, their APIs and `web` listen on the ports above this one.
+    base_port: u16,
+    /// The number of lines that `rows` had synced at the crash.
+    synced_rows: usize,
+    /// The text that was written over the start of the file `big`, after the backup.
+    big_prefix: &'static str,
+    /// A checkpoint of `rows` on `b3`, from before the files `big` and `note` were changed in place.
+    checkpoint: Option<&'static str>,
+}
+
 #[test]
 fn the_folders_of_0_3_1_open_whole() {
+    opens_whole(&Archive {
+        file: "format-4.tar.zst",
+        base_port: 28_750,
+        synced_rows: 76,
+        big_prefix: "",
+        checkpoint: None,
+    });
+}
+
+#[test]
+fn the_folders_of_0_4_open_whole() {
+    opens_whole(&Archive {
+        file: "format-5.tar.zst",
+        base_port: 28_850,
+        synced_rows: 65,
+        big_prefix: "CHANGED\n",
+        checkpoint: Some("3.28"),
+    });
+}
+
+fn opens_whole(archive: &Archive) {
     // The boards know each other by fixed ports.
     let Some(network) = own_network() else { return };
     if let Err(why) = hedgerow_files::check() {
         return hedgerow_testkit::skip(&why);
     }
-    let Some(dir) = unpack("format-4.tar.zst") else { return };
+    let Some(dir) = unpack(archive.file) else { return };
     let mut release = Release { boards: Vec::new(), dir };
     let _services = Services(&network);
+    let api = |number: u16| format!("127.0.0.1:{}", archive.base_port + 10 + number);
     let add_board = |release: &mut Release, number: u16| {
-        let flags = ["--preset", "wan", "--api", &format!("127.0.0.1:{}", 28_760 + number)];
-        release.boards.push(start(&release.dir, number, 28_750, &flags));
+        let flags = ["--preset", "wan", "--api", &api(number)];
+        release.boards.push(start(&release.dir, number, archive.base_port, &flags));
     };
+
     add_board(&mut release, 1);
     add_board(&mut release, 2);
-    standby_replays_its_log(&release);
+    standby_replays_its_log(&release, archive);
     add_board(&mut release, 3);
     release.wait_for_all_boards();
 
-    container_keeps_volume_and_revisions(&release, &network);
+    if let Some(checkpoint) = archive.checkpoint {
+        checkpoint_has_the_earlier_files(&release, checkpoint);
+    }
+    container_keeps_volume_and_revisions(&release, &network, archive.base_port + 30);
     replicas_and_job_run(&release);
     data_is_still_set_aside(&release.boards[0]);
     let token = fs::read_to_string(release.dir.path().join("files/token")).unwrap();
     let header = format!("Authorization: Bearer {}", token.trim());
-    network.shell(0, &format!("curl -sSf -m 50 -H '{header}' http://127.0.0.1:28761/v1/status"));
+    network.shell(0, &format!("curl -sSf -m 50 -H '{header}' http://{}/v1/status", api(1)));
     backup_is_restored(&release);
 }
 
 /// The board `b3` ran the service `rows`, and is still off. At each start, the service appends its number of rows to
 /// the file `found`.
-fn standby_replays_its_log(release: &Release) {
+fn standby_replays_its_log(release: &Release, archive: &Archive) {
     until("the standby has taken over", || {
         let rows = release.instance("rows");
         rows["state"] == "running" && rows["active"] != "b3"
     });
     let (_, active) = release.settled("rows", "running", 0);
     until("it has counted its rows", || read(active, "rows", "found").lines().count() > 1);
-    assert_eq!(read(active, "rows", "found"), "0\n76\n");
+    assert_eq!(read(active, "rows", "found"), format!("0\n{}\n", archive.synced_rows));
     assert_eq!(read(active, "rows", "pins"), PIN.repeat(2));
-    assert_is_big_file(&read(active, "rows", "big"));
+    assert_is_big_file(&read(active, "rows", "big"), archive.big_prefix);
     until("it writes more rows, with the write log", || {
-        read(active, "rows", "rows").lines().count() > 77
+        read(active, "rows", "rows").lines().count() > archive.synced_rows + 1
             && release.instance("rows")["fsync"] == "protected"
     });
 }
 
-fn container_keeps_volume_and_revisions(release: &Release, network: &Lan) {
+fn checkpoint_has_the_earlier_files(release: &Release, checkpoint: &str) {
+    let (_, active) = release.settled("rows", "running", 0);
+    assert_eq!(["note", "link"].map(|file| read(active, "rows", file)), ["later\n"; 2]);
+
+    let folder = temp_dir();
+    let path = |file: &str| folder.path().join(file);
+    let tar = path("rows.tar");
+    release.boards[0].json(&["export", "rows", tar.to_str().unwrap(), "--at", checkpoint]);
+    let unpacked = Command::new("tar").arg("-xf").arg(tar).current_dir(folder.path()).status();
+    assert!(unpacked.unwrap().success());
+
+    let inode = |file: &str| fs::metadata(path(file)).unwrap().ino();
+    assert_eq!(fs::read_to_string(path("note")).unwrap(), "first\n");
+    assert_eq!(inode("note"), inode("link"));
+    assert_is_big_file(&fs::read_to_string(path("big")).unwrap(), "");
+}
+
+fn container_keeps_volume_and_revisions(release: &Release, network: &Lan, port: u16) {
     let founder = &release.boards[0];
     let mut expected = [REVISION_1, REVISION_2].concat();
     let mut has_started = |line: &str| {
         expected.push_str(line);
         until(&format!("`web` serves {expected:?}"), || {
-            network.output(0, "curl -sf -m 12 http://127.0.0.1:28780/starts").stdout
+            network.output(0, &format!("curl -sf -m 12 http://127.0.0.1:{port}/starts")).stdout
                 == expected.as_bytes()
         });
         release.settled("web", "running", 0).0
@@ -124,10 +182,12 @@ fn backup_is_restored(release: &Release) {
     let (_, active) = release.settled("rows", "running", 0);
     until("`rows` has started from the backup", || read(active, "rows", "found") == found);
     assert_eq!(read(active, "rows", "pins"), PIN.repeat(2));
-    assert_is_big_file(&read(active, "rows", "big"));
+    assert_is_big_file(&read(active, "rows", "big"), "");
 }
 
-fn assert_is_big_file(content: &str) {
+fn assert_is_big_file(content: &str, prefix: &str) {
     const BYTES: usize = 70_000_000;
-    assert!(*content == "hedge\n".repeat(BYTES / 6 + 1)[..BYTES], "the large file differs");
+    let original = "hedge\n".repeat(BYTES / 6 + 1);
+    let rest = &original[prefix.len()..BYTES];
+    assert!(content.strip_prefix(prefix) == Some(rest), "the large file differs");
 }
