@@ -129,9 +129,14 @@ impl Copy {
             .env("CARGO_TARGET_DIR", &self.target)
             // Build time matters more here than run time.
             .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
-            .env("CARGO_PROFILE_RELEASE_LTO", "off")
+            .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "256")
             .env("CARGO_INCREMENTAL", "1")
             .env("RUSTFLAGS", "-Awarnings");
+        // These crates have their own level in the profile, which the variable does not override.
+        for name in ["core", "netsim", "replication", "volume"] {
+            cargo.arg(format!("--config=profile.release.package.hedgerow-{name}.opt-level=1"));
+        }
+
         if self.asserts {
             for check in ["debug-assertions", "overflow-checks"] {
                 // Only for the core, so that no other dependency is rebuilt.
