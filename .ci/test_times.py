@@ -29,6 +29,14 @@ def record(wall: float, processor: str, program: str, test: str) -> None:
         times.write(f"{wall:.2f}\t{processor}\t{program}\t{test}\n")
 
 
+def record_pass(program: str, test: str) -> None:
+    """Lets `.ci/full` continue after an interruption. A skipped test has not passed."""
+    path = os.environ.get("HEDGEROW_PASSED_TESTS")
+    if path and f"SKIPPED: {test}: " not in Path(os.environ["HEDGEROW_SKIP_LOG"]).read_text(encoding="utf-8"):
+        with open(path, "a", encoding="utf-8") as passed:
+            passed.write(f"{program}\t{test}\tok\n")
+
+
 def run_one(command: list[str]) -> int:
     """Adopts the processes whose parents the test kills, so that their processor time counts."""
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
@@ -66,6 +74,8 @@ def run(command: list[str]) -> int:
     start = time.monotonic()
     if is_one_test:
         code, test = run_one(command), command[command.index("--exact") + 1]
+        if code == 0:
+            record_pass(program, test)
     else:
         code, test = run_all(command, program), WHOLE_PROGRAM
     used = os.times()

@@ -12,6 +12,8 @@ permissions:
 jobs:
   tests:
     uses: ./.github/workflows/tests.yml
+    with:
+      full: true
 
   build:
     runs-on: ubuntu-24.04

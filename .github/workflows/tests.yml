@@ -1,10 +1,18 @@
 name: Tests
 
+# A push or a pull request runs the gate. All checks run each night, after a start by hand, and for a release.
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
   workflow_call:
+    inputs:
+      full:
+        type: boolean
+        default: false
 
 permissions:
   contents: read
@@ -12,7 +20,9 @@ permissions:
 jobs:
   tests:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
+    env:
+      CHECKS: ${{ (inputs.full || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 'full' || 'run' }}
     # .ci/setup installs packages of Debian 12. The tests need root, namespaces, FUSE and loop devices.
     container:
       image: rust:1-bookworm
@@ -30,10 +40,14 @@ jobs:
       - uses: actions/cache@v4
         with:
           path: ~/.cache/hedgerow
-          key: tests-${{ hashFiles('Cargo.lock', '.ci/**') }}
-          restore-keys: tests-
+          key: tests-${{ env.CHECKS }}-${{ hashFiles('Cargo.lock', '.ci/**') }}
+          restore-keys: |
+            tests-${{ env.CHECKS }}-
+            tests-
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      # The cache also records what has passed. A repeated run can still find a rare failure.
+      - run: rm -rf ~/.cache/hedgerow/passed
+      - run: '".ci/$CHECKS"'
       # This check needs the internet, and its result can change without a commit.
       - run: PATH="$HOME/.cache/hedgerow/tools/bin:$PATH" cargo deny --locked check advisories
