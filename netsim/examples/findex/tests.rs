@@ -58,6 +58,7 @@ fn tasks_share_a_board_and_wait_for_the_first_free_slot() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn two_runs_write_the_same_table() {
     let table = || {
         let mut out = Vec::new();

@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_written_plan_reads_back_as_the_same_run() {
-        for seed in [1, 5, 12] {
+        for seed in [1, 5, 12].into_iter().take(hedgerow_testkit::rounds(1, 3)) {
             let mut plan = swarm::plan(seed, 4, Schedule::Swarm);
             plan.relays.insert(1);
             plan.older.insert(2);

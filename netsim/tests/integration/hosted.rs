@@ -159,10 +159,13 @@ fn run(behaviour: Behaviour, faults: &str) -> (Outcome, Vec<Note<Event>>) {
 
 /// The board that runs the service if nothing happens.
 fn active() -> u16 {
-    let (_, notes) = run(Behaviour::StopsAtTheFence, "");
-    assert!(matches!(notes[0].event, Event::Started(7)), "{}", notes[0]);
-    assert!(notes.iter().all(|note| note.board == notes[0].board));
-    notes[0].board
+    static ACTIVE: std::sync::OnceLock<u16> = std::sync::OnceLock::new();
+    *ACTIVE.get_or_init(|| {
+        let (_, notes) = run(Behaviour::StopsAtTheFence, "");
+        assert!(matches!(notes[0].event, Event::Started(7)), "{}", notes[0]);
+        assert!(notes.iter().all(|note| note.board == notes[0].board));
+        notes[0].board
+    })
 }
 
 fn fault(what: &str, duration: &str) -> String {

@@ -137,6 +137,7 @@ fn forgotten(notes: &[Note<Event>]) -> Option<Finding> {
     None
 }
 
+#[ignore = "exhaustive"]
 #[test]
 fn no_number_is_forgotten_whatever_happens() {
     for seed in 1..=3 {

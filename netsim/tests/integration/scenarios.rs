@@ -13,6 +13,7 @@ use hedgerow_netsim::swarm::Schedule;
 use hedgerow_netsim::time::{Nanos, SECOND};
 use hedgerow_netsim::world::World;
 use hedgerow_netsim::{campaign, event_names, scenario, swarm};
+use hedgerow_testkit::rounds;
 
 fn scenario_files() -> Vec<PathBuf> {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios");
@@ -69,9 +70,11 @@ fn every_scenario_passes_with_all_faults_effective_and_all_events_reported() {
 #[test]
 fn equal_seeds_give_equal_traces_and_other_seeds_other_traces() {
     let trace = |seed| campaign::run(&swarm::plan(seed, 5, Schedule::Swarm), None).trace;
-    let traces = [1, 2, 3].map(trace);
-    assert_eq!(traces, [1, 2, 3].map(trace));
-    assert!(traces[0] != traces[1] && traces[1] != traces[2] && traces[0] != traces[2]);
+    let seeds = 1..=rounds(2, 3);
+    let traces: Vec<_> = seeds.clone().map(trace).collect();
+
+    assert_eq!(traces, Vec::from_iter(seeds.map(trace)));
+    assert!((1..traces.len()).all(|index| !traces[..index].contains(&traces[index])));
 }
 
 #[test]

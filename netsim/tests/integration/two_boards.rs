@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use hedgerow_netsim::{campaign, scenario};
+use hedgerow_testkit::rounds;
 
 const STEPS: [&str; 11] = [
     "n0 writes Table",
@@ -21,7 +22,7 @@ const STEPS: [&str; 11] = [
 #[test]
 fn a_power_cut_at_any_step_of_the_move_needs_no_operator() {
     let cuts = STEPS.iter().flat_map(|step| ["[0]", "[1]", "[0, 1]"].map(|nodes| (step, nodes)));
-    for (seed, (step, nodes)) in cuts.enumerate() {
+    for (seed, (step, nodes)) in cuts.enumerate().step_by(rounds(16, 1)) {
         let text = format!(
             r#"
             about = "a power cut during a reboot"

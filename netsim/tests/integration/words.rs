@@ -3,6 +3,8 @@
 //! In Rust, this covers identifiers, comments and file names. String literals are exempt, because they hold released
 //! messages and serialized names. So are generated files, and the names in `released_names.txt`.
 
+use std::collections::HashSet;
+
 use crate::repository::{prose, root, texts};
 
 /// The forms of each banned word, and the terms to use instead.
@@ -103,17 +105,19 @@ fn check_rust(path: &str, source: &str, released_names: &str) -> Vec<String> {
     };
     check(1, path, true);
     let (mut line, mut rest) = (1, source);
+    // Most identifiers repeat, and this test runs without optimisation.
+    let mut checked = HashSet::new();
     while !rest.is_empty() {
         let (kind, length) = next_token(rest);
         let (token, after) = rest.split_at(length);
         match kind {
-            Token::Identifier => check(line, token, true),
+            Token::Identifier if checked.insert(token) => check(line, token, true),
             Token::Comment => {
                 for (index, part) in token.split('`').enumerate() {
                     check(line, part, index % 2 == 1);
                 }
             }
-            Token::Other => {}
+            Token::Identifier | Token::Other => {}
         }
         line += token.matches('\n').count();
         rest = after;

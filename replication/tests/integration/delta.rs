@@ -11,7 +11,7 @@ use hedgerow_replication::manifest::{Extent, FileBody, Kind, ManifestBuilder, Me
 use hedgerow_replication::store::{ScrubCursor, StoreError};
 use hedgerow_replication::vfs::{MemVfs, Vfs};
 use hedgerow_replication::{ChunkId, Layer};
-use hedgerow_testkit::random_bytes;
+use hedgerow_testkit::{random_bytes, rounds};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -236,7 +236,7 @@ fn edit(db: &mut Vec<u8>, (kind, at, from, len): (u8, usize, usize, usize)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: rounds(15, 60), rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn any_series_of_changes_arrives(

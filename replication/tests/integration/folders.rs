@@ -12,7 +12,7 @@ use hedgerow_replication::manifest::{Extent, Kind};
 use hedgerow_replication::restore::{RestoreError, RestoreOptions};
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_replication::{CaptureOptions, Captured, Layer, SealedManifest, capture, restore};
-use hedgerow_testkit::{random_bytes, skip};
+use hedgerow_testkit::{random_bytes, rounds, skip};
 use proptest::prelude::*;
 
 use crate::common::{CHUNK, MemoryDir, SHOP, ckpt, encode, open, path, receive};
@@ -381,7 +381,7 @@ fn on_file(root: &Path, name: u8, act: impl FnOnce(&File)) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(60))]
+    #![proptest_config(ProptestConfig::with_cases(rounds(15, 60)))]
 
     /// Random trees, changed at random: restored with and without ancestor they are the same.
     #[test]

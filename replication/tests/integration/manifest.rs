@@ -31,6 +31,7 @@ fn error_text(result: Result<SealedManifest, ManifestError>) -> String {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_manifest_near_its_limit_can_be_read_again() {
     let file = |number| entry(&format!("{number:0120}"), Kind::File(FileBody::default()));
     let state = sealed((0..250_000).map(file).collect()).unwrap();

@@ -10,6 +10,7 @@ use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::chunk::MemChunks;
 use hedgerow_replication::restore::{RestoreOptions, settle, update};
 use hedgerow_replication::{Layer, restore};
+use hedgerow_testkit::rounds;
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, makedev, mknodat, renameat_with};
 
 use crate::common::{MemoryDir, ckpt, state};
@@ -68,7 +69,7 @@ fn a_capture_follows_nothing_that_is_swapped_between_two_steps() {
                 let _ = renameat_with(CWD, at(one), CWD, at(other), RenameFlags::EXCHANGE);
             }
         });
-        let fault = (1..=5000).find_map(&mut scan);
+        let fault = (1..=rounds(1000, 5000)).find_map(&mut scan);
         is_over.store(true, Ordering::Relaxed);
         fault
     });

@@ -8,7 +8,7 @@ use hedgerow_replication::transfer::{
 };
 use hedgerow_replication::vfs::{Loss, MemVfs, Vfs};
 use hedgerow_replication::{ChunkId, Receiver, Transfer};
-use hedgerow_testkit::random_bytes;
+use hedgerow_testkit::{random_bytes, rounds};
 use proptest::prelude::*;
 
 use crate::common::{CHUNK, SHOP, ckpt, content, encode, open, path, receive, state};
@@ -276,7 +276,7 @@ const GOLDEN_HEADER: &str = concat!(
 );
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+    #![proptest_config(ProptestConfig::with_cases(rounds(100, 400)))]
 
     #[test]
     fn arbitrary_header_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {

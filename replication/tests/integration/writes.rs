@@ -9,7 +9,7 @@ use hedgerow_replication::capture::{OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::chunk::{ChunkId, ChunkSink, MemChunks};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{Layer, SealedManifest};
-use hedgerow_testkit::{Rng, temp_dir};
+use hedgerow_testkit::{Rng, rounds, temp_dir};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::writes::{STATES, assert_same, freeze, full_capture, now_ns, start};
@@ -48,7 +48,7 @@ fn states_are_exact(dir: &Path, seed: u64) {
 
 #[test]
 fn a_state_is_what_the_folder_holds_however_it_was_written() {
-    for seed in 1..=4 {
+    for seed in 1..=rounds(1, 4) {
         states_are_exact(temp_dir().path(), seed);
     }
 }

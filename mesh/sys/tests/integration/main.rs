@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use hedgerow_sys::beneath::{Folder, Refused};
-use hedgerow_testkit::{TempDir, temp_dir};
+use hedgerow_testkit::{TempDir, rounds, temp_dir};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 /// Creates the file `outside/secret` and the folder `inside`, which has a pipe, and symlinks to `outside` and to the
@@ -77,7 +77,7 @@ fn links_in_a_root_stay_inside() {
 fn a_tree_of_any_depth_and_mode_is_removed() {
     let (scratch, folder) = fixture();
     let mut deep = folder.make_folders("tree", 0o700).unwrap();
-    for _ in 0..3000 {
+    for _ in 0..rounds(1100, 3000) {
         deep.symlink(scratch.path().join("outside"), "link").unwrap();
         let next = deep.make_folders("deeper", 0o700).unwrap();
         deep.set_mode("", 0o000).unwrap();

@@ -18,8 +18,7 @@ use crate::volume::{Slot, Volume};
 
 #[test]
 fn kept_states_survive_random_guarded_changes() {
-    let seeds = std::env::var("HEDGEROW_SEEDS").map_or(6, |it| it.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in hedgerow_testkit::seeds(6) {
         println!("seed {seed}");
         let mut run = Run::new(seed);
         (0..60).for_each(|_| run.step());

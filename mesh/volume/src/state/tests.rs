@@ -1,12 +1,12 @@
 //! The editor, the diff, the check and the import, against simple models.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use hedgerow_replication::manifest::{Entry, ManifestBuilder, XATTR_BYTES_MAX, XATTRS_MAX};
 use hedgerow_replication::vfs::MemVfs;
 use hedgerow_replication::{CkptId, Layer, SealedManifest};
+pub(crate) use hedgerow_testkit::seeds;
 
 use super::random::Edits;
 use super::rows::{Child, Group, Key};
@@ -21,10 +21,6 @@ fn import(trees: &Trees, previous: &Root, manifest: &SealedManifest) -> crate::R
     let mut import = Import::new(trees, previous)?;
     import.add(&Part::whole(manifest.clone()))?;
     import.finish()
-}
-
-pub(crate) fn seeds(count: u64) -> Range<u64> {
-    0..std::env::var("HEDGEROW_SEEDS").map_or(count, |it| it.parse().unwrap())
 }
 
 pub(crate) fn start() -> (Trees, Root) {

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use hedgerow_replication::vfs::{Listed, MemVfs, VfsFile};
+use hedgerow_testkit::seeds;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
@@ -147,10 +148,6 @@ fn limits_hold_for_keys_that_avoid_boundaries() {
 fn the_root_hash_is_part_of_the_format() {
     let root = put(&fresh(), &Root::default(), numbered(0..8000)).unwrap();
     assert_eq!(format!("{root:?}"), "Root(10a1e1073e541ba3)");
-}
-
-fn seeds(default: u64) -> Range<u64> {
-    0..std::env::var("HEDGEROW_SEEDS").map_or(default, |count| count.parse().unwrap())
 }
 
 fn open(vfs: &(impl Vfs + Clone + 'static)) -> Result<Trees> {

@@ -105,8 +105,7 @@ fn check(dir: &Path, seed: u64) {
 
 #[test]
 fn logged_captures_and_replays_equal_the_folder() {
-    let seeds = std::env::var("HEDGEROW_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in hedgerow_testkit::seeds(40) {
         check(&MemoryDir::new().join(""), seed);
     }
 }

@@ -180,6 +180,7 @@ fn everything_is_read_after_a_gap_or_a_failed_scan() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn too_many_names_or_ranges_cost_time_and_lose_nothing() {
     let mut fixture = Fixture::new();
     let folder = vec!["x".repeat(250); 15].join("/");

@@ -4,8 +4,7 @@ use super::*;
 
 #[test]
 fn after_any_fault_the_folder_is_the_old_or_the_new_state() {
-    let seeds = std::env::var("HEDGEROW_SEEDS").map_or(8, |it| it.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in hedgerow_testkit::seeds(8) {
         println!("seed {seed}");
         run(&mut Board::new(seed, None), 30);
     }
