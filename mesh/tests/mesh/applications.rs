@@ -100,6 +100,7 @@ async fn a_restarted_board_counts_a_board_as_up_only_after_contact() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_restarted_board_of_a_large_mesh_also_counts_boards_without_a_connection() {
     let mut meshes = Meshes::builder(14).leases(LeasePreset::Wan).start().await.unwrap();
     meshes.shutdown(9).await;

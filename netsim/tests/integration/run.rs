@@ -72,6 +72,7 @@ fn an_outage_at_the_end_counts() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn topics_keep_their_rules_under_faults() {
     let run = &json(&["topics"])[0];
     let count = |name: &str| run["topics"][name].as_u64().unwrap();

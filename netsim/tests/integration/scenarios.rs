@@ -69,7 +69,7 @@ fn every_scenario_passes_with_all_faults_effective_and_all_events_reported() {
 
 #[test]
 fn equal_seeds_give_equal_traces_and_other_seeds_other_traces() {
-    let trace = |seed| campaign::run(&swarm::plan(seed, 5, Schedule::Swarm), None).trace;
+    let trace = |seed| campaign::run(&swarm::plan(seed, rounds(3, 5), Schedule::Swarm), None).trace;
     let seeds = 1..=rounds(2, 3);
     let traces: Vec<_> = seeds.clone().map(trace).collect();
 

@@ -22,7 +22,7 @@ const STEPS: [&str; 11] = [
 #[test]
 fn a_power_cut_at_any_step_of_the_move_needs_no_operator() {
     let cuts = STEPS.iter().flat_map(|step| ["[0]", "[1]", "[0, 1]"].map(|nodes| (step, nodes)));
-    for (seed, (step, nodes)) in cuts.enumerate().step_by(rounds(16, 1)) {
+    for (seed, (step, nodes)) in cuts.enumerate().take(rounds(1, usize::MAX)) {
         let text = format!(
             r#"
             about = "a power cut during a reboot"

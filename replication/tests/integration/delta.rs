@@ -69,6 +69,7 @@ impl ChunkSource for Counted<'_> {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_kept_index_reads_only_changes_and_stays_good_for_many_rounds_and_two_receivers() {
     let (mut chunks, mut index) = (MemChunks::default(), Index::default());
     let (db, mut fresh) = (random_bytes(0, 50 * CHUNK), random_bytes(1, 4000));

@@ -98,6 +98,7 @@ fn a_small_change_costs_few_bytes() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_huge_scattered_edit_has_bounded_garbage_and_writes() {
     let vfs = Counted(MemVfs::new(0), Arc::default());
     let trees = open(&vfs).unwrap();

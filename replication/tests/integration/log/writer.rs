@@ -72,6 +72,7 @@ fn what_is_no_part_of_a_state_is_not_logged() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_full_segment_continues_for_captures_only() {
     let scratch = temp_dir();
     let mut writer = Writer::new(scratch.path()).unwrap();

@@ -46,6 +46,7 @@ async fn admit(a: &mut Node, b: &mut Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_relayed_connection_is_closed_when_a_direct_one_works() {
     let [hub, mut a, mut b] = mesh(NatSettings::default()).await;
     a.swarm.dial(b.id, Vec::new());

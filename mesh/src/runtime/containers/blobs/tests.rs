@@ -238,6 +238,7 @@ async fn a_board_that_sends_enough_blobs_already_says_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_board_that_only_promises_delays_one_blob_and_no_further_ones() {
     let (swarm, _events, mut others) = mesh(1).await;
     let other = others.pop().unwrap();
