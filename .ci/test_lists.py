@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 GATE_LIST = Path(__file__).with_name("gate-tests.txt")
-GATE_PROCESSOR_SECONDS_MAX = 600
+GATE_PROCESSOR_SECONDS_MAX = 330
 
 
 class Test(NamedTuple):
