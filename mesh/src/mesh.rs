@@ -15,6 +15,7 @@ mod connections;
 mod declared;
 mod error;
 mod events;
+mod flush;
 mod founding;
 #[cfg(feature = "net")]
 mod guard;
@@ -52,6 +53,7 @@ use hedgerow_core::words::Terms;
 pub use hedgerow_network::publish::{RouteTarget, RouteView};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use self::admission::{RefusalScope, refused, unless_refused};
 pub use self::builder::{Builder, LeasePreset};
@@ -96,8 +98,10 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 /// How long a shutdown then waits until services without a standby have ended.
 #[cfg(feature = "net")]
 const STOP_MAX: Duration = Duration::from_secs(6);
-/// How long a shutdown waits for the last messages on topics.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// The time from the start of a shutdown after which it drops the unsent messages of topics.
+const TOPICS_DEADLINE: Duration = Duration::from_secs(20);
+/// The time for topics and for the cache of the maps that remains even after a long handover.
+const FLUSH_RESERVE: Duration = Duration::from_secs(2);
 /// The shortest shutdown of a publisher. A subscription may still be on its way to this board.
 const LINGER: Duration = Duration::from_millis(300);
 /// The polling interval for a condition that has no notification.
@@ -332,7 +336,8 @@ impl Mesh {
     /// this board. A master hands its role to another voter. The board stays a member of the mesh.
     ///
     /// In a healthy mesh that takes a fraction of a second, plus the time to copy the states. If another voter has just
-    /// restarted, this one stays until that voter's lease time has passed. The limit for everything is 30 s.
+    /// restarted, this one stays until that voter's lease time has passed. Published messages still go to the
+    /// subscribers that keep up. The limit for everything is 30 s.
     pub async fn shutdown(mut self) {
         self.stop().await;
     }
@@ -346,17 +351,26 @@ impl Mesh {
 
     async fn prepare_stop(&self) {
         let linger = tokio::time::sleep(LINGER);
+        let deadline = Instant::now() + TOPICS_DEADLINE;
+        let topics = &self.client.application.topics;
+        topics.freeze_profile();
+
         #[cfg(feature = "net")]
         self.stop_services().await;
         #[cfg(not(feature = "net"))]
         self.client.prepare_restart().await;
-        if self.client.application.topics.has_published() {
+
+        if topics.has_published() {
             linger.await;
         }
-        let topics = self.wait(|mesh| mesh.client.application.topics.is_flushed());
-        let _in_time =
-            tokio::time::timeout(FLUSH_MAX, async { tokio::join!(topics, self.maps.flush()) })
-                .await;
+        let deadline = deadline.max(Instant::now() + FLUSH_RESERVE);
+        let (is_flushed, _is_saved) = tokio::join!(
+            flush::wait_while_shrinking(|| topics.backlog(), deadline),
+            tokio::time::timeout(FLUSH_RESERVE, self.maps.flush()),
+        );
+        if !is_flushed {
+            tracing::warn!("not every subscriber has confirmed the last messages on topics");
+        }
     }
 
     #[cfg(feature = "net")]
@@ -422,6 +436,7 @@ impl Mesh {
         self.alive = None;
     }
 
+    #[cfg(feature = "net")]
     async fn wait(&self, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -45,6 +45,7 @@ struct State {
     /// What the node was told last.
     profile: Profile,
     may_have_changed: bool,
+    is_profile_frozen: bool,
 }
 
 #[derive(Debug)]
@@ -76,9 +77,19 @@ impl Topics {
         self.state().has_published
     }
 
-    pub(crate) fn is_flushed(&self) -> bool {
+    /// The number of messages that this board can still deliver. All that the node has taken count as one.
+    pub(crate) fn backlog(&self) -> usize {
         let state = self.state();
-        state.refusal.is_some() || state.outgoing.is_empty() && !state.has_unacknowledged
+        if state.refusal.is_some() {
+            return 0;
+        }
+        state.outgoing.len() + usize::from(state.has_unacknowledged)
+    }
+
+    /// Announces no further change of subscriptions or metadata. During a shutdown, the master would conclude from such
+    /// a change that this board is back, and give it new roles.
+    pub(crate) fn freeze_profile(&self) {
+        self.state().is_profile_frozen = true;
     }
 
     pub(crate) fn subscribe(&self, pattern: TopicName, wants_own: bool) -> Arc<Mailbox> {
@@ -164,7 +175,10 @@ impl Topics {
 
 impl State {
     fn changed_profile(&mut self) -> Option<Profile> {
-        std::mem::take(&mut self.may_have_changed).then_some(())?;
+        if self.is_profile_frozen || !std::mem::take(&mut self.may_have_changed) {
+            return None;
+        }
+
         self.subscriptions.retain(|it| it.mailbox.strong_count() > 0);
         let mut patterns: Vec<_> = self.subscriptions.iter().map(|it| it.pattern.clone()).collect();
         patterns.sort_unstable();
@@ -192,6 +206,28 @@ impl State {
             {
                 mailbox.push(delivery.missed_since(it.since), &messages);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subscription_that_ends_during_a_shutdown_is_not_announced() {
+        for is_stopping in [false, true] {
+            let topics = Topics::default();
+            let follower = topics.follow_all();
+            assert!(topics.state().changed_profile().is_some());
+
+            if is_stopping {
+                topics.freeze_profile();
+            }
+            drop(follower);
+            topics.clean_up();
+
+            assert_eq!(topics.state().changed_profile().is_none(), is_stopping);
         }
     }
 }

@@ -17,8 +17,8 @@ pub(super) struct Outgoing {
 }
 
 impl Outgoing {
-    pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+    pub(super) fn len(&self) -> usize {
+        self.messages.len()
     }
 
     /// Takes `body` if there is capacity.

@@ -1,5 +1,7 @@
 //! Topics under load, and metadata.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use hedgerow::mesh::{Heard, Limit, MeshError};
 
@@ -14,6 +16,9 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     publisher.publish(&(0, String::new())).await.unwrap();
     assert!(matches!(fast.next().await, Some(Heard::Message(..))));
     let mut late = topic(0).subscribe();
+    // On this link the burst takes several seconds, so most of it still waits when the shutdown begins.
+    meshes.degrade(0, Duration::from_millis(250), 0);
+
     let publish = async {
         for number in 0..300 {
             publisher.publish(&(number, "x".repeat(16_000))).await.unwrap();
@@ -24,10 +29,9 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     };
     let read = async {
         for number in 0..300 {
-            assert!(
-                matches!(fast.next().await, Some(Heard::Message(_, it)) if it.0 == number),
-                "{number}"
-            );
+            let heard = tokio::time::timeout(Duration::from_secs(60), fast.next()).await;
+            let has_arrived = matches!(heard, Ok(Some(Heard::Message(_, it))) if it.0 == number);
+            assert!(has_arrived, "message {number} is lost");
         }
     };
     tokio::join!(publish, read);
