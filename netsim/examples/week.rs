@@ -232,6 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "exhaustive"]
     fn policies_save_energy_and_only_a_forecast_is_ready_for_the_step() {
         let [all_on, peak, half, reactive, predictive] =
             POLICIES.map(|policy| run(8, policy, 3).split_off((2 * DAY / ROW_STEP) as usize));

@@ -12,6 +12,7 @@ use hedgerow::proto::{id::MeshId, io::Command};
 use crate::host::{Host, Mesh, until, until_all_up};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_board_with_a_ticket_is_let_in_and_comes_back_after_the_ticket_has_expired() {
     let mesh = Mesh::new();
     let founder = mesh.found().await;

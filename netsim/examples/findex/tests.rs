@@ -18,6 +18,7 @@ fn there_are_45_mixes_of_twelve_workers() {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn the_mesh_fills_boards_to_their_index_and_begins_with_one_task_on_each_strong_board() {
     let slots = hedgerow(&MIX.workers(), Classes::Measured, 1).unwrap();
     assert_eq!(counts(&slots), [4, 4, 2, 2, 2, 2, 2, 2, 1, 1, 1, 1]);

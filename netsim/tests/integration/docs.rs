@@ -57,6 +57,10 @@ fn every_link_and_picture_leads_to_a_file_and_a_heading() {
 fn every_page_that_the_source_names_exists() {
     let mut missing = Vec::new();
     for (path, text) in ["rs", "toml", "service"].into_iter().flat_map(|ext| texts(".", ext)) {
+        // Splitting all files into words is slow without optimisation.
+        if !text.contains("docs/") {
+            continue;
+        }
         for word in paths(&text).filter(|word| word.starts_with("docs/")) {
             let (file, anchor) = word.split_once('#').unwrap_or((word, ""));
             if file.ends_with(".md") && !resolves(&root().join(file), anchor) {

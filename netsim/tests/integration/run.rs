@@ -7,6 +7,7 @@ use hedgerow_netsim::plan::Plan;
 use hedgerow_netsim::swarm::Family;
 use hedgerow_netsim::time::SECOND;
 use hedgerow_netsim::{campaign, figures, scenario};
+use hedgerow_testkit::rounds;
 use serde_json::Value;
 
 fn json(arguments: &[&str]) -> Vec<Value> {
@@ -24,6 +25,7 @@ fn plan(services: &[&str], fault: &str) -> Result<Plan, String> {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn each_seed_prints_its_downtime() {
     let runs = json(&["roles", "--seeds", "3..5"]);
     assert_eq!(Vec::from_iter(runs.iter().map(|it| it["seed"].clone())), [3, 4]);
@@ -35,11 +37,12 @@ fn each_seed_prints_its_downtime() {
 
 #[test]
 fn a_role_gives_the_same_run_as_its_board_also_from_a_replay_line() {
-    for (fault, role, board) in [
+    let cases = [
         ("do = 'sick-disk', how = 'full', node = X", "'active'", "4"),
         ("do = 'delay', ms = 300, from = [1, X], to = [4]", "'standby of kv'", "2"),
         ("do = 'replay', node = X, to = 1", "'master'", "0"),
-    ] {
+    ];
+    for (fault, role, board) in cases.into_iter().take(rounds(1, usize::MAX)) {
         let [by_role, by_number] = [role, board].map(|it| {
             let plan = plan(&["kv"], &format!("at = '30s', {}", fault.replace('X', it))).unwrap();
             campaign::run(&scenario::parse_line(&scenario::line(&plan)).unwrap(), None).trace

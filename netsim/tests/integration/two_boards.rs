@@ -22,7 +22,11 @@ const STEPS: [&str; 11] = [
 #[test]
 fn a_power_cut_at_any_step_of_the_move_needs_no_operator() {
     let cuts = STEPS.iter().flat_map(|step| ["[0]", "[1]", "[0, 1]"].map(|nodes| (step, nodes)));
-    for (seed, (step, nodes)) in cuts.enumerate().take(rounds(1, usize::MAX)) {
+    // The quick run cuts both boards while the vote is on its way.
+    let is_chosen = |step, nodes| rounds((step, nodes) == ("n0 sends Handover", "[0, 1]"), true);
+    for (seed, (step, nodes)) in
+        cuts.enumerate().filter(|(_, (step, nodes))| is_chosen(**step, *nodes))
+    {
         let text = format!(
             r#"
             about = "a power cut during a reboot"

@@ -3,7 +3,8 @@
 //! In Rust, this covers identifiers, comments and file names. String literals are exempt, because they hold released
 //! messages and serialized names. So are generated files, and the names in `released_names.txt`.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::sync::LazyLock;
 
 use crate::repository::{prose, root, texts};
 
@@ -29,6 +30,15 @@ const PRIVATE_WORDS: [(&[&str], &str); 19] = [
     (&["stand still", "stands still", "stood still", "standing still"], "pause"),
     (&["upkeep"], "maintenance"),
 ];
+
+/// The terms to use instead of each form.
+static STANDARD_TERMS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
+    let mut terms = HashMap::new();
+    for (forms, standard) in PRIVATE_WORDS {
+        terms.extend(forms.iter().map(|form| (*form, standard)));
+    }
+    terms
+});
 
 const RELEASED_NAMES: &str = include_str!("released_names.txt");
 
@@ -138,7 +148,7 @@ fn allowed_in<'a>(path: &str, released_names: &'a str) -> Vec<&'a str> {
 fn banned(words: &[String]) -> impl Iterator<Item = String> {
     let pairs = words.windows(2).map(|pair| pair.join(" "));
     words.iter().cloned().chain(pairs).filter_map(|phrase| {
-        let (_, standard) = PRIVATE_WORDS.iter().find(|(forms, _)| forms.contains(&&*phrase))?;
+        let standard = STANDARD_TERMS.get(&*phrase)?;
         Some(format!("{phrase} (write: {standard})"))
     })
 }
@@ -170,6 +180,11 @@ enum Token {
 
 /// The kind and the length in bytes of the first token of valid Rust code.
 fn next_token(code: &str) -> (Token, usize) {
+    let indent = code.len() - code.trim_ascii_start().len();
+    if indent > 0 {
+        return (Token::Other, indent);
+    }
+
     let word = code.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(code.len());
     match code.as_bytes() {
         [b'/', b'/', ..] => (Token::Comment, code.find('\n').unwrap_or(code.len())),

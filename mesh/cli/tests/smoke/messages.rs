@@ -29,6 +29,7 @@ fn why(board: &Board, name: &str, script: &str) -> String {
 }
 
 #[test]
+#[ignore = "exhaustive"]
 fn a_folder_with_spaces_works_and_the_printed_commands_can_be_typed() {
     let dir = temp_dir();
     let mut board = Board::at(HEDGEROW, dir.path().join("My Disk (1)").join("it's  here"));

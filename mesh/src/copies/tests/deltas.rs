@@ -69,6 +69,7 @@ async fn capture_db(board: &Board, seq: u64, db: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn ten_cuts_in_20_mb_send_less_than_a_twentieth_twice() {
     const BYTES: usize = 20_000_000;
     let (mut a, mut b) = pair(TCP).await;

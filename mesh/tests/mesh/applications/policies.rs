@@ -48,6 +48,7 @@ fn nonsense(view: &View) -> Vec<Proposal> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_wrong_policy_harms_nothing_and_is_reported() {
     let meshes = boards(3)
         .policy("panics", || FnPolicy(|_| panic!("on purpose")))

@@ -332,6 +332,7 @@ async fn ports(mesh: &Mesh) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_new_release_changes_its_service_and_an_old_one_does_not_change_it_back() {
     let mut meshes = in_memory(3).await;
     let (number, shared) = counter();
@@ -413,6 +414,7 @@ async fn each_board_passes_its_own_handles_to_its_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_program_starts_although_the_other_boards_are_off() {
     let mut meshes = in_memory(3).await;
     let (number, shared) = counter();

@@ -32,6 +32,7 @@ async fn a_single_board_keeps_its_map_through_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "exhaustive"]
 async fn a_board_that_is_cut_off_reads_its_last_value_as_stale_also_after_a_restart() {
     // Only board 0 has an operator's key, and it uses no map.
     let mut meshes = Meshes::builder(3).leases(LeasePreset::Sd).start().await.unwrap();
