@@ -15,7 +15,6 @@ mod connections;
 mod declared;
 mod error;
 mod events;
-mod flush;
 mod founding;
 #[cfg(feature = "net")]
 mod guard;
@@ -336,8 +335,8 @@ impl Mesh {
     /// this board. A master hands its role to another voter. The board stays a member of the mesh.
     ///
     /// In a healthy mesh that takes a fraction of a second, plus the time to copy the states. If another voter has just
-    /// restarted, this one stays until that voter's lease time has passed. Published messages still go to the
-    /// subscribers that keep up. The limit for everything is 30 s.
+    /// restarted, this one stays until that voter's lease time has passed. Published messages are still sent, for as long
+    /// as that makes progress. The limit for everything is 30 s.
     pub async fn shutdown(mut self) {
         self.stop().await;
     }
@@ -365,7 +364,7 @@ impl Mesh {
         }
         let deadline = deadline.max(Instant::now() + FLUSH_RESERVE);
         let (is_flushed, _is_saved) = tokio::join!(
-            flush::wait_while_shrinking(|| topics.backlog(), deadline),
+            topics.flush(deadline),
             tokio::time::timeout(FLUSH_RESERVE, self.maps.flush()),
         );
         if !is_flushed {

@@ -1,5 +1,6 @@
 //! The topics and the metadata of an application: what waits for the driver, and who gets what arrives.
 
+mod flush;
 mod mailbox;
 mod outgoing;
 
@@ -13,7 +14,9 @@ use hedgerow_core::node::Node;
 use hedgerow_core::wire::topics::{Body, PATTERNS_MAX, Profile, TopicName, is_match};
 use hedgerow_sys::clock::now_ns;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
+use self::flush::Backlog;
 pub(crate) use self::mailbox::{Mailbox, Published};
 use self::outgoing::Outgoing;
 
@@ -35,7 +38,7 @@ pub(crate) struct Topics {
 struct State {
     refusal: Option<Refusal>,
     outgoing: Outgoing,
-    has_unacknowledged: bool,
+    unacknowledged_batches: usize,
     has_published: bool,
     subscriptions: Vec<Subscription>,
     /// Each follower of the events has a clone.
@@ -77,13 +80,9 @@ impl Topics {
         self.state().has_published
     }
 
-    /// The number of messages that this board can still deliver. All that the node has taken count as one.
-    pub(crate) fn backlog(&self) -> usize {
-        let state = self.state();
-        if state.refusal.is_some() {
-            return 0;
-        }
-        state.outgoing.len() + usize::from(state.has_unacknowledged)
+    /// Waits until the subscribers have all published messages. Returns false if that stalls, or at the deadline.
+    pub(crate) async fn flush(&self, deadline: Instant) -> bool {
+        flush::wait_while_shrinking(|| self.state().backlog(), deadline).await
     }
 
     /// Announces no further change of subscriptions or metadata. During a shutdown, the master would conclude from such
@@ -130,7 +129,7 @@ impl Topics {
         inputs.extend(state.changed_profile().map(TopicInput::Profile));
         let now = Time(now_ns());
         let runs = state.outgoing.take(|topic| node.can_publish(topic, now));
-        state.has_unacknowledged = !runs.is_empty() || !node.has_flushed_topics();
+        state.unacknowledged_batches = runs.len() + node.unacknowledged_batches();
         if !runs.is_empty() || state.refusal.is_some() {
             self.taken.notify_waiters();
         }
@@ -174,6 +173,14 @@ impl Topics {
 }
 
 impl State {
+    fn backlog(&self) -> Backlog {
+        // A node that takes no part in the mesh sends nothing.
+        if self.refusal.is_some() {
+            return Backlog::EMPTY;
+        }
+        Backlog { messages: self.outgoing.len(), batches: self.unacknowledged_batches }
+    }
+
     fn changed_profile(&mut self) -> Option<Profile> {
         if self.is_profile_frozen || !std::mem::take(&mut self.may_have_changed) {
             return None;

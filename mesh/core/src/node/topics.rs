@@ -7,7 +7,7 @@ use crate::interface::effects::Effects;
 use crate::interface::topics::TopicInput;
 use crate::wire::topics::TopicName;
 
-/// A board stops within this time after it has given its roles away.
+/// A board stops within this time after it has given its roles away, or it no longer changes its profile.
 const QUIET_AFTER_WITHDRAWAL: core::time::Duration = core::time::Duration::from_secs(3);
 
 impl Node {
@@ -19,6 +19,12 @@ impl Node {
     /// Whether all published messages have left, except those for slow subscribers.
     pub fn has_flushed_topics(&self) -> bool {
         self.topics.queues.is_flushed()
+    }
+
+    /// How many batches of messages wait for a peer or for its acknowledgement.
+    #[doc(hidden)]
+    pub fn unacknowledged_batches(&self) -> usize {
+        self.topics.queues.unacknowledged()
     }
 
     pub(super) fn on_topics(&mut self, now: Time, input: TopicInput, out: &mut Effects) {

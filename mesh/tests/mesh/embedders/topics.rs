@@ -16,11 +16,17 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     publisher.publish(&(0, String::new())).await.unwrap();
     assert!(matches!(fast.next().await, Some(Heard::Message(..))));
     let mut late = topic(0).subscribe();
-    // On this link the burst takes several seconds, so most of it still waits when the shutdown begins.
-    meshes.degrade(0, Duration::from_millis(250), 0);
 
+    // A shutdown has a deadline, so it must find a backlog that also a busy computer can send in time.
+    const LAST_BURST: u64 = 276;
+    let has_caught_up = tokio::sync::Notify::new();
     let publish = async {
         for number in 0..300 {
+            if number == LAST_BURST {
+                has_caught_up.notified().await;
+                // A sudden delay looks like congestion: one message leaves in each round trip, for several seconds.
+                meshes.degrade(0, Duration::from_millis(250), 0);
+            }
             publisher.publish(&(number, "x".repeat(16_000))).await.unwrap();
             // Without backpressure, `publish` never waits, and the reader in this task would be late too.
             tokio::task::yield_now().await;
@@ -29,12 +35,16 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     };
     let read = async {
         for number in 0..300 {
+            if number == LAST_BURST {
+                has_caught_up.notify_one();
+            }
             let heard = tokio::time::timeout(Duration::from_secs(60), fast.next()).await;
             let has_arrived = matches!(heard, Ok(Some(Heard::Message(_, it))) if it.0 == number);
             assert!(has_arrived, "message {number} is lost");
         }
     };
     tokio::join!(publish, read);
+
     let Some(Heard::Lagged(missed)) = late.next().await else { panic!("4.8 MB cannot wait") };
     assert!(matches!(late.next().await, Some(Heard::Message(_, it)) if it.0 == missed));
 }

@@ -105,6 +105,13 @@ impl Queues {
         self.peers.values().all(|it| it.is_idle() || it.is_slow)
     }
 
+    /// The number of batches in all queues and windows.
+    pub(crate) fn unacknowledged(&self) -> usize {
+        let waiting = self.peers.values().map(|queue| queue.waiting.len());
+        let frames = self.peers.values().flat_map(|queue| &queue.in_flight);
+        waiting.chain(frames.map(|(_, batches)| batches.len())).sum()
+    }
+
     /// Acknowledges a frame as soon as the next hops have capacity. So backpressure reaches the publisher.
     pub(super) fn acknowledge(
         &mut self,
