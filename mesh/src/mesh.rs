@@ -99,7 +99,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 const STOP_MAX: Duration = Duration::from_secs(6);
 /// The time from the start of a shutdown after which it drops the unsent messages of topics.
 const TOPICS_DEADLINE: Duration = Duration::from_secs(20);
-/// The time for topics and for the cache of the maps that remains even after a long handover.
+/// How long a shutdown waits for the cache of the maps. Topics get at least this time, even after a long handover.
 const FLUSH_RESERVE: Duration = Duration::from_secs(2);
 /// The shortest shutdown of a publisher. A subscription may still be on its way to this board.
 const LINGER: Duration = Duration::from_millis(300);

@@ -80,7 +80,7 @@ impl Topics {
         self.state().has_published
     }
 
-    /// Waits until the subscribers have all published messages. Returns false if that stalls, or at the deadline.
+    /// Waits until the next hops have acknowledged all messages. Returns false if that stalls, or at the deadline.
     pub(crate) async fn flush(&self, deadline: Instant) -> bool {
         flush::wait_while_shrinking(|| self.state().backlog(), deadline).await
     }

@@ -7,7 +7,8 @@ use crate::interface::effects::Effects;
 use crate::interface::topics::TopicInput;
 use crate::wire::topics::TopicName;
 
-/// A board stops within this time after it has given its roles away, or it no longer changes its profile.
+/// How long a board announces no new profile after it has given its roles away. If a shutdown can take longer, the
+/// driver must stop changing the profile.
 const QUIET_AFTER_WITHDRAWAL: core::time::Duration = core::time::Duration::from_secs(3);
 
 impl Node {

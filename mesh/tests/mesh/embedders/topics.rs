@@ -17,7 +17,7 @@ async fn a_burst_before_a_shutdown_arrives_and_a_late_reader_learns_its_loss() {
     assert!(matches!(fast.next().await, Some(Heard::Message(..))));
     let mut late = topic(0).subscribe();
 
-    // A shutdown has a deadline, so it must find a backlog that also a busy computer can send in time.
+    // A shutdown has a deadline, so only the last messages wait for it. Even a busy computer sends those in time.
     const LAST_BURST: u64 = 276;
     let has_caught_up = tokio::sync::Notify::new();
     let publish = async {
