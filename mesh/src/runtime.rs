@@ -314,7 +314,7 @@ impl Workloads {
             if !workers.wait_for_start_locks(thread) {
                 return Ok(Exit::Stopped);
             }
-            let folder = job.folder.clone();
+            let (folder, guard) = (job.folder.clone(), log.guard());
             let run = Run {
                 epoch,
                 until,
@@ -326,9 +326,11 @@ impl Workloads {
             };
             let ended = match job.spec.later.job {
                 Some(_) => jobs::run(&*backend, thread, (job, &run), start, state),
-                None if on_trial => gate::on_trial(thread, (&*backend, &job), &workers, || {
-                    backend.run(thread, &job, &run, state)
-                }),
+                None if on_trial => {
+                    gate::on_trial(thread, (&*backend, &job), &workers, &guard, || {
+                        backend.run(thread, &job, &run, state)
+                    })
+                }
                 None => backend.run(thread, &job, &run, state),
             };
             links::ended(&folder);

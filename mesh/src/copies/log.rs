@@ -55,6 +55,11 @@ impl LogFolder {
         self.0.join("inbox")
     }
 
+    /// The folder in which the file server saves old content.
+    pub(crate) fn guard(&self) -> PathBuf {
+        self.0.with_file_name(hedgerow_volume::guard::FOLDER)
+    }
+
     /// Where the file server listens.
     fn socket(&self) -> PathBuf {
         self.0.join(SOCKET)

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use hedgerow_core::base::id::Epoch;
+use hedgerow_volume::guard;
 
 use super::folder::FolderError;
 use super::folder::preserve::Superseded;
@@ -26,6 +27,13 @@ pub(super) fn before_start(
     noted.map_err(|source| FolderError::Io { path: service.to_owned(), source })
 }
 
+/// Tells the guard whether the kept states are the way back from a trial, and so must not give way.
+pub(super) fn tell_guard(worker: &StoreWorker, is_trial: bool) -> Result<(), FolderError> {
+    let path = worker.log_folder().guard();
+    let told = if is_trial { guard::trial::begin(&path) } else { guard::trial::end(&path) };
+    told.map_err(|source| FolderError::Io { path, source })
+}
+
 /// Whether the folder of this epoch has writes of a trial that has not passed.
 pub(super) fn is_unpassed(service: &Path, epoch: Epoch) -> bool {
     Superseded::Unpassed.recorded_epoch(service) == Some(epoch)
@@ -34,6 +42,9 @@ pub(super) fn is_unpassed(service: &Path, epoch: Epoch) -> bool {
 /// The node counts all writes of `epoch` as data of the service.
 pub(crate) fn accept(worker: &StoreWorker, epoch: Epoch) {
     if is_unpassed(&worker.service, epoch) {
+        if let Err(error) = tell_guard(worker, false) {
+            tracing::error!(instance = %worker.instance, %error, "its older states keep their space until its next start");
+        }
         Superseded::Unpassed.withdraw(&worker.service);
     }
 }

@@ -156,6 +156,7 @@ pub(crate) fn begin(
     }
     worker.record_writer(Some((next.digest, epoch)));
     super::trial::before_start(service, epoch, next.stored.is_some())?;
+    super::trial::tell_guard(worker, next.stored.is_some())?;
     Ok(begun)
 }
 

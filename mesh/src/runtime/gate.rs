@@ -6,6 +6,7 @@
 
 mod barrier;
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
@@ -15,6 +16,7 @@ use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::node::Node;
 use hedgerow_shim::judge::Judge;
+use hedgerow_volume::guard::trial;
 use tokio::sync::{mpsc, oneshot};
 
 use self::barrier::Barrier;
@@ -31,6 +33,8 @@ struct Gate<'a> {
     backend: &'a dyn Backend,
     job: &'a Job,
     workers: &'a Workers,
+    /// The folder of the guard that keeps the old data.
+    guard: &'a Path,
     shared: &'a Shared,
     reports: &'a mpsc::Sender<Reported>,
     started: oneshot::Receiver<Report>,
@@ -45,8 +49,12 @@ pub(super) fn on_trial(
     thread: &Thread,
     (backend, job): (&dyn Backend, &Job),
     workers: &Workers,
+    guard: &Path,
     run: impl FnOnce() -> Result<Exit, NotRun>,
 ) -> Result<Exit, NotRun> {
+    // An earlier trial may have left its result. The start reports an error of this file.
+    let _ = trial::end(guard);
+
     let (sender, started) = oneshot::channel();
     thread.gate.set(Some(sender));
     let (shared, reports, barrier) = (&*thread.shared, &thread.reports, Barrier::close(job));
@@ -54,6 +62,7 @@ pub(super) fn on_trial(
         backend,
         job,
         workers,
+        guard,
         shared,
         reports,
         started,
@@ -69,6 +78,14 @@ pub(super) fn on_trial(
         run()
     });
     gate.barrier.open();
+
+    // The service may have crashed on the refused write before the gate saw the cause.
+    let ended = ended.map(|exit| match exit {
+        Exit::Code { .. } | Exit::Signal { .. } | Exit::Error { .. } | Exit::Unhealthy { .. } => {
+            check_space(guard).err().unwrap_or(exit)
+        }
+        other => other,
+    });
     if gate.keeps_files { ended.map(mention_files) } else { ended }
 }
 
@@ -81,6 +98,15 @@ impl Workers {
             serving.is_some_and(|it| it.runs && it.epoch == epoch) && !node.bars_clients(instance)
         });
     }
+}
+
+fn check_space(guard: &Path) -> Result<(), Exit> {
+    if !trial::is_out_of_space(guard) {
+        return Ok(());
+    }
+    let why = "the disk cannot hold both its changes and the old data. Free some space, or make a backup \
+               and use `run --update restart`";
+    Err(Exit::Error { why: why.to_owned() })
 }
 
 /// Adds to the failure of a trial where the writes of its clients are.
@@ -104,7 +130,7 @@ impl Gate<'_> {
             self.keep_closed();
             started = started.or_else(|| self.started.try_recv().ok());
             let parts = observe(self.backend, job, self.shared, started.is_some());
-            match judge.decide(Instant::now(), &parts) {
+            match check_space(self.guard).and_then(|()| judge.decide(Instant::now(), &parts)) {
                 Ok(None) => {}
                 Ok(Some(_)) => return started.into_iter().for_each(|it| self.pass(it, ended)),
                 Err(exit) => {

@@ -7,6 +7,7 @@
 //! changes         the notes of the verifier, from a file server that has ended
 //! lost-changes    empty. A file server has ended without its notes
 //! settled         generation:u64 offset:u64. The records before it are older than a state that was read at rest
+//! trial           empty. An update is on trial
 //! NUMBER          a generation: record*
 //! record          inode:u64 index:u64 length:u32 checksum:12, and unless length is 0: bytes, padding to a sector
 //! ```
@@ -20,6 +21,8 @@
 pub(crate) mod evict;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod trial;
 mod writer;
 
 use std::fs::{self, File};

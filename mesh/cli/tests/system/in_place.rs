@@ -410,6 +410,33 @@ fn a_drill_needs_no_second_copy_and_leaves_the_standby_as_it_is() {
 }
 
 #[test]
+fn a_migration_that_outgrows_its_undo_fails_its_trial_and_the_old_data_returns() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let run = |script: &str| {
+        let text = format!(
+            "name = 'notes'\ncommand = ['sh', '-c', '{script}; exec sleep 1000']\nstate = 'state'\n\
+             update = 'move'\nplace.constraints = ['node.hostname == 1']"
+        );
+        cluster.boards[0].try_json(&["run", &file(&cluster.boards[0], &text)])
+    };
+    let rewrite = "dd if=/dev/urandom of=data bs=1M count=60 iflag=fullblock conv=notrunc,fsync";
+    run("true").json();
+    write(&cluster, 1, rewrite);
+    let old = content(&live_folder(&cluster, 1));
+
+    // This version ignores the failed write.
+    let message = run(&format!("cd state; {rewrite}")).failure(1, "reverted");
+    assert!(message.contains("cannot hold both"), "{message}");
+    until("the old version runs", || service(&cluster.boards[0])["state"] == "running");
+    assert!(content(&live_folder(&cluster, 1)) == old);
+
+    // Outside of a trial, the present data comes first.
+    write(&cluster, 1, rewrite);
+}
+
+#[test]
 fn a_large_removal_frees_its_space_with_the_next_state() {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };
     let notes =

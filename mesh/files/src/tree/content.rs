@@ -59,7 +59,11 @@ impl Tree {
             Ok(found) => found,
             Err(error) => return (0, Err(error)),
         };
-        self.before_change(id, &fd, size, offset..offset.saturating_add(bytes.len() as u64));
+        let changed = offset..offset.saturating_add(bytes.len() as u64);
+        if let Err(error) = self.before_change(id, &fd, size, changed) {
+            return (0, Err(error));
+        }
+
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
@@ -123,7 +127,7 @@ impl Tree {
             None => self.open_file(id, true)?.0,
         };
         let old = Status::of(&fd)?.size;
-        self.before_change(id, &fd, old, old.min(size)..old.max(size));
+        self.before_change(id, &fd, old, old.min(size)..old.max(size))?;
         match retry_on_intr(|| rustix::fs::ftruncate(&fd, size)) {
             Err(error @ (Errno::FBIG | Errno::INVAL | Errno::PERM)) => Err(error),
             result => self.after_resize(id, &fd, result, None),
@@ -149,7 +153,7 @@ impl Tree {
         let hole = mode.intersects(ZEROING).then_some((offset, length));
         let size = Status::of(&fd)?.size;
         let start = if hole.is_some() { offset } else { size };
-        self.before_change(id, &fd, size, start..offset.saturating_add(length));
+        self.before_change(id, &fd, size, start..offset.saturating_add(length))?;
         let result = retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length));
         // After an error the kernel keeps the old size, though the file may have grown partly.
         if result.is_err() && Status::of(&fd).is_ok_and(|status| status.size > size) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Change;
-use rustix::io::Result;
+use rustix::io::{Errno, Result};
 
 use super::{Status, Tree};
 use crate::nodes::{Name, NodeKind};
@@ -37,13 +37,26 @@ impl Tree {
     /// A cut may have come since the last slice, so the guard needs the present size.
     pub(crate) fn save_slice(&mut self, id: u64, file: &OwnedFd, slice: Range<u64>) {
         if let Ok(status) = Status::of(file) {
-            self.before_change(id, file, status.size, slice);
+            // The truncation itself reports a refusal.
+            let _ = self.before_change(id, file, status.size, slice);
         }
     }
 
-    pub(super) fn before_change(&mut self, id: u64, fd: &OwnedFd, size: u64, range: Range<u64>) {
+    pub(super) fn before_change(
+        &mut self,
+        id: u64,
+        fd: &OwnedFd,
+        size: u64,
+        range: Range<u64>,
+    ) -> Result<()> {
         self.note_change(id, fd, range.clone());
         self.guard.before_change(fd, self.inode_map.swap(id), size, range);
+        self.check_guard()
+    }
+
+    /// Fails if the change would cost a trial its way back.
+    pub(super) fn check_guard(&mut self) -> Result<()> {
+        if self.guard.allows_change() { Ok(()) } else { Err(Errno::NOSPC) }
     }
 
     /// Tells the verifier. If it finds an edit behind the mount, the log makes the next scan read the whole file.
@@ -94,10 +107,11 @@ impl Tree {
             && let Ok((fd, ..)) = self.open_file(id, false)
         {
             // Its other names are outside. It can change through them, so a link would not keep its bytes.
-            self.before_change(id, &fd, status.size, 0..status.size);
+            self.before_change(id, &fd, status.size, 0..status.size)?;
         }
         let is_last = status.kind() == NodeKind::File && status.links == 1;
         if !(is_last && self.guard.before_removal(&parent, &name.text, status.inode)) {
+            self.check_guard()?;
             return self.change_metadata((status.links > 1).then_some(id), |_| act());
         }
         act().inspect_err(|_| self.guard.removal_failed(status.inode))?;

@@ -10,6 +10,7 @@ impl Tree {
     /// Fails if this many new bytes would take reserved blocks. The guard gives way first.
     pub(super) fn check_reserve(&mut self, caller: Caller, bytes: u64) -> Result<()> {
         self.guard.leave_space(bytes);
+        self.check_guard()?;
         self.check_blocks(caller, bytes)
     }
 

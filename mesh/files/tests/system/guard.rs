@@ -1,6 +1,7 @@
 //! A kept state of the backing folder stays readable, whatever the service does.
 
 use std::ffi::CStr;
+use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_volume::fs::OsFs;
+use hedgerow_volume::guard::trial;
 use hedgerow_volume::scan::Scan;
 use hedgerow_volume::state::View;
 use hedgerow_volume::volume::{Slot, Volume};
@@ -90,15 +92,65 @@ fn a_state_that_is_cut_during_a_long_truncation_keeps_the_whole_file() {
     rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
 }
 
+#[test]
+fn a_trial_is_refused_each_change_that_would_cost_the_old_data() {
+    let changes: [fn(&Path) -> std::io::Result<()>; 3] = [
+        |path| open(path)?.write_all_at(&distinct_bytes(2, 24), 0),
+        |path| open(path)?.set_len(0),
+        |path| fs::remove_file(path).and_then(|()| fs::write(path, distinct_bytes(2, 44))),
+    ];
+    for change in changes {
+        let prepare =
+            |guard: &Path| fs::create_dir_all(guard).and_then(|()| trial::begin(guard)).unwrap();
+        let Some((served, mut volume, top)) = on_prepared_disk(c"size=64m", prepare) else {
+            return;
+        };
+        let (guard, old) = (top.join(hedgerow_volume::guard::FOLDER), distinct_bytes(1, 24));
+        fs::write(served.path("db"), &old).unwrap();
+        capture(&served, &guard, &mut volume, 2);
+
+        assert_eq!(change(&served.path("db")).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert!(trial::is_out_of_space(&guard));
+        assert_eq!(capture(&served, &guard, &mut volume, 3), []);
+        let state = &volume.kept()[&id(2)];
+        let number = state.resolve(b"db").unwrap().unwrap();
+        for (index, chunk) in (0..).zip(old.chunks(16 << 10)) {
+            assert!(volume.read(state, Slot::new(number, index)).unwrap() == chunk);
+        }
+
+        trial::end(&guard).unwrap();
+        fs::write(served.path("db"), "the present data comes first again").unwrap();
+        rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
+    }
+}
+
+/// Content in which no two chunks are equal.
+fn distinct_bytes(seed: u8, mib: usize) -> Vec<u8> {
+    let mut bytes = vec![seed; mib << 20];
+    for (index, page) in (0_u32..).zip(bytes.chunks_mut(4096)) {
+        page[..4].copy_from_slice(&index.to_le_bytes());
+    }
+    bytes
+}
+
 /// A server and its volume on a new disk in memory. Also returns the top folder of that disk.
 fn on_small_disk(options: &CStr) -> Option<(Served, Volume, PathBuf)> {
+    let (served, volume, top) = on_prepared_disk(options, |_| {})?;
+    assert!(served.control.can_guard().unwrap() && !served.control.is_guarding().unwrap());
+    Some((served, volume, top))
+}
+
+/// `prepare` gets the path of the guard before the server starts.
+fn on_prepared_disk(options: &CStr, prepare: fn(&Path)) -> Option<(Served, Volume, PathBuf)> {
     let mut fixture = Fixture::new()?;
     let top = fixture.folder.path().canonicalize().unwrap();
     rustix::mount::mount("tmpfs", &top, "tmpfs", MountFlags::empty(), options).unwrap();
+    // No standby follows, so a large write must not wait for one.
+    fixture.settings.waits = false;
     fixture.settings.log = top.join(".log/segments");
     ["state", ".log"].iter().for_each(|name| fs::create_dir(top.join(name)).unwrap());
+    prepare(&top.join(hedgerow_volume::guard::FOLDER));
     let served = fixture.serve();
-    assert!(served.control.can_guard().unwrap() && !served.control.is_guarding().unwrap());
     fs::create_dir_all(top.join(hedgerow_volume::guard::FOLDER)).unwrap();
     let disk = OsFs::beneath(served.backing(), &top, RestoreOptions::default()).unwrap();
     let index = OsVfs::new(top.join("index")).unwrap();

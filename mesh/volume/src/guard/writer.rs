@@ -1,4 +1,5 @@
-//! The file server's side. Nothing here fails a change: the guard leaves a gap instead, and older states are lost.
+//! The file server's side. If the old bytes of a change do not fit, the guard leaves a gap, and older states are lost.
+//! Only in a [trial](super::trial) does it refuse the change instead.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -11,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD};
 
+use super::trial::{self, Trial};
 use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict};
 use super::{generation, generations, link, remove_generations, remove_links};
 use crate::state::CHUNK;
@@ -33,6 +35,7 @@ pub struct Guard {
     takes_space: bool,
     /// How many truncations are being prepared. No extent cools down meanwhile, or it would be saved twice.
     truncations: u32,
+    trial: Option<Trial>,
 }
 
 /// The generation that takes new records.
@@ -53,6 +56,7 @@ impl Guard {
         });
         let (is_on, hot, old_sizes) = (folder.is_dir(), BTreeMap::new(), BTreeMap::new());
         let mut guard = Self {
+            trial: trial::is_open(&folder).then(Trial::default),
             folder,
             is_on,
             open: None,
@@ -72,6 +76,12 @@ impl Guard {
     /// Whether the folder existed at the start, or at the last cut.
     pub fn is_on(&self) -> bool {
         self.is_on
+    }
+
+    /// Whether the change of which the guard was just told may happen. After one refusal, a trial gets no further change.
+    #[doc(hidden)]
+    pub fn allows_change(&mut self) -> bool {
+        self.open_trial().is_none_or(|trial| !trial.is_out_of_space)
     }
 
     /// All bytes are old from now on. It does not sync, as a rule.
@@ -130,7 +140,7 @@ impl Guard {
             && last >= AHEAD
             && (last - AHEAD..last).all(|index| changed(index) == Some(&self.cuts))
             && self.hot.len() as u64 + count <= EXTENTS_MAX as u64
-            && self.open.as_ref().is_some_and(|open| open.has_space(&self.folder, count));
+            && self.has_space(count);
         if is_worthwhile { AHEAD } else { 0 }
     }
 
@@ -139,8 +149,7 @@ impl Guard {
     pub fn begin_truncation(&mut self, inode: u64, cut: Range<u64>) -> Option<Range<u64>> {
         let old = cut.start..self.old_size(inode, cut.end).min(cut.end);
         let count = old.end.saturating_sub(old.start).div_ceil(EXTENT);
-        let fits = count + self.hot.len() as u64 <= EXTENTS_MAX as u64
-            && self.open.as_ref()?.has_space(&self.folder, count);
+        let fits = count + self.hot.len() as u64 <= EXTENTS_MAX as u64 && self.has_space(count);
         self.truncations += u32::from(fits && count > 0);
         (fits && count > 0).then_some(old)
     }
@@ -153,11 +162,15 @@ impl Guard {
     /// Call this before a plain file loses its last name. Returns whether the guard has linked it.
     pub fn before_removal(&mut self, parent: impl AsFd, name: &[u8], inode: u64) -> bool {
         // Changes of names reach the disk in order, so the link needs no sync.
-        let is_linked = self.is_on
-            && self.old_sizes.remove(&inode) != Some(0)
+        let has_old_bytes = self.is_on && self.old_sizes.remove(&inode) != Some(0);
+        let is_linked = has_old_bytes
             && free_bytes(&self.folder) >= SERVICE_BYTES
             && rustix::fs::linkat(parent, name, CWD, link(&self.folder, inode), AtFlags::empty())
                 .is_ok();
+
+        if has_old_bytes && !is_linked {
+            self.refuse_in_trial();
+        }
         self.takes_space |= is_linked;
         is_linked
     }
@@ -170,6 +183,11 @@ impl Guard {
     /// Call this before the service takes `bytes` more of the disk. If they do not fit, the older states give way, and
     /// then all that the guard has saved.
     pub fn leave_space(&mut self, bytes: u64) {
+        if self.lacking_bytes(bytes) == 0 || self.refuse_in_trial() {
+            return;
+        }
+
+        // A trial that has just ended reserves no more space.
         let lacking = self.lacking_bytes(bytes);
         // A huge allocation that fails in any case must not cost a state.
         let is_hopeless =
@@ -192,7 +210,32 @@ impl Guard {
             None => return 0,
         };
         let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        bytes.saturating_add(SERVICE_BYTES).saturating_sub(free)
+        let reserved = self.trial.as_ref().map_or(SERVICE_BYTES, Trial::reserved_bytes);
+        bytes.saturating_add(reserved).saturating_sub(free)
+    }
+
+    /// The trial, unless the agent has ended it.
+    fn open_trial(&mut self) -> Option<&mut Trial> {
+        let ended = self.trial.take_if(|_| !trial::is_open(&self.folder));
+        if ended.is_some_and(|trial| trial.is_out_of_space) {
+            // The refused change may have left extents that are hot, but not synced.
+            self.leave_gap();
+        }
+        self.trial.as_mut()
+    }
+
+    /// Call this before anything of a kept state is given up. Returns true if the change is refused instead.
+    fn refuse_in_trial(&mut self) -> bool {
+        let folder = self.folder.clone();
+        self.open_trial().map(|trial| trial.refuse(&folder)).is_some()
+    }
+
+    /// The saved bytes are of use only if their copy in the packs fits too.
+    fn has_space(&self, extents: u64) -> bool {
+        let Some(open) = &self.open else { return false };
+        let reserved =
+            self.trial.as_ref().map_or(open.end + 2 * SERVICE_BYTES, Trial::reserved_bytes);
+        free_bytes(&self.folder).saturating_sub(reserved) / 2 >= extents * EXTENT
     }
 
     fn old_size(&mut self, inode: u64, size: u64) -> u64 {
@@ -209,17 +252,21 @@ impl Guard {
             *changed = self.cuts;
             cold -= 1;
         }
-        let Some(open) = self.open.as_mut().filter(|_| cold > 0) else { return Ok(()) };
+        if cold == 0 {
+            return Ok(());
+        }
+
         let file = File::from(file.try_clone_to_owned()?);
         let status = file.metadata()?;
         if status.nlink() == 0 {
             // No state has this file.
             return Ok(());
         }
-        if !open.has_space(&self.folder, cold) {
-            return Err(ErrorKind::QuotaExceeded.into());
-        }
+        let fits = self.has_space(cold);
+        let open = self.open.as_mut().filter(|_| fits).ok_or(ErrorKind::QuotaExceeded)?;
+
         self.takes_space = true;
+        let end_before = open.end;
         for extent in indexes.map(extent) {
             if self.hot.contains_key(&extent) {
                 continue;
@@ -234,6 +281,10 @@ impl Guard {
             open.append(extent, &bytes)?;
             self.hot.insert(extent, self.cuts);
         }
+        if let Some(trial) = &mut self.trial {
+            trial.saved_bytes += open.end - end_before;
+        }
+
         open.file.sync_data()?;
         if !std::mem::replace(&mut open.has_saved, true) {
             File::open(&self.folder)?.sync_all()?;
@@ -269,6 +320,10 @@ impl Guard {
 
     /// Stops saving until the next cut. No extent stays hot, because its record may be missing.
     fn leave_gap(&mut self) {
+        if self.refuse_in_trial() {
+            return;
+        }
+
         self.open = None;
         self.hot.clear();
         let marked = self.newest().and_then(|number| {
@@ -284,6 +339,10 @@ impl Guard {
 
     /// Leaves only an empty generation with a gap.
     pub(super) fn give_up(&mut self) {
+        if self.refuse_in_trial() {
+            return;
+        }
+
         let newest = self.newest();
         let open =
             |number: &u64| File::options().write(true).open(generation(&self.folder, *number));
@@ -317,11 +376,6 @@ impl Open {
         // A repeated extent pads the list to a sector.
         Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
         Ok(open)
-    }
-
-    /// The saved bytes are of use only if their copy in the packs fits too.
-    fn has_space(&self, folder: &Path, extents: u64) -> bool {
-        free_bytes(folder).saturating_sub(self.end + 2 * SERVICE_BYTES) / 2 >= extents * EXTENT
     }
 
     fn append(&mut self, extent: Extent, bytes: &[u8]) -> io::Result<()> {

@@ -1,0 +1,55 @@
+//! Marks the trial of an update. Its base may be the only way back, so the guard refuses a change that it cannot save.
+//!
+//! The mark is an empty file in the folder of the guard. A refusal makes it read-only, which needs no free space. The mark
+//! is not synced: a power cut fails the trial, and each start sets or removes it again.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use super::found;
+
+/// Call this before the file server of the new version starts. Without the folder of a guard, it does nothing.
+pub fn begin(guard: &Path) -> io::Result<()> {
+    end(guard)?;
+    found(File::create(guard.join(MARK))).map(drop)
+}
+
+/// Lets older states give way to the service again.
+pub fn end(guard: &Path) -> io::Result<()> {
+    found(fs::remove_file(guard.join(MARK))).map(drop)
+}
+
+/// Whether the guard has refused a change. The new version may ignore that error, but it must not pass.
+pub fn is_out_of_space(guard: &Path) -> bool {
+    fs::metadata(guard.join(MARK)).is_ok_and(|mark| mark.permissions().readonly())
+}
+
+pub(super) fn is_open(guard: &Path) -> bool {
+    guard.join(MARK).exists()
+}
+
+/// What a guard knows about the trial in which it has started.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    pub(super) saved_bytes: u64,
+    pub(super) is_out_of_space: bool,
+}
+
+impl Trial {
+    /// The free space that the way back needs: it copies the saved bytes into the packs, and lists them in the index.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.saved_bytes + self.saved_bytes / SAVED_BYTES_PER_INDEX_BYTE + RESERVED_BYTES_MIN
+    }
+
+    pub(super) fn refuse(&mut self, guard: &Path) {
+        self.is_out_of_space = true;
+        // Without this, only the errors of its writes can fail the new version.
+        let _ = fs::set_permissions(guard.join(MARK), Permissions::from_mode(0o400));
+    }
+}
+
+const MARK: &str = "trial";
+const SAVED_BYTES_PER_INDEX_BYTE: u64 = 16;
+const RESERVED_BYTES_MIN: u64 = crate::fold::STAGE_RESERVE_BYTES + (4 << 20);
