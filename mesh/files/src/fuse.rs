@@ -476,7 +476,7 @@ impl Filesystem for Requests {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        match rustix::fs::fstatvfs(&self.0.backing) {
+        match crate::space::of_disk(&self.0) {
             Ok(disk) => reply.statfs(
                 disk.f_blocks,
                 disk.f_bfree,

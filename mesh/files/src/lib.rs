@@ -27,6 +27,7 @@ mod opened;
 mod pages;
 mod process;
 mod server;
+mod space;
 mod syncs;
 mod tree;
 mod trim;

@@ -14,6 +14,7 @@ use crate::journal::Journal;
 use crate::lock;
 use crate::opened::{Listings, Opened};
 use crate::pages::Pages;
+use crate::space::Evictable;
 use crate::syncs::Syncs;
 use crate::tree::{InodeMap, Tree};
 use crate::verify::Repairs;
@@ -29,6 +30,7 @@ pub(crate) struct Server {
     pub(crate) inode_map: InodeMap,
     pub(crate) verifier: Arc<Verifier>,
     pub(crate) repairs: Repairs,
+    pub(crate) evictable: Evictable,
     pub(crate) connections: AtomicUsize,
     /// Take this lock before any other lock.
     ordered: Mutex<Ordered>,
@@ -67,6 +69,7 @@ impl Server {
             inode_map: tree.inode_map,
             verifier: tree.verifier.clone(),
             repairs: Repairs::default(),
+            evictable: Evictable::new(guard),
             connections: AtomicUsize::new(0),
             ordered: Mutex::new(Ordered {
                 tree,

@@ -88,6 +88,7 @@ impl Tree {
         let status = Status::of(&root)?;
         // The verifier reads the generation that the guard begins.
         let (guard, verifier) = (Guard::start(guard.to_owned()), Arc::new(Verifier::start(guard)));
+        let guard = guard.with_state_folder(backing.open_itself()?);
         journal.allow_bypass(guard.is_on());
         Ok(Tree {
             journal,

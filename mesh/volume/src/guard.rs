@@ -19,6 +19,7 @@
 //! A read-only generation has a *gap*: something was overwritten without a record. This mark needs no free space.
 
 pub(crate) mod evict;
+mod neighbours;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
@@ -37,6 +38,8 @@ use crate::volume::verifier;
 
 /// Empties the folder of a guard. Call it only while no file server runs, after the volume has settled.
 pub fn clear(folder: &Path) -> io::Result<()> {
+    let _locked = found(neighbours::block_evictions(folder))?;
+
     remove_links(folder, |_| Ok(true))?;
     // The number of the next generation may be a lower one, so this mark goes first.
     found(fs::remove_file(folder.join(SETTLED)))?;
@@ -45,6 +48,12 @@ pub fn clear(folder: &Path) -> io::Result<()> {
         found(fs::remove_file(folder.join(name)))?;
     }
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
+}
+
+/// The space that [`Guard::leave_space`] could free, in this volume and in those of its neighbours.
+#[doc(hidden)]
+pub fn evictable_bytes(folder: &Path) -> u64 {
+    evict::sizes(folder).sum()
 }
 
 /// Whether the guard has left a gap, or has evicted something. The volume finds the lost states when it settles.

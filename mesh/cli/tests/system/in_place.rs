@@ -437,6 +437,32 @@ fn a_migration_that_outgrows_its_undo_fails_its_trial_and_the_old_data_returns()
 }
 
 #[test]
+fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
+    let Some(disk) = SmallDisk::ext4(200) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    for name in ["notes", "other"] {
+        let text = NOTES
+            .replace("notes", name)
+            .replace("!= 0", "== 1")
+            .replace(", fsync = \"strict\"", "");
+        cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    }
+    write(&cluster, 1, "for clip in $(seq 25); do head -c 4M /dev/urandom > $clip; done; sync");
+    cluster.boards[0].json(&["checkpoint", "notes"]);
+    until_in_place(&cluster.boards[1], "notes");
+
+    let recorder = "free() { echo $(($(stat -f -c '%a * %S' .) >> 20)); }; wanted=$(($(free) + 18)); \
+                    for clip in *; do [ $(free) -ge $wanted ] || rm $clip; done; [ $(ls | wc -l) -ge 18 ]";
+    write(&cluster, 1, recorder);
+
+    write(&cluster, 1, "rm *; head -c 110M /dev/urandom > ../../other/state/data");
+    until_within("the loss is reported", 3 * TIMEOUT, || {
+        cluster.boards[1].status().unwrap()["problems"].to_string().contains("has lost checkpoint")
+    });
+}
+
+#[test]
 fn a_large_removal_frees_its_space_with_the_next_state() {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };
     let notes =

@@ -1,14 +1,15 @@
 //! Gives the space of older states to a service whose disk is full. A write cannot wait for the agent, which may not run.
 //!
-//! The file server removes files from `limbo` and packs from `index`, both beside the folder of the guard. The sticky
-//! bit of `index` then tells the volume to check its states. This mark needs no free space.
+//! The file server removes files from `limbo` and packs from `index`, both beside the folder of the guard, and then the
+//! links of the guard. The sticky bit of `index`
+//! tells the volume to check its states. This mark needs no free space.
 
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::{REMOVED, found};
+use super::{REMOVED, found, neighbours};
 use crate::packs;
 
 /// Removes files until they add up to `bytes`. Returns how much that has freed.
@@ -29,13 +30,20 @@ pub(super) fn evict(guard: &Path, bytes: u64) -> io::Result<u64> {
     Ok(freed)
 }
 
-/// Whether the older states and the guard together take that much.
+/// Whether the files that can give way take that much.
 pub(super) fn can_free(guard: &Path, mut bytes: u64) -> bool {
-    let mut all = candidates(guard).chain(paths(guard)).chain(paths(&guard.join(REMOVED)));
-    all.any(|path| {
-        bytes = bytes.saturating_sub(disk_bytes(&path));
+    sizes(guard).any(|size| {
+        bytes = bytes.saturating_sub(size);
         bytes == 0
     })
+}
+
+/// The sizes of the files that can give way to the service of this guard. Only a guard itself removes its generations.
+pub(super) fn sizes(guard: &Path) -> impl Iterator<Item = u64> {
+    let of_neighbours = neighbours::evictable(guard).flat_map(|other| candidates(&other));
+    let own = guard.is_dir().then(|| candidates(guard).chain(paths(guard)));
+
+    own.into_iter().flatten().chain(of_neighbours).map(|path| disk_bytes(&path))
 }
 
 pub(crate) fn is_marked(guard: &Path) -> io::Result<bool> {
@@ -48,7 +56,8 @@ pub(crate) fn set_mark(guard: &Path, is_set: bool) -> io::Result<()> {
     index.sync_all()
 }
 
-/// Limbo comes first, because the newest state needs nothing there. Then come the packs, oldest first.
+/// Limbo comes first, because the newest state needs nothing there. Then come the packs, oldest first, and the files
+/// that were removed since the newest state.
 fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let mut packs: Vec<_> = paths(&guard.with_file_name(INDEX))
         .filter_map(|path| Some((packs::number(path.file_name()?.to_str()?)?, path)))
@@ -56,14 +65,16 @@ fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     packs.sort_unstable();
     // The volume may be writing the last one.
     packs.pop();
-    paths(&guard.with_file_name(LIMBO)).chain(packs.into_iter().map(|(_, path)| path))
+    let packs = packs.into_iter().map(|(_, path)| path);
+
+    paths(&guard.with_file_name(LIMBO)).chain(packs).chain(paths(&guard.join(REMOVED)))
 }
 
-fn paths(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn paths(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(folder).into_iter().flatten().map_while(Result::ok).map(|it| it.path())
 }
 
-fn disk_bytes(path: &Path) -> u64 {
+pub(super) fn disk_bytes(path: &Path) -> u64 {
     fs::symlink_metadata(path).map_or(0, |it| it.blocks() * 512)
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use rustix::fs::{AtFlags, CWD};
 
 use super::trial::{self, Trial};
-use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict};
+use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict, neighbours};
 use super::{generation, generations, link, remove_generations, remove_links};
 use crate::state::CHUNK;
 
@@ -36,6 +36,12 @@ pub struct Guard {
     /// How many truncations are being prepared. No extent cools down meanwhile, or it would be saved twice.
     truncations: u32,
     trial: Option<Trial>,
+    /// The state folder, if it is on the disk of the stores.
+    disk: Option<File>,
+    /// See [`Guard::growth_bytes`].
+    growth_bytes: i64,
+    /// See [`neighbours::allow_evictions`].
+    running_lock: Option<File>,
 }
 
 /// The generation that takes new records.
@@ -66,6 +72,9 @@ impl Guard {
             old_sizes,
             takes_space: is_on,
             truncations: 0,
+            disk: None,
+            growth_bytes: 0,
+            running_lock: None,
         };
         if is_on {
             guard.begin();
@@ -82,6 +91,21 @@ impl Guard {
     #[doc(hidden)]
     pub fn allows_change(&mut self) -> bool {
         self.open_trial().is_none_or(|trial| !trial.is_out_of_space)
+    }
+
+    /// Lets the service take space from its neighbours even while this guard is off, unless its folder is on another disk.
+    #[doc(hidden)]
+    pub fn with_state_folder(self, state: File) -> Self {
+        let device = neighbours::device_of(&self.folder);
+        let shares_disk = state.metadata().is_ok_and(|status| Some(status.dev()) == device);
+        Self { disk: shares_disk.then_some(state), ..self }
+    }
+
+    /// What this guard has saved and linked since its start, less what it has evicted. `None`: no eviction can help its
+    /// service.
+    #[doc(hidden)]
+    pub fn growth_bytes(&self) -> Option<i64> {
+        self.disk.is_some().then_some(self.growth_bytes)
     }
 
     /// All bytes are old from now on. It does not sync, as a rule.
@@ -168,10 +192,12 @@ impl Guard {
             && rustix::fs::linkat(parent, name, CWD, link(&self.folder, inode), AtFlags::empty())
                 .is_ok();
 
-        if has_old_bytes && !is_linked {
+        if is_linked {
+            self.takes_space = true;
+            self.growth_bytes += evict::disk_bytes(&link(&self.folder, inode)).cast_signed();
+        } else if has_old_bytes {
             self.refuse_in_trial();
         }
-        self.takes_space |= is_linked;
         is_linked
     }
 
@@ -180,8 +206,8 @@ impl Guard {
         let _ = fs::remove_file(link(&self.folder, inode));
     }
 
-    /// Call this before the service takes `bytes` more of the disk. If they do not fit, the older states give way, and
-    /// then all that the guard has saved.
+    /// Call this before the service takes `bytes` more of the disk. If they do not fit, its older states give way, then all
+    /// that the guard has saved, and then the older states of its neighbours.
     pub fn leave_space(&mut self, bytes: u64) {
         if self.lacking_bytes(bytes) == 0 || self.refuse_in_trial() {
             return;
@@ -195,17 +221,30 @@ impl Guard {
         if lacking == 0 || is_hopeless {
             return;
         }
-        let has_space = bytes > 0
-            && evict::evict(&self.folder, lacking + EVICTION_BYTES).is_ok_and(|it| it >= lacking);
-        if !has_space && self.takes_space {
+
+        let takes_blocks = bytes > 0;
+        if takes_blocks && self.is_on {
+            let freed = evict::evict(&self.folder, lacking + EVICTION_BYTES).unwrap_or(0);
+            self.growth_bytes -= freed.cast_signed();
+            if freed >= lacking {
+                return;
+            }
+        }
+        if self.takes_space {
             self.give_up();
+        }
+
+        let lacking = self.lacking_bytes(bytes);
+        if takes_blocks && lacking > 0 {
+            self.growth_bytes -=
+                neighbours::evict(&self.folder, lacking + EVICTION_BYTES).cast_signed();
         }
     }
 
     /// How much [`Guard::leave_space`] would have to free.
     pub fn lacking_bytes(&self, bytes: u64) -> u64 {
-        let disk = match &self.open {
-            Some(open) => rustix::fs::fstatvfs(&open.file),
+        let disk = match &self.disk {
+            Some(disk) => rustix::fs::fstatvfs(disk),
             None if self.is_on => rustix::fs::statvfs(&self.folder),
             None => return 0,
         };
@@ -281,6 +320,7 @@ impl Guard {
             open.append(extent, &bytes)?;
             self.hot.insert(extent, self.cuts);
         }
+        self.growth_bytes += (open.end - end_before).cast_signed();
         if let Some(trial) = &mut self.trial {
             trial.saved_bytes += open.end - end_before;
         }
@@ -316,6 +356,7 @@ impl Guard {
             Ok(open) => self.open = Some(open),
             Err(_) => self.leave_gap(),
         }
+        self.running_lock = neighbours::allow_evictions(&self.folder).ok();
     }
 
     /// Stops saving until the next cut. No extent stays hot, because its record may be missing.
