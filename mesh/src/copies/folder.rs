@@ -178,8 +178,8 @@ pub(crate) fn begin(
                 make(service, parent)?;
             }
             put_in_place(worker, id, (service, state), folder)?;
-            if id.is_given() {
-                // The state may have the epochs of another mesh.
+            if std::mem::take(&mut worker.in_place.has_damaged_tail) || id.is_given() {
+                // A given state may have the epochs of another mesh. After damage, only the former active has the intact files.
                 worker.since = Some(epoch);
             }
         }

@@ -76,6 +76,8 @@ pub(super) struct InPlace {
     pub(super) lacks_space: Option<(Instant, Instant)>,
     /// The states that a fold has dropped, until the node has learned of the state that replaces them.
     pub(super) replaced: Vec<CkptId>,
+    /// Whether the folder has got damaged bytes under a new hash, until a start has marked it.
+    pub(super) has_damaged_tail: bool,
     /// The number of the entry at which the check of a private folder continues.
     next_checked: hedgerow_volume::state::Number,
     /// [`StoreWorker::check_guard`] does nothing before this time.

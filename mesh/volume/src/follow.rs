@@ -12,6 +12,7 @@ mod segments;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,6 +38,8 @@ pub struct Tail {
 
 /// Reads a chunk of the base.
 type ReadBase<'a> = dyn FnMut(&Root, Slot) -> Result<Vec<u8>> + 'a;
+/// The same through a reader of the volume.
+type ReadWith<'a> = dyn FnMut(&mut Reader<'_>, &Root, Slot) -> Result<Vec<u8>> + 'a;
 
 impl Tail {
     /// Reads the log in `inbox` after the state `from`, whose root is `base`. It ends at the state `until`, or at the
@@ -106,12 +109,36 @@ impl Tail {
 
     /// The state at the end of the log. Its new chunks are staged, so a fold can follow. The base must be the head or
     /// be kept.
-    pub fn into_state(mut self, volume: &mut Volume) -> Result<Root> {
+    pub fn into_state(self, volume: &mut Volume) -> Result<Root> {
+        self.stage(volume, &mut |reader, base, slot| reader.read(base, slot))
+    }
+
+    /// As [`Tail::into_state`], for a takeover: no other board can repair the base. If the log changes a part of a damaged
+    /// chunk, the rest of it stays as the disk has it. Also returns the files with such chunks.
+    #[doc(hidden)]
+    pub fn into_state_despite_damage(
+        self,
+        volume: &mut Volume,
+    ) -> Result<(Root, BTreeSet<Number>)> {
+        let mut damaged = BTreeSet::new();
+        let state =
+            self.stage(volume, &mut |reader, base, slot| match reader.read(base, slot) {
+                Err(error @ Error::Damaged(_)) => {
+                    damaged.insert(slot.number);
+                    reader.read_unverified(base, slot).or(Err(error))
+                }
+                read => read,
+            })?;
+        Ok((state, damaged))
+    }
+
+    fn stage(mut self, volume: &mut Volume, read: &mut ReadWith<'_>) -> Result<Root> {
         self.allow_appends(volume)?;
         let mut from = Slot::default();
         loop {
             let mut reader = volume.reader();
-            let batch = self.next_batch(&mut move |base, at| reader.read(base, at), &mut from)?;
+            let batch = self.next_batch(&mut |base, at| read(&mut reader, base, at), &mut from)?;
+            drop(reader);
             if batch.is_empty() {
                 return self.draft.state.finish();
             }

@@ -46,10 +46,7 @@ fn one_copy_is_repaired_taken_over_exported_and_restored() {
     cluster.cut_power(first);
     assert!(exported(&cluster.boards[first], &["--at", &at]) == old);
     assert!(exported(&cluster.boards[first], &[]) == new);
-    until("the standby has taken over", || {
-        let row = service(&cluster.boards[second]);
-        row["active"].as_str() == Some(second.to_string().as_str()) && row["state"] == "running"
-    });
+    until_runs_on(&cluster, second);
     let live = live_folder(&cluster, second);
     assert!(content(&live) == new);
     assert_eq!(fs::metadata(live.join("data")).unwrap().ino(), held.metadata().unwrap().ino());
@@ -128,6 +125,48 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
     cluster.boards[0].json(&["failover", "notes"]);
     until("the service has moved", || protected(&cluster).0 == standby);
     assert!(has_equal_twins(&live_folder(&cluster, standby)));
+}
+
+#[test]
+fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    write(&cluster, active, TWINS);
+    checkpoint(&cluster.boards[0]);
+    flip_bit(&cluster.boards[standby].home.join(PRIVATE).join("data"), 9000);
+    write(
+        &cluster,
+        active,
+        "for F in data twin; do printf new | dd of=$F conv=notrunc,fsync; done",
+    );
+    let intact = fs::read(live_folder(&cluster, active).join("data")).unwrap();
+
+    cluster.cut_power(active);
+    until_runs_on(&cluster, standby);
+    let read = |name| fs::read(live_folder(&cluster, standby).join(name)).unwrap();
+    assert!(read("twin") == intact);
+    assert_eq!(read("data").iter().zip(&intact).filter(|(byte, right)| byte != right).count(), 1);
+    until("status names the file", || {
+        cluster.boards[standby].status().unwrap()["problems"]
+            .to_string()
+            .contains("damage in ./data")
+    });
+
+    cluster.up(active);
+    until("the former active has set the intact file aside", || {
+        let found = cluster.boards[0].json(&["prune", "notes", "--dry-run"]);
+        let mut paths =
+            found["items"].as_array().unwrap().iter().filter_map(|item| item["path"].as_str());
+        paths.any(|path| fs::read(format!("{path}/data")).is_ok_and(|bytes| bytes == intact))
+    });
+    assert_eq!(protected(&cluster), (standby, active));
+}
+
+fn until_runs_on(cluster: &Cluster, board: usize) {
+    until("the standby has taken over", || {
+        let row = service(&cluster.boards[board]);
+        row["active"].as_str() == Some(board.to_string().as_str()) && row["state"] == "running"
+    });
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 mod copy;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -17,6 +18,7 @@ use std::sync::PoisonError;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::follow::Tail;
+use hedgerow_volume::state::Number;
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::{Error, guard};
 
@@ -48,42 +50,48 @@ impl StoreWorker {
         self.catch_up()?;
         self.take_folder_back()?;
         let before = self.volume()?.head().clone();
-        if let Err(error) = self.fold_to((id, root), self.replays_log) {
-            // A start that fails replaces nothing: a later restore sets these files aside.
-            if was_live && *self.volume()?.head() == before {
-                self.volume()?.abort()?;
-                self.give_folder(state)?;
-            }
-            return Err(error);
+        let folded = self.fold_to((id, root), self.replays_log);
+        // A start that fails replaces nothing: a later restore sets these files aside.
+        if folded.is_err() && was_live && *self.volume()?.head() == before {
+            self.volume()?.abort()?;
+            self.give_folder(state)?;
         }
+        let damaged = folded?;
+
         if let Some(file) = self.damaged_file() {
             self.record_damage_in_use(&format!("it has started here with damage in {file}"));
         }
+        self.report_damaged_tail(&damaged)?;
         self.give_folder(state)?;
         Ok(self.finish_move()?)
     }
 
     /// Folds the private folder to a kept state. With `replays`, it also gets the received log after that state.
+    /// Returns the files in which that log has changed a damaged chunk.
     pub(in crate::copies) fn fold_to(
         &mut self,
         (id, root): (CheckpointId, &Root),
         replays: bool,
-    ) -> Result<(), StoreWorkerError> {
+    ) -> Result<BTreeSet<Number>, StoreWorkerError> {
         if self.kept_root(id)?.is_none() {
             return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
         }
         let (lock, inbox) = (self.inbox_lock.clone(), self.log_folder().inbox());
         let _locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut target = root.clone();
+        let (mut target, mut damaged) = (root.clone(), BTreeSet::new());
         if replays {
             let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
             report_replay(self, &tail.replayed());
-            target = tail.into_state(self.volume()?)?;
+            (target, damaged) = tail.into_state_despite_damage(self.volume()?)?;
         }
         if target != *self.volume()?.head() && self.cancel_move()? {
             return Err(Error::damaged(format!("state {} must be fetched again", ckpt(id))).into());
         }
-        Ok(self.volume()?.fold(&target, &[])?)
+        self.volume()?.fold(&target, &[])?;
+        if !damaged.is_empty() {
+            tracing::error!(instance = %self.instance, files = damaged.len(), "its copy has damaged files: check the disk");
+        }
+        Ok(damaged)
     }
 
     fn give_folder(&mut self, state: &str) -> Result<(), StoreWorkerError> {

@@ -4,6 +4,7 @@
 //! standby. So such a chunk keeps its hash in the head until it is known that no other board has it. A standby waits
 //! for that too: while the active is down, its states are the only ones.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -223,6 +224,29 @@ impl StoreWorker {
     pub(crate) fn damaged_file(&mut self) -> Option<String> {
         let number = self.damaged_suspects().ok()?.first()?.number;
         Some(shown_path(self.volume_index().ok()?.head(), number))
+    }
+
+    /// Reports the files of the head in which the log has changed a damaged chunk. No hash tells their right content.
+    pub(super) fn report_damaged_tail(&mut self, files: &BTreeSet<Number>) -> Result<()> {
+        const NAMED_MAX: usize = 3;
+
+        self.in_place.has_damaged_tail = !files.is_empty();
+        if files.is_empty() {
+            return Ok(());
+        }
+
+        let state = self.volume()?.head();
+        let mut names: Vec<_> =
+            files.iter().take(NAMED_MAX).map(|file| shown_path(state, *file)).collect();
+        names.extend(
+            (files.len() > NAMED_MAX).then(|| format!("and {} more", files.len() - NAMED_MAX)),
+        );
+        self.record_damage_in_use(&format!(
+            "it has started here with damage in {}, which no scrub can repair. If its former board returns, that sets \
+             its own files aside",
+            names.join(", ")
+        ));
+        Ok(())
     }
 
     /// Call it after a repair. The first suspect goes last, so that it cannot block the others.

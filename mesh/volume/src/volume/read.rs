@@ -68,6 +68,23 @@ impl Reader<'_> {
         let (path, offset) = (spot(state, number)?, slot.offset());
         Err(Error::damaged(format!("the content of {path} at byte {offset} is wrong or missing")))
     }
+
+    /// What the file holds in the place of a damaged chunk. A page that cannot be read gives zeros.
+    pub(crate) fn read_unverified(&self, state: &Root, slot: Slot) -> Result<Vec<u8>> {
+        const PAGE_BYTES: usize = 4096;
+
+        let len = file(state, slot.number)?.map_or(0, |node| node.chunk_len(slot.index));
+        let file = self.volume.fs.open(&file_spot(self.volume.head(), slot.number)?)?;
+        let mut bytes = vec![0; len];
+        for (offset, page) in
+            (slot.offset()..).step_by(PAGE_BYTES).zip(bytes.chunks_mut(PAGE_BYTES))
+        {
+            if file.read_at(offset, page).is_err() {
+                page.fill(0);
+            }
+        }
+        Ok(bytes)
+    }
 }
 
 impl Files {
