@@ -21,7 +21,7 @@ use std::sync::Arc;
 use super::error::io_err;
 use super::record::{self, Record};
 use super::segment::{Segment, id_of, unless_missing};
-use super::{Change, INBOX_BYTES_MAX, LogError, Position};
+use super::{Change, INBOX_BYTES_MAX, LogError, Position, RECORD_BYTES_MAX};
 use crate::manifest::CkptId;
 use crate::vfs::{OsVfs, Vfs};
 
@@ -140,6 +140,26 @@ impl Inbox {
             inbox.tail.as_mut().map_or(Ok(()), Tail::sync)
         })?;
         Ok(self.end)
+    }
+
+    /// Reads a slice of the synced records from the disk again. Returns where the next slice begins: the end, after the last.
+    ///
+    /// # Errors
+    /// A record is damaged or missing. Open the inbox again then: it ends before that record.
+    #[doc(hidden)]
+    pub fn check_slice(&self, from: Position) -> Result<Position, LogError> {
+        if from >= self.end {
+            return Ok(self.end);
+        }
+        let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
+        let segment = Segment::open(&*self.disk, from.state)?.ok_or_else(damaged)?;
+        segment.file.evict();
+
+        // The longest record fits, so only damage prevents progress.
+        let to = from.offset + RECORD_BYTES_MAX as u64;
+        let found = segment.scan(from.offset, to, |_, _| Ok::<_, LogError>(()))?;
+        let next = found.next.map_or(Position { offset: found.offset, ..from }, Position::of);
+        if next == from { Err(damaged()) } else { Ok(next) }
     }
 
     /// Removes the segments before the state `id`, which the board must have stored. What cannot be removed stays until the

@@ -162,6 +162,30 @@ fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
     assert_eq!(protected(&cluster), (standby, active));
 }
 
+#[test]
+fn damage_in_a_received_log_is_repaired_before_a_takeover_needs_it() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    checkpoint(&cluster.boards[0]);
+    write(&cluster, active, "echo acknowledged > word; sync word .");
+    let inbox = cluster.boards[standby].home.join("copies/notes.0/.log/inbox");
+    let find_word = || {
+        fs::read_dir(&inbox).unwrap().flatten().find_map(|segment| {
+            let bytes = fs::read(segment.path()).ok()?;
+            Some((segment.path(), bytes.windows(12).position(|it| it == b"acknowledged")?))
+        })
+    };
+
+    let (segment, offset) = find_word().unwrap();
+    flip_bit(&segment, offset as u64);
+    until("the active has sent the record again", || find_word().is_some());
+
+    assert_eq!(protected(&cluster), (active, standby));
+    cluster.cut_power(active);
+    until_runs_on(&cluster, standby);
+    assert_eq!(fs::read(live_folder(&cluster, standby).join("word")).unwrap(), b"acknowledged\n");
+}
+
 fn until_runs_on(cluster: &Cluster, board: usize) {
     until("the standby has taken over", || {
         let row = service(&cluster.boards[board]);

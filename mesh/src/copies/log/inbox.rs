@@ -15,7 +15,7 @@ use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
-use hedgerow_replication::log::{self, Inbox, LogError};
+use hedgerow_replication::log::{self, Inbox, LogError, Position};
 use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::files::sync_folder;
 use hedgerow_sys::threads::SpawnThread as _;
@@ -36,8 +36,10 @@ const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
-/// How often an idle session looks whether its segment still exists.
+/// After this time without records, a session reads its log again.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+/// One such check reads about 1 MiB for each slice.
+const CHECKED_SLICES_MAX: u32 = 8;
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The logs that this board receives.
@@ -217,9 +219,22 @@ impl Session {
         self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Finds damage in the log while the active can send it again. Returns where the next check continues, or None at the
+    /// end. New records interrupt it, so that an fsync waits for one slice at most.
+    fn check_records(&self, inbox: &Inbox, mut at: Position) -> Result<Option<Position>, LogError> {
+        let is_idle = |_: &u32| {
+            let mailbox = self.mailbox();
+            !mailbox.is_closed && mailbox.records.is_empty()
+        };
+        for _ in (0..CHECKED_SLICES_MAX).take_while(is_idle) {
+            at = inbox.check_slice(at)?;
+        }
+        Ok((at < inbox.end()).then_some(at))
+    }
+
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
-        let (mut inbox, mut known) = (None::<Inbox>, None);
+        let (mut inbox, mut known, mut unchecked) = (None::<Inbox>, None, None);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
         loop {
             let is_idle =
@@ -233,7 +248,11 @@ impl Session {
             }
             if waited.timed_out() {
                 drop(mailbox);
-                inbox.iter().try_for_each(|it| check_exists(folder, it))?;
+                if let Some((inbox, held)) = inbox.as_ref().zip(known) {
+                    check_exists(folder, inbox)?;
+                    let first = Position::of(held);
+                    unchecked = self.check_records(inbox, unchecked.unwrap_or(first).max(first))?;
+                }
                 continue;
             }
             let (held, arrived) =
