@@ -39,6 +39,7 @@ mod paths;
 mod placing;
 mod preview;
 mod progress;
+mod pull;
 mod released;
 mod resume;
 pub(crate) mod revisions;
@@ -83,11 +84,11 @@ pub use self::placing::Placing;
 pub use self::preview::{
     Preview, PreviewContainer, PreviewJob, PreviewMount, PreviewPath, PreviewPort,
 };
+pub use self::pull::Pulled;
 #[doc(hidden)]
 pub use self::released::ReleasedProject;
 pub use self::resume::Resume;
 pub use self::revisions::{FileKind, Hider, MountedChange, Revision, Written, WrittenFile};
-pub use self::rollback::Pulled;
 pub use self::routing::weights_by_hand;
 pub use self::run::{ImageService, Run, Source, Started};
 #[doc(hidden)]

@@ -1,6 +1,6 @@
-//! `rollback` and `pull`: orders that begin with a revision, and not with files.
+//! `rollback`, and what it shares with other orders that begin with a revision, and not with files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::InstanceView;
@@ -11,20 +11,7 @@ use hedgerow_images::is_path;
 
 use super::imports::edits;
 use super::revisions::{Derived, Draft, History};
-use super::{Error, Orders, Progress, Result, Revision, Run, Source, Started, images, trial};
-
-/// What `pull` has done.
-#[derive(Debug)]
-#[non_exhaustive]
-pub struct Pulled {
-    /// The new digest of each image that has changed.
-    pub images: BTreeMap<String, String>,
-    /// None: no image has changed.
-    pub started: Option<Started>,
-    /// The tags that [`Orders::pull_unattended`] has left out.
-    #[doc(hidden)]
-    pub rolled_back: BTreeSet<String>,
-}
+use super::{Error, Orders, Result, Revision, Run, Source, Started};
 
 impl Orders {
     /// Orders a revision again, and waits until the service runs.
@@ -81,98 +68,8 @@ impl Orders {
         Ok((history, revision))
     }
 
-    /// The digest of each image that [`Orders::pull`] would change. It downloads no image, and changes nothing.
-    ///
-    /// # Errors
-    /// There is no such service, or a registry does not answer.
-    pub async fn newer_images(&self, service: &str) -> Result<BTreeMap<String, String>> {
-        let history = self.known_history(service).await?;
-        let revision = history.require_current(service)?;
-        self.check_signed(&history, revision, false)?;
-        let (all, mut newer) = (revision.spec.containers().unwrap_or_default(), BTreeMap::new());
-        for image in all.containers.iter().map(|it| &it.image) {
-            if !is_path(&image.name) && !revision.written.local_images.contains(&image.name) {
-                let (digest, _) = images::ask_registry(self, image, &all.logins).await?;
-                newer.extend((digest != image.digest).then(|| (image.name.clone(), digest)));
-            }
-        }
-        Ok(newer)
-    }
-
-    /// Asks the registries for newer images with the same tags. If there are some, the service gets them through a trial.
-    ///
-    /// # Errors
-    /// The service is stopped, or a registry does not answer. Then nothing has changed. Or as for [`Orders::run`].
-    pub async fn pull(&self, service: &str) -> Result<Pulled> {
-        self.pull_images(service, false).await
-    }
-
-    /// As [`Orders::pull`], but an image that a rollback has replaced does not return.
-    #[doc(hidden)]
-    pub async fn pull_unattended(&self, service: &str) -> Result<Pulled> {
-        self.pull_images(service, true).await
-    }
-
-    async fn pull_images(&self, service: &str, keeps_rollback: bool) -> Result<Pulled> {
-        let history = self.known_history(service).await?;
-        let mut revision = history.require_current(service)?.clone();
-        self.check_signed(&history, &revision, false)?;
-        let Some(mut all) = revision.spec.containers() else {
-            return Err(Error::refused(
-                "no-images",
-                format!("{service} is a process, and has no image"),
-            ));
-        };
-        let views = self.instances_of(service).await?;
-        if !views.is_empty()
-            && views.iter().all(|it| {
-                matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-            })
-        {
-            let message =
-                format!("{service} is stopped, so nothing can try a new image: start it first");
-            return Err(Error::refused("stopped", message));
-        }
-        let (mut newest, mut changed) = (BTreeMap::<String, String>::new(), BTreeMap::new());
-        let mut rolled_back = BTreeSet::new();
-        for image in all.containers.iter_mut().map(|container| &mut container.image) {
-            if is_path(&image.name) || revision.written.local_images.contains(&image.name) {
-                let note = format!(
-                    "{} comes from no registry, so it stays. `run` reads it again.",
-                    image.name
-                );
-                self.report(Progress::Note(&note));
-                continue;
-            }
-            if !newest.contains_key(&image.name) {
-                let digest = images::newest(self, image, &mut all.logins).await?;
-                newest.insert(image.name.clone(), digest);
-            }
-            let new = Image { digest: newest[&image.name].clone(), ..image.clone() };
-            if new != *image && keeps_rollback && history.has_rolled_back(&new) {
-                rolled_back.insert(new.name);
-            } else if new != *image {
-                *image = new;
-                changed.insert(image.name.clone(), image.digest.clone());
-            }
-        }
-        if changed.is_empty() {
-            return Ok(Pulled { images: changed, started: None, rolled_back });
-        }
-        revision.spec.later.containers = Text::capped(&all.to_json()?);
-        self.keep_count(&history, &mut revision.spec).await?;
-        self.find_packers(&mut revision.spec, &history).await?;
-        trial::prefer_standby(&mut revision, &views);
-        let mut started = self.run(&Run::of_revision(revision, "pull".to_owned())).await;
-        if let Err(Error::NotRunning { message, .. }) = &mut started {
-            let images: Vec<&str> = changed.keys().map(String::as_str).collect();
-            *message = format!("the registry has a new {}, and {message}", images.join(", "));
-        }
-        Ok(Pulled { images: changed, started: Some(started?), rolled_back })
-    }
-
-    /// Keeps the present image of each tag whose registry still has the image that a rollback has replaced. That image
-    /// has passed its trial before, so another trial would not protect the service.
+    /// Keeps the present image of each name whose newest image has failed its trial, or was rolled back. Another trial
+    /// would stop the service for nothing, or would let a bad image pass again.
     pub(super) fn keep_rollback(
         &self,
         run: &Run,
@@ -183,10 +80,14 @@ impl Orders {
         let current = history.current().filter(|it| !is_exact && !it.is_revoked);
         let Some((current, mut all)) = current.zip(spec.containers()) else { return Ok(()) };
         let (present, mut kept) = (current.images(), BTreeSet::new());
+        let is_local = |name: &String| current.written.local_images.contains(name);
         for image in all.containers.iter_mut().map(|it| &mut it.image) {
-            // The user has built or pulled these.
-            let is_chosen = current.written.local_images.contains(&image.name)
-                || run.kept_images.contains(&image.name);
+            // The user has just built or pulled these.
+            let is_chosen = if is_local(&image.name) {
+                run.build
+            } else {
+                run.kept_images.contains(&image.name)
+            };
             if let Some(old) = present.iter().find(|it| it.name == image.name)
                 && *old != *image
                 && !is_chosen
@@ -202,8 +103,10 @@ impl Orders {
         }
         let (name, program) = (&spec.name, &self.program);
         for tag in kept {
+            let command =
+                if is_local(tag) { "--build".to_owned() } else { format!("{program} pull {name}") };
             self.warn_of_unsent(format!(
-                "{name} keeps its image, because the newest {tag} was rolled back. `{program} pull {name}` tries that one again"
+                "{name} keeps its image, because the newest {tag} was rolled back. `{command}` tries that one again"
             ));
         }
         Ok(())
@@ -325,19 +228,43 @@ impl Run {
 }
 
 impl History {
-    /// Whether a rollback has replaced this image.
-    fn has_rolled_back(&self, image: &Image) -> bool {
-        let has_it = |it: &Revision| it.images().contains(image);
-        let rollbacks = self
-            .revisions
-            .iter()
-            .filter(|it| it.cause.starts_with("rollback") && !it.is_revoked && !has_it(it));
-        rollbacks.filter_map(|it| Revision::numbered(&self.revisions, it.previous?)).any(has_it)
+    /// Whether a rollback has replaced this image, or it is the cause of a failed trial and has never passed one.
+    pub(super) fn has_rolled_back(&self, image: &Image) -> bool {
+        let trusted = self.revisions.iter().filter(|revision| !revision.is_revoked);
+        let (with_it, without_it): (Vec<_>, Vec<_>) =
+            trusted.partition(|revision| revision.images().contains(image));
+
+        let is_rolled_back = |old: &&Revision| {
+            without_it
+                .iter()
+                .any(|next| next.cause.starts_with("rollback") && next.previous == Some(old.number))
+        };
+        let has_failed = with_it.iter().all(|old| old.is_unapplied(&self.revisions))
+            && with_it.iter().any(|old| self.changes_only(old, image));
+        has_failed || with_it.iter().any(is_rolled_back)
+    }
+
+    /// If a revision changes more than this image, a typing error or another image may be why it has failed.
+    fn changes_only(&self, revision: &Revision, image: &Image) -> bool {
+        let before =
+            revision.previous.and_then(|number| Revision::numbered(&self.revisions, number));
+        let Some((mut old, new)) =
+            before.and_then(|it| it.spec.containers()).zip(revision.spec.containers())
+        else {
+            return false;
+        };
+        for container in old.containers.iter_mut().filter(|it| it.image.name == image.name) {
+            container.image = image.clone();
+        }
+
+        let [old_seeds, new_seeds] =
+            [&old, &new].map(|all| all.seeds.values().map(|seed| &seed.digest));
+        old.containers == new.containers && old.files == new.files && old_seeds.eq(new_seeds)
     }
 }
 
 impl Revision {
-    fn images(&self) -> Vec<Image> {
+    pub(super) fn images(&self) -> Vec<Image> {
         self.spec
             .containers()
             .unwrap_or_default()
@@ -345,6 +272,20 @@ impl Revision {
             .into_iter()
             .map(|it| it.image)
             .collect()
+    }
+
+    /// A revision is stored before its trial. It was not applied if its predecessor still ran at the next order, or runs now.
+    #[doc(hidden)]
+    pub fn is_unapplied(&self, all: &[Self]) -> bool {
+        let ran_afterwards = match all.iter().find(|next| next.number > self.number) {
+            // A restored revision has the predecessor of the one that it repeats.
+            Some(next) => next.previous.filter(|_| next.cause != "restore"),
+            None => all.iter().find(|it| it.is_present).map(|it| it.number),
+        };
+        !self.is_everywhere
+            && !self.is_present
+            && self.previous.is_some()
+            && ran_afterwards == self.previous
     }
 
     /// The revision with this number. Two operators may have given the same number at the same time: then it is the later one.

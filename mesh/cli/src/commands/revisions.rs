@@ -7,8 +7,6 @@ mod schedule;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use hedgerow::orders::Revision;
-
 pub(crate) use self::diff::{DiffArgs, diff};
 use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
@@ -100,7 +98,7 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
         for (it, revision) in listed.iter().zip(&all) {
             let changed = changes(&all, revision);
             let revoked = it.revoked.then(|| "its operator is revoked".to_owned());
-            let failed = is_unapplied(&all, revision).then(|| "not applied".to_owned());
+            let failed = revision.is_unapplied(&all).then(|| "not applied".to_owned());
             let what = [Some(it.cause.clone()), failed, changed, revoked].into_iter().flatten();
             table.row(vec![
                 format!("{}{}", it.revision, if it.present { " present" } else { "" }),
@@ -115,16 +113,6 @@ pub(crate) async fn history(context: &Context, HistoryArgs { name }: HistoryArgs
         }
         table.render()
     })
-}
-
-/// A revision is stored before its trial. It was not applied if its predecessor still ran at the next order, or runs now.
-fn is_unapplied(all: &[Revision], it: &Revision) -> bool {
-    let ran_afterwards = match all.iter().find(|next| next.number > it.number) {
-        // A restored revision has the predecessor of the one that it repeats.
-        Some(next) => next.previous.filter(|_| next.cause != "restore"),
-        None => all.iter().find(|it| it.is_present).map(|it| it.number),
-    };
-    !it.is_everywhere && !it.is_present && it.previous.is_some() && ran_afterwards == it.previous
 }
 
 /// Orders an earlier revision again.

@@ -94,6 +94,11 @@ async fn pull(
             ));
         }
         Ok(it) if it.images.is_empty() => return Ok(pulled(service, &it.images)),
+        Ok(it) if !it.failures.is_empty() => {
+            let message =
+                format!("{}\nBut {}", pulled(service, &it.images), it.failures.join("; "));
+            ("updated", Err(Failure::failed(message)))
+        }
         Ok(it) => ("updated", Ok(pulled(service, &it.images))),
         Err(error @ Error::Reverted { .. }) => ("reverted", Err(Failure::from(error))),
         // The failed run of the job is the alert.

@@ -82,10 +82,14 @@ impl Project {
 
     /// Moves the tag to an image with this variable.
     fn push(&self, variable: &str) {
+        self.push_as(IMAGE, variable);
+    }
+
+    fn push_as(&self, tag: &str, variable: &str) {
         let layout = self.home.dir.path().join("image/image").display().to_string();
         let script = format!(
             "umoci config --image {layout}:new --tag next --config.env {variable} && \
-             skopeo copy --dest-tls-verify=false oci:{layout}:next docker://{IMAGE}"
+             skopeo copy --dest-tls-verify=false oci:{layout}:next docker://{tag}"
         );
         self.home.lan.shell(0, &script);
     }
@@ -315,6 +319,39 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
         shop.ok("compose exec db sh -c 'cat /data/rows; [ \"$VERSION\" != 3 ]'")
             .contains("edited here")
     );
+}
+
+#[test]
+fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let [db, web] = ["db", "web"].map(|name| format!("127.0.0.1:5000/{name}:1"));
+    [&db, &web].iter().for_each(|tag| shop.push_as(tag, "VERSION=1"));
+    fs::write(shop.folder.join("compose.yaml"), with_images(&db, &web)).unwrap();
+    shop.ok("compose up -d");
+    shop.ok("pull --schedule '0 4 29 2 *'");
+
+    shop.push_as(&db, "BAD=yes");
+    shop.push_as(&web, "VERSION=2");
+    shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");
+    until("it runs again", || shop.running() == "db web");
+    assert_eq!(shop.ok("compose exec web sh -c 'echo $VERSION; : > /mark'"), "2\n");
+
+    shop.ok("start pull-shop");
+    shop.ok("run");
+    shop.ok("compose exec web ls /mark");
+    assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\n");
+}
+
+/// Two containers. An image with `BAD` destroys the data, and crashes.
+fn with_images(db: &str, web: &str) -> String {
+    let container = |image| {
+        format!(
+            "{{image: '{image}', restart: always, stop_signal: SIGKILL, volumes: ['./data:/data'], \
+             healthcheck: {{test: 'true', interval: 1s}}, \
+             command: [sh, -c, '[ -z \"$$BAD\" ] && exec sleep 1000; echo lost > /data/rows; exit 1']}}"
+        )
+    };
+    format!("name: shop\nservices: {{db: {}, web: {}}}", container(db), container(web))
 }
 
 #[test]
