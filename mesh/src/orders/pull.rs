@@ -134,7 +134,7 @@ impl Orders {
                 Err(error) => return Err(error),
             };
             let is_new = present.iter().any(|old| old.name == *name && old.digest != new.digest);
-            if is_new && is_unattended && history.has_rolled_back(&new) {
+            if is_new && is_unattended && history.has_rolled_back(&new, true) {
                 newest.rolled_back.insert(new.name);
             } else if is_new {
                 newest.changed.insert(new.name, new.digest);

@@ -11,7 +11,7 @@ use hedgerow_images::is_path;
 
 use super::imports::edits;
 use super::revisions::{Derived, Draft, History};
-use super::{Error, Orders, Result, Revision, Run, Source, Started};
+use super::{Error, Orders, Result, Revision, Run, Source, Started, UpdateBy};
 
 impl Orders {
     /// Orders a revision again, and waits until the service runs.
@@ -92,7 +92,7 @@ impl Orders {
                 && *old != *image
                 && !is_chosen
                 && !is_path(&image.name)
-                && history.has_rolled_back(image)
+                && history.has_rolled_back(image, run.choices.update != Some(UpdateBy::Restart))
             {
                 image.clone_from(old);
                 kept.insert(&old.name);
@@ -228,8 +228,9 @@ impl Run {
 }
 
 impl History {
-    /// Whether a rollback has replaced this image, or it is the cause of a failed trial and has never passed one.
-    pub(super) fn has_rolled_back(&self, image: &Image) -> bool {
+    /// Whether a rollback has replaced this image. With `counts_trials`, also whether it is the cause of a failed trial, and
+    /// has never passed one.
+    pub(super) fn has_rolled_back(&self, image: &Image, counts_trials: bool) -> bool {
         let trusted = self.revisions.iter().filter(|revision| !revision.is_revoked);
         let (with_it, without_it): (Vec<_>, Vec<_>) =
             trusted.partition(|revision| revision.images().contains(image));
@@ -241,7 +242,7 @@ impl History {
         };
         let has_failed = with_it.iter().all(|old| old.is_unapplied(&self.revisions))
             && with_it.iter().any(|old| self.changes_only(old, image));
-        has_failed || with_it.iter().any(is_rolled_back)
+        counts_trials && has_failed || with_it.iter().any(is_rolled_back)
     }
 
     /// If a revision changes more than this image, a typing error or another image may be why it has failed.

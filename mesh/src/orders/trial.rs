@@ -4,7 +4,7 @@
 //! |---|---|
 //! | has `update = "move"`, and a standby | on the standby |
 //! | has `update = "move"`, and no standby | in place |
-//! | has a newer image for a tag | in place, unless it has `update = "move"` and a ready standby |
+//! | has another image: by a moved tag, another tag or a build | in place, unless it has `update = "move"` and a ready standby |
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -49,7 +49,8 @@ pub(super) async fn choose(
 ) -> Result<Trial> {
     let (name, by_move, moved) = (&spec.name, spec.later.update_by_move, moved_tags(spec, draft));
     report_moved_tags(orders, run, spec, draft);
-    let is_wanted = (by_move || !moved.is_empty())
+    let has_new_image = replaces_image(spec, draft);
+    let is_wanted = (by_move || has_new_image)
         && run.choices.update != Some(UpdateBy::Restart)
         && spec.later.job.is_none()
         && orders.initial_states.is_empty();
@@ -59,11 +60,15 @@ pub(super) async fn choose(
     let can_move = by_move && runs && present.standby.is_some();
     let changes_state =
         draft.history.current().is_some_and(|old| old.spec.state.is_some() != spec.state.is_some());
-    let trial = if moved.is_empty() && (can_move || !runs) || can_move && is_movable(&present) {
+    // Nobody has asked for a moved tag, so its order does not wait for a standby.
+    let moves = can_move && (moved.is_empty() || is_movable(&present));
+    let trial = if moves || !runs && !has_new_image {
         // The master gives a service that does not run its new version without a trial.
         Trial::OnStandby
     } else if !changes_state && orders.board.status().await?.wire >= WIRE_TRIES_IN_PLACE {
-        if draft.cause.starts_with("rollback") { Trial::InPlaceIfItFits } else { Trial::InPlace }
+        // The release that follows a crashed one may be its rollback.
+        let goes_back = draft.cause.starts_with("rollback") || run.is_release && !runs;
+        if goes_back { Trial::InPlaceIfItFits } else { Trial::InPlace }
     } else if can_move {
         Trial::OnStandby
     } else {
@@ -233,20 +238,35 @@ fn is_movable(instance: &InstanceView) -> bool {
     instance.ready && instance.fill.is_none()
 }
 
+/// The revision whose images this order may replace. Other orders of a revision take images that have run before.
+fn replaced_revision(draft: &Draft) -> Option<&Revision> {
+    draft.history.current().filter(|_| draft.source.is_none() || draft.cause == "pull")
+}
+
+/// Whether another image gets the data of a container. A container that is merely added or removed does not count.
+fn replaces_image(spec: &ServiceSpec, draft: &Draft) -> bool {
+    let Some(current) = replaced_revision(draft) else { return false };
+    let [old, new] =
+        [&current.spec, spec].map(|spec| spec.containers().unwrap_or_default().containers);
+    let has_unknown_image =
+        new.iter().any(|new| old.iter().all(|old| old.image.digest != new.image.digest));
+
+    old.iter().any(|old| match new.iter().find(|new| new.name == old.name) {
+        Some(new) => new.image.digest != old.image.digest,
+        // The container may have got another name, too.
+        None => has_unknown_image,
+    })
+}
+
 /// The tags for which a registry has given another image than the one that runs.
 fn moved_tags(spec: &ServiceSpec, draft: &Draft) -> BTreeSet<String> {
-    let images = |spec: &ServiceSpec| -> Vec<Image> {
-        spec.containers().unwrap_or_default().containers.into_iter().map(|it| it.image).collect()
-    };
-    // Other orders of a revision take its images, and ask no registry.
-    let current =
-        draft.history.current().filter(|_| draft.source.is_none() || draft.cause == "pull");
-    let running = current.map(|it| images(&it.spec)).unwrap_or_default();
+    let running = replaced_revision(draft).map(Revision::images).unwrap_or_default();
+    let images = spec.containers().unwrap_or_default().containers.into_iter().map(|it| it.image);
     let has_moved = |new: &Image| {
         let is_local = is_path(&new.name) || draft.written.local_images.contains(&new.name);
         !is_local && running.iter().any(|old| old.name == new.name && old.digest != new.digest)
     };
-    images(spec).into_iter().filter(has_moved).map(|it| it.name).collect()
+    images.filter(has_moved).map(|it| it.name).collect()
 }
 
 /// The paths of the board that the containers may change. They are in no state.

@@ -98,7 +98,7 @@ pub(super) enum OciError {
     NotMade { container: String, path: String, source: io::Error },
     #[error(
         "the new image of container {container} no longer uses the VOLUME {path}, which has data. Mount a volume where \
-         the image expects its data, and fill it with `run --import`"
+         the image expects its data, and fill it with `run --import`. Or add `--update restart`"
     )]
     VolumeDropped { container: String, path: String },
     #[error("cannot import the volume {name}: {source}")]

@@ -342,6 +342,20 @@ fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
     assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\n");
 }
 
+#[test]
+fn another_tag_gets_a_trial() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let (file, bad) = (shop.folder.join("compose.yaml"), "127.0.0.1:5000/mosquitto:3");
+    fs::write(&file, with_images(IMAGE, IMAGE)).unwrap();
+    shop.ok("compose up -d");
+
+    shop.push_as(bad, "BAD=yes");
+    fs::write(&file, with_images(bad, IMAGE)).unwrap();
+    shop.hedgerow("-o json compose up -d").failure(1, "reverted");
+    until("it runs again", || shop.running() == "db web");
+    assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\n");
+}
+
 /// Two containers. An image with `BAD` destroys the data, and crashes.
 fn with_images(db: &str, web: &str) -> String {
     let container = |image| {

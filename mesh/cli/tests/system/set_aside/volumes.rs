@@ -122,7 +122,8 @@ volumes: {{ shop_named: }}"
         fs::write(site.file(), text)
             .and_then(|()| fs::write(dir.join("pages/logo"), logo))
             .unwrap();
-        operator.json(&["run", &site.file(), "--set-aside"]);
+        // A trial would refuse the image that lacks the volume.
+        operator.json(&["run", &site.file(), "--set-aside", "--update", "restart"]);
     };
     let sh = |line: &str| operator.text(&["exec", "shop", "sh", "-c", line]).out;
     run("old", "old logo\0", ", 'shop_named:/other'");
