@@ -22,6 +22,8 @@ use hedgerow_sys::beneath::{Folder, Kind};
 use rustix::io::Errno;
 use tar::Builder;
 
+#[doc(hidden)]
+pub use self::unpack::unpack_into_data;
 pub use self::unpack::{Shape, unpack, unpack_saving};
 use crate::{ENTRIES_MAX, files};
 
@@ -55,12 +57,16 @@ pub enum CopyError {
     /// A file cannot be read or written.
     #[error("cannot copy {}: {}", .0.display(), .1)]
     Io(PathBuf, #[source] io::Error),
+    /// A program would continue to write into the replaced file.
+    #[error("a program has {} open for writing: stop its service, and repeat the command", .0.display())]
+    OpenForWriting(PathBuf),
 }
 
 impl CopyError {
     fn at(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| match error.kind() {
             ErrorKind::NotFound => Self::Missing(path.into()),
+            ErrorKind::ExecutableFileBusy => Self::OpenForWriting(path.into()),
             ErrorKind::ReadOnlyFilesystem => Self::ReadOnly(path.into()),
             _ => Self::Io(path.into(), error),
         }

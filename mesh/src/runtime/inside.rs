@@ -33,6 +33,7 @@ use hedgerow_shim::enter::{ENTERS, INSIDE, Setting};
 use hedgerow_shim::instance::Files;
 use hedgerow_shim::owner::Owner;
 use hedgerow_sys::beneath::Resolution;
+use hedgerow_sys::database;
 use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
@@ -118,6 +119,7 @@ pub(crate) enum RefusalKind {
     ReadOnly,
     Changed,
     Failed,
+    OpenForWriting,
 }
 
 impl RefusalKind {
@@ -136,6 +138,7 @@ impl RefusalKind {
             Self::ReadOnly => "read-only",
             Self::Changed => "changed-meanwhile",
             Self::Failed => "failed",
+            Self::OpenForWriting => "open-for-writing",
         }
     }
 }
@@ -259,7 +262,13 @@ impl Site {
             Err(_) if state.starts_with(&target) => PathBuf::new(),
             Err(_) => return Ok(()),
         };
-        let secured = store.wait(move |worker| worker.before_change(&path)).map_err(failed)?;
+        let secured = store.wait(move |worker| {
+            worker.before_change(&path)?;
+            let mut sidecars =
+                database::sidecars(&path).into_iter().filter(|it| state.join(it).exists());
+            sidecars.try_for_each(|sidecar| worker.before_own_change(&sidecar))
+        });
+        let secured = secured.map_err(failed)?;
         secured.map_err(|why| failed(format!("{why}, or copy while the service runs")))
     }
 

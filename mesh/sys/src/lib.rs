@@ -14,6 +14,9 @@ pub mod addresses;
 #[cfg(target_os = "linux")]
 pub mod beneath;
 pub mod clock;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub mod database;
 pub mod files;
 #[doc(hidden)]
 pub mod frame;

@@ -20,7 +20,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::text;
 use crate::commands::exec::Signals;
-use crate::operations::copy::{confirm, put};
+use crate::operations::copy::{confirm, put, stopping_writers};
 use crate::operations::remote;
 use crate::operations::target::{self, Target};
 
@@ -53,6 +53,16 @@ pub(crate) struct CpArgs {
 /// # Errors
 /// The files before the failure stay, and each of them is complete.
 pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
+    // Standard input cannot be read twice.
+    match in_service(&args.destination).filter(|_| args.source != "-") {
+        Some((target, _)) => {
+            stopping_writers(context, &target, async || copy_once(context, &args).await).await
+        }
+        None => copy_once(context, &args).await,
+    }
+}
+
+async fn copy_once(context: &Context, args: &CpArgs) -> Outcome {
     let (verb, (target, path), local) = match (
         in_service(&args.source),
         in_service(&args.destination),

@@ -13,7 +13,6 @@ use hedgerow::net::remote::{Channel, CopyDetails, DataEntry, DataListing, Frame,
 use hedgerow_core::service::containers::Source;
 use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::files::RESERVED;
@@ -210,29 +209,14 @@ async fn change<T>(
         || matches!(state, ServiceState::Stopped | ServiceState::Stopping | ServiceState::Removing);
     let is_steady = state == ServiceState::Running && !view.failing;
     if stays || is_steady && !restart && !needs_restart(spec, path) {
-        return Ok((confirmed(place).await?, String::new()));
-    }
-    // Among several, the name of the first instance would mean all of them.
-    let exact = format!("{}.{}", view.service(), view.ordinal);
-    let (orders, instance) =
-        (context.orders(), Name::capped(if is_alone { &view.instance } else { &exact }));
-    // A stop can fail after its order was accepted, so the start follows in each case.
-    let written = match orders.stop(&instance).await {
-        Ok(_) => async { confirmed(Place::find(context, name).await?.if_stopped()?).await }.await,
-        Err(error) => Err(Failure::from(error)),
-    };
-    match (written, orders.start(&instance).await) {
-        (Ok(written), Ok(_)) => Ok((written, format!(" {} runs again.", view.instance))),
-        (Ok(written), Err(error)) => {
-            context.warn(&format!("{} does not run: {error}", view.instance));
-            Ok((written, format!(" But {} fails to start.", view.instance)))
-        }
-        (Err(failure), Ok(_)) => Err(failure),
-        (Err(failure), Err(error)) => {
-            let message = format!("{}. {} does not run: {error}", failure.message, view.instance);
-            Err(Failure { message, ..failure })
+        match confirmed(place).await {
+            Err(failure) if failure.code == copy::OPEN_FOR_WRITING && !stays => {}
+            written => return Ok((written?, String::new())),
         }
     }
+
+    let write = async { confirmed(Place::find(context, name).await?.if_stopped()?).await };
+    copy::while_stopped(context, &view, write).await
 }
 
 impl Turn {

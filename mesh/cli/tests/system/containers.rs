@@ -15,6 +15,7 @@ mod older;
 mod paths;
 mod settings;
 mod shells;
+mod sqlite;
 mod supervisor;
 mod volumes;
 

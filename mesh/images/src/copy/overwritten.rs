@@ -20,15 +20,25 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Appends `old` to the archive as `path`, durably, unless `new` has the same content. The archive is complete after each
 /// call.
 pub(super) fn save(
-    mut archive: &File,
+    archive: &File,
     folder: &Folder,
     (old, new): (&OsStr, &OsStr),
     path: &Path,
 ) -> io::Result<()> {
-    let status = folder.status(old)?;
-    if status.kind == Kind::Special || is_same(folder, old, new).unwrap_or(false) {
+    if folder.status(old)?.kind == Kind::Special || is_same(folder, old, new).unwrap_or(false) {
         return Ok(());
     }
+    save_always(archive, folder, old, path)
+}
+
+/// As [`save`], whatever takes the place of the file.
+pub(super) fn save_always(
+    mut archive: &File,
+    folder: &Folder,
+    old: &OsStr,
+    path: &Path,
+) -> io::Result<()> {
+    let status = folder.status(old)?;
     let length = archive.metadata()?.len();
     let start = archive.seek(SeekFrom::Start(length.saturating_sub(END_BYTES)))?;
     let append = || {

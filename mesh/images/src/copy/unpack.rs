@@ -1,5 +1,6 @@
 //! The receiving end of `cp`.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -7,12 +8,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::database;
 use rustix::fs::{AtFlags, utimensat};
 use tar::EntryType;
 
 use super::{CopyError, DEPTH_MAX, locate, overwritten};
 use crate::entries::{Entries, Entry};
 use crate::unpack::timestamps;
+
+/// The most files of one copy that have the name of a sidecar.
+const SIDECARS_MAX: usize = 1 << 16;
 
 /// What a stream holds.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +53,22 @@ pub fn unpack_saving(
     from: impl Read,
     saved: Option<File>,
 ) -> Result<(), CopyError> {
+    unpack_into_data(root, path, (shape, keeps_owners), from, saved, false)
+}
+
+/// As [`unpack_saving`]. The [databases](database) in the data of a service stay whole. Unless all of the destination
+/// `is_data`, that is what is mounted in `root`.
+///
+/// # Errors
+/// As for [`unpack`], or [`CopyError::OpenForWriting`].
+pub fn unpack_into_data(
+    root: &Folder,
+    path: &str,
+    (shape, keeps_owners): (Shape<'_>, bool),
+    from: impl Read,
+    saved: Option<File>,
+    is_data: bool,
+) -> Result<(), CopyError> {
     let mut entries = Entries::new(from);
     let first = entries.next().map_err(CopyError::Archive)?;
     let first = first.ok_or_else(|| CopyError::Archive(io::Error::other("it is empty")))?;
@@ -57,8 +78,18 @@ pub fn unpack_saving(
         Shape::Archive => PathBuf::new(),
     };
     let keeps_owners = keeps_owners && rustix::process::geteuid().is_root();
-    let mut copy =
-        Unpacker { folder, top, stream_top, label, keeps_owners, saved, open: Vec::new() };
+    let image_device = if is_data { None } else { device_of(root) };
+    let mut copy = Unpacker {
+        folder,
+        top,
+        stream_top,
+        label,
+        keeps_owners,
+        saved,
+        image_device,
+        new_sidecars: BTreeSet::new(),
+        open: Vec::new(),
+    };
     let mut next = Some(first);
     while let Some(entry) = next {
         copy.entry(&entry, &mut entries)?;
@@ -111,6 +142,10 @@ fn clean(name: &[u8]) -> Result<PathBuf, CopyError> {
     parts.collect()
 }
 
+fn device_of(folder: &Folder) -> Option<u64> {
+    rustix::fs::fstat(folder).ok().map(|status| status.st_dev)
+}
+
 struct Unpacker {
     /// The destination folder. No symlink in this folder is followed.
     folder: Folder,
@@ -121,6 +156,10 @@ struct Unpacker {
     keeps_owners: bool,
     /// The archive for the files that are overwritten.
     saved: Option<File>,
+    /// The files on this device are no data.
+    image_device: Option<u64>,
+    /// The sidecars that this copy has written. An archive may have them before their database.
+    new_sidecars: BTreeSet<PathBuf>,
     /// The ancestor folders of the last entry. Each gets its mode and time when its content is complete.
     open: Vec<(PathBuf, u32, (i64, u32))>,
 }
@@ -162,12 +201,72 @@ impl Unpacker {
                 Ok(())
             }
             (_, false) => {
+                self.check_writers(&folder, &path).map_err(&failed)?;
+                self.note_sidecar(&path)?;
                 let original =
                     (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
                 let new = (entry, original.transpose()?, existing.is_some());
                 self.replace((&folder, name, &path), new, content).map_err(&failed)
             }
         }
+    }
+
+    fn is_data(&self, folder: &Folder) -> bool {
+        self.saved.is_some() && device_of(folder) != self.image_device
+    }
+
+    /// Fails if a program writes into this file of `folder`, or into its database.
+    fn check_writers(&self, folder: &Folder, path: &Path) -> io::Result<()> {
+        let has_writer = |path| self.folder.file(path).is_ok_and(database::has_writer);
+        if self.is_data(folder)
+            && (has_writer(path) || database::of_sidecar(path).is_some_and(has_writer))
+        {
+            return Err(ErrorKind::ExecutableFileBusy.into());
+        }
+        Ok(())
+    }
+
+    fn note_sidecar(&mut self, path: &Path) -> Result<(), CopyError> {
+        if self.saved.is_some() && database::of_sidecar(path).is_some() {
+            self.new_sidecars.insert(path.to_owned());
+        }
+        if self.new_sidecars.len() > SIDECARS_MAX {
+            let why =
+                format!("it has more than {SIDECARS_MAX} files of databases: copy it in parts");
+            return Err(CopyError::Archive(io::Error::other(why)));
+        }
+        Ok(())
+    }
+
+    /// Saves the file that `new` is about to replace. Its sidecars go with it, or SQLite would apply them to the new one.
+    fn set_aside(
+        &self,
+        archive: &File,
+        (folder, name, path): (&Folder, &OsStr, &Path),
+        (new, replaces): (&OsStr, bool),
+    ) -> io::Result<()> {
+        // A removed database may have left its WAL behind.
+        let may_have_sidecars =
+            self.is_data(folder) && (replaces || folder.file(new).is_ok_and(database::is_sqlite));
+        let is_old = |sidecar: &PathBuf| {
+            may_have_sidecars
+                && !self.new_sidecars.contains(sidecar)
+                && self.folder.status(sidecar).is_ok_and(|status| status.is_file())
+        };
+        let sidecars: Vec<_> = database::sidecars(path).into_iter().filter(is_old).collect();
+
+        let old_files = || sidecars.iter().map(PathBuf::as_path).chain(replaces.then_some(path));
+        if replaces && sidecars.is_empty() {
+            overwritten::save(archive, folder, (name, new), path)?;
+        } else {
+            old_files().try_for_each(|file| {
+                overwritten::save_always(archive, &self.folder, file.as_os_str(), file)
+            })?;
+        }
+
+        // A program may have opened them during the copy.
+        old_files().try_for_each(|file| self.check_writers(folder, file))?;
+        sidecars.iter().try_for_each(|sidecar| self.folder.remove_file(sidecar))
     }
 
     /// Creates a file or link under a temporary name, and then renames it. `original` is the target of a hard link.
@@ -192,8 +291,8 @@ impl Unpacker {
             _ => return Err(io::Error::other("the archive has it in a format that is not known")),
         };
         let saved = made.and_then(|()| match &self.saved {
-            Some(archive) if replaces => overwritten::save(archive, folder, (name, &new), path),
-            _ => Ok(()),
+            Some(archive) => self.set_aside(archive, (folder, name, path), (&new, replaces)),
+            None => Ok(()),
         });
         let renamed = saved.and_then(|()| folder.rename(&new, folder, name));
         // A rename leaves both names if they are hard links to one file.

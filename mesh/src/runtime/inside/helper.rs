@@ -207,6 +207,7 @@ async fn put(
     root: Root,
     saved: Option<OwnedFd>,
 ) -> Result<(), Refusal> {
+    let is_data = root.folder.is_ok();
     let (root, path) = open(root, details).await?;
     let lock = details.replaces.as_ref().map(|hash| data::lock_unchanged(&root, &path, hash));
     let (_lock, (input, theirs)) = (lock.transpose()?, io::pipe()?);
@@ -214,13 +215,16 @@ async fn put(
     drop(theirs);
     let shape = details.name.as_deref().map_or(Shape::Archive, Shape::One);
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
-    Ok(copy::unpack_saving(
-        &root,
-        &path,
-        (shape, details.keeps_owners),
-        input,
-        saved.map(File::from),
-    )?)
+    let saved = saved.map(File::from);
+    match copy::unpack_into_data(&root, &path, (shape, details.keeps_owners), input, saved, is_data)
+    {
+        // A stop would not help, because only a running container has this path.
+        Err(CopyError::OpenForWriting(file)) if !is_data => Err(failed(format!(
+            "a program has {} open for writing. Give a destination in a volume that the compose file names",
+            file.display()
+        ))),
+        copied => Ok(copied?),
+    }
 }
 
 /// The root of a copy, and the path in it.
@@ -251,6 +255,7 @@ impl From<CopyError> for Refusal {
     fn from(error: CopyError) -> Self {
         match error {
             CopyError::Missing(_) => RefusalKind::NotFound.because(error),
+            CopyError::OpenForWriting(_) => RefusalKind::OpenForWriting.because(error),
             CopyError::ReadOnly(_) => RefusalKind::ReadOnly.because(error),
             _ => failed(error),
         }

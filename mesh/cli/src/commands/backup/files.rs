@@ -15,6 +15,7 @@ use crate::base::text::{self, Table};
 use crate::commands::cp;
 use crate::operations::backup::counted;
 use crate::operations::backup::files::{self, File, Origin, Saved, not_found};
+use crate::operations::copy::stopping_writers;
 use crate::operations::states::{At, local};
 use crate::operations::target::Target;
 
@@ -98,7 +99,8 @@ pub(super) async fn restore(
         Some(_) => cp::unpack_archive(&place.folder, archive).await,
         None => cp::put_archive(context, (&target, &place.folder), archive).await,
     };
-    let (selection, origin) = origin.extract(context, (&path, &place.base), unpack).await?;
+    let write = async || origin.extract(context, (&path, &place.base), &unpack).await;
+    let (selection, origin) = stopping_writers(context, &target, write).await?;
     let into = to.map_or_else(|| name.to_string(), |to| to.display().to_string());
     context.show(&Done { done: "restored", files: selection.files, bytes: selection.bytes }, |it| {
         let (files, bytes) = (counted(it.files as usize, "file"), HumanBytes(it.bytes));

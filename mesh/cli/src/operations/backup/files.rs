@@ -13,6 +13,7 @@ use hedgerow_backup::{Item, Repository};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_replication::manifest::{Entry, Kind};
 use hedgerow_replication::path::RelPath;
+use hedgerow_sys::database;
 use hedgerow_sys::tasks::spawn_blocking;
 use serde::Serialize;
 
@@ -120,6 +121,16 @@ impl Origin {
         (path, base): (&Path, &Path),
         unpack: impl AsyncFn(PipeReader) -> Outcome,
     ) -> Outcome<(Selection, String)> {
+        // Without an extension, the name may well be that of a folder, as `travel-journal`.
+        if let Some(main) = database::of_sidecar(path).filter(|main| main.extension().is_some()) {
+            let message = format!(
+                "{} is a part of a database. Name {} or its folder, and that part comes with it",
+                path.display(),
+                main.display()
+            );
+            return Err(Failure::new(Exit::Usage, "usage", message));
+        }
+
         let (mut selection, mut origin) = (Selection::new(path.into(), base.into()), None);
         while selection.needs_pass() {
             let (opened, found) = self.open(context).await?;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_replication::manifest::{Entry, Kind};
 use hedgerow_replication::path::RelPath;
+use hedgerow_sys::database;
 use hedgerow_volume::parts::{Part, Piece, Source};
 
 use super::archive;
@@ -31,7 +32,7 @@ impl Seekable for &mut dyn Source {
     }
 }
 
-/// A path with all that is below it.
+/// A folder with all that is below it, or a file with its [sidecars](database::sidecars).
 ///
 /// A hard link has no content, and comes after the first name of its file. If that name is not selected, a second pass
 /// over the state brings the content.
@@ -42,6 +43,8 @@ pub(crate) struct Selection {
     base: PathBuf,
     /// The name in the archive for each of those first names.
     linked: BTreeMap<RelPath, RelPath>,
+    /// Empty until `path` is known to be a file. They sort after it.
+    sidecars: Vec<PathBuf>,
     passes: u8,
     /// The folders above `path`. They wait until it is known to exist.
     above: Vec<Entry>,
@@ -64,7 +67,8 @@ impl Selection {
         self.passes += 1;
         // `cp` unpacks no sparse files.
         archive::build(to, u64::MAX, |archive| {
-            parts_up_to(state, &self.path.clone(), |part, state| {
+            // No single file marks the end, because its sidecars may follow.
+            parts_up_to(state, Path::new(""), |part, state| {
                 let mut chosen = Vec::new();
                 for piece in part.pieces() {
                     let entry = self.select(piece.entry)?;
@@ -97,17 +101,26 @@ impl Selection {
         let from = if last.ends { successor(path) } else { path.as_bytes().to_vec() };
         let above =
             self.path.ancestors().filter(|_| self.passes == 1).filter(|it| self.name(it).is_some());
-        let above = above.map(|it| it.as_os_str().as_bytes());
+        let above = above
+            .chain(self.sidecars.iter().map(PathBuf::as_path))
+            .map(|it| it.as_os_str().as_bytes());
         let others = above.chain(self.linked.keys().map(RelPath::as_bytes));
         let other = others.filter(|it| **it >= *from).min().map(<[u8]>::to_vec);
-        other.into_iter().chain(next_within(&self.path, from)).min()
+        let is_past_file =
+            !self.sidecars.is_empty() && from.as_slice() > self.path.as_os_str().as_bytes();
+        other.into_iter().chain(next_within(&self.path, from).filter(|_| !is_past_file)).min()
     }
 
     /// The entry as this pass writes it.
     fn select(&mut self, entry: &Entry) -> io::Result<Option<Entry>> {
         let named = |path| Entry { path, ..entry.clone() };
         let (path, is_first_pass) = (path_of(&entry.path), self.passes == 1);
-        if !path.starts_with(&self.path) {
+        let is_file = entry.kind != Kind::Folder;
+        if is_file && path == self.path {
+            self.sidecars = database::sidecars(path).into();
+        }
+        let is_sidecar = is_file && self.sidecars.iter().any(|sidecar| sidecar == path);
+        if !path.starts_with(&self.path) && !is_sidecar {
             if is_first_pass && self.path.starts_with(path) {
                 self.above.extend(self.name(path).map(named));
             }

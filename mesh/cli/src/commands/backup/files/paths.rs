@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use hedgerow_core::service::containers::{Mount, Source};
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_sys::database;
 
 use super::usage;
 use crate::base::exit::{Exit, Failure, Outcome};
@@ -79,13 +80,14 @@ pub(super) fn in_service(spec: &ServiceSpec, path: &Path) -> Outcome<Place> {
 
 /// Creates the folder. Nothing in it is replaced.
 pub(super) fn in_folder(to: &Path, path: &Path) -> Outcome<Place> {
-    match path.file_name().map(|name| to.join(name)) {
-        Some(copy) if copy.symlink_metadata().is_ok() => {
-            let message = format!("{} exists. Remove it, or give another folder", copy.display());
+    if let Some(copy) = path.file_name().map(|name| to.join(name)) {
+        let mut names = [copy.clone()].into_iter().chain(database::sidecars(&copy));
+        if let Some(taken) = names.find(|name| name.symlink_metadata().is_ok()) {
+            let message = format!("{} exists. Remove it, or give another folder", taken.display());
             return Err(Failure::new(Exit::Failed, "not-empty", message));
         }
-        Some(_) => {}
-        None => extract::check_target(to)?,
+    } else {
+        extract::check_target(to)?;
     }
     let folder =
         to.to_str().ok_or_else(|| usage("the name of the folder is not UTF-8".to_owned()))?;
