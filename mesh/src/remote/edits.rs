@@ -19,6 +19,7 @@ use std::path::{Component, Path, PathBuf};
 
 use hedgerow_core::service::containers::{Containers, EDITS, Seed};
 use hedgerow_sys::beneath::{Folder, Kind, Status};
+use hedgerow_sys::database;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -54,6 +55,9 @@ pub(crate) enum Answer {
         listing_bytes: Option<u64>,
         #[serde(default)]
         gaps: Gaps,
+        /// Whether the board knows [`Change::is_of_database`].
+        #[serde(default)]
+        knows_databases: bool,
     },
 }
 
@@ -116,6 +120,9 @@ pub(crate) struct Change {
     /// Whether another change makes the folder above it. A file or a link may still be in that place.
     #[serde(default)]
     pub(crate) is_in_new_folder: bool,
+    /// Whether it is one of the files of a database. They all have a change, and are replaced together.
+    #[serde(default)]
+    pub(crate) is_of_database: bool,
 }
 
 /// What the volume has at the path of a change.
@@ -179,7 +186,7 @@ impl Entry {
 
 impl Change {
     pub(crate) fn new(new: Entry, known: Vec<Entry>) -> Self {
-        Self { new, known, names: 0, is_in_new_folder: false }
+        Self { new, known, names: 0, is_in_new_folder: false, is_of_database: false }
     }
 
     /// False: the service may have put a file or a link in the place of a folder that this edit needs.
@@ -201,12 +208,26 @@ impl Change {
             it.is_like(&live, || read.get_or_init(|| hash((volume, name), &found?)).clone())
         };
         let names = || volume.folder(name).and_then(|it| it.list()).map(Iterator::count).ok();
+
+        // The sender could not know that this is a database, for example because its own file is gone.
+        let has_unknown_commits = || {
+            let [journal, _, wal] = database::sidecars(name);
+            let has_content = |path| volume.status(path).is_ok_and(|it| it.is_file() && it.len > 0);
+            live.form == Form::File
+                && !self.is_of_database
+                && (has_content(journal) || has_content(wal))
+        };
+
         // An edit may keep the size and the time, so the time does not prove that it has arrived.
         if is(&Entry { modified: None, ..self.new.clone() }) {
             Live::AsNew
         } else if self.known.iter().any(is)
             && (live.form != Form::Folder || names() == Some(self.names))
+            && !has_unknown_commits()
         {
+            Live::AsKnown
+        } else if self.is_of_database && live.len == Some(0) {
+            // A mere query creates an empty WAL.
             Live::AsKnown
         } else {
             Live::Other

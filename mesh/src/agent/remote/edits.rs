@@ -29,8 +29,12 @@ pub(super) async fn compare(task: &ServiceTask, client: &Client, pipe: Pipe<'_>)
         let sized = |file: std::fs::File| file.metadata().map(|it| (file, it.len()));
         let listing = volume.listing().map(sized).transpose()?;
         let listing_bytes = listing.as_ref().map(|(_, bytes)| *bytes);
-        let answer =
-            Answer::Volume { version: volume.version(), listing_bytes, gaps: volume.gaps() };
+        let answer = Answer::Volume {
+            version: volume.version(),
+            listing_bytes,
+            gaps: volume.gaps(),
+            knows_databases: true,
+        };
         std::io::Result::Ok((answer, Some((Arc::new(volume.files), listing))))
     });
     let (answer, found) = pipe.keep_alive(opened).await??.map_err(failed)?;

@@ -5,6 +5,7 @@
 
 mod compare;
 mod confirm;
+mod databases;
 mod fetched;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -200,9 +201,9 @@ impl Edits<'_> {
         if let Err(error) = it.tree.top().and_then(|top| it.tree.walk(&top).map(drop)) {
             return Ok(self.skip(it, &format!("this user cannot read it ({error})")));
         }
-        let (channel, board, version, stored) = match self.ask(it.volume).await? {
-            Ok((channel, board, Answer::Volume { version, .. }, stored)) => {
-                (channel, board, version, stored)
+        let (channel, board, version, stored, knows_databases) = match self.ask(it.volume).await? {
+            Ok((channel, board, Answer::Volume { version, knows_databases, .. }, stored)) => {
+                (channel, board, version, stored, knows_databases)
             }
             Ok((.., Answer::NoVolume, _)) => return Ok(it.listing),
             Ok((_, board, ..)) => {
@@ -221,6 +222,9 @@ impl Edits<'_> {
         let live =
             live.map_err(|error| Error::Refused(crate::orders::states::of_board(&board, error)))?;
         drop((step, channel));
+        if !knows_databases {
+            databases::refuse_conflict(&board.name, &compared.changes, &live)?;
+        }
         let skipped = self.judge(&it, &compared, &live)?;
         let is_edit = |(change, live): &(&Change, &Live)| {
             !skipped.contains(&change.new.name)
@@ -389,7 +393,7 @@ impl Edits<'_> {
     ) -> Result<BTreeSet<PathBuf>> {
         let all = compared.changes.iter().zip(live).filter(|(_, live)| **live != Live::AsNew);
         let (removed, others): (Vec<_>, Vec<_>) =
-            all.partition(|(it, _)| it.new.form == Form::Missing);
+            all.partition(|(it, _)| it.new.form == Form::Missing && !it.is_of_database);
         let both =
             others.iter().filter(|(_, live)| **live == Live::Other).map(|(it, _)| &*it.new.name);
         if both.clone().next().is_some() {

@@ -97,3 +97,28 @@ fn a_database_is_restored_and_copied_with_its_wal_while_its_container_is_stopped
     assert_eq!(copy().code, Some(0));
     assert_eq!(shop.rows(), "1 ok");
 }
+
+#[test]
+fn an_edit_conflicts_with_commits_that_are_only_in_the_wal() {
+    let Some(shop) = Shop::new() else { return };
+    let run = |options: &[&str]| shop.shells.try_run("shop", &APP, options);
+    assert_eq!(shop.rows(), "1 ok");
+    shop.edit("update t set v = 2");
+    run(&[]).json();
+    assert_eq!(shop.query("select v from t"), "2");
+
+    shop.insert(300);
+    shop.edit("insert into t values (randomblob(9000))");
+
+    assert!(run(&[]).failure(1, "leaves-data").contains("app.db-wal"));
+    assert_eq!(shop.rows(), "301 ok");
+
+    run(&["--set-aside"]).json();
+    assert_eq!(shop.rows(), "2 ok");
+
+    // Neither does a removal take the file away from under its WAL.
+    shop.insert(5);
+    fs::rename(&shop.original, shop.original.with_file_name("other.db")).unwrap();
+    run(&[]).json();
+    assert_eq!(shop.rows(), "7 ok");
+}

@@ -108,6 +108,10 @@ pub(super) fn compare(tree: &Tree, base: Base, now: u64) -> io::Result<Compared>
             changes.push(Change::new(Entry { sent_at: now, ..new }, known));
         }
     }
+    // Beside a single mounted file, no other one is in the volume.
+    if tree.file.is_none() {
+        changes = super::databases::complete(&top, changes)?;
+    }
     count_names(&mut changes);
     mark_new_folders(&mut changes);
     Ok(Compared { changes, unchanged: unchanged.finish()?, has_files })

@@ -14,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use hedgerow_core::service::containers::{Containers, VOLUMES};
 use hedgerow_images::ImageError;
 use hedgerow_sys::beneath::{Folder, Status};
+use hedgerow_sys::database::sidecars;
 use serde::{Deserialize, Serialize};
 
 use super::{MARKERS, Volumes, is_empty};
@@ -219,7 +220,16 @@ impl Editable {
 
     /// Saves what older states need of the files.
     fn secure(&self, changes: &[Change]) -> io::Result<()> {
-        self.volumes.before_changes(changes.iter().map(|it| self.in_state(&it.new.name)))
+        let names =
+            changes.iter().flat_map(|it| self.sidecars(&it.new.name).chain([it.new.name.clone()]));
+        self.volumes.before_changes(names.map(|name| self.in_state(&name)))
+    }
+
+    /// The sidecars that the volume has beside a file.
+    fn sidecars(&self, name: &Path) -> impl Iterator<Item = PathBuf> {
+        sidecars(name)
+            .into_iter()
+            .filter(|it| self.files.status(it).is_ok_and(|status| status.is_file()))
     }
 
     /// Undoes the versions after `wanted`. False: the volume has not had that one.
@@ -257,12 +267,14 @@ impl Editable {
         let files = undo.make_folders(FILES, 0o700)?;
         let (mut lines, mut left) = (Lines::new(undo.create(CHANGES, 0o600)?)?, UNDO_BYTES_MAX);
         let (mut undone, mut lasting) = (Vec::new(), Vec::new());
-        for Change { new, is_in_new_folder, .. } in changes {
+        for Change { new, is_in_new_folder, is_of_database, .. } in changes {
             let (name, found) = (&new.name, self.files.status(&new.name).ok());
             let mut old = Entry::missing(name);
             let rest = left.checked_sub(found.map_or(0, |it| it.len.max(4096)));
             // No undo brings back the file or link that has to make way for a folder.
             let rest = rest.filter(|_| *is_in_new_folder || self.obstacle(name).is_none());
+            // An undo takes single files back, so it could mix two versions of a database.
+            let rest = rest.filter(|_| !is_of_database);
             undone.push(rest.is_some() && new.form != Form::Missing);
             let Some(rest) = rest else {
                 lasting.push(new);
@@ -318,7 +330,12 @@ impl Editable {
                     if let Some(old) = old.filter(|it| it.is_file() && new.is_file()) {
                         adopt_rights(&files, name, (&old, &new))?;
                     }
-                    let is_kept = live != Live::AsNew && !is_disposable(at, live);
+                    let is_kept =
+                        change.is_of_database || live != Live::AsNew && !is_disposable(at, live);
+                    if change.is_of_database || live == Live::Other {
+                        // The new sidecars follow their database.
+                        self.sidecars(name).try_for_each(|sidecar| self.keep(records, &sidecar))?;
+                    }
                     if old.is_some_and(|it| it.is_folder()) {
                         self.volumes.before_change(self.in_state(name))?;
                     }
