@@ -27,7 +27,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::compare::{Base, Compared};
 pub(in crate::orders) use self::confirm::{confirm, warn_of_gaps};
-use super::listing::{Listing, Tree};
+use super::listing::{Checkout, Listing, Tree};
 use super::origin;
 use crate::orders::left_behind::volumes_of;
 use crate::orders::resume::Resumed;
@@ -114,6 +114,8 @@ pub(in crate::orders) async fn add(
         listing.is_kept = was_kept || edits.keeps_data(volume) && listing != Listing::default();
         if listing.is_kept {
             listing.texts = tree.texts(&listing, paths.len());
+            let known = before.as_ref().map(|before| before.checkout.clone());
+            listing.checkout = known.unwrap_or_else(|| Some(Checkout::of(path)));
             edits.all.files.retain(|name, _| name.split('/').next() != Some(volume));
             match edits.is_new(volume) {
                 true if resumed.volumes().contains(volume) => {
@@ -217,7 +219,8 @@ impl Edits<'_> {
         let (tree, step) =
             (it.tree.clone(), self.orders.step(Progress::Began(&format!("comparing {folder}"))));
         let compared = on_thread(move || compare::compare(&tree, base?, unix_now()));
-        let compared = compared.await.map_err(Error::Refused)?.map_err(unsent)?;
+        let mut compared = compared.await.map_err(Error::Refused)?.map_err(unsent)?;
+        let has_all_files = self.check_checkout(&it, &mut compared).map_err(unsent)?;
         let live = compare_live(Pipe::of_asker(&channel), &compared.changes).await;
         let live =
             live.map_err(|error| Error::Refused(crate::orders::states::of_board(&board, error)))?;
@@ -250,9 +253,46 @@ impl Edits<'_> {
             };
             self.all.seeds.insert(key_of(it.volume), seed);
         }
+        // An order without edits stays the same revision, from whichever checkout it comes.
+        if has_all_files && !edited.is_empty() {
+            it.listing.checkout = Some(Checkout::of(it.path));
+        } else if !has_all_files && (!edited.is_empty() || it.listing.checkout.is_none()) {
+            it.listing.checkout = Some(Checkout::SEVERAL);
+        }
         self.explain_edits(&it, &edited);
         it.listing.edited = self.orders.is_preview().then_some(edited);
         Ok(it.listing)
+    }
+
+    /// Another checkout may lack files that nobody has removed, such as the uploads that Git ignores. Returns false if
+    /// such files stay in the volume.
+    fn check_checkout(&self, it: &Mounted<'_>, compared: &mut Compared) -> io::Result<bool> {
+        let is_same = match &it.listing.checkout {
+            Some(checkout) => *checkout == Checkout::of(it.path),
+            None => self.had_path(it),
+        };
+        if is_same || self.run.set_aside {
+            return Ok(true);
+        }
+
+        let absent = compared.keep_absent_files()?;
+        if !absent.is_empty() {
+            self.orders.warn_of_unsent(format!(
+                "these files are missing here, but stay in the volume {}, because they came from another checkout: {}. \
+                 To remove them, add `--set-aside`",
+                it.volume,
+                self.name_some(it, absent.iter().map(PathBuf::as_path))
+            ));
+        }
+        Ok(absent.is_empty())
+    }
+
+    /// Whether the present revision has read this folder at the same path, as far as it tells.
+    fn had_path(&self, it: &Mounted<'_>) -> bool {
+        let earlier = self.current.and_then(|Revision { written, .. }| {
+            Some(written.computer.folder.as_ref()?.join(written.imports.get(it.volume)?))
+        });
+        earlier.is_none_or(|path| Checkout::of(&path) == Checkout::of(it.path))
     }
 
     /// As [`Self::explain_edits`], for a folder whose texts travel in the order.

@@ -39,6 +39,26 @@ pub(in crate::orders) struct Listing {
     pub(in crate::orders) edited: Option<BTreeSet<String>>,
     /// Whether the volume keeps its data. If not, each order replaces it.
     pub(in crate::orders) is_kept: bool,
+    /// The folder that has had all files which the volume has got. Only there is a missing file a removal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::orders) checkout: Option<Checkout>,
+}
+
+/// A fingerprint of a computer and of a path on it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::orders) struct Checkout(String);
+
+impl Checkout {
+    /// No single folder has had all files.
+    pub(super) const SEVERAL: Self = Self(String::new());
+
+    pub(super) fn of(path: &Path) -> Self {
+        let real = Resolution::of(path).map_or_else(|_| path.to_owned(), |found| found.real);
+        let system = rustix::system::uname();
+        Self(fingerprint(
+            &[system.nodename().to_bytes(), real.as_os_str().as_encoded_bytes()].concat(),
+        ))
+    }
 }
 
 /// A mounted file or folder on this computer.

@@ -312,3 +312,30 @@ fn a_start_waits_for_a_copy_into_the_stopped_service() {
     home.shells.kill_active("home");
     assert_eq!(home.inside("cat a b"), "copied copied ");
 }
+
+#[test]
+fn files_that_another_checkout_lacks_stay_until_their_removal_is_confirmed() {
+    let Some(home) = Home::new(1, &["main.yaml", "uploads/photo"]) else { return };
+    let clone = home.shells.folder("clone/home");
+    fs::rename(home.shells.path("home"), &clone).unwrap();
+    fs::remove_dir_all(clone.join("config/uploads")).unwrap();
+    let run = |options: &[&str]| {
+        let ran = home.shells.try_run("clone/home", &APP, options);
+        assert_eq!(ran.code, Some(0), "{ran:?}");
+        ran.out + &ran.err
+    };
+
+    for text in ["second ", "third "] {
+        fs::write(clone.join("config/main.yaml"), text).unwrap();
+        assert!(run(&[]).contains("uploads/photo"));
+        assert_eq!(home.inside("cat main.yaml uploads/photo"), format!("{text}first "));
+    }
+
+    run(&["--set-aside"]);
+    assert_eq!(home.inside("ls"), "db\nmain.yaml\n");
+
+    // This checkout has had all files now.
+    fs::remove_file(clone.join("config/main.yaml")).unwrap();
+    run(&[]);
+    assert_eq!(home.inside("ls"), "db\n");
+}

@@ -136,6 +136,23 @@ fn mark_new_folders(changes: &mut [Change]) {
 }
 
 impl Compared {
+    /// Takes back the removals of files that this folder is not known to have had. They stay in the listing, so that
+    /// a later command can still remove them. Returns their names.
+    pub(super) fn keep_absent_files(&mut self) -> io::Result<Vec<PathBuf>> {
+        let is_absent = |change: &mut Change| {
+            let was_fetched = change.known.len() > 1;
+            change.new.form == Form::Missing && !was_fetched && !change.is_of_database
+        };
+        let absent: Vec<Entry> =
+            self.changes.extract_if(.., is_absent).flat_map(|it| it.known).collect();
+        count_names(&mut self.changes);
+
+        self.unchanged.rewind()?;
+        self.unchanged =
+            edits::merge_listing(&self.unchanged, absent.iter(), tempfile::tempfile()?)?;
+        Ok(absent.into_iter().map(|entry| entry.name).collect())
+    }
+
     /// Writes the archive. The removals in `skipped` change only the listing.
     pub(super) fn pack(
         mut self,
