@@ -1,5 +1,6 @@
 //! Queues: messages that stay on the disk of their sender until a receiver has acknowledged them.
 
+mod ids;
 pub(crate) mod outbox;
 mod sender;
 
@@ -119,10 +120,13 @@ impl<T> Queue<T> {
     /// # Errors
     /// [`MeshError::InUse`]: this board has a receiver already.
     pub fn receive(&self) -> Result<Receiver<T>, MeshError> {
-        let Sender { client, name, me, .. } = &*self.sender;
+        let Sender { client, name, me, folder, .. } = &*self.sender;
         let requests =
             Requests::new(client, name).ok_or_else(|| MeshError::InUse(self.name().to_owned()))?;
-        client.application.change_meta(*me, |meta| drop(meta.insert(name.clone(), String::new())));
+        ids::start_serving(client, name, folder);
+        client
+            .application
+            .change_meta(*me, |meta| drop(meta.insert(name.clone(), ids::RESERVES_IDS.to_owned())));
         Ok(Receiver { queue: self.clone(), requests })
     }
 
@@ -203,5 +207,37 @@ impl<T> fmt::Debug for Queue<T> {
 impl<T> fmt::Debug for Receiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Receiver({})", self.queue.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::Meshes;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn ids_keep_rising_when_the_disk_and_the_clock_of_a_sender_go_back() {
+        let mut meshes = Meshes::builder(2).start().await.unwrap();
+        let mut batches = meshes[0].queue::<u32>("q").unwrap().receive().unwrap();
+        let mut next_id = async |sensor: &Mesh| {
+            sensor.queue::<u32>("q").unwrap().send(&1).await.unwrap();
+            let batch = batches.next().await.unwrap();
+            let id = batch.messages()[0].id;
+            batch.ack();
+            while sensor.queue::<u32>("q").unwrap().pending_bytes().await.unwrap() > 0 {}
+            id
+        };
+
+        // The name of this segment stands for the later time from which the sensor goes back.
+        let folder = meshes[1].home.join(HOSTED).join(PREFIX).join("q");
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join((2 * outbox::id_of_clock()).to_string()), "").unwrap();
+        let before = next_id(&meshes[1]).await;
+
+        meshes.restart(1).await.unwrap();
+        fs::remove_dir_all(folder).unwrap();
+        assert!(next_id(&meshes[1]).await > before);
     }
 }

@@ -7,12 +7,15 @@
 //!
 //! Damage costs only its lines. A process never appends to the segment of an earlier one, whose end may be torn. The file
 //! `sent` is one line with a [`Position`]. It is not synced: its loss only causes repeats.
+//!
+//! The stored ids come from this disk and this clock, so a segment gets its [final ids](super::ids) before its first
+//! delivery. The file `numbered` is one line with the last such segment and its first final id.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use hedgerow_sys::clock::unix_now;
@@ -26,6 +29,7 @@ pub(super) type Record = (u64, String);
 pub(super) type Position = (u64, u64);
 
 const SENT: &str = "sent";
+const NUMBERED: &str = "numbered";
 const BLOCK_BYTES: usize = 512;
 const UNREADABLE_MAX: Duration = Duration::from_secs(60);
 const LINE_OVERHEAD_BYTES: usize = 35;
@@ -33,7 +37,7 @@ const LINE_OVERHEAD_BYTES: usize = 35;
 const BATCH_BYTES: usize = VALUE_BYTES_MAX + LINE_OVERHEAD_BYTES;
 const SEGMENT_BYTES: u64 = if cfg!(test) { 100 } else { 1 << 20 };
 /// More ids than a segment has.
-const SEGMENT_IDS: u64 = 1 << 16;
+pub(super) const SEGMENT_IDS: u64 = 1 << 16;
 /// Ids also follow the clock, so they still rise after the loss of the folder. They stay exact as JSON numbers.
 const IDS_PER_SECOND: u64 = 1_000_000;
 
@@ -45,8 +49,16 @@ pub(crate) struct Outbox {
     /// The segment that takes new messages.
     open: Option<(u64, File)>,
     sent: Position,
+    numbered: Numbered,
     next_id: u64,
     unreadable_since: Option<Instant>,
+}
+
+/// The last segment that has got its final ids.
+#[derive(Clone, Copy, Debug)]
+struct Numbered {
+    segment: u64,
+    first_id: u64,
 }
 
 impl Outbox {
@@ -59,19 +71,53 @@ impl Outbox {
                 segments.insert(first, entry.metadata()?.len());
             }
         }
-        let sent = fs::read(folder.join(SENT)).ok().and_then(|line| decode(&line));
-        let sent: Option<Position> =
-            sent.and_then(|(segment, offset)| Some((segment, offset.parse().ok()?)));
-        let newest = segments.keys().copied().chain(sent.map(|it| it.0)).max().unwrap_or(0);
-        let next_id = newest.saturating_add(SEGMENT_IDS).max(unix_now() * IDS_PER_SECOND);
-        Ok(Self {
-            folder,
-            segments,
-            open: None,
-            sent: sent.unwrap_or_default(),
-            next_id,
-            unreadable_since: None,
-        })
+        let sent = read_pair(&folder.join(SENT)).unwrap_or_default();
+        let numbered = read_pair(&folder.join(NUMBERED));
+
+        // A segment gets other ids only when all earlier ones are acknowledged.
+        let renumbered = numbered.filter(|(segment, first_id)| segment != first_id);
+        let sent = renumbered.map_or(sent, |(segment, _)| sent.max((segment, 0)));
+        let newest = segments.keys().copied().fold(sent.0, u64::max);
+        let next_id = newest.saturating_add(SEGMENT_IDS).max(id_of_clock());
+
+        // An earlier release may have delivered messages with their stored ids.
+        // After damage, the messages get new ids: a repeat is better than a loss.
+        let last_final = if folder.join(NUMBERED).try_exists()? { 0 } else { newest };
+        let (segment, first_id) = numbered.unwrap_or((last_final, last_final));
+        let numbered = Numbered { segment, first_id };
+        Ok(Self { folder, segments, open: None, sent, numbered, next_id, unreadable_since: None })
+    }
+
+    /// The lowest first id that this segment may get. None: it has its final ids.
+    pub(super) fn needs_ids(&self, segment: u64) -> Option<u64> {
+        let after_last = self.numbered.first_id.saturating_add(SEGMENT_IDS);
+        (segment > self.numbered.segment)
+            .then(|| after_last.max(segment.saturating_add(1)).max(id_of_clock()))
+    }
+
+    pub(super) fn set_first_id(&mut self, segment: u64, first_id: u64) {
+        // The call of a cancelled attempt may come late.
+        if segment <= self.numbered.segment {
+            return;
+        }
+        self.numbered = Numbered { segment, first_id };
+        // A full disk must not stop the queue.
+        if let Err(error) = self.store_numbered() {
+            tracing::warn!(%error, "after a crash, a queue may repeat messages with new ids");
+        }
+    }
+
+    /// What is added to the stored ids of a segment that has its final ids.
+    pub(super) fn id_offset(&self) -> u64 {
+        self.numbered.first_id.saturating_sub(self.numbered.segment)
+    }
+
+    fn store_numbered(&self) -> io::Result<()> {
+        let Numbered { segment, first_id } = self.numbered;
+        write_durably(
+            &self.folder.join(NUMBERED),
+            encode(segment, &first_id.to_string()).as_bytes(),
+        )
     }
 
     pub(super) fn pending_bytes(&self) -> u64 {
@@ -172,6 +218,10 @@ impl Outbox {
         // Each failed write on a full disk would otherwise leave a file.
         let empty = self.segments.last_key_value().filter(|it| *it.1 == 0).map(|it| *it.0);
         fs::create_dir_all(&self.folder)?;
+        if !self.folder.join(NUMBERED).exists() {
+            // Otherwise the next process would take the new segment for one of an earlier release.
+            self.store_numbered()?;
+        }
         let file = File::create(self.path(self.next_id))?;
         // The three folders between the segment and the data folder may be new, too.
         self.path(self.next_id).ancestors().take(4).try_for_each(sync_folder)?;
@@ -187,6 +237,16 @@ impl Outbox {
     fn path(&self, first: u64) -> PathBuf {
         self.folder.join(first.to_string())
     }
+}
+
+/// The lowest id that this clock allows now.
+pub(super) fn id_of_clock() -> u64 {
+    unix_now() * IDS_PER_SECOND
+}
+
+fn read_pair(path: &Path) -> Option<(u64, u64)> {
+    let (first, second) = decode(&fs::read(path).ok()?)?;
+    Some((first, second.parse().ok()?))
 }
 
 fn encode(id: u64, json: &str) -> String {
@@ -230,6 +290,36 @@ mod tests {
         fs::remove_file(&paths[0]).unwrap();
         File::options().write(true).open(&paths[1]).unwrap().set_len(50).unwrap();
         assert!(drain(&mut outbox).iter().map(|it| &it.1).eq(["4", "7"]));
+    }
+
+    #[test]
+    fn a_repeat_keeps_its_id_across_a_restart_and_an_upgrade() {
+        let top = hedgerow_testkit::temp_dir();
+        let open = || Outbox::open(top.path().join("a/b/c")).unwrap();
+        let append = || assert!(open().append(&["1".to_owned()], u64::MAX).unwrap());
+        let next_segment = || open().next_batch().unwrap().unwrap().1.0;
+
+        // Two segments of an earlier release keep their ids, and the third one gets new ids.
+        append();
+        append();
+        fs::remove_file(open().folder.join(NUMBERED)).unwrap();
+        append();
+        for _ in 0..2 {
+            let (_, end) = open().next_batch().unwrap().unwrap();
+            assert_eq!((open().needs_ids(end.0), open().id_offset()), (None, 0));
+            open().acknowledge(end).unwrap();
+        }
+        let segment = next_segment();
+        assert!(open().needs_ids(segment) > Some(segment));
+        open().set_first_id(segment, 2 * segment);
+
+        // A power cut loses the position.
+        fs::remove_file(open().folder.join(SENT)).unwrap();
+        assert_eq!(next_segment(), segment);
+        assert_eq!((open().needs_ids(segment), open().id_offset()), (None, segment));
+
+        fs::write(open().folder.join(NUMBERED), "damaged").unwrap();
+        assert!(open().needs_ids(segment).is_some());
     }
 
     #[test]

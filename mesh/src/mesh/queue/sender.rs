@@ -11,6 +11,7 @@ use hedgerow_sys::tasks::spawn_blocking;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::ids;
 use super::outbox::{Outbox, Record};
 use crate::agent::Client;
 use crate::agent::application::Board;
@@ -33,7 +34,7 @@ pub(super) struct Sender {
     /// The name of the call. Receivers have it as a key in their metadata.
     pub(super) name: String,
     pub(super) capacity: AtomicU64,
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
     outbox: Mutex<Option<Outbox>>,
     appended: Notify,
 }
@@ -91,7 +92,7 @@ impl Sender {
                     self.appended.notified().await;
                     return Ok(());
                 };
-                self.deliver(&records, &mut receiver).await;
+                self.deliver(&records, end.0, &mut receiver).await;
                 self.with_outbox(move |it| it.acknowledge(end)).await
             };
             let result = sent.await;
@@ -107,8 +108,40 @@ impl Sender {
         }
     }
 
+    /// One attempt to deliver records of this segment.
+    async fn send(
+        self: &Arc<Self>,
+        records: &[Record],
+        segment: u64,
+        to: NodeId,
+    ) -> Result<(), MeshError> {
+        if let Some(lowest) = self.with_outbox(move |outbox| Ok(outbox.needs_ids(segment))).await? {
+            let first_id = self.reserve_ids(lowest, to).await?.max(lowest);
+            let number = move |outbox: &mut Outbox| {
+                outbox.set_first_id(segment, first_id);
+                Ok(())
+            };
+            self.with_outbox(number).await?;
+        }
+
+        let offset = self.with_outbox(|outbox| Ok(outbox.id_offset())).await?;
+        let records: Vec<_> =
+            records.iter().map(|(id, json)| (id.saturating_add(offset), json)).collect();
+        call(&self.client, (Target::Board(to), &self.name), &records, ACK_TIMEOUT, false).await
+    }
+
+    async fn reserve_ids(&self, lowest: u64, receiver: NodeId) -> Result<u64, MeshError> {
+        let is_older_release =
+            |board: &Board| board.meta.get(&self.name).is_some_and(String::is_empty);
+        if self.client.application.boards.borrow().get(&receiver).is_some_and(is_older_release) {
+            return Ok(lowest);
+        }
+        let name = ids::call_name(&self.name);
+        call(&self.client, (Target::Board(receiver), &name), &lowest, ACK_TIMEOUT, false).await
+    }
+
     /// Begins with `receiver`, and leaves there the board that has acknowledged.
-    async fn deliver(&self, records: &[Record], receiver: &mut NodeId) {
+    async fn deliver(self: &Arc<Self>, records: &[Record], segment: u64, receiver: &mut NodeId) {
         let (mut boards, mut delay) = (self.client.application.boards.subscribe(), RETRY_MIN);
         let receives = |it: &Board| it.is_up && it.meta.contains_key(&self.name);
         let mut has_failed = false;
@@ -125,7 +158,7 @@ impl Sender {
                 sleep(LAST_ACK).await;
             };
             tokio::select! {
-                result = call(&self.client, (Target::Board(*receiver), &self.name), records, ACK_TIMEOUT, false) => match result {
+                result = self.send(records, segment, *receiver) => match result {
                     Ok(()) => return,
                     Err(error) => tracing::debug!(%error, "a batch is sent again"),
                 },
