@@ -11,6 +11,7 @@ use rustix::termios::{LocalModes, tcgetattr};
 use zeroize::Zeroizing;
 
 const FILE_BYTES_MAX: usize = 4096;
+const COMMENT_MARKS: [&str; 3] = ["#", ";", "//"];
 /// Editors on Windows put this before the first line, and do not show it.
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
@@ -19,13 +20,33 @@ pub(crate) type Passphrase = Zeroizing<String>;
 
 /// The first line of a file. It may be empty.
 pub(crate) fn read(path: &Path) -> io::Result<Passphrase> {
+    Ok(Zeroizing::new(read_text(path)?.lines().next().unwrap_or_default().to_owned()))
+}
+
+/// As [`read`], for something new. The file may be a pipe, so it is read once.
+pub(crate) fn read_new(path: &Path) -> io::Result<Passphrase> {
+    let text = read_text(path)?;
+    let mut lines = text.lines();
+    let first = lines.next().unwrap_or_default();
+
+    // A passphrase may begin with such a character, so a single line is never a comment.
+    let is_comment = COMMENT_MARKS.iter().any(|mark| first.trim_start().starts_with(mark));
+    if is_comment && lines.any(|line| !line.trim().is_empty()) {
+        return Err(io::Error::other(
+            "its first line looks like a comment, but would become the passphrase. Leave only the passphrase in the file. \
+             If you have used this file before, that first line is the passphrase",
+        ));
+    }
+    Ok(Zeroizing::new(first.to_owned()))
+}
+
+fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX + 1));
     if File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text)? > FILE_BYTES_MAX
     {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text);
-    Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+    Ok(Zeroizing::new(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text).to_owned()))
 }
 
 /// The sentence for a file from which [`read`] gets nothing.
@@ -71,5 +92,25 @@ pub(crate) fn ask_new(question: &str) -> Result<Passphrase, String> {
     match passphrase == ask("Repeat the passphrase")? {
         true => Ok(passphrase),
         false => Err("the two passphrases differ; try again".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_comment_opens_an_old_backup_but_becomes_no_new_passphrase() {
+        let folder = hedgerow_testkit::temp_dir();
+        let path = folder.path().join("phrase");
+        for (text, first, is_accepted) in [
+            ("\u{feff}# nightly\r\n\r\nsecret\r\n", "# nightly", false),
+            ("#secret\n\n", "#secret", true),
+            ("secret\n# nightly\n", "secret", true),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(*read(&path).unwrap(), first);
+            assert_eq!(read_new(&path).is_ok_and(|new| *new == first), is_accepted, "{text}");
+        }
     }
 }

@@ -290,16 +290,19 @@ fn no_backups(target: &Target) -> Failure {
 fn old_passphrase(file: Option<&Path>, dir: &Path) -> Outcome<Passphrase> {
     file.map_or_else(
         || passphrase::ask(&format!("Passphrase for {dir:?}")).map_err(passphrase_failure),
-        read,
+        |file| check_read(file, passphrase::read(file)),
     )
 }
 
 fn new_passphrase(file: Option<&Path>, question: &str) -> Outcome<Passphrase> {
-    file.map_or_else(|| passphrase::ask_new(question).map_err(passphrase_failure), read)
+    file.map_or_else(
+        || passphrase::ask_new(question).map_err(passphrase_failure),
+        |file| check_read(file, passphrase::read_new(file)),
+    )
 }
 
-fn read(file: &Path) -> Outcome<Passphrase> {
-    match passphrase::read(file) {
+fn check_read(file: &Path, read: std::io::Result<Passphrase>) -> Outcome<Passphrase> {
+    match read {
         Ok(line) if line.is_empty() => Err(passphrase_failure(passphrase::missing_in(file))),
         read => read.map_err(|error| {
             passphrase_failure(format!("cannot read {}: {error}", file.display()))

@@ -84,6 +84,10 @@ impl Keyring {
             self.passphrase.replace(Some(passphrase));
         }
         self.refuse_empty_file(self.passphrase.borrow().as_ref())?;
+        // A pipe cannot be read again.
+        if let Some(file) = self.passphrase_file.as_deref().filter(|file| file.is_file()) {
+            passphrase::read_new(file).map_err(fault("use", file))?;
+        }
         let stored = Stored::new(self.passphrase.borrow().as_ref().map(|it| it.as_str()))?;
         if !self.folder.exists() {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
