@@ -52,7 +52,8 @@ impl Setup<'_> {
         let criu = self.memory.map(|memory| memory.settings(&runc)).transpose();
         let environment = Environment {
             criu: criu?,
-            root: &root,
+            // runc refuses a root with a link in its path, and the data folder may be one.
+            root: &root::path(&fs::canonicalize(&runc.bundle)?),
             mounts: &mounts,
             network: self.router.namespace_of(&container.name).map(Namespace::path),
             names: [

@@ -140,3 +140,14 @@ fn a_service_keeps_the_real_socket_of_docker() {
     assert_eq!(run(&["--dry-run"])["change"], "unchanged");
     assert_eq!(kind(run(&["--dry-run", "--env", "CHANGED=1"])), "board");
 }
+
+#[test]
+fn containers_start_if_the_data_folder_is_a_link() {
+    let boot = r#"home=$HEDGEROW_HOME; for word; do [ "$last" != --home ] || home=$word; last=$word; done
+                  mv "$home" "$home-ssd"; ln -s "$home-ssd" "$home""#;
+    let Some(shells) = Shells::new(1, boot) else { return };
+    assert!(shells.boards[0].home.is_symlink());
+
+    shells.try_run("shop", &[("app", "'named:/data'", "")], &[]).json();
+    assert_eq!(shells.inside("app", "echo kept > /data/note; cat /data/note"), "kept\n");
+}
