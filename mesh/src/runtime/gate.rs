@@ -52,8 +52,7 @@ pub(super) fn on_trial(
     guard: &Path,
     run: impl FnOnce() -> Result<Exit, NotRun>,
 ) -> Result<Exit, NotRun> {
-    // An earlier trial may have left its result. The start reports an error of this file.
-    let _ = trial::end(guard);
+    trial::reset(guard);
 
     let (sender, started) = oneshot::channel();
     thread.gate.set(Some(sender));
@@ -155,6 +154,8 @@ impl Gate<'_> {
         let _ = self.reports.blocking_send((self.job.instance.clone(), started));
         let shared = self.shared;
         if wait_for_node(shared, ended, || self.keep_closed()) {
+            // Clients must not meet a refusal. The store repeats this later, and reports an error.
+            let _ = trial::end(self.guard);
             self.barrier.open();
             Superseded::Trial.withdraw(&self.job.folder);
         }

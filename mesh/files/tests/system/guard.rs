@@ -111,6 +111,12 @@ fn a_trial_is_refused_each_change_that_would_cost_the_old_data() {
 
         assert_eq!(change(&served.path("db")).unwrap_err().kind(), ErrorKind::StorageFull);
         assert!(trial::is_out_of_space(&guard));
+
+        // Another program takes the reserve for a while.
+        fs::write(top.join("filler"), vec![1; 64 << 20]).unwrap_err();
+        let _ = volume.ingest(&guard);
+        fs::remove_file(top.join("filler")).unwrap();
+
         assert_eq!(capture(&served, &guard, &mut volume, 3), []);
         let state = &volume.kept()[&id(2)];
         let number = state.resolve(b"db").unwrap().unwrap();

@@ -40,10 +40,12 @@ pub(super) fn can_free(guard: &Path, mut bytes: u64) -> bool {
 
 /// The sizes of the files that can give way to the service of this guard. Only a guard itself removes its generations.
 pub(super) fn sizes(guard: &Path) -> impl Iterator<Item = u64> {
-    let of_neighbours = neighbours::evictable(guard).flat_map(|other| candidates(&other));
     let own = guard.is_dir().then(|| candidates(guard).chain(paths(guard)));
+    own.into_iter().flatten().map(|path| disk_bytes(&path)).chain(sizes_of_neighbours(guard))
+}
 
-    own.into_iter().flatten().chain(of_neighbours).map(|path| disk_bytes(&path))
+pub(super) fn sizes_of_neighbours(guard: &Path) -> impl Iterator<Item = u64> {
+    neighbours::evictable(guard).flat_map(|other| candidates(&other)).map(|path| disk_bytes(&path))
 }
 
 pub(crate) fn is_marked(guard: &Path) -> io::Result<bool> {

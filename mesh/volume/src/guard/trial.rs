@@ -26,21 +26,37 @@ pub fn is_out_of_space(guard: &Path) -> bool {
     fs::metadata(guard.join(MARK)).is_ok_and(|mark| mark.permissions().readonly())
 }
 
-pub(super) fn is_open(guard: &Path) -> bool {
+/// Forgets the refusal in an earlier trial. Its way back stays protected.
+pub fn reset(guard: &Path) {
+    // After an error, that refusal fails the next trial too.
+    let _ = fs::set_permissions(guard.join(MARK), Permissions::from_mode(0o600));
+}
+
+pub(crate) fn is_open(guard: &Path) -> bool {
     guard.join(MARK).exists()
 }
 
 /// What a guard knows about the trial in which it has started.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Trial {
+    /// The most that the index needs for what the trial can write.
+    index_bytes: u64,
     pub(super) saved_bytes: u64,
     pub(super) is_out_of_space: bool,
 }
 
 impl Trial {
-    /// The free space that the way back needs: it copies the saved bytes into the packs, and lists them in the index.
+    pub(super) fn new(free_bytes: u64) -> Self {
+        Self {
+            index_bytes: free_bytes / DATA_PER_INDEX_BYTE,
+            saved_bytes: 0,
+            is_out_of_space: false,
+        }
+    }
+
+    /// The free space that the way back needs: it copies the saved bytes into the packs, and indexes all changes.
     pub(super) fn reserved_bytes(&self) -> u64 {
-        self.saved_bytes + self.saved_bytes / SAVED_BYTES_PER_INDEX_BYTE + RESERVED_BYTES_MIN
+        self.saved_bytes + self.index_bytes + RESERVED_BYTES_MIN
     }
 
     pub(super) fn refuse(&mut self, guard: &Path) {
@@ -51,5 +67,5 @@ impl Trial {
 }
 
 const MARK: &str = "trial";
-const SAVED_BYTES_PER_INDEX_BYTE: u64 = 16;
+const DATA_PER_INDEX_BYTE: u64 = 32;
 const RESERVED_BYTES_MIN: u64 = crate::fold::STAGE_RESERVE_BYTES + (4 << 20);

@@ -62,7 +62,7 @@ impl Guard {
         });
         let (is_on, hot, old_sizes) = (folder.is_dir(), BTreeMap::new(), BTreeMap::new());
         let mut guard = Self {
-            trial: trial::is_open(&folder).then(Trial::default),
+            trial: trial::is_open(&folder).then(|| Trial::new(free_bytes(&folder))),
             folder,
             is_on,
             open: None,
@@ -209,11 +209,13 @@ impl Guard {
     /// Call this before the service takes `bytes` more of the disk. If they do not fit, its older states give way, then all
     /// that the guard has saved, and then the older states of its neighbours.
     pub fn leave_space(&mut self, bytes: u64) {
-        if self.lacking_bytes(bytes) == 0 || self.refuse_in_trial() {
+        if self.open_trial().is_some() {
+            if !self.take_from_neighbours(bytes) {
+                self.refuse_in_trial();
+            }
             return;
         }
 
-        // A trial that has just ended reserves no more space.
         let lacking = self.lacking_bytes(bytes);
         // A huge allocation that fails in any case must not cost a state.
         let is_hopeless =
@@ -233,12 +235,24 @@ impl Guard {
         if self.takes_space {
             self.give_up();
         }
-
-        let lacking = self.lacking_bytes(bytes);
-        if takes_blocks && lacking > 0 {
-            self.growth_bytes -=
-                neighbours::evict(&self.folder, lacking + EVICTION_BYTES).cast_signed();
+        if takes_blocks {
+            self.take_from_neighbours(bytes);
         }
+    }
+
+    /// Evicts the older states of other services if that lets `bytes` fit. Returns whether they fit.
+    fn take_from_neighbours(&mut self, bytes: u64) -> bool {
+        let lacking = self.lacking_bytes(bytes);
+        if lacking == 0 {
+            return true;
+        }
+        if self.trial.is_some() && evict::sizes_of_neighbours(&self.folder).sum::<u64>() < lacking {
+            return false;
+        }
+
+        let freed = neighbours::evict(&self.folder, lacking + EVICTION_BYTES);
+        self.growth_bytes -= freed.cast_signed();
+        freed >= lacking
     }
 
     /// How much [`Guard::leave_space`] would have to free.
@@ -301,7 +315,8 @@ impl Guard {
             // No state has this file.
             return Ok(());
         }
-        let fits = self.has_space(cold);
+        let fits = self.has_space(cold)
+            || self.open_trial().is_some() && self.take_from_neighbours(2 * cold * EXTENT);
         let open = self.open.as_mut().filter(|_| fits).ok_or(ErrorKind::QuotaExceeded)?;
 
         self.takes_space = true;

@@ -1,6 +1,7 @@
 //! The volume's side of the [guard].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::ops::Range;
 use std::path::Path;
 
@@ -37,6 +38,11 @@ impl Volume {
                     if let Some(id) = chunk_id(bytes) {
                         is_complete &= pack_hot(&mut self.packs, &*self.fs, &id, bytes)?;
                     }
+                }
+                if !saved.is_empty() && !is_complete && guard::trial::is_open(guard) {
+                    // Another program has taken the reserve of the trial. The guard keeps the bytes until they fit.
+                    let why = "the data from before the update must be copied back";
+                    return Err(io::Error::new(io::ErrorKind::StorageFull, why).into());
                 }
                 // A second save has newer bytes, so it cannot complete the first one.
                 if !(saved.is_empty() || is_complete) || hot.get(&extent.key())?.is_none() {
