@@ -10,7 +10,7 @@ use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 use crate::base::output::{Done, OrderResult};
-use crate::operations::{board_lookup, scheduled};
+use crate::operations::{board_lookup, scheduled, states};
 
 /// Drains a board, so that it hosts no service and does not vote. With `drained` false, undoes that.
 ///
@@ -146,12 +146,19 @@ pub(crate) async fn recover(
     dead: &[String],
     force: bool,
 ) -> Outcome<OrderResult<Done>> {
+    let age = match service.zip(from) {
+        Some((service, board)) => age_of_copy(context, service, board).await,
+        None => None,
+    };
     if !force {
         let message = "a recovery may lose changes that only the missing boards have, and if these \
                        boards are still running, a service may run twice. If you are sure that they \
                        are switched off or gone permanently, repeat the command with --force";
-        return Err(Failure::new(Exit::Usage, "not-forced", message.to_owned()));
+        let message = age.map_or_else(|| message.to_owned(), |age| format!("{message}. {age}"));
+        return Err(Failure::new(Exit::Usage, "not-forced", message));
     }
+    age.iter().for_each(|age| context.note(age));
+
     let (object, risk) = match (service, from) {
         (Some(service), Some(from)) => {
             let from = board_lookup::board(context, from).await?.node;
@@ -180,6 +187,23 @@ pub(crate) async fn recover(
         context.hint("; `{}` shows it", "status")
     );
     Ok(OrderResult { value: done, sentence })
+}
+
+/// A sentence about the newest state of a service on a board. None: that board names none.
+async fn age_of_copy(context: &Context, service: &ShortName, board: &str) -> Option<String> {
+    let board = board_lookup::board(context, board).await.ok()?;
+    let listed = states::ask(context, service).await.ok()?.base.states;
+    let newest = listed
+        .iter()
+        .filter(|state| state.node == board.node)
+        .filter_map(|state| state.at)
+        .max()?;
+
+    Some(format!(
+        "The newest state of {service} on {} is of {}. It may lack all later writes.",
+        board.name,
+        states::local(newest)
+    ))
 }
 
 /// Lets this board decide alone.
