@@ -11,6 +11,8 @@ pub mod links;
 pub mod members;
 pub(crate) mod order_id;
 pub mod power;
+#[doc(hidden)]
+pub mod rewinds;
 pub mod routes;
 pub mod scales;
 pub mod specs;

@@ -15,6 +15,7 @@ use hedgerow_core::base::extensions::{Extensions, Tag};
 use hedgerow_core::base::id::{CellId, Keypair, MeshId};
 use hedgerow_core::service::order::{Order, Pace, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::rewinds::Rewind;
 use hedgerow_core::state::table::{CheckpointId, Table};
 use hedgerow_core::trust::ticket::{Role, Ticket, TicketRequest};
 use serde::Serialize;
@@ -104,6 +105,10 @@ fn extensions_keep_their_bytes() {
     spec.later.extensions = Extensions::default();
     spec.later.extensions.set(Tag::optional(7), Some(vec![30, 0])).unwrap();
     golden.add("update_days", &spec);
+    let rewind = json!({
+        "instance": {"service": "kv", "ordinal": 0}, "epoch": 9, "base": {"epoch": 7, "seq": 3}, "at": 1_800_000_000,
+    });
+    golden.add("rewinds", &vec![serde_json::from_value::<Rewind>(rewind).unwrap()]);
     golden.compare("extensions.txt");
 }
 

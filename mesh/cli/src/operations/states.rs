@@ -2,6 +2,7 @@
 
 mod archive;
 pub(crate) mod at;
+mod by_time;
 pub(crate) mod export;
 pub(crate) mod output;
 mod restore;

@@ -203,3 +203,23 @@ fn a_backup_or_a_removal_during_a_trial_keeps_the_old_version_and_data() {
         assert!(start.starts_with("v1: v1 v1-stop") && !start.contains("v2"), "{start}");
     }
 }
+
+#[test]
+fn a_time_after_a_rollback_does_not_bring_the_discarded_data_back() {
+    let (boards, dir) = (mesh_of(1), temp_dir());
+    let (board, dir) = (&boards[0], dir.path());
+    run(board, dir, "v1", "").json();
+    run(board, dir, "v2", "").json();
+    board.json(&["checkpoint", "db"]);
+    start_after(board, dir, &["rollback", "db", "--with-data"], "v1");
+    let rewinds = board.states("db")["rewinds"].clone();
+    assert_eq!(rewinds[0]["state"], kept(board).last().unwrap()["state"], "{rewinds}");
+
+    // After a second rewind, the first one is known only from the list.
+    let after_rollback = jiff::Timestamp::now().as_second();
+    until("a second has passed", || jiff::Timestamp::now().as_second() > after_rollback);
+    start_after(board, dir, &["rollback", "db", "2", "--with-data"], "v2");
+    let time = jiff::Timestamp::from_second(after_rollback).unwrap().to_string();
+    let (_, start) = start_after(board, dir, &["restore", "db", "--at", &time], "v2");
+    assert!(start.starts_with("v2: v1 v1-stop") && start.matches("v2").count() == 1, "{start}");
+}

@@ -13,11 +13,10 @@ use hedgerow::orders::{Error, StateAt, StateReader};
 use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::CkptId;
 
-use super::ask;
 use super::at::At;
 use super::output::write;
-use super::restore::{choose as choose_anywhere, id_of, no_state_old_enough};
 use super::stored::Stored;
+use super::{ask, by_time};
 use crate::base::context::Context;
 use crate::base::exit::{Exit, Failure, Outcome};
 use crate::base::names::ShortName;
@@ -72,10 +71,8 @@ pub(crate) async fn from_mesh(
         None => StateAt::Present,
         Some(At::State(id)) => StateAt::Named(id),
         Some(At::Time(time)) => {
-            let found = choose_anywhere(&ask(context, name).await?.base, time);
-            StateAt::Named(id_of(
-                &found.map_err(|oldest| no_state_old_enough(context, name, oldest))?,
-            )?)
+            let listed = ask(context, name).await?;
+            StateAt::Named(by_time::choose_for(context, name, &listed, time)?.id)
         }
     };
     let reader = match context.orders().read_state_in_parts(&name.to_string(), at).await {
@@ -179,9 +176,9 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
     match (ask(context, name).await, wanted) {
         (Ok(listed), Some(At::Time(time)))
             if !listed.states.is_empty()
-                && let Err(oldest) = choose_anywhere(&listed, time) =>
+                && let Err(why) = by_time::choose(&listed, time) =>
         {
-            return no_state_old_enough(context, name, oldest);
+            return why.failure(context, name);
         }
         (Ok(listed), _) if !listed.states.is_empty() => {
             let mut boards: Vec<&str> = listed.states.iter().map(|state| &*state.board).collect();

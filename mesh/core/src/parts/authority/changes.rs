@@ -18,6 +18,7 @@ use crate::state::order_id;
 use crate::state::scales::SCALES_MAX;
 use crate::state::specs::Specs;
 use crate::state::table::{DRAINED_MAX, ROWS_MAX, Row, Table};
+use crate::wire::WIRE_EXTENSIONS;
 
 /// Changes that wait for the next version.
 pub const CHANGES_MAX: usize = 1024;
@@ -104,6 +105,9 @@ impl Authority {
             }
         }
         if !self.in_flight.is_empty() {
+            if ctx.members.below(WIRE_EXTENSIONS).next().is_none() {
+                table.record_rewinds(&self.table, unix);
+            }
             self.propose(ctx, |current| *current = table);
         }
     }

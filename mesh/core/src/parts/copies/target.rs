@@ -6,7 +6,7 @@ use super::history::{DEFAULT_HISTORY, history};
 use super::source::OFFER_RETRY;
 use super::{Copies, Notice};
 use crate::base::bounded::{List, Text};
-use crate::base::id::{Epoch, NodeId};
+use crate::base::id::NodeId;
 use crate::interface::io::{Effect, Event, NotFetched, Transferred};
 use crate::interface::journal::Record;
 use crate::parts::call_context::CallContext;
@@ -213,8 +213,7 @@ impl Copies {
     /// newest one. The newest state here may still be wanted, so it is pinned.
     fn pin_abandoned_state(&self, ctx: &mut CallContext<'_>, row: &Row) {
         let instance = row.instance();
-        let is_manual = row.previous == Epoch::default() && row.base != CheckpointId::default();
-        let before = |id: &CheckpointId| is_manual && id.epoch < row.epoch && *id > row.base;
+        let before = |id: &CheckpointId| row.is_rewound() && id.epoch < row.epoch && *id > row.base;
         let is_later_epoch = |id: &CheckpointId| id.epoch > row.epoch;
         let newest = ctx.holdings.own(&instance).rev().find(|id| before(id) || is_later_epoch(id));
         if let Some(id) = newest {

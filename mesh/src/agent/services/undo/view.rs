@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use futures::future::join_all;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
+use hedgerow_core::node::Node;
 use hedgerow_core::trust::record::Name;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,22 @@ pub struct ExtendedStatesView {
     /// The space that states take besides the present files: the larger value of active and standby. None: unknown.
     #[serde(default)]
     pub stored_bytes: Option<u64>,
+    /// The latest times at which the service went back to older data, oldest first.
+    #[serde(default)]
+    pub rewinds: Vec<RewindView>,
+}
+
+/// A restore, a rollback with data, a failed trial or a forced recovery.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct RewindView {
+    /// When it was decided, in unix seconds by the clock of the master.
+    pub at: u64,
+    /// The state to which the service went back.
+    pub state: String,
+    /// The epoch that began with that state.
+    pub epoch: u64,
 }
 
 /// The data of a version at the moment when another version replaced it.
@@ -81,6 +98,17 @@ impl Client {
             revision: same[0].0.revision,
             boards: same.iter().map(|(_, board)| (*board).clone()).collect(),
         });
-        Ok(ExtendedStatesView { base, before_updates: states.rev().collect(), stored_bytes })
+        let before_updates = states.rev().collect();
+
+        let rewinds = self.query(move |_, node| rewinds_of(node, &name)).await?;
+        Ok(ExtendedStatesView { base, before_updates, stored_bytes, rewinds })
     }
+}
+
+fn rewinds_of(node: &Node, name: &Name) -> Vec<RewindView> {
+    let instance = node.directory().instance_named(name);
+    let all = node.directory().newest().map(|it| it.table.rewinds()).unwrap_or_default();
+    let own = all.into_iter().filter(|it| it.instance == instance);
+    own.map(|it| RewindView { at: it.at, state: ckpt(it.base).to_string(), epoch: it.epoch.0 })
+        .collect()
 }

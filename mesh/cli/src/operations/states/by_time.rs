@@ -1,0 +1,229 @@
+//! Chooses the stored state that comes closest to the data that a service had at a given time.
+//!
+//! A restore or a rollback leaves states behind that are newer than the state it returns to. They are older than any later
+//! time, but the data of that time does not descend from them. So the search follows the rewinds backwards.
+
+use hedgerow::control::schema::{ExtendedStatesView, RewindView};
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::StateView;
+use hedgerow_core::state::table::CheckpointId;
+
+use super::at;
+use crate::base::context::Context;
+use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::names::ShortName;
+
+/// A state is not fetched from another board if it is newer by only this many seconds.
+const FETCH_THRESHOLD_S: u64 = 60;
+
+/// The state for a time.
+#[derive(PartialEq, Debug)]
+pub(super) struct Chosen {
+    pub(super) id: CheckpointId,
+    /// None: only the list of the states from before updates has it.
+    pub(super) stored: Option<StateView>,
+}
+
+/// Why there is no state for a time.
+#[derive(PartialEq, Debug)]
+pub(super) enum NoState {
+    /// All states are newer. This is the time of the oldest one.
+    TooOld(Option<u64>),
+    /// The service went back at this time, and no board has the state that it went back to.
+    BaseIsGone(u64),
+}
+
+/// Chooses for a command, and tells its user what is unusual about the result.
+pub(super) fn choose_for(
+    context: &Context,
+    name: &ShortName,
+    listed: &ExtendedStatesView,
+    time: u64,
+) -> Outcome<Chosen> {
+    let chosen = choose(listed, time).map_err(|why| why.failure(context, name))?;
+    if let Some(warning) = warning(listed, time, &chosen) {
+        context.note(&warning);
+    }
+    Ok(chosen)
+}
+
+/// The newest ancestor of the data that the service had at `time`.
+pub(super) fn choose(listed: &ExtendedStatesView, time: u64) -> Result<Chosen, NoState> {
+    let mut limit = CheckpointId { epoch: Epoch(u64::MAX), seq: u64::MAX };
+    let mut last_rewind = None;
+
+    for rewind in listed.rewinds.iter().rev().filter(|it| it.at <= time) {
+        if rewind.epoch > limit.epoch.0 {
+            // A later rewind has gone back to a state from before this one.
+            continue;
+        }
+        let since = |id: CheckpointId| id.epoch.0 >= rewind.epoch && id <= limit;
+        if let Some(chosen) = newest(&listed.states, time, since).or_else(|| base(listed, rewind)) {
+            return Ok(chosen);
+        }
+
+        // The name of an uploaded state says nothing about its ancestors.
+        let captured = parse(&rewind.state).filter(|id| !id.is_given());
+        limit = captured.ok_or(NoState::BaseIsGone(rewind.at))?;
+        last_rewind = Some(rewind.at);
+    }
+
+    let oldest = || NoState::TooOld(listed.states.iter().filter_map(|state| state.at).min());
+    newest(&listed.states, time, |id| id <= limit)
+        .ok_or_else(|| last_rewind.map_or_else(oldest, NoState::BaseIsGone))
+}
+
+/// The newest of these states that is not from after `time`, if possible on the board that runs the service.
+fn newest(
+    states: &[StateView],
+    time: u64,
+    counts: impl Fn(CheckpointId) -> bool,
+) -> Option<Chosen> {
+    let newest_on = |role: &str| {
+        let dated = states.iter().filter_map(|it| Some((it.at?, parse(&it.state)?, it)));
+        let fitting = dated.filter(|(at, id, it)| *at <= time && counts(*id) && it.role == role);
+        fitting.max_by_key(|(at, id, _)| (*at, *id))
+    };
+
+    let candidates = ["active", "standby", "other"].into_iter().filter_map(newest_on);
+    let is_much_newer = |next: u64, best: u64| next > best + FETCH_THRESHOLD_S;
+    let (_, id, state) =
+        candidates.reduce(|best, next| if is_much_newer(next.0, best.0) { next } else { best })?;
+    Some(Chosen { id, stored: Some(state.clone()) })
+}
+
+/// The state to which a rewind has returned, if a board still has it.
+fn base(listed: &ExtendedStatesView, rewind: &RewindView) -> Option<Chosen> {
+    let id = parse(&rewind.state)?;
+    let stored = listed.states.iter().find(|it| it.state == rewind.state).cloned();
+    let is_kept = listed.before_updates.iter().any(|it| it.state == rewind.state);
+    (stored.is_some() || is_kept).then_some(Chosen { id, stored })
+}
+
+fn parse(name: &str) -> Option<CheckpointId> {
+    let (epoch, seq) = name.split_once('.')?;
+    Some(CheckpointId { epoch: Epoch(epoch.parse().ok()?), seq: seq.parse().ok()? })
+}
+
+/// Warns if a rewind after `time` has discarded the chosen state, because such data is often the damaged one.
+fn warning(listed: &ExtendedStatesView, time: u64, chosen: &Chosen) -> Option<String> {
+    let discards = |rewind: &&RewindView| {
+        let base = parse(&rewind.state).unwrap_or_default();
+        let kept = listed.before_updates.iter().find(|it| it.state == rewind.state);
+        let is_ancestor = kept.map_or(chosen.id <= base, |kept| time <= kept.at);
+        rewind.at > time && !is_ancestor
+    };
+    let rewind = listed.rewinds.iter().find(discards)?;
+    Some(format!(
+        "The present data does not descend from the data of that time: at {}, {} went back to the state {}.",
+        at::local(rewind.at),
+        listed.service,
+        rewind.state
+    ))
+}
+
+impl NoState {
+    pub(super) fn failure(&self, context: &Context, name: &ShortName) -> Failure {
+        let why = match self {
+            Self::TooOld(Some(oldest)) => {
+                format!(
+                    "no state of {name} is that old: the oldest one is of {}",
+                    at::local(*oldest)
+                )
+            }
+            Self::TooOld(None) => format!("no board has a state of {name} with a known time"),
+            Self::BaseIsGone(at) => format!(
+                "no board has the data that {name} had at that time. It went back to older data at {}, and the \
+                 states from before that have what was discarded then",
+                at::local(*at)
+            ),
+        };
+        let list = context.command(&format!("states {name}"));
+        Failure::new(Exit::NotFound, "no-such-state", format!("{why}. `{list}` lists them"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_core::base::id::Keypair;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// `states`: name, role and time. `rewinds`: epoch, state and time.
+    fn listing(states: &[(&str, &str, u64)], rewinds: &[(u64, &str, u64)]) -> ExtendedStatesView {
+        let node = Keypair::from_seed(&[1; 32]).public();
+        let states = states.iter().map(|(state, role, at)| StateView {
+            state: (*state).to_owned(),
+            at: Some(*at).filter(|at| *at > 0),
+            node,
+            board: String::new(),
+            role: (*role).to_owned(),
+            pinned: false,
+        });
+        let rewinds: Value = rewinds
+            .iter()
+            .map(|(epoch, state, at)| json!({"epoch": epoch, "state": state, "at": at}))
+            .collect();
+        let kept = json!([{"state": "0.7", "at": 150, "revision": 1, "boards": []}]);
+        let all = json!({
+            "service": "notes", "states": Vec::from_iter(states), "silent": [], "rewinds": rewinds,
+            "before_updates": kept,
+        });
+        serde_json::from_value(all).unwrap()
+    }
+
+    fn chosen(listed: &ExtendedStatesView, time: u64) -> Result<(u64, u64), NoState> {
+        choose(listed, time).map(|it| (it.id.epoch.0, it.id.seq))
+    }
+
+    #[test]
+    fn the_newest_state_that_is_old_enough_is_chosen_and_none_is_fetched_for_a_few_seconds() {
+        let states = [
+            ("2.9", "active", 9_000),
+            ("2.5", "standby", 5_010),
+            ("2.4", "active", 5_000),
+            ("2.3", "standby", 3_000),
+            ("2.2", "active", 0),
+            ("2.1", "other", 1_000),
+        ];
+        let listed = listing(&states, &[]);
+        assert_eq!(chosen(&listed, 10_000), Ok((2, 9)));
+        assert_eq!(chosen(&listed, 8_999), Ok((2, 4)), "the standby has a newer one, by 10 s");
+        assert_eq!(chosen(&listed, 4_000), Ok((2, 3)));
+        assert_eq!(chosen(&listed, 2_000), Ok((2, 1)));
+        assert_eq!(chosen(&listed, 999), Err(NoState::TooOld(Some(1_000))));
+    }
+
+    #[test]
+    fn a_time_after_a_rollback_never_gives_what_the_rollback_has_discarded() {
+        let states = [("5.1", "active", 900), ("2.9", "active", 200), ("2.1", "active", 100)];
+        let listed = listing(&states, &[(3, "0.7", 300)]);
+        assert_eq!(chosen(&listed, 900), Ok((5, 1)));
+        assert_eq!(chosen(&listed, 500), Ok((0, 7)));
+
+        let expired = listing(&states, &[(3, "0.8", 300)]);
+        assert_eq!(chosen(&expired, 500), Err(NoState::BaseIsGone(300)));
+    }
+
+    #[test]
+    fn the_search_goes_on_behind_a_state_that_is_gone() {
+        let states = [("4.1", "active", 600), ("2.9", "active", 200), ("2.1", "active", 100)];
+        let listed = listing(&states, &[(3, "2.5", 300), (5, "3.2", 700)]);
+        assert_eq!(chosen(&listed, 800), Ok((2, 1)));
+
+        let skipping = listing(&states, &[(3, "2.5", 300), (5, "2.10", 700)]);
+        assert_eq!(chosen(&skipping, 800), Ok((2, 9)), "the second restore has undone the first");
+    }
+
+    #[test]
+    fn a_time_before_a_rewind_gives_the_data_of_that_time_with_a_warning() {
+        let states = [("2.9", "active", 200), ("2.1", "active", 100)];
+        for base in ["0.7", "2.1"] {
+            let listed = listing(&states, &[(3, base, 300)]);
+            let warns = |time| warning(&listed, time, &choose(&listed, time).unwrap()).is_some();
+            assert_eq!(chosen(&listed, 250), Ok((2, 9)));
+            assert_eq!([120, 250, 300].map(warns), [false, true, false]);
+        }
+    }
+}
