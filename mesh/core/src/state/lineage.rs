@@ -81,6 +81,9 @@ pub(crate) enum Loss {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Fork {
     /// The active has resumed. Its states from then on have names above `floor`.
+    ///
+    /// A forced recovery has the number 0 of its new epoch as its floor. Boards of release 0.4.0 ignore such a fork, but
+    /// could not decode another variant.
     Resumed { by: NodeId, from: Extent, floor: CheckpointId, was_protected: bool },
     /// A restarted standby has ended this epoch before its active had checked it.
     TakenOver { by: NodeId, from: Position, ended: Epoch },
@@ -123,7 +126,7 @@ impl Lineage {
             Fork::TakenOver { .. } => None,
         });
         // A fork may come from a peer, and the next numbers must not overflow.
-        floors.filter(|floor| *floor < u64::MAX / 4 * 3).max()
+        floors.filter(|floor| (1..u64::MAX / 4 * 3).contains(floor)).max()
     }
 
     /// Records a fork of this board. All peers must learn of it.
@@ -136,6 +139,15 @@ impl Lineage {
     pub(crate) fn left_out_by(&self, fork: &Fork, own: &Extent) -> Option<(Preserve, NodeId)> {
         match *fork {
             Fork::Resumed { floor, .. } if own.state > floor => None,
+            Fork::Resumed { by, from, floor, .. } if floor.seq == 0 => {
+                let was_active = self.note.captured >= own.state;
+                let newer = if was_active {
+                    Preserve::NewerFolder(own.end.state.epoch)
+                } else {
+                    Preserve::NewerCopy(own.state)
+                };
+                (own.end > from.end).then_some((newer, by))
+            }
             Fork::Resumed { by, from, floor, was_protected } => match from.loss(own, floor.epoch) {
                 Loss::Certain => Some((Preserve::NewerCopy(own.state), by)),
                 Loss::Possible if was_protected => Some((Preserve::DoubtfulCopy(own.state), by)),
@@ -182,6 +194,23 @@ mod tests {
         assert_eq!(Extent { is_exact: true, ..own }.loss(&extent(5, 101), epoch), Loss::Certain);
         assert_eq!(own.loss(&extent(6, 0), epoch), Loss::Certain);
         assert_eq!(own.loss(&extent(6, 0), Epoch(4)), Loss::None, "a restore has left it behind");
+    }
+
+    #[test]
+    fn a_forced_recovery_leaves_out_what_is_newer_than_its_start_and_older_than_its_epoch() {
+        let (by, floor) = (PublicKey([1; 32]), CheckpointId { epoch: Epoch(4), seq: 0 });
+        let fork = Fork::Resumed { by, from: extent(5, 100), floor, was_protected: false };
+        let left_out = |own: Extent, captured| {
+            let note = Note { captured, ..Note::default() };
+            Lineage { note, ..Lineage::default() }.left_out_by(&fork, &own).map(|(what, _)| what)
+        };
+
+        let (longer, never) = (extent(5, 101), CheckpointId::default());
+        assert_eq!(left_out(extent(5, 100), never), None);
+        assert_eq!(left_out(longer, never), Some(Preserve::NewerCopy(longer.state)));
+        assert_eq!(left_out(longer, longer.state), Some(Preserve::NewerFolder(Epoch(3))));
+        let later = CheckpointId { seq: 1, ..floor };
+        assert_eq!(left_out(Lineage::default().extent(later), never), None);
     }
 
     #[test]

@@ -18,8 +18,8 @@ pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) 
         }
         Setback::LostWrites { instance, by } => {
             let text = format!(
-                "{instance} lacks confirmed writes: it continued on {by} with older data, as from an old image of \
-                 its card. {name} has the newer data, and sets it aside"
+                "{instance} may lack writes: it continued on {by} with older data, after a forced recovery or \
+                 from an old image of a card. {name} has the newer data, and sets it aside"
             );
             let next = format!("{} prune --dry-run {}", terms.hedgerow, instance.service);
             BoardFinding::problem("newer-data", me, text, next)

@@ -45,6 +45,7 @@ use self::handover::Handover;
 use self::jobs::Phase;
 use self::proof::Proof;
 use self::trial::Trial;
+use super::lineage::{record_recovery, report_forced_loss};
 use super::master::undone_epochs::UNDONE_CHANGES_MAX;
 use super::{AuthoritySnapshot, Failover, FoundRunning, Notice, want_spec};
 use crate::base::bounded::List;
@@ -104,7 +105,12 @@ impl Failover {
     fn drop_assignment(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let found = self.found.remove(instance).filter(|ran| ran.exit.is_none());
         self.record_split(ctx, instance);
-        let assigned = self.assignments.remove(instance).filter(Assignment::has_shim);
+        let assigned = self.assignments.remove(instance);
+        if let Some(ran) = assigned.as_ref().filter(|it| !it.is_unused() && !it.is_released()) {
+            report_forced_loss(ctx, &ran.row);
+        }
+
+        let assigned = assigned.filter(Assignment::has_shim);
         let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.workload.epoch));
         if let Some(epoch) = alive {
             self.ending.insert(instance.clone(), epoch);
@@ -165,8 +171,7 @@ impl Failover {
     /// Adopts a row that names this board as active. Returns whether the row is new.
     fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
         let (instance, row) = (row.instance(), self.with_known_origin(row));
-        let ran = self.found.remove(&instance);
-        let now = ctx.now;
+        let (ran, now) = (self.found.remove(&instance), ctx.now);
         let known = self.assignments.get(&instance).map(|assignment| assignment.row.clone());
         if known.as_ref().is_some_and(|known| known.age() >= row.age()) {
             return false;
@@ -176,6 +181,9 @@ impl Failover {
         self.record_split(ctx, &instance);
         let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let is_recovered = self.recoveries.has_led_to(&row);
+        if moved && is_recovered {
+            record_recovery(ctx, &row);
+        }
         let assignment = self
             .assignments
             .entry(instance.clone())

@@ -180,6 +180,37 @@ pub(super) fn keep_folder_with_tail(ctx: &mut CallContext<'_>, row: &Row, from: 
     }
 }
 
+/// An operator has recovered `row` from this board. Boards that return with newer data must learn where it began.
+pub(super) fn record_recovery(ctx: &mut CallContext<'_>, row: &Row) {
+    let (by, from) = (ctx.me.id(), ctx.holdings.extent(&row.instance()));
+    let floor = CheckpointId { epoch: row.epoch, seq: 0 };
+    if let Some(lineage) = ctx.holdings.lineage(&row.instance()) {
+        lineage.fork(Fork::Resumed { by, from, floor, was_protected: false });
+    }
+}
+
+/// This board has run an instance under the row `own`, and learns that it runs elsewhere now. Reports a loss if an
+/// operator has forced that, and no ready standby had the data (rule `forced-loss-is-reported`).
+pub(super) fn report_forced_loss(ctx: &mut CallContext<'_>, own: &Row) {
+    let instance = own.instance();
+    let Some(row) = ctx.directory.newest().and_then(|it| it.table.row(&instance)) else { return };
+
+    let is_forced = row.generation > own.generation || row.is_rewound();
+    let has_data = has_state(ctx, own) && row.base != CheckpointId::default();
+    if !is_forced || !has_data {
+        return;
+    }
+
+    let follows_directly = row.previous == own.epoch || row.is_rewound();
+    let other_board_continues = follows_directly && own.standby != Some(row.active);
+    // Without the write log, a standby stays ready however long it is away.
+    let has_log = ctx.specs.get(&own.spec).is_some_and(|spec| spec.fsync().is_some());
+    if !own.ready || other_board_continues || !has_log {
+        let setback = Setback::LostWrites { instance, by: ctx.name_of(&row.active) };
+        ctx.holdings.record_setback(setback, ctx.now);
+    }
+}
+
 /// Brings the note and the lock of an instance up to date.
 fn update(ctx: &mut CallContext<'_>, row: &Row) {
     let (instance, is_active) = (row.instance(), row.active == ctx.me.id());
