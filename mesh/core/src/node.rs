@@ -194,10 +194,7 @@ impl Node {
             Input::Workload { instance, report: Report::Commit { ticket } } => {
                 self.on_commit(now, &instance, ticket, out);
             }
-            Input::Workload { instance, report } => {
-                let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
-                failover.on_report(&mut ctx, &instance, report);
-            }
+            Input::Workload { instance, report } => self.on_workload(now, &instance, report, out),
             Input::Paused { instance, epoch, is_paused } => {
                 let (Parts { failover, .. }, mut ctx) = self.ctx(now, out);
                 failover.on_pause(&mut ctx, instance, epoch, is_paused);
@@ -240,6 +237,15 @@ impl Node {
             Input::Command { op, command } => self.on_command(now, op, command, out),
         }
         self.act_on_notices(now, out);
+    }
+
+    fn on_workload(&mut self, now: Time, instance: &Instance, report: Report, out: &mut Effects) {
+        let (Parts { authority, failover, .. }, mut ctx) = self.ctx(now, out);
+        if matches!(report, Report::Found(_)) {
+            // A service that still runs proves that only the agent has restarted. It needs a master for its lease.
+            authority.end_partner_wait();
+        }
+        failover.on_report(&mut ctx, instance, report);
     }
 
     fn on_commit(&mut self, now: Time, instance: &Instance, ticket: u64, out: &mut Effects) {
@@ -476,6 +482,10 @@ impl Node {
             Message::Entries(entries) => membership.on_entries(&mut ctx, from, &entries),
             Message::Publication(publication) => match Direct::inside(&publication) {
                 Some(Direct::Comparison(theirs)) => self.on_comparison(now, from, &theirs, out),
+                Some(Direct::Table(table)) => authority.on_returned_table(&mut ctx, from, *table),
+                Some(Direct::UndoneRow(row)) => {
+                    failover.restore_undone_takeover(&mut ctx, &snapshot, from, *row);
+                }
                 None => topics.on_publication(&mut ctx, from, publication),
             },
             Message::TopicData(data) => topics.on_data(&mut ctx, from, data),

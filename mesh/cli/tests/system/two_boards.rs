@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
-use hedgerow_testkit::{Board, until};
+use hedgerow_testkit::{Board, Lan, temp_dir, until};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -66,6 +67,7 @@ fn nobody_is_told_to_add_a_board_while_the_standby_reboots() {
 fn the_survivor_continues_without_a_key_and_the_other_sets_its_writes_aside() {
     let (mut founder, guest) = pair();
     let recover = ["recover", "--dead", "founder", "--force"];
+    let has_log = !founder.ps()[0]["fsync"].as_str().unwrap_or_default().is_empty();
     founder.kill();
     fs::write(founder.home.join("services/a/state/late"), "only here").unwrap();
 
@@ -85,4 +87,90 @@ fn the_survivor_continues_without_a_key_and_the_other_sets_its_writes_aside() {
             found["items"].as_array().unwrap().iter().filter_map(|it| it["path"].as_str());
         paths.any(|it| Path::new(it).join("late").exists())
     });
+    assert_eq!(has_entry(&founder, "problems", "newer-data"), !has_log);
+}
+
+/// As `pair`, for a service that keeps writing. These boards have fixed addresses, so both may restart at once.
+fn pair_on_lan(settings: &str) -> Option<(Lan, Board, Board)> {
+    let lan = Lan::new(2)?;
+    let [mut founder, mut guest] = [Board::new(HEDGEROW), Board::new(HEDGEROW)];
+    founder.init_or_join(None);
+    start(&lan, &mut founder, 0);
+    guest.init_or_join(Some(&founder));
+    start(&lan, &mut guest, 1);
+    until("a master is elected", || decides(&founder, "pi-0"));
+
+    let script = "while sleep 0.2; do date +%N > state/time; sync state/time; done";
+    let text =
+        format!("name = 'a'\ncommand = ['sh', '-c', '{script}']\nstate = 'state'\n{settings}");
+    founder.json(&["run", &file(&founder, &text)]);
+    until("it has a copy", || is_ready(&founder));
+    if !runs_on(&founder, "pi-0") {
+        founder.json(&["failover", "a"]);
+    }
+    until("the founder runs it", || runs_on(&guest, "pi-0") && is_ready(&guest));
+    Some((lan, founder, guest))
+}
+
+#[test]
+fn a_board_that_has_run_alone_reports_what_the_survivor_lacks() {
+    for engine in ["log", "folder"] {
+        let settings = format!("replicate.engine = '{engine}'");
+        let Some((lan, mut founder, mut guest)) = pair_on_lan(&settings) else { return };
+        lan.kill_all(1);
+        guest.kill();
+        until("the founder writes alone", || {
+            !is_ready(&founder) && (engine != "log" || founder.ps()[0]["fsync"] == "unprotected")
+        });
+        lan.kill_all(0);
+        founder.kill();
+
+        start(&lan, &mut guest, 1);
+        let recover = ["recover", "--dead", "pi-0", "--force"];
+        until("the command is accepted", || guest.try_json(&recover).code == Some(0));
+        until("the guest continues", || runs_on(&guest, "pi-1"));
+        start(&lan, &mut founder, 0);
+        until("the founder reports the loss", || has_entry(&founder, "problems", "newer-data"));
+    }
+}
+
+#[test]
+fn a_voter_from_an_old_image_waits_for_the_tables_of_the_other_board() {
+    let Some((lan, mut founder, mut guest)) = pair_on_lan("replicate.engine = 'folder'") else {
+        return;
+    };
+    let image = temp_dir();
+    founder.signal(Signal::STOP);
+    copy_folder(&founder.home, &image.path().join("home"));
+    founder.signal(Signal::CONT);
+
+    until("it is protected", || is_ready(&founder));
+    founder.json(&["failover", "a"]);
+    until("it has moved", || runs_on(&guest, "pi-1") && is_ready(&guest));
+    fs::write(guest.home.join("services/a/state/new"), "after the image").unwrap();
+    (0..2).for_each(|host| lan.kill_all(host));
+    [&mut founder, &mut guest].into_iter().for_each(Board::kill);
+    fs::remove_dir_all(&founder.home).unwrap();
+    copy_folder(&image.path().join("home"), &founder.home);
+
+    start(&lan, &mut founder, 0);
+    until("the founder waits", || has_entry(&founder, "notices", "waits-for-partner"));
+    start(&lan, &mut guest, 1);
+    until("the founder follows", || runs_on(&founder, "pi-1") && is_ready(&founder));
+    assert!(guest.home.join("services/a/state/new").exists());
+    assert!(has_entry(&founder, "notices", "went-back"));
+    assert!([&founder, &guest].iter().all(|it| !has_entry(it, "problems", "newer-data")));
+}
+
+fn start(lan: &Lan, board: &mut Board, host: usize) {
+    lan.up_with(board, host, &format!("pi-{host}"), &["--listen", "/ip4/0.0.0.0/tcp/4710"]);
+}
+
+fn has_entry(board: &Board, list: &str, code: &str) -> bool {
+    let status = board.status().unwrap_or_default();
+    status[list].as_array().is_some_and(|all| all.iter().any(|it| it["code"] == code))
+}
+
+fn copy_folder(from: &Path, to: &Path) {
+    assert!(Command::new("cp").args(["-a", "-x"]).args([from, to]).status().unwrap().success());
 }

@@ -52,11 +52,7 @@ impl Node {
     /// The instances that this board has got under an epoch that the newest table has forgotten: an older row names
     /// another active. Voters from old images cause that.
     pub fn undone_takeovers(&self) -> impl Iterator<Item = (&Instance, Epoch)> {
-        self.failover.assignments().filter_map(|(instance, own)| {
-            let row = self.directory.newest()?.table.row(instance)?;
-            let is_undone = row.active != own.row.active && row.age() <= own.row.age();
-            is_undone.then_some((instance, own.row.epoch))
-        })
+        self.failover.undone_rows(&self.directory).map(|(instance, row)| (instance, row.epoch))
     }
 
     pub(super) fn on_lineage(&mut self, now: Time, report: LineageReport) -> Option<()> {
@@ -136,7 +132,11 @@ impl Node {
         let stuck = self.holdings.lineages.iter().filter(|(_, it)| it.cannot_preserve);
         let stuck = stuck.map(|(of, _)| words::setback::not_preserved(of, me, &name));
         let recent = self.holdings.setbacks.iter().filter(|(_, until)| self.called_at < **until);
-        stuck.chain(recent.map(|(it, _)| words::setback::finding(it, me, &name, terms))).collect()
+        let recent = recent.map(|(it, _)| words::setback::finding(it, me, &name, terms));
+        let partner = self.authority.awaited_partner(me, &self.members, self.called_at);
+        let silent = partner.filter(|it| !self.links.is_usable(it));
+        let waiting = silent.map(|it| words::setback::waits_for_partner(me, &self.name_of(&it)));
+        stuck.chain(recent).chain(waiting).collect()
     }
 
     /// A new link may lead to a new process, with another disk.

@@ -134,6 +134,7 @@ impl Node {
             notes: Default::default(),
             rng: ChaCha8Rng::from_seed(seed),
         };
+        node.authority.begin_partner_wait(now);
         node.directory.set_own_pair(node.authority.table());
         node.reload(durable.members.into_values(), durable.forgotten.into_values(), now);
         node.failover.reload_recoveries(durable.recoveries);

@@ -22,6 +22,7 @@
 //! - `fitness`: a board that is sick, or that stores no table, gives up its vote and its role as master.
 //! - [`rank`]: the order in which boards ask for votes.
 //! - `setback`: a voter that boots from an old image catches up.
+//! - `first_contact`: with two boards, the only voter asks the other board after a boot.
 //! - `recovery`: an operator says that a majority of the voters is gone permanently.
 //!
 //! Votes and leases alone decide here; [`promises`](crate::base::promises) has their arithmetic. Gossip is only a
@@ -30,6 +31,7 @@
 mod candidate;
 pub mod changes;
 mod departure;
+mod first_contact;
 mod fitness;
 mod govern;
 mod leadership;
@@ -49,6 +51,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand_chacha::rand_core::Rng;
 
 use self::changes::Moving;
+pub(crate) use self::first_contact::PARTNER_TIMEOUT;
 use self::leadership::Leadership;
 use self::succession::Succession;
 use super::call_context::CallContext;
@@ -108,6 +111,8 @@ pub struct Authority {
     holders: support::Holders,
     /// After a restart: the end of the longest promise that this node may have forgotten.
     restart_wait_until: Time,
+    /// After a restart as the only voter: until when this node waits for the PreVote of its partner.
+    partner_wait_until: Time,
     /// True after a forced recovery, until something is decided: a newer table of the old generation still
     /// counts.
     gathers_tables: bool,
@@ -176,6 +181,7 @@ impl Authority {
             master_due: now,
             supported: BTreeMap::new(),
             restart_wait_until: promise.until(),
+            partner_wait_until: Time::default(),
             gathers_tables: false,
             continues_from: Version::default(),
             pending_ack: None,
@@ -332,6 +338,7 @@ impl Authority {
 
     fn persist_table(&mut self, ctx: &mut CallContext<'_>) {
         self.persisting_since.get_or_insert(ctx.now);
+        self.end_partner_wait();
         self.holders.follow(&self.table);
         ctx.set_own_voters(&self.table.voters);
         ctx.directory.set_own_pair(&self.table);

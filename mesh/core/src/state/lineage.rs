@@ -96,6 +96,8 @@ pub(crate) enum Setback {
     Own,
     /// The board with the name `by` has continued without writes that this board has.
     LostWrites { instance: Instance, by: String },
+    /// This board has run the instance from an old image, until the board with the name `by` took it back.
+    RanOnOldData { instance: Instance, by: String },
 }
 
 impl Extent {

@@ -11,6 +11,7 @@ use crate::base::id::{NodeId, PublicKey};
 use crate::interface::lineage::Position;
 use crate::service::order::Instance;
 use crate::state::lineage::{Extent, FORKS_MAX, Fork};
+use crate::state::table::{Row, Table};
 
 const PUBLISHER: NodeId = PublicKey(*b"hedgerow: a message for one peer");
 
@@ -18,6 +19,10 @@ const PUBLISHER: NodeId = PublicKey(*b"hedgerow: a message for one peer");
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Direct {
     Comparison(Comparison),
+    /// To the only voter, from its partner: a table that the voter has forgotten.
+    Table(Box<Table>),
+    /// To the master, from its partner: a row that made the partner the active, and that the newest table has forgotten.
+    UndoneRow(Box<Row>),
 }
 
 /// The active and a board with a copy tell each other how much data they have.

@@ -3,6 +3,7 @@
 use super::Terms;
 use crate::base::id::NodeId;
 use crate::interface::findings::BoardFinding;
+use crate::parts::authority::PARTNER_TIMEOUT;
 use crate::service::order::Instance;
 use crate::state::lineage::Setback;
 
@@ -21,10 +22,30 @@ pub(crate) fn finding(setback: &Setback, me: NodeId, name: &str, terms: &Terms) 
                 "{instance} may lack writes: it continued on {by} with older data, after a forced recovery or \
                  from an old image of a card. {name} has the newer data, and sets it aside"
             );
-            let next = format!("{} prune --dry-run {}", terms.hedgerow, instance.service);
-            BoardFinding::problem("newer-data", me, text, next)
+            lost_writes(instance, me, text, terms)
+        }
+        Setback::RanOnOldData { instance, by } => {
+            let text = format!(
+                "{instance} ran on {name} with old data, as from an old image of its card. It continues on {by} with \
+                 the newer data. {name} sets aside what was written there in the meantime"
+            );
+            lost_writes(instance, me, text, terms)
         }
     }
+}
+
+fn lost_writes(instance: &Instance, me: NodeId, text: String, terms: &Terms) -> BoardFinding {
+    let next = format!("{} prune --dry-run {}", terms.hedgerow, instance.service);
+    BoardFinding::problem("newer-data", me, text, next)
+}
+
+/// The board `me` has the only vote, and waits for the other board after its start.
+pub(crate) fn waits_for_partner(me: NodeId, partner: &str) -> BoardFinding {
+    let text = format!(
+        "it waits for {partner}, which may have newer data. Without an answer, it continues alone {} s after its start",
+        PARTNER_TIMEOUT.as_secs()
+    );
+    BoardFinding::notice("waits-for-partner", me, text)
 }
 
 /// The board `me` cannot set its data of an instance aside.

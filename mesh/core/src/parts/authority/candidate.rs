@@ -26,7 +26,12 @@ impl Authority {
         self.schedule_retry(ctx);
         self.role = Role::PreCandidate(BTreeSet::from([ctx.me.id()]));
         let term = Term(self.term.0 + 1);
-        self.send_to_electorate(ctx, PreVote { term, last: self.durable });
+        let question = PreVote { term, last: self.durable };
+        if let Some(partner) = self.awaited_partner(ctx.me.id(), ctx.members, ctx.now) {
+            self.want(ctx, partner);
+            ctx.send(partner, question);
+        }
+        self.send_to_electorate(ctx, question);
         self.count_pre_votes(ctx);
     }
 
@@ -73,9 +78,13 @@ impl Authority {
 
     fn count_pre_votes(&mut self, ctx: &mut CallContext<'_>) {
         let Role::PreCandidate(granted) = &self.role else { return };
-        if !self.table.is_majority(|node| granted.contains(node)) || !self.may_ask_for_votes(ctx) {
+        let partner = self.awaited_partner(ctx.me.id(), ctx.members, ctx.now);
+        let has_enough = self.table.is_majority(|node| granted.contains(node))
+            && partner.is_none_or(|partner| granted.contains(&partner));
+        if !has_enough || !self.may_ask_for_votes(ctx) {
             return;
         }
+
         self.term.0 += 1;
         self.become_candidate(ctx, BTreeSet::new());
         self.send_to_electorate(ctx, Vote { term: self.term, last: self.durable });

@@ -194,6 +194,11 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
                 let known = &table.rows[at];
                 let least = if row.epoch > known.epoch { row.revision } else { 0 };
                 let revision = least.max(known.revision + 1);
+                if row.epoch > known.next_epoch(row.generation) {
+                    // The first epoch of a new service follows from this number, and must exceed all earlier ones.
+                    let used = row.epoch.0.saturating_sub(row.generation.first_epoch().0);
+                    table.version.number = table.version.number.max(used);
+                }
                 table.rows[at] = Row { revision, ..row };
             }
             (Ok(at), None) => {

@@ -6,7 +6,7 @@ use super::{Authority, Role};
 use crate::base::id::{NodeId, Term};
 use crate::parts::call_context::CallContext;
 use crate::state::lineage::Setback;
-use crate::state::table::Version;
+use crate::state::table::{Table, Version};
 
 /// How long a voter that has forgotten an incarnation gives no vote: enough to get the newest table from its peers.
 const ABSTAIN_TIME: Duration = Duration::from_secs(5);
@@ -32,7 +32,11 @@ impl Authority {
         if proves_nothing && !self.lacks_as_sole_voter(ctx, table.version) {
             return;
         }
-        let table = table.clone();
+        self.take_forgotten_table(ctx, table.clone());
+    }
+
+    /// Replaces the stored table by a chosen one.
+    pub(super) fn take_forgotten_table(&mut self, ctx: &mut CallContext<'_>, table: Table) {
         self.step_down(ctx, "its journal went back in time");
         if table.version.term > self.term {
             self.enter_term(ctx, table.version.term);
@@ -50,7 +54,7 @@ impl Authority {
     ///
     /// Nothing is chosen without the only voter, and a table has a higher number than all that it was made from. No
     /// other board counts on a table of the only voter before it is committed, so a lower version may replace it.
-    fn lacks_as_sole_voter(&self, ctx: &CallContext<'_>, chosen: Version) -> bool {
+    pub(super) fn lacks_as_sole_voter(&self, ctx: &CallContext<'_>, chosen: Version) -> bool {
         let own = self.table.version;
         own.generation == chosen.generation
             && (own < chosen || (own.term > chosen.term && own.number <= chosen.number))

@@ -33,6 +33,10 @@ impl Authority {
             return;
         }
         let newer_here = question.last < self.table.version;
+        if newer_here {
+            self.return_table(ctx, from);
+        }
+
         let free = !self.is_bound(ctx);
         let granted = free && !newer_here && question.term > self.term;
         // A refusal contains this board's own term. Otherwise a candidate that is behind would ask for the same term
@@ -280,14 +284,16 @@ impl Authority {
             if leadership.learners.contains(node) || leadership.partner == Some(*node))
     }
 
-    /// Whether an answer counts: it comes from a voter or a learner, and its term is plausible.
+    /// Whether an answer counts: it comes from a voter, a learner or the partner, and its term is plausible.
     pub(super) fn is_answer_to_us(
         &self,
         ctx: &mut CallContext<'_>,
         from: NodeId,
         term: Term,
     ) -> bool {
-        let asked = self.is_learner(&from) || self.table.electorate().contains(&from);
+        let asked = self.is_learner(&from)
+            || self.table.electorate().contains(&from)
+            || self.awaited_partner(ctx.me.id(), ctx.members, ctx.now) == Some(from);
         asked && self.is_plausible(ctx, from, term)
     }
 

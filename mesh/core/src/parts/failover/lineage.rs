@@ -72,6 +72,8 @@ impl Failover {
         for instance in Vec::from_iter(unproven.map(|(instance, _)| instance.clone())) {
             self.advance_proof(ctx, &instance);
         }
+        self.report_undone_rows(ctx);
+
         let mut is_busy = !self.assignments.is_empty();
         for instance in Vec::from_iter(ctx.holdings.lineages.keys().cloned()) {
             let Some(row) = self.row(ctx, &instance) else { continue };
