@@ -11,6 +11,7 @@ mod findings;
 mod folders;
 mod lineage;
 mod local;
+mod local_paths;
 mod memory_limits;
 mod monitor;
 #[cfg(feature = "orders")]
@@ -231,6 +232,7 @@ impl Services {
             alerts: alerts::Alerts::default(),
             pulls: pulls::Pulls::default(),
             monitor: monitor::Monitor::default(),
+            unshared_paths: local_paths::UnsharedPaths::default(),
             name_conflicts: self.name_conflicts.clone(),
         }
     }

@@ -58,6 +58,9 @@ impl Node {
                 .and_then(|table| table.find(&task.service))
                 .is_some_and(|row| row.active == from || row.standby == Some(from)),
             Verb::Describe | Verb::ListUndo | Verb::GetTelemetry => true,
+            Verb::DescribePaths => {
+                table.and_then(|it| it.find(&task.service)).is_some_and(|row| row.active == from)
+            }
             Verb::GetRevisions => rows.iter().flat_map(Row::boards).any(|board| board == from),
             _ => false,
         };

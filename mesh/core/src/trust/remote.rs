@@ -103,6 +103,8 @@ pub enum Verb {
     Scrub,
     /// Send the listing of a volume, and compare edits with its files.
     CompareFiles,
+    /// Say which of its local paths are on shared storage.
+    DescribePaths,
 }
 
 impl ServiceTask {
@@ -184,6 +186,7 @@ impl Access {
                 Verb::Describe | Verb::Restart | Verb::PutState | Verb::CompareFiles => true,
                 Verb::GetRevisions | Verb::PutRevision | Verb::Confirm => true,
                 Verb::PutPart | Verb::GetUpload | Verb::GetTelemetry => true,
+                Verb::DescribePaths => true,
             },
             Task::Control => self != Self::Off,
         }

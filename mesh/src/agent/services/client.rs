@@ -34,6 +34,7 @@ pub(in crate::agent) struct Handle {
     pub(super) alerts: super::alerts::Alerts,
     pub(super) pulls: super::pulls::Pulls,
     pub(super) monitor: super::monitor::Monitor,
+    pub(super) unshared_paths: super::local_paths::UnsharedPaths,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 

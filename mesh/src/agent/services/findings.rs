@@ -9,7 +9,6 @@ use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, Statu
 use hedgerow_core::interface::reason::{BoardReason, Reason};
 use hedgerow_core::interface::views::{FsyncState, ServiceState};
 use hedgerow_core::node::Node;
-use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::{Commit, ServiceSpec};
 use hedgerow_core::state::members::MEMBERS_MAX;
@@ -18,6 +17,7 @@ use hedgerow_core::words::plain::{clean, date};
 use hedgerow_core::words::{Explain as _, Terms};
 use hedgerow_sys::clock::unix_now;
 
+use super::local_paths::written_paths;
 use super::memory_limits::Unlimited;
 use crate::agent::problems::{Diagnosis, Examined, Facts, MeshProblem, Remark, UNDO};
 use crate::agent::{AskError, Client};
@@ -28,9 +28,6 @@ use crate::copies::compression::DeltaView;
 use crate::copies::{in_place, limit, scrub};
 use crate::runtime::drills::ONLY_NEEDS_NETWORK;
 use crate::runtime::write_log;
-
-/// No file below these paths outlives a reboot.
-const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
 
 /// Boards without a disk join as new members after each reboot, and the list of members is limited.
 fn nearly_full(members: usize) -> Option<Remark> {
@@ -280,6 +277,7 @@ impl Client {
         all.extend(undo.map(|it| it.text(self.terms.hedgerow, view.service())).map(notice(UNDO)));
         all.extend(self.unmet_settings(view).map(notice("other-settings")));
         all.extend(home.and_then(|it| it.fault_of_state(name)).map(problem("state-folder")));
+        all.extend(self.services.unshared_paths.remark(name).filter(|_| runs_here));
         let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));
         all.extend(home.and_then(|it| dropped_states(&it.store_of(name))));
@@ -357,21 +355,6 @@ fn image_volumes_without_log(node: &Node) -> BTreeSet<String> {
 fn lacks_log(spec: &ServiceSpec, without_data: bool) -> bool {
     let relies_on_fsync = spec.later.job.is_none() && spec.replicate.commit == Commit::Async;
     !without_data && relies_on_fsync && spec.may_lack_data() && spec.gains_from_log()
-}
-
-/// The paths of the board in which these containers can leave data.
-fn written_paths(containers: &str) -> BTreeSet<String> {
-    let containers = Containers::parse(containers).unwrap_or_default().containers;
-    let mounts = containers.into_iter().flat_map(|container| container.mounts);
-    let paths = mounts.filter_map(|mount| match mount.source {
-        _ if mount.read_only || mount.source.is_optional() => None,
-        Source::Board(path) => Some(path),
-        Source::Volume(_) | Source::Tmpfs(_) => None,
-    });
-    let has_no_data = |path: &Path| {
-        WITHOUT_DATA.iter().any(|top| path.starts_with(top)) && !path.starts_with("/run/media")
-    };
-    paths.filter(|path| !has_no_data(Path::new(path))).collect()
 }
 
 /// The addresses for clients that do not know which board runs the service.

@@ -9,9 +9,10 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
 use hedgerow_sys::tasks::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Services;
+use super::local_paths::Proofs;
 use super::states::survives_reboot;
 use crate::agent::Client;
 use crate::board::home::{COPIES, Home, SERVICES};
@@ -21,6 +22,8 @@ use crate::copies::legacy::is_in_image;
 /// The time between two inspections. A fault counts when both have seen it: a service that starts may write other
 /// files before its data.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
+/// The least time between two comparisons of local paths.
+const PAUSE: Duration = Duration::from_millis(100);
 
 impl Services {
     /// Prepares the capture of a stopped instance, or the last one of a version. No start may have accepted its folder after a reboot.
@@ -39,26 +42,50 @@ impl Services {
 impl Client {
     /// Tells the node which instances have their data outside of their state folders. Ends when the node stops.
     pub(super) async fn inspect_folders(self) -> Option<()> {
-        let (mut suspected, mut reported) = (BTreeSet::new(), BTreeSet::new());
+        let [mut suspected, mut lasting, mut reported] = [const { BTreeSet::new() }; 3];
+        let (mut moves, mut proofs) = (self.moves(), Proofs::new());
+        let mut inspect_at = Instant::now() + INSPECTION_INTERVAL;
         loop {
-            sleep(INSPECTION_INTERVAL).await;
-            let here = self.query(|_, node| running_here(node)).await.ok()?;
-            let home = Home::at(&self.home);
-            let is_faulty = move |it: &Instance| home.fault_of_state(&it.to_string()).is_some();
-            let faulty = spawn_blocking(|| here.into_iter().filter(is_faulty).collect());
-            let faulty: BTreeSet<Instance> = faulty.await.ok()?;
-            let lasting = &faulty & &suspected;
-            suspected = faulty;
-            let mut due = &reported | &lasting;
-            let report = self.query(move |services, _| {
-                due.retain(|it| {
-                    let lasts = lasting.contains(it);
-                    !services.copies.report_data_elsewhere(it.clone(), lasts) || lasts
-                });
-                due
-            });
-            reported = report.await.ok()?;
+            // A new standby must not count as protection before its local paths are compared.
+            sleep(PAUSE).await;
+            if let Ok(changed) = timeout_at(inspect_at, moves.changed()).await {
+                changed.ok()?;
+            }
+
+            if Instant::now() >= inspect_at {
+                let faulty = self.with_faulty_folders().await?;
+                lasting = &faulty & &suspected;
+                (suspected, inspect_at) = (faulty, Instant::now() + INSPECTION_INTERVAL);
+            }
+            let elsewhere = &lasting | &self.inspect_local_paths(&mut proofs).await?;
+            reported = self.report_data_elsewhere(elsewhere, &reported).await?;
         }
+    }
+
+    /// The instances here that write beside their state folders.
+    async fn with_faulty_folders(&self) -> Option<BTreeSet<Instance>> {
+        let here = self.query(|_, node| running_here(node)).await.ok()?;
+        let home = Home::at(&self.home);
+        let is_faulty = move |it: &Instance| home.fault_of_state(&it.to_string()).is_some();
+        spawn_blocking(|| here.into_iter().filter(is_faulty).collect()).await.ok()
+    }
+
+    /// Returns the instances that the node may still regard as faulty.
+    async fn report_data_elsewhere(
+        &self,
+        elsewhere: BTreeSet<Instance>,
+        reported: &BTreeSet<Instance>,
+    ) -> Option<BTreeSet<Instance>> {
+        let mut due = reported | &elsewhere;
+        let report = self.query(move |services, _| {
+            due.retain(|it| {
+                let is_elsewhere = elsewhere.contains(it);
+                let is_delivered = services.copies.report_data_elsewhere(it.clone(), is_elsewhere);
+                is_elsewhere || !is_delivered
+            });
+            due
+        });
+        report.await.ok()
     }
 }
 

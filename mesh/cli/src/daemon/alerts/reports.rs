@@ -15,7 +15,7 @@ use super::message::{News, cut};
 use crate::base::settings::alerts::TARGETS_MAX;
 
 /// The codes of the problems that only one board may know.
-const LOCAL: [&str; 28] = [
+const LOCAL: [&str; 29] = [
     "not-joined",
     "refused",
     "duplicate-key",
@@ -44,6 +44,7 @@ const LOCAL: [&str; 28] = [
     "states-dropped",
     "data-damaged",
     "newer-data",
+    "local-data",
 ];
 /// The largest size of the faults in a report, as JSON. A whole report must fit into one publication.
 const FAULTS_BYTES_MAX: usize = 9 << 10;

@@ -1,0 +1,262 @@
+//! Finds the local paths in which a service has data that its standby would lack.
+//!
+//! A local path is not copied. So its files outlive their board only if the standby mounts the same storage. The active
+//! asks the standby about that, and a service with other local data does not count as protected.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_core::node::Node;
+use hedgerow_core::service::containers::{Containers, Source};
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::trust::record::Name;
+use hedgerow_core::trust::remote::Verb;
+use hedgerow_sys::mounts::Entry;
+use hedgerow_sys::tasks::spawn_blocking;
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::process::{Flock, FlockType, fcntl_getlk};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::agent::Client;
+use crate::agent::problems::Remark;
+use crate::remote::{Asker, Channel, service_task};
+
+/// With this file in a folder, an operator says that each board may have its own content there.
+const MARKER: &str = ".hedgerow-local";
+/// No file below these paths outlives a reboot.
+const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
+/// The files below these paths are about one board.
+const OF_THE_BOARD: [&str; 2] = ["/var/cache", "/var/log"];
+/// The types of file systems whose files are on another computer.
+const NETWORK_KINDS: [&str; 16] = [
+    "9p",
+    "ceph",
+    "cifs",
+    "fuse.ceph-fuse",
+    "fuse.glusterfs",
+    "fuse.juicefs",
+    "fuse.mfs",
+    "fuse.rclone",
+    "fuse.s3fs",
+    "fuse.seaweedfs",
+    "fuse.sshfs",
+    "lustre",
+    "nfs",
+    "nfs4",
+    "smb3",
+    "virtiofs",
+];
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// An order has at most 96 KiB, so its paths fit.
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// The unshared paths of each instance that runs here, as of the last inspection.
+#[derive(Clone, Default, Debug)]
+pub(super) struct UnsharedPaths(Arc<Mutex<BTreeMap<String, Vec<String>>>>);
+
+/// The paths that a standby has proved to be the same folder, so that it is not asked again.
+pub(super) type Proofs = BTreeSet<(NodeId, String)>;
+
+/// What a standby sees at a local path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::agent) enum Storage {
+    /// A network share.
+    Network,
+    /// The folder that the active has locked. Boards on one computer, such as containers, can have that.
+    SameFolder,
+    /// Anything else.
+    #[serde(other)]
+    Own,
+}
+
+/// An instance that runs here, and that may write to local paths.
+struct Candidate {
+    instance: Instance,
+    standby: NodeId,
+    paths: BTreeSet<String>,
+}
+
+/// A local path with data on this board.
+struct Used {
+    path: String,
+    is_on_network: bool,
+    /// The folder, with a lock that the standby looks for.
+    _locked: Option<File>,
+}
+
+impl Client {
+    /// Returns the instances on this board that have data in unshared paths. None: the node has stopped.
+    pub(super) async fn inspect_local_paths(
+        &self,
+        proofs: &mut Proofs,
+    ) -> Option<BTreeSet<Instance>> {
+        let candidates = self.query(|_, node| candidates(node)).await.ok()?;
+        proofs.retain(|(standby, path)| {
+            candidates.iter().any(|it| it.standby == *standby && it.paths.contains(path))
+        });
+
+        let mut found = BTreeMap::new();
+        for candidate in candidates {
+            let unshared = self.unshared_paths(&candidate, proofs).await;
+            if !unshared.is_empty() {
+                found.insert(candidate.instance, unshared);
+            }
+        }
+
+        let by_name = found.iter().map(|(instance, paths)| (instance.to_string(), paths.clone()));
+        *self.services.unshared_paths.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            by_name.collect();
+        Some(found.into_keys().collect())
+    }
+
+    async fn unshared_paths(&self, candidate: &Candidate, proofs: &mut Proofs) -> Vec<String> {
+        let Candidate { instance, standby, paths } = candidate;
+        let mut unproven = Vec::from_iter(paths.iter().cloned());
+        unproven.retain(|path| !proofs.contains(&(*standby, path.clone())));
+        if unproven.is_empty() {
+            return Vec::new();
+        }
+        let used = spawn_blocking(|| Vec::from_iter(unproven.into_iter().filter_map(Used::open)));
+        let used = used.await.unwrap_or_default();
+        if used.is_empty() {
+            return Vec::new();
+        }
+
+        let answer = self.ask_about_paths(*standby, instance).await.unwrap_or_default();
+        let mut unshared = Vec::new();
+        for Used { path, is_on_network, .. } in used {
+            match answer.get(&path) {
+                Some(Storage::SameFolder) => drop(proofs.insert((*standby, path))),
+                // A standby of release 0.4.0 does not answer, and most likely has the share.
+                Some(Storage::Network) | None if is_on_network => {}
+                _ => unshared.push(path),
+            }
+        }
+        unshared
+    }
+
+    async fn ask_about_paths(
+        &self,
+        standby: NodeId,
+        instance: &Instance,
+    ) -> Option<BTreeMap<String, Storage>> {
+        let ask = async {
+            let channel = Channel::new(self.open_remote(standby).await.ok()?);
+            let task = service_task(&instance.to_string(), Verb::DescribePaths, &()).ok()?;
+            channel.begin(standby, Asker::Member, task).await.ok()?;
+            serde_json::from_slice(&channel.output_up_to(ANSWER_BYTES_MAX).await.ok()?).ok()
+        };
+        timeout(ANSWER_TIMEOUT, ask).await.ok()?
+    }
+
+    /// What this board has at each writable local path of an instance.
+    pub(in crate::agent) async fn describe_paths(&self, name: Name) -> BTreeMap<String, Storage> {
+        let paths = self.query(move |_, node| {
+            let (spec, _) = node.ordered(&node.directory().instance_named(&name))?;
+            Some(written_paths(&spec.later.containers))
+        });
+        let paths = paths.await.ok().flatten().unwrap_or_default();
+
+        let describe = |path: String| {
+            let storage = Storage::at(Path::new(&path));
+            (path, storage)
+        };
+        spawn_blocking(move || paths.into_iter().map(describe).collect()).await.unwrap_or_default()
+    }
+}
+
+impl UnsharedPaths {
+    pub(super) fn remark(&self, instance: &str) -> Option<Remark> {
+        let paths = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(instance)?.clone();
+        let text = format!(
+            "unprotected: its standby lacks the files in the local path {}. To copy them, `run` it with `--state PATH`. \
+             Or mount a network share there on both boards. If it only reads them, add `:ro`. If each board may \
+             have its own, create {MARKER} there",
+            paths.join(", ")
+        );
+        Some(Remark::problem("local-data", text))
+    }
+}
+
+impl Used {
+    /// None: the path has no data that a takeover would miss. Blocks.
+    fn open(path: String) -> Option<Self> {
+        let real = fs::canonicalize(&path).ok()?;
+        let has_data = if real.is_dir() {
+            fs::read_dir(&real).ok()?.any(|entry| entry.is_ok_and(|it| is_data(&it)))
+        } else {
+            real.is_file()
+        };
+        let folder = folder_of(&real);
+        if !has_data || folder.join(MARKER).exists() {
+            return None;
+        }
+
+        // No program can have a write lock on a folder, so this lock disturbs none.
+        let is_locked = |it: &File| fcntl_lock(it, FlockOperation::NonBlockingLockShared).is_ok();
+        let locked = File::open(folder).ok().filter(is_locked);
+        Some(Self { path, is_on_network: is_on_network(&real), _locked: locked })
+    }
+}
+
+impl Storage {
+    /// Blocks.
+    fn at(path: &Path) -> Self {
+        let Ok(real) = fs::canonicalize(path) else { return Self::Own };
+        if is_on_network(&real) {
+            return Self::Network;
+        }
+
+        let wanted = Flock::from(FlockType::WriteLock);
+        let lock =
+            File::open(folder_of(&real)).ok().and_then(|it| fcntl_getlk(it, &wanted).ok()?);
+        if lock.is_some() { Self::SameFolder } else { Self::Own }
+    }
+}
+
+/// Sockets and the empty `lost+found` of a new disk do not count.
+fn is_data(entry: &fs::DirEntry) -> bool {
+    let is_stored = entry.file_type().is_ok_and(|it| it.is_file() || it.is_dir());
+    is_stored && entry.file_name() != "lost+found"
+}
+
+fn folder_of(real: &Path) -> PathBuf {
+    real.parent().filter(|_| !real.is_dir()).unwrap_or(real).to_owned()
+}
+
+fn is_on_network(real: &Path) -> bool {
+    Entry::holding("/proc/self/mounts", real).is_some_and(|it| NETWORK_KINDS.contains(&&*it.kind))
+}
+
+fn candidates(node: &Node) -> Vec<Candidate> {
+    let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
+    let here = rows.filter(|row| row.active == node.id() && !row.retiring);
+    let all = here.filter_map(|row| {
+        let (instance, standby) = (row.instance(), row.standby.or(row.fill)?);
+        let mut paths = written_paths(&node.ordered(&instance)?.0.later.containers);
+        paths.retain(|path| !OF_THE_BOARD.iter().any(|top| Path::new(path).starts_with(top)));
+        (!paths.is_empty()).then_some(Candidate { instance, standby, paths })
+    });
+    all.collect()
+}
+
+/// The paths of the board in which these containers can leave data.
+pub(super) fn written_paths(containers: &str) -> BTreeSet<String> {
+    let containers = Containers::parse(containers).unwrap_or_default().containers;
+    let mounts = containers.into_iter().flat_map(|container| container.mounts);
+    let paths = mounts.filter_map(|mount| match mount.source {
+        _ if mount.read_only || mount.source.is_optional() => None,
+        Source::Board(path) => Some(path),
+        Source::Volume(_) | Source::Tmpfs(_) => None,
+    });
+    let has_no_data = |path: &Path| {
+        WITHOUT_DATA.iter().any(|top| path.starts_with(top)) && !path.starts_with("/run/media")
+    };
+    paths.filter(|path| !has_no_data(Path::new(path))).collect()
+}
