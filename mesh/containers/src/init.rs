@@ -9,7 +9,7 @@ use super::plan::Planned;
 /// The path of the init in the container, as with docker.
 pub(super) const PATH: &str = "/sbin/docker-init";
 /// Empty if the init cannot be built for this processor.
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
+pub(super) const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 
 /// The init binary, if this container uses one.
 pub(super) fn program(planned: &Planned) -> Option<&'static [u8]> {

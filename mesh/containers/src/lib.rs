@@ -34,6 +34,8 @@ mod output;
 mod pages;
 pub mod plan;
 mod ports;
+#[doc(hidden)]
+pub mod probe;
 pub mod reports;
 mod root;
 mod runc;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use hedgerow_containers::memory::probe::probe;
 use hedgerow_containers::plan::Plan;
+use hedgerow_containers::probe::can_start;
 use hedgerow_containers::reports::{Failure, Reports};
 use hedgerow_containers::signs::Request;
 use hedgerow_core::base::bounded::List;
@@ -50,11 +51,7 @@ pub(super) struct Oci {
 
 impl Backend for Oci {
     fn check(&self, job: &Job) -> Option<Result<(), StartError>> {
-        Some(
-            self.check_needs(job)
-                .and_then(|all| self.images.check(&all, &job.swarm))
-                .map_err(Into::into),
-        )
+        Some(self.check_start(job).map_err(Into::into))
     }
 
     fn prepare(&self, job: &Job, old: &ServiceSpec) -> Result<(), StartError> {
@@ -157,6 +154,13 @@ impl Backend for Oci {
 }
 
 impl Oci {
+    /// Whether a start would succeed, as far as that can be known without the data of the service.
+    fn check_start(&self, job: &Job) -> Result<(), OciError> {
+        let all = self.check_needs(job)?;
+        self.images.check(&all, &job.swarm)?;
+        Ok(can_start(&self.shims.disk, need_veth(&all.containers))?)
+    }
+
     /// The containers of a service that is about to start. Its folders on the disks of the board are made.
     fn with_disks(&self, job: &Job) -> Result<Containers, NotRun> {
         let made = |all: Containers| disks::make(&job.folder, &all.containers).map(|()| all);

@@ -119,4 +119,6 @@ pub(super) enum OciError {
     Image(#[from] ImageError),
     #[error(transparent)]
     Memory(#[from] ProbeError),
+    #[error(transparent)]
+    Board(#[from] hedgerow_containers::probe::CannotStart),
 }

@@ -13,6 +13,7 @@ use super::{Namespace, links, sysctl, uplink};
 /// In the range for network tests (RFC 2544), next to the addresses of the routers' veth pairs.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 18, 128, 0);
 const OUTSIDE_PAIRS: u32 = 1 << 14;
+const ETHERNET_MTU: u32 = 1500;
 /// Allows for one retransmission, which TCP sends after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -25,6 +26,12 @@ pub enum EgressError {
     /// The board has dropped or refused the connection.
     #[error("a test connection through this board has failed ({0})")]
     Closed(#[source] io::Error),
+}
+
+/// Makes a veth pair between two new namespaces, which end at once.
+pub(crate) fn probe_veth() -> io::Result<()> {
+    let (one, other) = (Namespace::new()?, Namespace::new()?);
+    one.enter(|| links::add_veth(("one", 0), None, ("other", 0), &other, ETHERNET_MTU))
 }
 
 /// Makes one TCP connection through the board. The veth pairs of the test are removed afterwards.
