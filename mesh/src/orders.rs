@@ -21,6 +21,7 @@ mod containers;
 mod default_log;
 mod error;
 mod everywhere;
+mod external_volumes;
 mod file;
 mod follow;
 mod image_volumes;

@@ -1,5 +1,6 @@
 //! A project after its files are merged and its variables are replaced, as `compose config` shows it.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::budget::Budget;
@@ -21,6 +22,9 @@ pub struct Resolved {
     pub volumes: Vec<String>,
     /// Those of `volumes` whose data does not belong to the project: they have `external` or `driver_opts`.
     pub external_volumes: Vec<String>,
+    /// The name in Docker of each volume with `external`, by its key.
+    #[doc(hidden)]
+    pub external_names: BTreeMap<String, String>,
     /// One compose file with the enabled services. Paths stay as they are written.
     pub yaml: String,
 }
@@ -72,11 +76,16 @@ impl Files {
         });
         let services = services.collect();
         let volumes = entries("volumes").iter().map(|(key, _)| key.name.clone()).collect();
-        let external = entries("volumes").iter().filter(|(_, node)| {
-            node.get("external").is_some_and(|it| it.flag() != Ok(false))
-                || node.get("driver_opts").is_some()
-        });
+        let external = entries("volumes")
+            .iter()
+            .filter(|(_, node)| is_external(node) || node.get("driver_opts").is_some());
         let external_volumes = external.map(|(key, _)| key.name.clone()).collect();
+        let external_names = entries("volumes")
+            .iter()
+            .filter(|(_, node)| is_external(node))
+            .map(|(key, node)| (key.name.clone(), docker_name(node).unwrap_or(&key.name).into()))
+            .collect();
+
         file.remove("name");
         if let Some(all) = file.get_mut("services") {
             all.value = Value::Map(enabled);
@@ -85,8 +94,24 @@ impl Files {
         let written = if service_name(&name) == name { &name } else { &project.name };
         let mut yaml = format!("name: {}", scalar(&written.replace('$', "$$")));
         write_value(&mut yaml, &file, 0);
-        Ok(Resolved { name, services, volumes, external_volumes, yaml: yaml + "\n" })
+        Ok(Resolved {
+            name,
+            services,
+            volumes,
+            external_volumes,
+            external_names,
+            yaml: yaml + "\n",
+        })
     }
+}
+
+fn is_external(volume: &Node) -> bool {
+    volume.get("external").is_some_and(|it| it.flag() != Ok(false))
+}
+
+/// Older files have the name below `external`.
+fn docker_name(volume: &Node) -> Option<&str> {
+    volume.get("name").or_else(|| volume.get("external")?.get("name"))?.text().ok()
 }
 
 /// Appends what follows a `key:` or a `-`.

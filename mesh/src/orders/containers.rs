@@ -18,6 +18,7 @@ use hedgerow_core::service::spec::{
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_ROUTES;
 
+use super::external_volumes;
 use super::file::compose::{self, ExtraFlags};
 use super::file::image::add_mount;
 use super::{
@@ -72,7 +73,13 @@ pub(super) async fn from_compose(
     };
     let options = run.pasted().map(|_| Pasted::options(files, &run.compose));
     let mut compose = orders.decide_paths(options.as_ref().unwrap_or(&run.compose), read).await?;
-    written.add_project((files, &compose), used.into_inner().unwrap_or_default());
+    let variables = used.lock().map(|all| all.clone()).unwrap_or_default();
+    written.add_project((files, &compose), variables);
+
+    let external = external_volumes::of_project(files, &compose, &variable)?;
+    external_volumes::refuse_shared(orders, &compose.name, &external).await?;
+    written.external_volumes = external.into_values().collect();
+
     for warning in &compose.warnings {
         orders.report(Progress::Warning(&warning.to_string()));
     }

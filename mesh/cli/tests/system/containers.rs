@@ -13,6 +13,7 @@ mod inside;
 mod judged;
 mod older;
 mod paths;
+mod protection;
 mod settings;
 mod shells;
 mod sqlite;

@@ -31,6 +31,9 @@ pub struct Written {
     pub has_secrets: bool,
     /// The names of the images that came from no registry.
     pub local_images: BTreeSet<String>,
+    /// The names that its `external` volumes have in Docker.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::orders) external_volumes: BTreeSet<String>,
     /// The files of variables that were read, but are not kept, because the service runs everywhere.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<PathBuf>,

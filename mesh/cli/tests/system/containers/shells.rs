@@ -151,8 +151,13 @@ impl Shells {
 
     /// Runs a shell command in the mount namespace of the first board, in the test's folder.
     pub(super) fn on_board(&self, line: &str) -> String {
+        self.on(0, line)
+    }
+
+    /// As `on_board`, for any board.
+    pub(super) fn on(&self, board: usize, line: &str) -> String {
         let mut enter = Command::new("nsenter");
-        let agent = self.boards[0].daemon.as_ref().unwrap().id().to_string();
+        let agent = self.boards[board].daemon.as_ref().unwrap().id().to_string();
         let line = format!("set -e; cd {}; {line}", self.dir.path().display());
         enter.args(["-t", &agent, "-m", "sh", "-c", &line]);
         let outcome = finish(enter, "");

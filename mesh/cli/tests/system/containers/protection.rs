@@ -1,0 +1,79 @@
+//! What ends the protection of containers although their volumes are copied.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use hedgerow_testkit::{finish, temp_dir, until};
+use serde_json::Value;
+
+use super::shells::Shells;
+
+/// The text of the problem with this code, as the first board sees it.
+fn problem(shells: &Shells, code: &str) -> Option<String> {
+    let problems = shells.boards[0].status().unwrap()["problems"].clone();
+    problems.as_array().unwrap().iter().find(|it| it["code"] == code).map(Value::to_string)
+}
+
+#[test]
+fn files_in_a_local_path_are_protected_only_if_the_standby_has_them() {
+    // Each board has its own `board`, while `talk` is one folder for both.
+    let Some(shells) = Shells::new(2, "") else { return };
+    let pictures = shells.folder("board");
+    (0..2).for_each(|index| drop(shells.on(index, "mount -t tmpfs own board")));
+    shells.try_run("gallery", &[("one", "'named:/data', 'HERE/board:/pictures'", "")], &[]).json();
+    shells.until("gallery", "an empty folder loses nothing", |it| it["ready"] == true);
+
+    shells.inside("one", "echo photo > /pictures/first");
+    shells.until("gallery", "it is not protected", |it| it["ready"] == false);
+    until("status names the folder", || problem(&shells, "local-data").is_some());
+    let text = problem(&shells, "local-data").unwrap();
+    assert!(text.contains(pictures.to_str().unwrap()) && !text.contains("talk"), "{text}");
+    assert_ne!(shells.boards[0].status().unwrap()["survives"], true);
+
+    shells.inside("one", "touch /pictures/.hedgerow-local");
+    shells.until("gallery", "the marker counts", |it| it["ready"] == true);
+}
+
+#[test]
+fn a_standby_whose_runc_fails_is_not_ready() {
+    let programs = temp_dir();
+    let boot = format!("export PATH={}:$PATH", programs.path().display());
+    let Some(shells) = Shells::new(2, &boot) else { return };
+    let runc = programs.path().join("runc");
+    let script = format!(
+        "#!/bin/sh\ncase \"$*\" in *{}*) exit 1;; esac\nPATH=${{PATH#*:}} exec runc \"$@\"\n",
+        shells.boards[1].home.display()
+    );
+    fs::write(&runc, script).unwrap();
+    fs::set_permissions(&runc, fs::Permissions::from_mode(0o755)).unwrap();
+
+    shells.boards[0].json(&["drain", "pi-1"]);
+    shells.try_run("app", &[("one", "'named:/data'", "")], &[]).json();
+    shells.boards[0].json(&["undrain", "pi-1"]);
+    shells.until("app", "the standby says that it cannot", |it| it["unable"] == true);
+    assert_eq!(shells.service("app")["ready"], false);
+    assert!(shells.boards[1].json(&["why", "app"]).to_string().contains("runc fails"));
+
+    fs::remove_file(runc).unwrap();
+    shells.until("app", "it is protected", |it| it["ready"] == true);
+}
+
+#[test]
+fn a_second_project_cannot_have_the_external_volume_of_the_first() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let run = |service: &str, volume: &str| {
+        shells.write(service, &[(service, "'named:/data', 'plain:/own'", "")]);
+        let file = shells.path(service).join("compose.yaml");
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(file, text.replacen("named: ,", &format!("named: {volume},"), 1)).unwrap();
+        finish(shells.command_run(service, &[]), "")
+    };
+    run("first", "{external: true, name: media}").json();
+
+    for name in ["media", "first_plain"] {
+        let refused = run("second", &format!("{{external: true, name: {name}}}"));
+        assert!(refused.failure(1, "shared-volume").contains("belongs to first"));
+    }
+    run("second", "{external: true, name: plain}").json();
+    run("first", "{external: true, name: media}").json();
+}
