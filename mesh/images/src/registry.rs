@@ -5,7 +5,7 @@ mod settings;
 mod sources;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -23,9 +23,9 @@ use self::http::{Credentials, HttpError, Repository};
 use self::settings::Mirror;
 pub use self::settings::Registries;
 pub(crate) use self::sources::Sources;
-use crate::ImageError;
 use crate::digest::{self, Digest};
-use crate::recipe::Blob;
+use crate::recipe::{Blob, Manifest};
+use crate::{ImageError, variant};
 
 /// The read timeout for a registry.
 pub const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -71,6 +71,34 @@ impl Registries {
         }
         let sources = Sources::of(name, self.clone(), logins)?;
         sources.ask(|registry| Ok(Digest::parse(&registry.digest()?)?.to_string()))
+    }
+
+    /// The first of the `known` digests of an image that gives each of these processors the same variant as `digest`.
+    ///
+    /// The digest of a tag changes with the build for any processor. A digest that the registry cannot give counts as
+    /// different.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_equivalent(
+        &self,
+        name: &str,
+        logins: Logins,
+        digest: &str,
+        known: &[String],
+        processors: &BTreeSet<String>,
+    ) -> Option<String> {
+        let sources = Sources::of(name, self.clone(), logins).ok()?;
+        let variants = |digest: &str| {
+            let digest = Digest::parse(digest).ok()?;
+            let json = sources.ask(|registry| registry.manifest(&digest)).ok()?;
+            let Manifest::Index(index) = Manifest::parse(name, &json).ok()? else { return None };
+            let chosen =
+                processors.iter().map(|it| variant::choose_for(it, index.manifests()).ok());
+            Some(Vec::from_iter(chosen.map(|it| it.map(|variant| variant.digest().to_string()))))
+        };
+
+        let new = variants(digest).filter(|all| all.iter().any(Option::is_some))?;
+        known.iter().find(|old| variants(old).as_ref() == Some(&new)).cloned()
     }
 
     /// The credentials of this user that other boards need for an image. A public image needs none.

@@ -50,8 +50,12 @@ pub(crate) fn text(os: &Os, architecture: &Arch, variant: Option<&str>) -> Strin
 
 /// The preference of this board for a platform: less is better. None: the board cannot run the platform.
 pub(crate) fn rank(os: &Os, architecture: &Arch, variant: Option<&str>) -> Option<usize> {
+    rank_on(ARCH, os, architecture, variant)
+}
+
+fn rank_on(processor: &str, os: &Os, architecture: &Arch, variant: Option<&str>) -> Option<usize> {
     let wanted = (architecture.clone(), variant.unwrap_or(""));
-    runnable(ARCH).iter().position(|known| *known == wanted).filter(|_| *os == Os::Linux)
+    runnable(processor).iter().position(|known| *known == wanted).filter(|_| *os == Os::Linux)
 }
 
 /// Whether an entry of an index is an image or an index, and not metadata about one, such as an attestation or a signature.
@@ -69,6 +73,14 @@ pub(crate) fn is_image(entry: &Descriptor) -> bool {
 
 /// The best variant for this board. The error lists the available platforms.
 pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
+    choose_for(ARCH, variants)
+}
+
+/// The best variant for a board with this kind of processor.
+pub(crate) fn choose_for<'a>(
+    processor: &str,
+    variants: &'a [Descriptor],
+) -> Result<&'a Descriptor, String> {
     let variants: Vec<&Descriptor> = variants.iter().filter(|it| is_image(it)).collect();
     // The platform is optional in an index. The image's configuration then names the platform.
     if let [only] = variants[..]
@@ -80,7 +92,8 @@ pub(crate) fn choose(variants: &[Descriptor]) -> Result<&Descriptor, String> {
         variants.iter().copied().filter_map(|variant| Some((variant, variant.platform().as_ref()?)))
     };
     let ranked = platforms().filter_map(|(variant, platform)| {
-        let rank = rank(platform.os(), platform.architecture(), platform.variant().as_deref())?;
+        let (os, architecture) = (platform.os(), platform.architecture());
+        let rank = rank_on(processor, os, architecture, platform.variant().as_deref())?;
         Some((rank, variant))
     });
     if let Some((_, variant)) = ranked.min_by_key(|(rank, _)| *rank) {

@@ -65,7 +65,7 @@ impl Orders {
             let present = all.containers.iter().find(|it| it.image.name == *name);
             let digest = present.map(|it| it.image.digest.clone()).unwrap_or_default();
             let image = Image { name: name.clone(), digest };
-            let newest = images::newest(self, &image, &mut all.logins).await?;
+            let newest = images::newest(self, &history, &image, &mut all.logins).await?;
             new.extend((newest != image.digest).then(|| name.clone()));
             downloads.insert(image.name, (image.digest, newest));
         }

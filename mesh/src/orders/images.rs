@@ -3,7 +3,7 @@
 //! An image is in a registry, in a file, or in docker or podman on this board. This board imports it before the order is
 //! given, and the other boards get it from here. So a running service continues during the download of its next image.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Stdio;
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use data_encoding::HEXLOWER;
 use hedgerow_compose::not_pasted;
 use hedgerow_core::base::bounded::Text;
+use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_images::{ImageError, is_path};
@@ -21,7 +22,8 @@ use hedgerow_sys::tasks::spawn_blocking;
 use tokio::process::Command;
 
 use super::preview::UNREAD;
-use super::{Error, Orders, Progress, Result};
+use super::revisions::History;
+use super::{Error, Orders, Progress, Result, Revision};
 use crate::board::registries;
 use crate::copies::last_images::Digests;
 
@@ -29,6 +31,8 @@ use crate::copies::last_images::Digests;
 pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];
 /// The file in the data folder with the digest that each name had when its registry answered last.
 const DIGESTS: &str = "image-digests.json";
+/// How many earlier digests of a tag are compared with a new one. Each costs a request, which registries count.
+const COMPARED_DIGESTS_MAX: usize = 3;
 /// The code of the error for an image that a pasted file cannot have.
 pub(super) const NOT_PASTED: &str = "local-image";
 
@@ -55,7 +59,7 @@ pub(super) async fn find(
                         not_pasted(format_args!("the image {}", image.name)),
                     )),
                     true => import(orders, &folder.join(&image.name)).await,
-                    false => look_up(orders, &image.name, &mut containers.logins).await,
+                    false => look_up(orders, service, &image.name, &mut containers.logins).await,
                 };
                 match (found, service) {
                     (Err(error), Some(service)) if is_absent(&error) => {
@@ -183,8 +187,13 @@ pub(super) fn is_from_registry(orders: &Orders, name: &str) -> bool {
 ///
 /// # Errors
 /// The registry gives no digest.
-pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) -> Result<String> {
-    let (digest, needed) = ask_registry(orders, image, logins).await?;
+pub(super) async fn newest(
+    orders: &Orders,
+    history: &History,
+    image: &Image,
+    logins: &mut Logins,
+) -> Result<String> {
+    let (digest, needed) = ask_registry(orders, history, image, logins).await?;
     save_digest(orders, &image.name, Some(&digest));
     if digest != image.digest {
         logins.extend(needed);
@@ -196,6 +205,7 @@ pub(super) async fn newest(orders: &Orders, image: &Image, logins: &mut Logins) 
 /// The present digest of an image's tag, and the further logins that its download needs.
 pub(super) async fn ask_registry(
     orders: &Orders,
+    history: &History,
     image: &Image,
     logins: &Logins,
 ) -> Result<(String, Logins)> {
@@ -208,17 +218,66 @@ pub(super) async fn ask_registry(
         Err(_) => settings.resolve_with(&name, known).map(|digest| (digest, Logins::new())),
     };
     let found = spawn_blocking(resolve).await.map_err(|error| Error::Failed(error.to_string()))?;
-    found.map_err(Error::Image)
+    let (digest, needed) = found.map_err(Error::Image)?;
+
+    let all_logins = logins.clone().into_iter().chain(needed.clone()).collect();
+    let image = Image { name: image.name.clone(), digest };
+    Ok((known_digest(orders, history, image, all_logins).await?, needed))
 }
 
-async fn look_up(orders: &Orders, name: &str, all_logins: &mut Logins) -> Result<String> {
+/// The digest under which a revision has this image already, or else its own. A build for a processor that no board has
+/// must neither restart a service, nor bring back an image that was rolled back.
+async fn known_digest(
+    orders: &Orders,
+    history: &History,
+    image: Image,
+    logins: Logins,
+) -> Result<String> {
+    let trusted = history.current().into_iter().chain(history.revisions.iter().rev());
+    let mut known = Vec::new();
+    for old in trusted.filter(|it| !it.is_revoked).flat_map(Revision::images) {
+        if old.name == image.name && !known.contains(&old.digest) {
+            known.push(old.digest);
+        }
+    }
+    if known.is_empty() || known.contains(&image.digest) {
+        return Ok(image.digest);
+    }
+    known.truncate(COMPARED_DIGESTS_MAX);
+
+    let mut boards = orders.board.extended_nodes().await?;
+    boards.retain(|it| !it.witness && it.board_state() != BoardState::Left);
+    let processors: BTreeSet<String> = boards.into_iter().map(|it| it.arch).collect();
+    if processors.contains("") {
+        return Ok(image.digest);
+    }
+
+    let settings = registries::read(&orders.home).map_err(Error::Image)?;
+    let found = spawn_blocking(move || {
+        let Image { name, digest } = image;
+        settings.find_equivalent(&name, logins, &digest, &known, &processors).unwrap_or(digest)
+    });
+    found.await.map_err(|error| Error::Failed(error.to_string()))
+}
+
+async fn look_up(
+    orders: &Orders,
+    service: Option<&str>,
+    name: &str,
+    all_logins: &mut Logins,
+) -> Result<String> {
     let wanted = name.to_owned();
     let settings = registries::read(&orders.home).map_err(Error::Image)?;
     let resolve = move || settings.resolve(&wanted).map(|it| (it, settings.needed_logins(&wanted)));
     let found = spawn_blocking(resolve).await;
     let error = match found.map_err(|error| Error::Failed(error.to_string()))? {
-        Ok((digest, logins)) => {
+        Ok((mut digest, logins)) => {
             all_logins.extend(logins.clone());
+            if let Some(service) = service {
+                let history = orders.history(service, false).await?;
+                let image = Image { name: name.to_owned(), digest };
+                digest = known_digest(orders, &history, image, logins.clone()).await?;
+            }
             if orders.is_preview() {
                 return Ok(digest);
             }

@@ -50,7 +50,7 @@ impl Orders {
         let (all, mut newer) = (revision.spec.containers().unwrap_or_default(), BTreeMap::new());
         for image in all.containers.iter().map(|it| &it.image) {
             if !is_path(&image.name) && !revision.written.local_images.contains(&image.name) {
-                let (digest, _) = images::ask_registry(self, image, &all.logins).await?;
+                let (digest, _) = images::ask_registry(self, &history, image, &all.logins).await?;
                 newer.extend((digest != image.digest).then(|| (image.name.clone(), digest)));
             }
         }
@@ -125,14 +125,15 @@ impl Orders {
                 continue;
             }
 
-            let new = match images::newest(self, image, &mut newest.containers.logins).await {
-                Ok(digest) => Image { digest, ..image.clone() },
-                Err(error) if is_unattended => {
-                    newest.failures.push(error);
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let new =
+                match images::newest(self, &history, image, &mut newest.containers.logins).await {
+                    Ok(digest) => Image { digest, ..image.clone() },
+                    Err(error) if is_unattended => {
+                        newest.failures.push(error);
+                        continue;
+                    }
+                    Err(error) => return Err(error),
+                };
             let is_new = present.iter().any(|old| old.name == *name && old.digest != new.digest);
             if is_new && is_unattended && history.has_rolled_back(&new, true) {
                 newest.rolled_back.insert(new.name);

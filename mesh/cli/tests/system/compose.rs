@@ -88,7 +88,7 @@ impl Project {
     fn push_as(&self, tag: &str, variable: &str) {
         let layout = self.home.dir.path().join("image/image").display().to_string();
         let script = format!(
-            "umoci config --image {layout}:new --tag next --config.env {variable} && \
+            "umoci config --image {layout}:new --tag next --no-history --created 2020-01-01T00:00:00Z --config.env {variable} && \
              skopeo copy --dest-tls-verify=false oci:{layout}:next docker://{tag}"
         );
         self.home.lan.shell(0, &script);
@@ -354,6 +354,39 @@ fn another_tag_gets_a_trial() {
     shop.hedgerow("-o json compose up -d").failure(1, "reverted");
     until("it runs again", || shop.running() == "db web");
     assert_eq!(shop.ok("compose exec db cat /data/rows"), "first\n");
+}
+
+#[test]
+fn a_build_for_another_processor_restarts_nothing_and_undoes_no_rollback() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let tag = "127.0.0.1:5000/app:1";
+    let publish = |here: u32, s390x: u32| {
+        shop.push_as("127.0.0.1:5000/app:here", &format!("VERSION={here}"));
+        shop.push_as("127.0.0.1:5000/app:s390x", &format!("OTHER={s390x}"));
+        shop.home
+            .lan
+            .shell(0, &format!("python3 {HERE}/push_index.py http://127.0.0.1:5000/v2/app"));
+    };
+    publish(1, 1);
+    fs::write(shop.folder.join("compose.yaml"), with_images(tag, IMAGE)).unwrap();
+    shop.ok("compose up -d");
+    shop.ok("pull --schedule '0 4 29 2 *'");
+    let keeps_running = || {
+        shop.ok("compose exec db touch /mark");
+        shop.ok("start pull-shop");
+        shop.ok("run");
+        shop.ok("compose exec db sh -c 'ls /mark > /dev/null && echo $VERSION'")
+    };
+
+    publish(1, 2);
+    assert_eq!(keeps_running(), "1\n");
+
+    publish(2, 2);
+    shop.ok("pull");
+    assert_eq!(shop.ok("compose exec db sh -c 'echo $VERSION'"), "2\n");
+    shop.ok("rollback");
+    publish(2, 3);
+    assert_eq!(keeps_running(), "1\n");
 }
 
 /// Two containers. An image with `BAD` destroys the data, and crashes.

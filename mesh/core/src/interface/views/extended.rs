@@ -31,19 +31,24 @@ pub struct ExtendedNodeView {
     /// Whether the member is a witness: it may vote, and runs nothing.
     #[serde(default)]
     pub witness: bool,
+    /// The kind of its processor, such as `aarch64`. Empty: unknown.
+    #[serde(default)]
+    pub arch: String,
 }
 
 impl ExtendedNodeView {
     /// Completes a view from the record of its member.
     #[doc(hidden)]
     pub fn new(base: NodeView, members: &Members) -> Self {
-        let fault = members.get(&base.node).map(|member| MemoryLimitFault::of(&member.record));
-        let commit = members.get(&base.node).and_then(|member| member.record.commit());
+        let member = members.get(&base.node);
+        let fault = member.map(|member| MemoryLimitFault::of(&member.record));
+        let commit = member.and_then(|member| member.record.commit());
         Self {
             commit: commit.map(str::to_owned),
             rebooting: false,
             memory_limit_fault: fault.unwrap_or_default(),
             witness: members.is_witness(&base.node),
+            arch: member.map(|it| it.record.board.arch.to_string()).unwrap_or_default(),
             base,
         }
     }
@@ -57,6 +62,7 @@ impl From<NodeView> for ExtendedNodeView {
             rebooting: false,
             memory_limit_fault: MemoryLimitFault::None,
             witness: false,
+            arch: String::new(),
         }
     }
 }
