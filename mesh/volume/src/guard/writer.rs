@@ -1,6 +1,8 @@
 //! The file server's side. If the old bytes of a change do not fit, the guard leaves a gap, and older states are lost.
 //! Only in a [trial](super::trial) does it refuse the change instead.
 
+mod space;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -12,6 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD};
 
+use self::space::{SERVICE_BYTES, free_bytes};
 use super::trial::{self, Trial};
 use super::{EXTENT, Extent, IDLE_AFTER, REMOVED, SECTOR, evict, neighbours};
 use super::{generation, generations, link, remove_generations, remove_links};
@@ -91,21 +94,6 @@ impl Guard {
     #[doc(hidden)]
     pub fn allows_change(&mut self) -> bool {
         self.open_trial().is_none_or(|trial| !trial.is_out_of_space)
-    }
-
-    /// Lets the service take space from its neighbours even while this guard is off, unless its folder is on another disk.
-    #[doc(hidden)]
-    pub fn with_state_folder(self, state: File) -> Self {
-        let device = neighbours::device_of(&self.folder);
-        let shares_disk = state.metadata().is_ok_and(|status| Some(status.dev()) == device);
-        Self { disk: shares_disk.then_some(state), ..self }
-    }
-
-    /// What this guard has saved and linked since its start, less what it has evicted. `None`: no eviction can help its
-    /// service.
-    #[doc(hidden)]
-    pub fn growth_bytes(&self) -> Option<i64> {
-        self.disk.is_some().then_some(self.growth_bytes)
     }
 
     /// All bytes are old from now on. It does not sync, as a rule.
@@ -206,67 +194,6 @@ impl Guard {
         let _ = fs::remove_file(link(&self.folder, inode));
     }
 
-    /// Call this before the service takes `bytes` more of the disk. If they do not fit, its older states give way, then all
-    /// that the guard has saved, and then the older states of its neighbours.
-    pub fn leave_space(&mut self, bytes: u64) {
-        if self.open_trial().is_some() {
-            if !self.take_from_neighbours(bytes) {
-                self.refuse_in_trial();
-            }
-            return;
-        }
-
-        let lacking = self.lacking_bytes(bytes);
-        // A huge allocation that fails in any case must not cost a state.
-        let is_hopeless =
-            lacking > 2 * SERVICE_BYTES && !evict::can_free(&self.folder, lacking - SERVICE_BYTES);
-        if lacking == 0 || is_hopeless {
-            return;
-        }
-
-        let takes_blocks = bytes > 0;
-        if takes_blocks && self.is_on {
-            let freed = evict::evict(&self.folder, lacking + EVICTION_BYTES).unwrap_or(0);
-            self.growth_bytes -= freed.cast_signed();
-            if freed >= lacking {
-                return;
-            }
-        }
-        if self.takes_space {
-            self.give_up();
-        }
-        if takes_blocks {
-            self.take_from_neighbours(bytes);
-        }
-    }
-
-    /// Evicts the older states of other services if that lets `bytes` fit. Returns whether they fit.
-    fn take_from_neighbours(&mut self, bytes: u64) -> bool {
-        let lacking = self.lacking_bytes(bytes);
-        if lacking == 0 {
-            return true;
-        }
-        if self.trial.is_some() && evict::sizes_of_neighbours(&self.folder).sum::<u64>() < lacking {
-            return false;
-        }
-
-        let freed = neighbours::evict(&self.folder, lacking + EVICTION_BYTES);
-        self.growth_bytes -= freed.cast_signed();
-        freed >= lacking
-    }
-
-    /// How much [`Guard::leave_space`] would have to free.
-    pub fn lacking_bytes(&self, bytes: u64) -> u64 {
-        let disk = match &self.disk {
-            Some(disk) => rustix::fs::fstatvfs(disk),
-            None if self.is_on => rustix::fs::statvfs(&self.folder),
-            None => return 0,
-        };
-        let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        let reserved = self.trial.as_ref().map_or(SERVICE_BYTES, Trial::reserved_bytes);
-        bytes.saturating_add(reserved).saturating_sub(free)
-    }
-
     /// The trial, unless the agent has ended it.
     fn open_trial(&mut self) -> Option<&mut Trial> {
         let ended = self.trial.take_if(|_| !trial::is_open(&self.folder));
@@ -281,14 +208,6 @@ impl Guard {
     fn refuse_in_trial(&mut self) -> bool {
         let folder = self.folder.clone();
         self.open_trial().map(|trial| trial.refuse(&folder)).is_some()
-    }
-
-    /// The saved bytes are of use only if their copy in the packs fits too.
-    fn has_space(&self, extents: u64) -> bool {
-        let Some(open) = &self.open else { return false };
-        let reserved =
-            self.trial.as_ref().map_or(open.end + 2 * SERVICE_BYTES, Trial::reserved_bytes);
-        free_bytes(&self.folder).saturating_sub(reserved) / 2 >= extents * EXTENT
     }
 
     fn old_size(&mut self, inode: u64, size: u64) -> u64 {
@@ -448,16 +367,8 @@ fn now() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-fn free_bytes(folder: &Path) -> u64 {
-    rustix::fs::statvfs(folder).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-}
-
 /// After a change of so many extents in a row, as many are saved in advance.
 const AHEAD: u64 = 3;
-/// The free space that the guard leaves to the service.
-const SERVICE_BYTES: u64 = 4 << 20;
-/// An eviction frees so much more than is lacking, so that the guard and the next capture can work.
-const EVICTION_BYTES: u64 = 32 << 20;
 /// The limit of the folder while no capture empties it.
 pub(super) const GENERATIONS_MAX: usize = if cfg!(test) { 32 } else { 4096 };
 /// The limits of the two tables in memory, of about 3 MB each.
