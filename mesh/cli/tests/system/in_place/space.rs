@@ -1,0 +1,131 @@
+//! Disks that cannot hold both the present data and its older states.
+
+use super::*;
+
+#[test]
+fn a_standby_follows_although_old_and_new_content_do_not_fit_together() {
+    let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(300)) else { return };
+    let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
+    let Some(mut cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let notes =
+        file(&cluster.boards[0], &NOTES.replace(", fsync = \"strict\"", "").replace("1h", "1s"));
+    cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
+    let (active, standby) = protected(&cluster);
+    let record =
+        |name| format!("dd if=/dev/urandom of={name} bs=1M count=150 iflag=fullblock conv=fsync");
+    write(&cluster, active, &record("monday"));
+    cluster.boards[0].sync_standby("notes");
+
+    // A recorder replaces all its data while the standby is off.
+    cluster.cut_power(standby);
+    write(&cluster, active, &format!("rm monday; {}", record("data")));
+    cluster.up(standby);
+    let live = live_folder(&cluster, active);
+    until_within("the outdated copy is gone", 3 * TIMEOUT, || {
+        !cluster.boards[standby].home.join(PRIVATE).join("monday").exists()
+    });
+    until_both_have(&cluster, &content(&live));
+
+    // What a truncation removes would have to be copied for the state before it.
+    write(&cluster, active, "truncate -s 1000 data; sync data");
+    until("the standby has followed", || {
+        cluster.boards[0].try_json(&["checkpoint", "notes"]);
+        content(&cluster.boards[standby].home.join(PRIVATE)) == content(&live)
+    });
+    assert_eq!(protected(&cluster), (active, standby));
+}
+
+#[test]
+fn a_migration_that_outgrows_its_undo_fails_its_trial_and_the_old_data_returns() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let run = |script: &str| {
+        let text = format!(
+            "name = 'notes'\ncommand = ['sh', '-c', '{script}; exec sleep 1000']\nstate = 'state'\n\
+             update = 'move'\nplace.constraints = ['node.hostname == 1']"
+        );
+        cluster.boards[0].try_json(&["run", &file(&cluster.boards[0], &text)])
+    };
+    let rewrite = "dd if=/dev/urandom of=data bs=1M count=60 iflag=fullblock conv=notrunc,fsync";
+    run("true").json();
+    write(&cluster, 1, rewrite);
+    let old = content(&live_folder(&cluster, 1));
+
+    // This version ignores the failed write.
+    let message = run(&format!("cd state; {rewrite}")).failure(1, "reverted");
+    assert!(message.contains("cannot hold both"), "{message}");
+    until("the old version runs", || service(&cluster.boards[0])["state"] == "running");
+    assert!(content(&live_folder(&cluster, 1)) == old);
+
+    // Outside of a trial, the present data comes first.
+    write(&cluster, 1, rewrite);
+}
+
+#[test]
+fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
+    let Some(disk) = SmallDisk::ext4(200) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    for name in ["notes", "other"] {
+        let text = NOTES
+            .replace("notes", name)
+            .replace("!= 0", "== 1")
+            .replace(", fsync = \"strict\"", "");
+        cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    }
+    write(&cluster, 1, "for clip in $(seq 25); do head -c 4M /dev/urandom > $clip; done; sync");
+    cluster.boards[0].json(&["checkpoint", "notes"]);
+    until_in_place(&cluster.boards[1], "notes");
+
+    let recorder = "free() { echo $(($(stat -f -c '%a * %S' .) >> 20)); }; wanted=$(($(free) + 18)); \
+                    for clip in *; do [ $(free) -ge $wanted ] || rm $clip; done; [ $(ls | wc -l) -ge 18 ]";
+    write(&cluster, 1, recorder);
+
+    write(&cluster, 1, "rm *; head -c 110M /dev/urandom > ../../other/state/data");
+    until_within("the loss is reported", 3 * TIMEOUT, || {
+        cluster.boards[1].status().unwrap()["problems"].to_string().contains("has lost checkpoint")
+    });
+}
+
+#[test]
+fn a_large_removal_frees_its_space_with_the_next_state() {
+    let Some(cluster) = Cluster::with(DEFAULT) else { return };
+    let notes =
+        file(&cluster.boards[0], &format!("{}keep_states.hourly = 0", NOTES.replace("1h", "1s")));
+    cluster.boards[0].json(&["run", &notes, "--drill", "off"]);
+    let (active, standby) = protected(&cluster);
+    write(
+        &cluster,
+        active,
+        "for it in data film; do head -c 34000000 /dev/urandom > $it; done; sync data film",
+    );
+    // A reader causes a state, as the next minute would. Until then, the end of the film may be only in the log.
+    exported(&cluster.boards[0], &[]);
+    write(&cluster, active, "rm film; sync .");
+    exported(&cluster.boards[0], &[]);
+    until("both boards have freed the film", || {
+        let copies = [active, standby].map(|it| disk_kib(&cluster.boards[it].home.join(VOLUME)));
+        // Each file has 33,204 KiB. Each state during the writes leaves a hot extent, and a busy computer makes many states.
+        copies[0] < 33_000 && copies[1] < 66_000
+    });
+}
+
+#[test]
+fn a_job_needs_space_for_one_copy_of_what_it_reads() {
+    let Some(disk) = SmallDisk::ext4(300) else { return };
+    let boards = [disk.board(HEDGEROW), Board::new(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let board = &cluster.boards[0];
+    board.json(&["run", &file(board, NOTES), "--drill", "off"]);
+    let fill = "dd if=/dev/urandom of=data bs=1M count=170 iflag=fullblock conv=fsync";
+    write(&cluster, protected(&cluster).0, &format!("{fill}; md5sum data > sums; sync sums"));
+    let job = r#"
+name = "audit"
+command = ["env", "-C", "reads/notes", "md5sum", "-c", "sums"]
+schedule = "once"
+reads = { notes = "notes" }
+place.constraints = ["node.hostname == 0"]
+"#;
+    finish_within(board.command(&["run", &file(board, job), "-o", "json"]), "", 4 * TIMEOUT).json();
+}
