@@ -5,6 +5,7 @@
 //! ```text
 //! removed/INODE   a hard link to a file that has lost its last name
 //! changes         the notes of the verifier, from a file server that has ended
+//! written/INODE   empty. Its time says when the service has last changed that file
 //! lost-changes    empty. A file server has ended without its notes
 //! settled         generation:u64 offset:u64. The records before it are older than a state that was read at rest
 //! trial           empty. An update is on trial

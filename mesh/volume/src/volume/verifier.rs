@@ -4,6 +4,7 @@
 //! notes tell a scan without a log what to read. If it read the whole file, it would take old damage for a change.
 
 mod changes;
+mod marks;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hedgerow_replication::ChunkId;
 
 use self::changes::{Changed, Changes};
+use self::marks::Marks;
 use super::ingest::hot_extents;
 use super::offline::read_commit;
 use super::{Chunk, Slot, file};
@@ -32,6 +34,7 @@ pub struct Verifier {
     /// Read at its first use. The inner `None`: there is nothing to compare with.
     head: Mutex<Option<Option<Arc<Head>>>>,
     notes: Mutex<Notes>,
+    marks: Mutex<Marks>,
 }
 
 struct Head {
@@ -57,6 +60,10 @@ impl Verifier {
     pub fn start(guard: &Path) -> Self {
         let verifier = Self::of_ended(guard);
         let has_ended_cleanly = std::fs::remove_file(guard.join(SAVED)).is_ok();
+        if has_ended_cleanly {
+            // Operators edit files after a clean end, and the saved notes are exact.
+            lock(&verifier.marks).clear();
+        }
         let hot = || hot_extents(guard).ok()?.filter(|(_, has_gap)| !has_gap).map(|it| it.0);
         let unsure = has_ended_cleanly.then(BTreeSet::new).or_else(hot);
         if unsure.as_ref().is_none_or(|it| !it.is_empty()) {
@@ -78,9 +85,11 @@ impl Verifier {
 
     /// For a scan while no file server runs.
     pub fn of_ended(guard: &Path) -> Self {
-        let inherited = Changes::load(&guard.join(SAVED)).unwrap_or_default();
-        let notes = Mutex::new(Notes { inherited, ..Notes::default() });
-        Self { guard: guard.to_owned(), head: Mutex::default(), notes }
+        let marks = Marks::load(guard);
+        let inherited = Changes::load(&guard.join(SAVED)).or_else(|| recover_notes(guard, &marks));
+        let notes = Notes { inherited: inherited.unwrap_or_default(), ..Notes::default() };
+        let (notes, marks) = (Mutex::new(notes), Mutex::new(marks));
+        Self { guard: guard.to_owned(), head: Mutex::default(), notes, marks }
     }
 
     /// Call this before these bytes of a file change. For a change of metadata, the range is empty.
@@ -96,6 +105,9 @@ impl Verifier {
         };
         let is_edited = self.differs(notes, inode, status.mtime_ns);
         notes.since_hold.add(status, if is_edited { 0..u64::MAX } else { bytes });
+        if is_edited {
+            lock(&self.marks).remove(inode);
+        }
         is_edited
     }
 
@@ -115,13 +127,25 @@ impl Verifier {
 
     /// Call this after that change, with the new times.
     pub fn after_change(&self, inode: u64, mtime_ns: i64, ctime_ns: i64) {
-        lock(&self.notes).since_hold.set_times(inode, mtime_ns, ctime_ns);
+        let mut notes = lock(&self.notes);
+        notes.since_hold.set_times(inode, mtime_ns, ctime_ns);
+        // Any change makes all of a smaller file hot, so its mark would prove nothing.
+        let is_large = notes.since_hold.get(inode).is_some_and(|file| file.first.size > EXTENT);
+        drop(notes);
+
+        if is_large && lock(&self.marks).is_due(inode, ctime_ns) {
+            // The notes of an edited file cover all of it, but the guard knows only the writes of the service.
+            let is_explained = self.next_change(inode, ctime_ns, 0).is_some()
+                && !lock(&self.notes).covers_whole_file(inode);
+            lock(&self.marks).update(inode, ctime_ns, is_explained);
+        }
     }
 
     /// A new file may have the inode of a removed one.
     pub fn created(&self, inode: u64) {
         let Notes { inherited, before_hold, since_hold, .. } = &mut *lock(&self.notes);
         [inherited, before_hold, since_hold].into_iter().for_each(|it| it.remove(inode));
+        lock(&self.marks).remove(inode);
     }
 
     /// All changes are held back, for a scan.
@@ -234,7 +258,12 @@ impl Notes {
     }
 
     fn inherits(&self, inode: u64, ctime_ns: i64) -> bool {
-        self.inherited.get(inode).is_some_and(|it| it.ctime_ns == ctime_ns)
+        self.inherited.get(inode).is_some_and(|it| it.ends_at(ctime_ns))
+    }
+
+    fn covers_whole_file(&self, inode: u64) -> bool {
+        let all = [&self.inherited, &self.before_hold, &self.since_hold];
+        all.into_iter().filter_map(|changes| changes.get(inode)).any(Changed::is_whole)
     }
 
     fn next_change(&self, inode: u64, from: u64) -> Range<u64> {
@@ -248,6 +277,32 @@ impl Notes {
         self.next_change(inode, index).start == index
             || self.unsure.as_ref().is_none_or(|it| it.contains(&extent))
     }
+}
+
+/// Replaces the notes that a power cut has taken: in a marked file, the service has changed at most the hot extents, and
+/// what it has added since the last cut.
+fn recover_notes(guard: &Path, marks: &Marks) -> Option<Changes> {
+    if marks.all().len() == 0 {
+        return None;
+    }
+    let (hot, _) = hot_extents(guard).ok()?.filter(|(_, has_gap)| !has_gap)?;
+    let (trees, record) = read_commit(&guard.with_file_name(evict::INDEX)).ok()?;
+    let inodes = Inodes::new(&trees, &record.inodes);
+    let at_cut = Some(&record.live.at_cut).filter(|it| !it.is_empty()).unwrap_or(&record.head);
+
+    let mut changes = Changes::default();
+    for (inode, mark_ns) in marks.all() {
+        let Some(number) = inodes.number(inode).ok()? else { continue };
+        let size_in = |state| Some(file(state, number).ok()?.map_or(0, |node| node.size));
+        let guarded_bytes = size_in(at_cut)?.min(size_in(&record.head)?);
+        let extents = hot.range(Extent { inode, index: 0 }..=Extent { inode, index: u64::MAX });
+        changes.add_marked(inode, mark_ns, extents.map(|extent| extent.bytes()), guarded_bytes);
+        if changes.weight() > WEIGHT_MAX {
+            changes.remove(inode);
+            break;
+        }
+    }
+    Some(changes)
 }
 
 fn has_content_of(status: &Status, node: &Node) -> bool {

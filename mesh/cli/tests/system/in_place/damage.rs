@@ -72,6 +72,30 @@ fn damage_is_an_error_while_the_other_board_is_down_and_does_not_move_with_the_s
 }
 
 #[test]
+fn damage_in_a_growing_file_is_repaired_after_a_blackout() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    let live = live_folder(&cluster, active);
+    // Larger files would cause a state while they grow, and so the damaged extent could be hot.
+    write(&cluster, active, &TWINS.replace("1000000", "400000"));
+    let (at, old) = (checkpoint(&cluster.boards[0]), content(&live));
+    flip_bit(&live.join("data"), 9000);
+    write(&cluster, active, "for F in data twin; do echo more >> $F; sync $F; done");
+
+    cluster.cut_power(standby);
+    cluster.cut_power(active);
+    cluster.up(active);
+    until_runs_on(&cluster, active);
+    cluster.up(standby);
+    assert_eq!(protected(&cluster), (active, standby));
+
+    write(&cluster, active, "until cmp data twin; do sleep 1; done");
+    assert!(exported(&cluster.boards[0], &["--at", &at]) == old);
+    let problems = cluster.boards[active].status().unwrap()["problems"].to_string();
+    assert!(!problems.contains("checksums"), "{problems}");
+}
+
+#[test]
 fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
@@ -151,7 +175,7 @@ fn a_silent_change_in_a_stopped_service_is_reported_also_where_it_wrote_last() {
 }
 
 #[test]
-fn damage_is_reported_if_a_file_server_dies_before_the_first_state_of_its_run() {
+fn damage_is_repaired_or_reported_if_a_file_server_dies_before_the_first_state_of_its_run() {
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
     write(&cluster, active, TWINS);
@@ -162,12 +186,15 @@ fn damage_is_reported_if_a_file_server_dies_before_the_first_state_of_its_run() 
     cluster.boards[0].json(&["start", "notes"]);
     until("it runs", || service(&cluster.boards[active])["state"] == "running");
     flip_bit(&live_folder(&cluster, active).join("data"), 900_000);
-    write(&cluster, active, "printf new | dd of=data conv=notrunc");
+    write(&cluster, active, "for F in data twin; do printf new | dd of=$F conv=notrunc; done");
     cluster.kill(active, "hedgerow-files");
     cluster.up(standby);
-    until("status names the file", || {
-        let status = cluster.boards[active].status().unwrap();
-        status["problems"].to_string().contains("./data differs from its checksums")
+    // The flip also changes the time of the file. It counts as an edit unless a scan has run since the start.
+    until("the file is intact, or status names it", || {
+        cluster.boards[0].try_json(&["scrub"]);
+        let problems = cluster.boards[active].status().unwrap()["problems"].to_string();
+        let is_repaired = has_equal_twins(&live_folder(&cluster, active));
+        is_repaired || problems.contains("./data differs from its checksums")
     });
 }
 

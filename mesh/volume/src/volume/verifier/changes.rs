@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::path::Path;
 
-use super::WEIGHT_MAX;
+use super::{WEIGHT_MAX, marks};
 use crate::fs::Status;
 use crate::state::CHUNK;
 
@@ -30,9 +30,35 @@ pub(super) struct Changed {
     indexes: BTreeSet<u64>,
     /// All chunks from this index on have changed, too.
     tail: u64,
+    /// Whether `ctime_ns` is only the time of a [mark](marks).
+    is_marked: bool,
 }
 
 impl Changed {
+    fn new(first: Status, mtime_ns: i64, ctime_ns: i64) -> Self {
+        Self {
+            first,
+            mtime_ns,
+            ctime_ns,
+            indexes: BTreeSet::new(),
+            tail: u64::MAX,
+            is_marked: false,
+        }
+    }
+
+    /// Whether the last of these changes has left this change time.
+    pub(super) fn ends_at(&self, ctime_ns: i64) -> bool {
+        if self.is_marked {
+            marks::covers(self.ctime_ns, ctime_ns)
+        } else {
+            self.ctime_ns == ctime_ns
+        }
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.tail == 0
+    }
+
     /// The first changed chunks from `from` on.
     pub(super) fn next(&self, from: u64) -> Range<u64> {
         match self.indexes.range(from..).next() {
@@ -53,8 +79,7 @@ impl Changes {
 
     pub(super) fn add(&mut self, first: Status, bytes: Range<u64>) {
         let Status { inode, mtime_ns, ctime_ns, .. } = first;
-        let new = Changed { first, mtime_ns, ctime_ns, indexes: BTreeSet::new(), tail: u64::MAX };
-        let file = self.files.entry(inode).or_insert(new);
+        let file = self.files.entry(inode).or_insert(Changed::new(first, mtime_ns, ctime_ns));
         // Growth also changes a short last chunk.
         let indexes = bytes.start.min(file.first.size) / CHUNK..bytes.end.div_ceil(CHUNK);
         if bytes.is_empty() {
@@ -65,6 +90,24 @@ impl Changes {
         } else {
             self.chunks += indexes.filter(|index| file.indexes.insert(*index)).count();
         }
+    }
+
+    /// Adds a file that may have changed in the `hot` bytes, and in all from `guarded_bytes` on.
+    pub(super) fn add_marked(
+        &mut self,
+        inode: u64,
+        mark_ns: i64,
+        hot: impl Iterator<Item = Range<u64>>,
+        guarded_bytes: u64,
+    ) {
+        let chunks = hot.flat_map(|bytes| bytes.start / CHUNK..bytes.end / CHUNK);
+        let indexes: BTreeSet<u64> = chunks.take(WEIGHT_MAX).collect();
+        self.chunks += indexes.len();
+        let file = Changed::new(Status::default(), 0, mark_ns);
+        self.files.insert(
+            inode,
+            Changed { indexes, tail: guarded_bytes / CHUNK, is_marked: true, ..file },
+        );
     }
 
     pub(super) fn set_times(&mut self, inode: u64, mtime_ns: i64, ctime_ns: i64) {
@@ -113,7 +156,7 @@ impl Changes {
             let indexes = words.by_ref().take(count as usize).collect();
             all.files.insert(
                 inode,
-                Changed { first: Status::default(), mtime_ns: 0, ctime_ns, indexes, tail },
+                Changed { indexes, tail, ..Changed::new(Status::default(), 0, ctime_ns) },
             );
         }
         Some(all)

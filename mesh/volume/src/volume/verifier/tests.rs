@@ -21,8 +21,8 @@ fn damage_is_found_and_enters_no_state_across_restarts() {
         run.write(CHUNK + 1..CHUNK + 9);
         run.damage(5 * CHUNK);
         run.write(0..9);
-        let (guard, status) = (run.top.path().join("guard"), run.status());
-        Guard::start(guard).before_change(&run.file, status.inode, status.size, 0..9 * CHUNK);
+        let status = run.status();
+        run.guard.before_change(&run.file, status.inode, status.size, 0..9 * CHUNK);
         for _ in 0..restarts {
             run.restart(true);
             run.write(0..9);
@@ -30,6 +30,29 @@ fn damage_is_found_and_enters_no_state_across_restarts() {
         assert_eq!(run.mismatches(), [5]);
         assert_eq!(run.capture(), 2 * CHUNK);
         assert_eq!(run.mismatches(), [5]);
+    }
+}
+
+#[test]
+fn after_a_power_cut_damage_in_a_growing_file_is_told_from_an_edit() {
+    for is_edited in [false, true] {
+        let mut run = Run::new();
+        run.capture();
+        run.damage(9 * CHUNK);
+        run.write(0..9);
+        run.write(CHUNKS * CHUNK..CHUNKS * CHUNK + 9);
+        if is_edited {
+            std::thread::sleep(std::time::Duration::from_nanos(marks::INTERVAL_NS as u64));
+            run.next_tick();
+            run.file.write_all_at(b"edit", 20 * CHUNK).unwrap();
+        }
+
+        run.restart(false);
+        run.write(CHUNKS * CHUNK + 9..CHUNKS * CHUNK + 99);
+        let expected: &[u64] = if is_edited { &[] } else { &[9] };
+        assert_eq!(run.mismatches(), expected);
+        run.capture();
+        assert_eq!(run.mismatches(), expected);
     }
 }
 
@@ -112,6 +135,7 @@ fn no_write_and_no_edit_by_hand_is_missed_or_taken_for_damage() {
 struct Run {
     top: tempfile::TempDir,
     file: File,
+    guard: Guard,
     verifier: Verifier,
     volume: Volume,
     count: u64,
@@ -128,8 +152,8 @@ impl Run {
         file.write_all_at(&vec![255; (CHUNKS * CHUNK) as usize], 0).unwrap();
         let fs = OsFs::open(&folder, &limbo, RestoreOptions::default()).unwrap();
         let volume = Volume::open(Arc::new(OsVfs::new(index).unwrap()), Arc::new(fs)).unwrap();
-        Guard::start(guard.clone());
-        let mut run = Self { top, file, verifier: Verifier::start(&guard), volume, count: 0 };
+        let (guard, verifier) = (Guard::start(guard.clone()), Verifier::start(&guard));
+        let mut run = Self { top, file, guard, verifier, volume, count: 0 };
         run.restart(false);
         run.capture();
         run.restart(false);
@@ -140,8 +164,10 @@ impl Run {
         status_of(&self.file).unwrap()
     }
 
-    fn change(&self, bytes: Range<u64>, act: impl FnOnce(&File) -> io::Result<()>) {
-        let _ = self.verifier.before_change(&self.file, self.status().inode, bytes);
+    fn change(&mut self, bytes: Range<u64>, act: impl FnOnce(&File) -> io::Result<()>) {
+        let Status { inode, size, .. } = self.status();
+        let _ = self.verifier.before_change(&self.file, inode, bytes.clone());
+        self.guard.before_change(&self.file, inode, size, bytes);
         act(&self.file).unwrap();
         self.verifier.after_change(
             self.status().inode,
@@ -178,6 +204,7 @@ impl Run {
         self.next_tick();
         self.count += 1;
         self.verifier.on_hold();
+        self.guard.cut();
         let next_change = |inode, ctime_ns, from| self.verifier.next_change(inode, ctime_ns, from);
         let found = self.volume.track(&Scan { next_change: &next_change, ..Scan::default() }, None);
         self.volume.settle(&[], Some(CkptId { epoch: 1, seq: self.count })).unwrap();
