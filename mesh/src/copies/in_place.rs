@@ -17,6 +17,7 @@ mod shared;
 mod space;
 mod standby;
 mod states;
+mod tainted;
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -33,6 +34,7 @@ pub(crate) use self::losses::recent_losses;
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
 pub(crate) use self::space::stored_bytes;
+pub(crate) use self::tainted::wanted_after_takeover;
 use super::store_worker::{STATES, StoreWorker, to_checkpoint_id};
 
 /// The name in the folder of the store. The store skips names that begin with a dot.

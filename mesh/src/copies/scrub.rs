@@ -169,6 +169,11 @@ impl Note {
         self.ended_at = None;
     }
 
+    /// Ends the warning about a file of the service, if it begins with these words.
+    pub(super) fn end_damage_in_use(&mut self, words: &str) {
+        self.damage_in_use.take_if(|text| text.starts_with(words));
+    }
+
     /// Removes the chunks that are still damaged from a store that was just opened. It would list lost states again.
     pub(super) fn remove_damage(self, store: &mut Store) -> Result<()> {
         let mut slice = Slice::default();

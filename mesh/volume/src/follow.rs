@@ -9,10 +9,10 @@ mod attributes;
 mod changes;
 mod patches;
 mod segments;
+mod tainted;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use hedgerow_replication::{ChunkId, CkptId};
 
 use self::changes::Draft;
 use self::patches::{Patch, Source};
+#[doc(hidden)]
+pub use self::tainted::{Tainted, Taints};
 use crate::packs::Packs;
 use crate::state::{CHUNK, Number, View, chunk_id};
 use crate::tree::{Root, Trees};
@@ -109,30 +111,51 @@ impl Tail {
 
     /// The state at the end of the log. Its new chunks are staged, so a fold can follow. The base must be the head or
     /// be kept.
-    pub fn into_state(self, volume: &mut Volume) -> Result<Root> {
-        self.stage(volume, &mut |reader, base, slot| reader.read(base, slot))
+    pub fn into_state(mut self, volume: &mut Volume) -> Result<Root> {
+        self.stage(volume, &mut |reader, base, slot| reader.read(base, slot))?;
+        self.draft.state.finish()
     }
 
-    /// As [`Tail::into_state`], for a takeover: no other board can repair the base. If the log changes a part of a damaged
-    /// chunk, the rest of it stays as the disk has it. Also returns the files with such chunks.
+    /// As [`Tail::into_state`], for a takeover: no other board can repair the base now. If the log changes a part of a
+    /// damaged chunk, the rest of it stays as the disk has it.
     #[doc(hidden)]
-    pub fn into_state_despite_damage(
-        self,
-        volume: &mut Volume,
-    ) -> Result<(Root, BTreeSet<Number>)> {
-        let mut damaged = BTreeSet::new();
-        let state =
-            self.stage(volume, &mut |reader, base, slot| match reader.read(base, slot) {
-                Err(error @ Error::Damaged(_)) => {
-                    damaged.insert(slot.number);
-                    reader.read_unverified(base, slot).or(Err(error))
+    pub fn into_state_despite_damage(mut self, volume: &mut Volume) -> Result<(Root, Taints)> {
+        let (mut taints, mut damaged) = (Taints::default(), Vec::new());
+        self.stage(volume, &mut |reader, base, slot| match reader.read(base, slot) {
+            Err(error @ Error::Damaged(_)) => {
+                let bytes = reader.read_unverified(base, slot).or(Err(error))?;
+                taints.files.insert(slot.number);
+                taints.has_more = damaged.len() == tainted::CHUNKS_MAX;
+                if !taints.has_more {
+                    damaged.push((slot, bytes.clone()));
                 }
-                read => read,
-            })?;
-        Ok((state, damaged))
+                Ok(bytes)
+            }
+            read => read,
+        })?;
+
+        for (slot, bytes) in damaged {
+            taints.chunks.extend(self.tainted(slot, &bytes)?);
+        }
+        Ok((self.draft.state.finish()?, taints))
     }
 
-    fn stage(mut self, volume: &mut Volume, read: &mut ReadWith<'_>) -> Result<Root> {
+    /// Describes a chunk that was put together from the log and the `damaged` bytes of the base.
+    fn tainted(&mut self, slot: Slot, damaged: &[u8]) -> Result<Option<Tainted>> {
+        let id = self.base.chunk(slot.number, slot.index)?;
+        let Some((id, node)) = id.zip(self.draft.state.node(slot.number)?) else { return Ok(None) };
+        let mut on_base = |bytes: &[u8]| {
+            self.content(&mut |_, _| Ok(bytes.to_vec()), slot, node.chunk_len(slot.index))
+        };
+
+        // The bytes of the log are the same on any base.
+        let inverted: Vec<u8> = damaged.iter().map(|byte| !byte).collect();
+        let (taken, other) = (on_base(damaged)?, on_base(&inverted)?);
+        let from_base = taken.iter().zip(other).map(|(one, other)| one ^ other).collect();
+        Ok(Some(Tainted { base: Chunk { slot, id, len: damaged.len() }, taken, from_base }))
+    }
+
+    fn stage(&mut self, volume: &mut Volume, read: &mut ReadWith<'_>) -> Result<()> {
         self.allow_appends(volume)?;
         let mut from = Slot::default();
         loop {
@@ -140,7 +163,7 @@ impl Tail {
             let batch = self.next_batch(&mut |base, at| read(&mut reader, base, at), &mut from)?;
             drop(reader);
             if batch.is_empty() {
-                return self.draft.state.finish();
+                return Ok(());
             }
             for (slot, bytes) in batch {
                 let id = chunk_id(&bytes);

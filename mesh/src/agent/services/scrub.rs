@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::board::home::Home;
+use crate::copies::in_place::wanted_after_takeover;
 use crate::copies::log::Repair;
 use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
@@ -31,6 +32,8 @@ use crate::remote::{Asker, Channel, service_task};
 const POLL_INTERVAL: Duration = Duration::from_secs(20 * 60);
 /// The time between two looks for damage that a reader has found, and for states that the guard has given up.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two looks for a former active with intact chunks. It keeps them only for a few states.
+const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 /// After so many errors, the request of a service fails.
 const REPAIR_ATTEMPTS: u32 = 3;
 /// So many chunks fit into the details of one task.
@@ -108,7 +111,33 @@ impl Client {
                 }
             }
         };
-        tokio::join!(passes, suspects, self.repair_for_services());
+        tokio::join!(passes, suspects, self.repair_for_services(), self.repair_after_takeovers());
+    }
+
+    /// Repairs the damage with which services have started here, as soon as their other board is up.
+    async fn repair_after_takeovers(&self) {
+        let mut pause = SUSPECT_INTERVAL;
+        while self.runs_after(pause).await {
+            pause = SUSPECT_INTERVAL;
+            for instance in self.scrubbed_instances().await {
+                let store = Home::at(&self.home).store(&instance);
+                let wanted = self.read_disk(move |_| wanted_after_takeover(&store)).await;
+                let Some(wanted) = wanted.filter(|chunks| !chunks.is_empty()) else { continue };
+                pause = RETURN_INTERVAL;
+                if let Err(error) = self.repair_taints(&instance, &wanted).await {
+                    tracing::debug!(%instance, error.message, "its repair is tried again");
+                }
+            }
+        }
+    }
+
+    async fn repair_taints(&self, instance: &Instance, wanted: &[Chunk]) -> Result<()> {
+        if !matches!(self.scrub_peer(instance).await?, Peer::Up(..)) {
+            return Ok(());
+        }
+        let mut copies = Batch::new();
+        self.fetch_slots(instance, wanted, &mut copies).await?;
+        self.scrub_job(instance, move |worker| worker.repair_taints(&copies)).await
     }
 
     /// Repairs the chunks for which services wait.

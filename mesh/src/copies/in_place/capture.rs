@@ -66,7 +66,10 @@ impl StoreWorker {
         let unchanged = |it: State| Capture { bytes: it.bytes(), stood_ms: 0, unchanged: true };
         let paused_for = if let Some(server) = server {
             let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
-            let is_current = |it: &State| end == Some(Position::of(ckpt(it.id())));
+            // A repair can change the head without a record in the log.
+            let head = self.volume_index()?.head().hash();
+            let is_current =
+                |it: &State| end == Some(Position::of(ckpt(it.id()))) && it.hash().0 == head;
             if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it))
                 && !self.holds_idle_space(known.id())?
             {

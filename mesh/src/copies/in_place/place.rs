@@ -9,7 +9,6 @@
 
 mod copy;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -17,8 +16,7 @@ use std::sync::PoisonError;
 
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
-use hedgerow_volume::follow::Tail;
-use hedgerow_volume::state::Number;
+use hedgerow_volume::follow::{Tail, Taints};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::{Error, guard};
 
@@ -56,29 +54,29 @@ impl StoreWorker {
             self.volume()?.abort()?;
             self.give_folder(state)?;
         }
-        let damaged = folded?;
+        let taints = folded?;
 
         if let Some(file) = self.damaged_file() {
             self.record_damage_in_use(&format!("it has started here with damage in {file}"));
         }
-        self.report_damaged_tail(&damaged)?;
+        self.record_taints(&taints)?;
         self.give_folder(state)?;
         Ok(self.finish_move()?)
     }
 
     /// Folds the private folder to a kept state. With `replays`, it also gets the received log after that state.
-    /// Returns the files in which that log has changed a damaged chunk.
+    /// Returns the damaged chunks that this log has changed.
     pub(in crate::copies) fn fold_to(
         &mut self,
         (id, root): (CheckpointId, &Root),
         replays: bool,
-    ) -> Result<BTreeSet<Number>, StoreWorkerError> {
+    ) -> Result<Taints, StoreWorkerError> {
         if self.kept_root(id)?.is_none() {
             return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
         }
         let (lock, inbox) = (self.inbox_lock.clone(), self.log_folder().inbox());
         let _locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut target, mut damaged) = (root.clone(), BTreeSet::new());
+        let (mut target, mut damaged) = (root.clone(), Taints::default());
         if replays {
             let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
             report_replay(self, &tail.replayed());
@@ -88,8 +86,8 @@ impl StoreWorker {
             return Err(Error::damaged(format!("state {} must be fetched again", ckpt(id))).into());
         }
         self.volume()?.fold(&target, &[])?;
-        if !damaged.is_empty() {
-            tracing::error!(instance = %self.instance, files = damaged.len(), "its copy has damaged files: check the disk");
+        if !damaged.files.is_empty() {
+            tracing::error!(instance = %self.instance, files = damaged.files.len(), "its copy has damaged files: check the disk");
         }
         Ok(damaged)
     }

@@ -4,7 +4,6 @@
 //! standby. So such a chunk keeps its hash in the head until it is known that no other board has it. A standby waits
 //! for that too: while the active is down, its states are the only ones.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -31,7 +30,8 @@ use crate::copies::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
 
 type Result<T> = std::result::Result<T, StoreWorkerError>;
-type Copies = [(ChunkId, Vec<u8>)];
+pub(super) type Copies = [(ChunkId, Vec<u8>)];
+type MayReplace<'a> = &'a dyn Fn(&Replaced<'_>) -> bool;
 
 /// No repair is written later than this after its catch-up began. A file server ends a hold after ten minutes.
 const HOLD_TRUSTED: Duration = Duration::from_secs(300);
@@ -124,15 +124,21 @@ impl StoreWorker {
     }
 
     fn repair_files(&mut self, chunks: &[Chunk], copies: &Copies) -> Result<Vec<Verdict>> {
-        let repair = |volume: &mut Volume,
-                      may_replace: Option<&dyn Fn(&Replaced<'_>) -> bool>|
-         -> Vec<_> {
+        let repair = |volume: &mut Volume, may_replace: Option<MayReplace<'_>>| -> Vec<_> {
             let each = |it| or_damaged(volume.repair_file(it, copy_of(it, copies), may_replace));
             chunks.iter().map(each).collect()
         };
         if !self.is_live() {
             return Ok(repair(self.volume()?, None));
         }
+        self.repair_live(&|volume, may_replace| repair(volume, Some(may_replace)))
+    }
+
+    /// Runs `repair` while the live folder is as the last scan has found it.
+    pub(super) fn repair_live(
+        &mut self,
+        repair: &dyn Fn(&mut Volume, MayReplace<'_>) -> Vec<Verdict>,
+    ) -> Result<Vec<Verdict>> {
         let (began, log, mut verdicts) = (Instant::now(), self.log_folder(), Vec::new());
         let is_unguarded = self.in_place.unguarded_since.is_some();
         let service = self.service.clone();
@@ -142,8 +148,7 @@ impl StoreWorker {
                 // A file server starts before its service.
                 false => !is_unguarded && matches!(log.control(), Ok(None)),
             };
-            verdicts =
-                repair(volume, Some(&|old| replaced::set_aside(&service, old) && is_still()));
+            verdicts = repair(volume, &|old| replaced::set_aside(&service, old) && is_still());
         })?;
         Ok(verdicts)
     }
@@ -201,7 +206,7 @@ impl StoreWorker {
     }
 
     /// The mount of the file server has its own page cache, which may hold the damaged bytes.
-    fn evict_from_mount(&mut self, chunk: &Chunk) {
+    pub(super) fn evict_from_mount(&mut self, chunk: &Chunk) {
         if let Some((state, path)) = self.live_state().zip(self.path_in_head(chunk))
             && let Ok(folder) = Folder::open(self.service.join(state))
             && let Ok(file) = folder.file(Path::new(OsStr::from_bytes(&path)))
@@ -210,7 +215,7 @@ impl StoreWorker {
         }
     }
 
-    fn log_damage(&mut self, chunk: &Chunk, what: &str) {
+    pub(super) fn log_damage(&mut self, chunk: &Chunk, what: &str) {
         let path = self.path_in_head(chunk).unwrap_or_else(|| b"(removed)".to_vec());
         let (file, offset) = (String::from_utf8_lossy(&path), chunk.slot.index * CHUNK);
         tracing::error!(instance = %self.instance, ?file, offset, "{what}");
@@ -224,29 +229,6 @@ impl StoreWorker {
     pub(crate) fn damaged_file(&mut self) -> Option<String> {
         let number = self.damaged_suspects().ok()?.first()?.number;
         Some(shown_path(self.volume_index().ok()?.head(), number))
-    }
-
-    /// Reports the files of the head in which the log has changed a damaged chunk. No hash tells their right content.
-    pub(super) fn report_damaged_tail(&mut self, files: &BTreeSet<Number>) -> Result<()> {
-        const NAMED_MAX: usize = 3;
-
-        self.in_place.has_damaged_tail = !files.is_empty();
-        if files.is_empty() {
-            return Ok(());
-        }
-
-        let state = self.volume()?.head();
-        let mut names: Vec<_> =
-            files.iter().take(NAMED_MAX).map(|file| shown_path(state, *file)).collect();
-        names.extend(
-            (files.len() > NAMED_MAX).then(|| format!("and {} more", files.len() - NAMED_MAX)),
-        );
-        self.record_damage_in_use(&format!(
-            "it has started here with damage in {}, which no scrub can repair. If its former board returns, that sets \
-             its own files aside",
-            names.join(", ")
-        ));
-        Ok(())
     }
 
     /// Call it after a repair. The first suspect goes last, so that it cannot block the others.
@@ -324,6 +306,12 @@ impl StoreWorker {
                 break;
             }
         }
+        // A former active may have dropped the state from which its successor has started.
+        if self.has_volume()
+            && let Some(bytes) = self.volume_index()?.packed(&id)?
+        {
+            return Ok(Some(bytes));
+        }
         // A standby may still have only manifests.
         let store = self.folder().exists().then(|| self.store()).transpose()?;
         Ok(store.and_then(|it| it.chunks(STATES).read_chunk(&id).ok()))
@@ -359,16 +347,16 @@ impl StoreWorker {
     }
 }
 
-fn shown_path(state: &Root, number: Number) -> String {
+pub(super) fn shown_path(state: &Root, number: Number) -> String {
     let path = state.path(number).ok().flatten().unwrap_or_default();
     format!("./{}", String::from_utf8_lossy(&path).escape_debug())
 }
 
-fn copy_of<'a>(chunk: &Chunk, copies: &'a Copies) -> Option<&'a [u8]> {
+pub(super) fn copy_of<'a>(chunk: &Chunk, copies: &'a Copies) -> Option<&'a [u8]> {
     copies.iter().find(|(id, _)| *id == chunk.id).map(|(_, bytes)| &bytes[..])
 }
 
-fn or_damaged(repair: hedgerow_volume::Result<Verdict>) -> Verdict {
+pub(super) fn or_damaged(repair: hedgerow_volume::Result<Verdict>) -> Verdict {
     repair
         .inspect_err(|error| tracing::error!(%error, "a repair cannot be written"))
         .unwrap_or(Verdict::Damaged)

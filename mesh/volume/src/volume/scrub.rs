@@ -10,10 +10,10 @@ use hedgerow_replication::{ChunkId, CkptId};
 use super::ingest::pack_hot;
 use super::read::Files;
 use super::{Chunk, Slot, Volume, file, file_spot, spot};
-use crate::Result;
 use crate::scan::Inodes;
-use crate::state::{CHUNK, Difference, View, diff_from};
+use crate::state::{CHUNK, Difference, Editor, View, chunk_id, diff_from};
 use crate::tree::{Keys, Root};
+use crate::{Error, Result};
 
 /// Where a scrub continues. It goes through the variants in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,7 +68,7 @@ pub struct Replaced<'a> {
 }
 
 impl Volume {
-    /// Reads about `bytes_max` from the disk. [`Error::Damaged`](crate::Error::Damaged) is about the index.
+    /// Reads about `bytes_max` from the disk. [`Error::Damaged`] is about the index.
     pub fn check_slice(&self, from: &ScrubCursor, bytes_max: u64) -> Result<CheckedSlice> {
         self.check_head()?;
         let mut slice = CheckedSlice::default();
@@ -224,6 +224,66 @@ impl Volume {
             pack_hot(&mut self.packs, &*self.fs, &chunk.id, &copy)?;
         }
         Ok(Verdict::Repaired)
+    }
+
+    /// Repairs a chunk of a live folder whose damage has got a hash of its own. `repaired` gives the right content for
+    /// the present one, if it can tell. The rest is as for [`Volume::repair_file`].
+    #[doc(hidden)]
+    pub fn repair_accepted(
+        &mut self,
+        slot: Slot,
+        repaired: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
+        may_replace: &dyn Fn(&Replaced<'_>) -> bool,
+    ) -> Result<Verdict> {
+        let (before, Slot { number, index }) = (self.tracked().clone(), slot);
+        let Some(node) = file(&before, number)? else { return Ok(Verdict::Edited) };
+        let old_id = before.chunk(number, index)?;
+        let old = match old_id {
+            Some(id) => self.files(&before).read(&Chunk::new(number, &node, index, id))?,
+            None => Some(vec![0; node.chunk_len(index)]),
+        };
+        let Some(old) = old else { return Ok(Verdict::Damaged) };
+        let Some(new) = repaired(&old) else { return Ok(Verdict::Edited) };
+        if new == old {
+            return Ok(Verdict::Intact);
+        }
+        let Some(id) = chunk_id(&new) else { return Ok(Verdict::Edited) };
+
+        if old_id.is_some() {
+            // The states since the takeover need these bytes, and no guard sees this change.
+            self.pack(&old)?;
+        }
+        let with_right_hash = |state: &Root| {
+            let mut editor = Editor::new(&self.trees, state)?;
+            editor.set_chunk(number, index, Some(id))?;
+            editor.finish()
+        };
+        let after = with_right_hash(&before)?;
+        // Otherwise the repair would count as a change that the service has not made.
+        let is_in_head = old_id.is_some() && self.head().chunk(number, index)? == old_id;
+        let head = if is_in_head { with_right_hash(self.head())? } else { self.head().clone() };
+
+        self.set_tracked(after)?;
+        let verdict =
+            self.repair_file(&Chunk::new(number, &node, index, id), Some(&new), Some(may_replace));
+        if matches!(verdict, Ok(Verdict::Repaired)) {
+            self.record.head = head;
+        } else {
+            self.set_tracked(before)?;
+        }
+        verdict
+    }
+
+    fn set_tracked(&mut self, state: Root) -> Result<()> {
+        let draft = self.record.live.draft.as_mut();
+        draft.ok_or_else(|| Error::invalid("this repair needs a scan first"))?.state = state;
+        Ok(())
+    }
+
+    /// A chunk that the packs still have, also if no kept state needs it.
+    #[doc(hidden)]
+    pub fn packed(&self, id: &ChunkId) -> Result<Option<Vec<u8>>> {
+        self.packs.get(id)
     }
 
     /// Repairs a chunk outside the folder. One in limbo goes into the packs too. The next commit makes that durable.

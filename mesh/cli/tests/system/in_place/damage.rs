@@ -96,7 +96,7 @@ fn damage_in_a_growing_file_is_repaired_after_a_blackout() {
 }
 
 #[test]
-fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
+fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes_and_the_former_active_repairs_it() {
     let Some(mut cluster) = with_notes(DEFAULT) else { return };
     let (active, standby) = protected(&cluster);
     write(&cluster, active, TWINS);
@@ -117,9 +117,11 @@ fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
     until("status names the file", || {
         cluster.boards[standby].status().unwrap()["problems"]
             .to_string()
-            .contains("damage in ./data")
+            .contains("beside its last writes in ./data")
     });
 
+    // The mount caches the damaged bytes.
+    write(&cluster, standby, "cat data > /dev/null");
     cluster.up(active);
     until("the former active has set the intact file aside", || {
         let found = cluster.boards[0].json(&["prune", "notes", "--dry-run"]);
@@ -128,6 +130,14 @@ fn a_takeover_survives_damage_in_a_chunk_that_its_log_changes() {
         paths.any(|path| fs::read(format!("{path}/data")).is_ok_and(|bytes| bytes == intact))
     });
     assert_eq!(protected(&cluster), (standby, active));
+
+    write(&cluster, standby, "until cmp data twin; do sleep 1; done");
+    until("the warning has ended", || {
+        let problems = cluster.boards[standby].status().unwrap()["problems"].to_string();
+        problems.contains("repaired: 1") && !problems.contains("./data")
+    });
+    checkpoint(&cluster.boards[0]);
+    assert!(has_equal_twins(&cluster.boards[active].home.join(PRIVATE)));
 }
 
 #[test]
