@@ -12,6 +12,7 @@ mod losses;
 mod open;
 mod place;
 mod replaced;
+mod room;
 mod scrub;
 mod shared;
 mod space;
@@ -25,6 +26,7 @@ use std::{fs, io};
 
 use hedgerow_replication::{CkptId, Store};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::neighbours::Offer;
 
 pub(super) use self::choice::board_suits;
 #[cfg(any(test, feature = "containers"))]
@@ -33,6 +35,8 @@ pub(crate) use self::history::History;
 pub(crate) use self::losses::recent_losses;
 pub(crate) use self::open::open_offline;
 pub(super) use self::place::Selection;
+pub(super) use self::room::make_room_for_log;
+pub(crate) use self::room::make_room_for_plain_services;
 pub(crate) use self::space::stored_bytes;
 pub(crate) use self::tainted::wanted_after_takeover;
 use super::store_worker::{STATES, StoreWorker, to_checkpoint_id};
@@ -59,6 +63,8 @@ const CHECKED: &str = "checked";
 #[derive(Debug, Default)]
 pub(super) struct InPlace {
     open: Option<open::Open>,
+    /// See [`StoreWorker::offer_space`].
+    offer: Option<Offer>,
     /// The states that were kept when the volume was closed.
     closed_with: Vec<CkptId>,
     /// Whether this job has looked for the folder.

@@ -10,12 +10,14 @@ use hedgerow_replication::{CkptId, SealedManifest};
 use hedgerow_volume::state::{CHUNK, Totals, View as _};
 use rustix::fs::{stat, statvfs};
 
-use super::store_worker::{StoreWorker, ckpt};
+use super::store_worker::{StoreWorker, ckpt, lacks_space};
 
 /// Most file systems allocate in blocks of this size.
 const BLOCK_BYTES: u64 = 4096;
 /// So much of a log is read for an estimate. Transfers and takeovers wait meanwhile.
 const SAMPLE_BYTES: u64 = 8 << 20;
+/// A fold refuses to take the last 8 MiB of a disk, and its index grows.
+pub(crate) const FOLD_RESERVE_BYTES: u64 = 10 << 20;
 
 /// An amount of disk space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -79,8 +81,7 @@ impl StoreWorker {
             && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
         let written = if is_renamed { all } else { Space::default() };
         let inbox = self.log_folder().inbox();
-        let log = segments(&inbox).unwrap_or_default();
-        let log: u64 = log.iter().filter(|(base, _)| *base >= ckpt(id)).map(|(_, len)| len).sum();
+        let log = log_bytes(&inbox, ckpt(id));
         let (changed, cut) = root.map_or((0, 0), |root| {
             let size_of = |path: &[u8]| Some(root.node(root.resolve(path).ok()??).ok()??.size);
             replaced_bytes(&inbox, ckpt(id), log, &size_of)
@@ -92,6 +93,19 @@ impl StoreWorker {
             inodes: all.inodes.saturating_sub(written.inodes),
         }
     }
+
+    /// Whether the disk has the most that [`Self::space_to_start`] can give. This reads no log.
+    pub(super) fn has_ample_space_to_start(&mut self) -> bool {
+        let Some((id, size)) = self.newest_size() else { return true };
+        let log = log_bytes(&self.log_folder().inbox(), ckpt(id));
+        !lacks_space(self.folder(), 3 * size.space.bytes + log + FOLD_RESERVE_BYTES)
+    }
+}
+
+/// The length of the received log after a state.
+fn log_bytes(inbox: &Path, state: CkptId) -> u64 {
+    let all = segments(inbox).unwrap_or_default();
+    all.iter().filter(|(base, _)| *base >= state).map(|(_, len)| len).sum()
 }
 
 /// What the log after a state does to the files of that state: the size of the chunks that it writes, and of what it

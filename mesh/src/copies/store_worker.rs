@@ -298,9 +298,11 @@ impl StoreWorkers {
         let serve = move || {
             while let Some(job) = queue.blocking_recv() {
                 let run = || {
-                    worker.reopen_if_stopped();
                     worker.in_place.begin_job();
+                    worker.end_offer();
+                    worker.reopen_if_stopped();
                     job(&mut worker);
+                    worker.offer_space();
                 };
                 if catch_unwind(AssertUnwindSafe(run)).is_err() {
                     // The panic hook has already printed the panic. The data in memory may be wrong, so the store is opened
@@ -662,15 +664,23 @@ fn instance_of(name: &str) -> Option<Instance> {
 
 /// Whether the disk with this folder has less space than that. False if that cannot be found out.
 pub(crate) fn lacks_space(folder: &Path, bytes: u64) -> bool {
-    statvfs(folder).is_ok_and(|disk| disk.f_bavail * disk.f_frsize < bytes)
+    lacking_bytes(folder, bytes) > 0
+}
+
+/// How much of that space the disk with this folder lacks. 0 if that cannot be found out.
+pub(super) fn lacking_bytes(folder: &Path, bytes: u64) -> u64 {
+    statvfs(folder).map_or(0, |disk| bytes.saturating_sub(disk.f_bavail * disk.f_frsize))
 }
 
 /// Whether the disk with this folder has hardly any space left. False if that cannot be found out.
 pub(crate) fn is_nearly_full(folder: &Path) -> bool {
-    statvfs(folder).is_ok_and(|disk| {
-        let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-        free < FREE_BYTES_MIN.min(all / FREE_PART_MIN)
-    })
+    lacks_space(folder, nearly_full_below(folder))
+}
+
+/// The free space below which the disk with this folder is nearly full.
+pub(super) fn nearly_full_below(folder: &Path) -> u64 {
+    statvfs(folder)
+        .map_or(0, |disk| FREE_BYTES_MIN.min(disk.f_blocks * disk.f_frsize / FREE_PART_MIN))
 }
 
 fn lock_with_timeout(file: File) -> io::Result<File> {

@@ -12,7 +12,7 @@ use hedgerow_core::service::order::Instance;
 use super::Workloads;
 use super::backend::Job;
 use super::workers::locked;
-use crate::copies::space::{Disk, Space};
+use crate::copies::space::{Disk, FOLD_RESERVE_BYTES, Space};
 use crate::copies::store_worker::{Queue, StoreWorker};
 
 /// Cheap to clone.
@@ -83,8 +83,20 @@ impl Standbys {
             return Err(format!("its copy of {file} is damaged: check the disk"));
         }
         let needed = store.wait(StoreWorker::space_to_start).map_err(|why| why.to_string())?;
-        let disk = Disk::of(&job.folder.join(&**state));
-        disk.map_or(Ok(()), |disk| self.reserve(&job.instance, needed, disk))
+        let Some(disk) = Disk::of(&job.folder.join(&**state)) else { return Ok(()) };
+        let reserve = |reclaimable: u64| {
+            let bytes = (disk.free.bytes + reclaimable).saturating_sub(FOLD_RESERVE_BYTES);
+            self.reserve(&job.instance, needed, Disk { free: Space { bytes, ..disk.free }, ..disk })
+        };
+        reserve(0).or_else(|_| {
+            // Older states give way to a takeover.
+            let name = state.to_string();
+            reserve(
+                store
+                    .wait(move |it| it.reclaimable_to_start(&name))
+                    .map_err(|why| why.to_string())?,
+            )
+        })
     }
 
     fn reserve(&self, instance: &Instance, needed: Space, disk: Disk) -> Result<(), String> {

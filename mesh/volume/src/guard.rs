@@ -20,7 +20,8 @@
 //! A read-only generation has a *gap*: something was overwritten without a record. This mark needs no free space.
 
 pub(crate) mod evict;
-mod neighbours;
+#[doc(hidden)]
+pub mod neighbours;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]

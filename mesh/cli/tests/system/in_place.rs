@@ -240,9 +240,13 @@ fn live_folder(cluster: &Cluster, board: usize) -> PathBuf {
 
 /// Runs a script in the state folder, as the service would.
 fn write(cluster: &Cluster, board: usize, script: &str) {
+    write_in(cluster, board, &live_folder(cluster, board), script);
+}
+
+fn write_in(cluster: &Cluster, board: usize, folder: &Path, script: &str) {
     let mut command = Command::new("nsenter");
     command.args(["--mount", "--pid", "--target", &cluster.processes(board)[0].to_string()]);
-    command.args(["env", "-C"]).arg(live_folder(cluster, board)).args(["sh", "-ec", script]);
+    command.args(["env", "-C"]).arg(folder).args(["sh", "-ec", script]);
     let outcome = finish_within(command, "", 2 * TIMEOUT);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 }

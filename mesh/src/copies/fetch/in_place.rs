@@ -189,7 +189,11 @@ impl Receiver<'_> {
             }
         } else if matches!(cause, hedgerow_volume::Error::Full(_)) {
             // The stage must not keep the disk full. If this fails, the first error says enough.
-            let _ = self.queue.run(session::free_space).await;
+            let demand = self.session.lock().unwrap_or_else(PoisonError::into_inner).demand;
+            let freed = self.queue.run(move |worker| session::free_space(worker, demand)).await;
+            if let Ok(Err(made_room @ FetchError::Repaired(_))) = freed {
+                return made_room;
+            }
         }
         error
     }

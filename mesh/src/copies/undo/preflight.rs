@@ -1,5 +1,6 @@
 //! Finds out whether an update has the space for its undo states and its trial, while the old version still runs.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
@@ -15,6 +16,7 @@ use hedgerow_replication::manifest::MANIFEST_BYTES_MAX;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, CkptId, Layer, SealedManifest};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::guard::neighbours::Neighbours;
 use hedgerow_volume::state::{CHUNK, View as _};
 
 use super::{NextVersion, NotUndoable, RESERVE_BYTES, state_folder};
@@ -22,7 +24,7 @@ use crate::copies::aside::walk;
 use crate::copies::capture::{page_bytes, wall_ns};
 use crate::copies::folder::{EpochMarker, links};
 use crate::copies::space::Disk;
-use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacks_space};
+use crate::copies::store_worker::{Queue, STATES, StoreWorker, lacking_bytes, lacks_space};
 
 /// One byte of a manifest lists this much content.
 const CONTENT_PER_MANIFEST_BYTE: u64 = 512;
@@ -140,21 +142,57 @@ pub(crate) fn check(stores: &[(Queue, bool)], next: NextVersion) -> Result<(), R
         disk = Some(it.store);
     }
     let Some(disk) = disk else { return Ok(()) };
-    let fits = |on: &Path, bytes: u64| !lacks_space(on, bytes.saturating_add(RESERVE_BYTES));
-    let check =
-        |beside: u64| check_folders(&all, beside + changed_bytes, |bytes| fits(&disk, bytes));
-    let Some((root, is_in_place)) = tried else {
-        return check(0).map_err(|why| Refusal::Undo(NotUndoable(why)));
-    };
-    if is_in_place {
-        return check(0).map_err(Refusal::Trial);
+    let plan = Plan { disk, folders: all, tried, changed_bytes };
+    plan.check(0).map(drop).or_else(|refusal| {
+        // The guard lets no state of its own service give way in a trial, so that must happen now.
+        let volumes = Neighbours::around(&plan.disk);
+        let evictable_bytes @ 1.. = volumes.evictable_bytes() else { return Err(refusal) };
+        let needed = plan.check(evictable_bytes)?;
+        volumes.evict(lacking_bytes(&plan.disk, needed));
+        Ok(())
+    })
+}
+
+/// What an update will write.
+struct Plan<'a> {
+    /// One of the stores.
+    disk: PathBuf,
+    /// The state folders that are stored as manifests.
+    folders: Vec<(&'a Queue, PathBuf)>,
+    /// The state folder of the trial, and whether it is kept in place.
+    tried: Option<(PathBuf, bool)>,
+    /// The allowance for the data in place.
+    changed_bytes: u64,
+}
+
+impl Plan<'_> {
+    /// Returns the space that the disk of the stores needs. `evictable_bytes` count as free there.
+    fn check(&self, evictable_bytes: u64) -> Result<u64, Refusal> {
+        let needed = Cell::new(0);
+        let fits = |bytes: u64| {
+            needed.set(bytes.saturating_add(RESERVE_BYTES));
+            lacking_bytes(&self.disk, needed.get()) <= evictable_bytes
+        };
+        let check = |beside: u64| {
+            check_folders(&self.folders, beside + self.changed_bytes, fits).map(|()| needed.get())
+        };
+        let Some((root, is_in_place)) = &self.tried else {
+            return check(0).map_err(|why| Refusal::Undo(NotUndoable(why)));
+        };
+        if *is_in_place {
+            return check(0).map_err(Refusal::Trial);
+        }
+
+        let (unpacked, device) =
+            (Size::of(root).bytes, |of: &Path| Disk::of(of).map(|it| it.device));
+        let checked = if device(root) == device(&self.disk) {
+            check(unpacked)
+        } else {
+            let fits = |bytes: u64| !lacks_space(root, bytes.saturating_add(RESERVE_BYTES));
+            check_folders(&[], unpacked, fits).and_then(|()| check(0))
+        };
+        checked.map_err(Refusal::Trial)
     }
-    let (unpacked, device) = (Size::of(&root).bytes, |of: &Path| Disk::of(of).map(|it| it.device));
-    let checked = match device(&root) == device(&disk) {
-        true => check(unpacked),
-        false => check_folders(&[], unpacked, |bytes| fits(&root, bytes)).and_then(|()| check(0)),
-    };
-    checked.map_err(Refusal::Trial)
 }
 
 /// Checks that these folders can be stored, and that `beside` more bytes fit too. Files are read only if their sizes

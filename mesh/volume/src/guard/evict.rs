@@ -9,7 +9,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::{REMOVED, found, neighbours};
+use super::neighbours::Neighbours;
+use super::{REMOVED, found};
 use crate::packs;
 
 /// Removes files until they add up to `bytes`. Returns how much that has freed.
@@ -41,11 +42,8 @@ pub(super) fn can_free(guard: &Path, mut bytes: u64) -> bool {
 /// The sizes of the files that can give way to the service of this guard. Only a guard itself removes its generations.
 pub(super) fn sizes(guard: &Path) -> impl Iterator<Item = u64> {
     let own = guard.is_dir().then(|| candidates(guard).chain(paths(guard)));
-    own.into_iter().flatten().map(|path| disk_bytes(&path)).chain(sizes_of_neighbours(guard))
-}
-
-pub(super) fn sizes_of_neighbours(guard: &Path) -> impl Iterator<Item = u64> {
-    neighbours::evictable(guard).flat_map(|other| candidates(&other)).map(|path| disk_bytes(&path))
+    let of_neighbours = std::iter::once_with(|| Neighbours::of(guard).evictable_bytes());
+    own.into_iter().flatten().map(|path| disk_bytes(&path)).chain(of_neighbours)
 }
 
 pub(crate) fn is_marked(guard: &Path) -> io::Result<bool> {
@@ -60,7 +58,7 @@ pub(crate) fn set_mark(guard: &Path, is_set: bool) -> io::Result<()> {
 
 /// Limbo comes first, because the newest state needs nothing there. Then come the packs, oldest first, and the files
 /// that were removed since the newest state.
-fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(super) fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let mut packs: Vec<_> = paths(&guard.with_file_name(INDEX))
         .filter_map(|path| Some((packs::number(path.file_name()?.to_str()?)?, path)))
         .collect();

@@ -110,6 +110,24 @@ impl Volume {
         Ok(())
     }
 
+    /// Drops and returns the states of a private folder whose space a neighbour has taken. The folder of the guard need
+    /// not exist.
+    #[doc(hidden)]
+    pub fn check_evictions(&mut self, guard: &Path) -> Result<Vec<CkptId>> {
+        let mut lost = BTreeSet::new();
+        let checked = self.drop_evicted(guard, &mut lost);
+        // An error must not hide what is lost.
+        lost.retain(|id| !self.kept().contains_key(id));
+        if lost.is_empty() { checked.map(|()| Vec::new()) } else { Ok(lost.into_iter().collect()) }
+    }
+
+    /// Whether the packs or limbo have chunks of a state that is still arriving.
+    #[doc(hidden)]
+    pub fn is_receiving(&self) -> Result<bool> {
+        let has_target = self.target().is_some() || !self.record.live.incoming.is_empty();
+        Ok(has_target || self.stage.next_file(0)?.is_some())
+    }
+
     /// Drops the states whose space the file server has [taken](evict), and adds them to `lost`.
     pub(super) fn drop_evicted(&mut self, guard: &Path, lost: &mut BTreeSet<CkptId>) -> Result<()> {
         if !evict::is_marked(guard)? {

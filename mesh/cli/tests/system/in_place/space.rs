@@ -89,6 +89,83 @@ fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
 }
 
 #[test]
+fn a_stopped_service_and_its_copy_give_their_older_states_to_an_active_and_a_standby() {
+    let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(140)) else { return };
+    let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    let run = |name| {
+        let text =
+            NOTES.replace("notes", name).replace("1h", "1s").replace(", fsync = \"strict\"", "");
+        cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text), "--drill", "off"]);
+        cluster.until_fsync(name, "protected")["active"].as_str().unwrap().parse().unwrap()
+    };
+    let active = run("notes");
+    write(&cluster, active, "head -c 65M /dev/urandom > data; echo kept > word; sync data word");
+    checkpoint(&cluster.boards[0]);
+    write(&cluster, active, "rm data; sync .");
+    cluster.boards[0].json(&["stop", "notes"]);
+
+    let active: usize = run("other");
+    let [live, copy] = [(active, LIVE), (3 - active, PRIVATE)]
+        .map(|(board, folder)| cluster.boards[board].home.join(folder.replace("notes", "other")));
+    write_in(&cluster, active, &live, "head -c 65M /dev/urandom > data; sync data");
+    until_within("the standby has the data", 3 * TIMEOUT, || content(&copy) == content(&live));
+    cluster.until_fsync("other", "protected");
+
+    cluster.boards[0].json(&["start", "notes"]);
+    until_both_have(&cluster, &[None, Some(b"kept\n".to_vec())]);
+}
+
+#[test]
+fn older_states_give_way_to_an_update() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let Some(cluster) = nearly_full_of_history(&disk) else { return };
+
+    let text = on_small_disk("notes").replace("1000", "2000");
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    assert_eq!(fs::read(live_folder(&cluster, 1).join("word")).unwrap(), b"kept\n");
+}
+
+#[test]
+fn older_states_give_way_to_a_service_without_a_file_server() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let Some(cluster) = nearly_full_of_history(&disk) else { return };
+
+    let text = on_small_disk("plain") + "replicate.engine = 'folder'";
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &text)]);
+    until_within("the disk has space", 2 * TIMEOUT, || {
+        free_bytes(&cluster.boards[1].home) > 32 << 20
+    });
+}
+
+/// Board 1 runs `notes`, whose checkpoint holds a large removed file. 12 MiB are free.
+fn nearly_full_of_history(disk: &SmallDisk) -> Option<Cluster> {
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let cluster = Cluster::of(boards, DEFAULT)?;
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &on_small_disk("notes"))]);
+    write(&cluster, 1, "head -c 50M /dev/urandom > data; echo kept > word; sync data word");
+    cluster.boards[0].json(&["checkpoint", "notes"]);
+    until_in_place(&cluster.boards[1], "notes");
+    write(&cluster, 1, "rm data; sync .");
+
+    let home = &cluster.boards[1].home;
+    fs::write(home.join("filler"), vec![1; free_bytes(home) as usize - (12 << 20)]).unwrap();
+    Some(cluster)
+}
+
+fn on_small_disk(name: &str) -> String {
+    format!(
+        "name = '{name}'\ncommand = ['sleep', '1000']\nstate = 'state'\nupdate = 'move'\n\
+         place.constraints = ['node.hostname == 1']\n"
+    )
+}
+
+fn free_bytes(folder: &Path) -> u64 {
+    let disk = rustix::fs::statvfs(folder).unwrap();
+    disk.f_bavail * disk.f_frsize
+}
+
+#[test]
 fn a_large_removal_frees_its_space_with_the_next_state() {
     let Some(cluster) = Cluster::with(DEFAULT) else { return };
     let notes =

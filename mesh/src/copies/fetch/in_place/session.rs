@@ -34,6 +34,8 @@ pub(super) struct Session {
     /// The head to which the stage belongs. None if the folder is in use: then the chunks go into the packs.
     folds_from: Option<Root>,
     target: Root,
+    /// What the fold to `target` will write.
+    pub(super) demand: Demand,
     /// The received log before the state.
     tail: Option<Tail>,
     step_bytes: u64,
@@ -48,6 +50,7 @@ impl Session {
             trees: None,
             folds_from: None,
             target: Root::default(),
+            demand: Demand::default(),
             tail: None,
             step_bytes: STEP_BYTES_MIN,
             unsaved_bytes: 0,
@@ -93,6 +96,7 @@ impl Session {
             ));
         }
         self.target = target;
+        self.demand = if folds { demand } else { Demand::default() };
         self.check_volume(worker)?;
         let (is_live, volume) = (worker.is_live(), worker.volume()?);
         self.folds_from = folds.then(|| volume.head().clone());
@@ -221,20 +225,26 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
+    space::make_room(worker, demand)?;
     space::note_lack(worker);
     worker.report_lack_of_space();
     Err(FetchError::DoesNotFit(lack))
 }
 
 /// Discards the stage. The files of the folder stay even without a state: they may become the last copy.
-pub(super) fn free_space(worker: &mut StoreWorker) -> Result<(), FetchError> {
+/// Then older states [give way](space::make_room) to what the fetch has tried to stage.
+pub(super) fn free_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
     let private = std::fs::read_dir(home(worker.folder()).join(FOLDER));
     if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
-        return Ok(worker.remove_volume()?);
+        worker.remove_volume()?;
+        return space::make_room(worker, demand);
     }
-    space::note_lack(worker);
     let volume = worker.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
+    if freed.is_ok() {
+        space::make_room(worker, demand)?;
+    }
+    space::note_lack(worker);
     worker.report_lack_of_space();
     Ok(freed?)
 }
@@ -279,7 +289,7 @@ mod tests {
             worker.volume().unwrap();
             let file = home(worker.folder()).join(FOLDER).join("orders");
             std::fs::write(&file, "one").unwrap();
-            free_space(worker).unwrap();
+            free_space(worker, Demand::default()).unwrap();
             file.exists()
         });
         assert!(stays.unwrap());

@@ -78,9 +78,26 @@ pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), Fet
     Ok(())
 }
 
-/// An overwritten chunk needs space in the packs, and the fold asks for as much again.
+/// Lets older states give way after a fetch has failed for lack of space. Fails with the reason if the next one can succeed.
+pub(super) fn make_room(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
+    // Whether the fold needs further space depends on the file system and on the files.
+    let (least, most) = (staged_bytes(demand) + RESERVE_BYTES / 2, needed_bytes(demand));
+    if worker.make_room(least)? || worker.make_room(most)? {
+        return Err(FetchError::Repaired("older states have given up their space".to_owned()));
+    }
+    Ok(())
+}
+
 fn fits(worker: &StoreWorker, demand: Demand) -> bool {
+    !lacks_space(worker.folder(), needed_bytes(demand))
+}
+
+/// An overwritten chunk needs space in the packs, and the fold may ask for as much again.
+fn needed_bytes(demand: Demand) -> u64 {
+    staged_bytes(demand) + demand.overwritten_chunks * CHUNK + RESERVE_BYTES
+}
+
+fn staged_bytes(demand: Demand) -> u64 {
     let in_place = demand.added_bytes + demand.appended_bytes.min(demand.chunks * CHUNK);
-    let overwritten = demand.overwritten_chunks * CHUNK;
-    !lacks_space(worker.folder(), in_place + 2 * overwritten + RESERVE_BYTES)
+    in_place + demand.overwritten_chunks * CHUNK
 }

@@ -5,8 +5,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::Guard;
+use crate::guard::neighbours::{self, Neighbours};
 use crate::guard::trial::Trial;
-use crate::guard::{EXTENT, evict, neighbours};
+use crate::guard::{EXTENT, evict};
 
 impl Guard {
     /// Lets the service take space from its neighbours even while this guard is off, unless its folder is on another disk.
@@ -64,11 +65,12 @@ impl Guard {
         if lacking == 0 {
             return true;
         }
-        if self.trial.is_some() && evict::sizes_of_neighbours(&self.folder).sum::<u64>() < lacking {
+        let neighbours = Neighbours::of(&self.folder);
+        if self.trial.is_some() && neighbours.evictable_bytes() < lacking {
             return false;
         }
 
-        let freed = neighbours::evict(&self.folder, lacking + EVICTION_BYTES);
+        let freed = neighbours.evict(lacking + EVICTION_BYTES);
         self.growth_bytes -= freed.cast_signed();
         freed >= lacking
     }
