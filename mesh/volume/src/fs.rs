@@ -58,6 +58,11 @@ pub trait Fs: Send + Sync + fmt::Debug {
     fn note_all(&self) {}
     /// The change time that an entry would get now.
     fn now_ns(&self) -> io::Result<i64>;
+    /// Whether a write over allocated bytes is known to take no new space.
+    #[doc(hidden)]
+    fn overwrites_in_place(&self) -> bool {
+        false
+    }
     /// The space that is left.
     fn free_bytes(&self) -> io::Result<u64>;
 }

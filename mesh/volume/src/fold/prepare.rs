@@ -66,7 +66,7 @@ impl Volume {
         Ok(intent)
     }
 
-    /// Completes the redo of a file. Returns its size: in a hole, and on btrfs, writing it takes new space.
+    /// Completes the redo of a file. Returns the new space that writing it may take, as in a hole or on btrfs.
     fn prepare_content(&mut self, change: &Change<'_>) -> Result<u64> {
         let (number, Some(node)) = (change.number, change.new_file()) else { return Ok(0) };
         if let Some(old) = change.old_file().filter(|old| old.size != node.size) {
@@ -78,6 +78,7 @@ impl Volume {
             }
         }
         let (mut needed_bytes, mut trusted_bytes) = (0, change.old_file().map_or(0, |it| it.size));
+        let allocated_bytes = self.allocated_bytes(change)?;
         for chunk in change.chunks(0) {
             let (index, _, Some(id)) = chunk? else { continue };
             let chunk = Chunk::new(number, node, index, id);
@@ -85,9 +86,11 @@ impl Volume {
                 let path = spot(change.target, number)?;
                 return Err(Error::invalid(format!("chunk {index} of {path} is not staged")));
             }
-            match self.stage.is_in_place(&chunk)? {
-                true => trusted_bytes = chunk.slot.offset() + chunk.len as u64,
-                false => needed_bytes += chunk.len as u64,
+            let end = chunk.slot.offset() + chunk.len as u64;
+            if self.stage.is_in_place(&chunk)? {
+                trusted_bytes = end;
+            } else if end > allocated_bytes {
+                needed_bytes += chunk.len as u64;
             }
         }
         let at = file_spot(change.head, number)?;
@@ -95,6 +98,16 @@ impl Volume {
             return Err(was_cut(&at));
         }
         Ok(needed_bytes)
+    }
+
+    /// How much of the beginning of a file is known to take no new space when it is overwritten.
+    pub(super) fn allocated_bytes(&self, change: &Change<'_>) -> Result<u64> {
+        let Some(old) = change.old_file().filter(|_| self.fs.overwrites_in_place()) else {
+            return Ok(0);
+        };
+        let status = self.fs.status(&file_spot(change.head, change.number)?)?;
+        let has_no_hole = status.is_some_and(|file| file.disk_bytes >= file.size);
+        Ok(if has_no_hole { old.size } else { 0 })
     }
 
     /// Creates a new entry out of sight, or checks that the old one is there.

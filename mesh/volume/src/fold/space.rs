@@ -19,6 +19,7 @@ impl Volume {
         for change in changes(self.head(), target, 0) {
             let change = change?;
             let Some((old, new)) = change.old_file().zip(change.new_file()) else { continue };
+            let allocated_bytes = self.allocated_bytes(&change)?;
             for chunk in change.chunks(0) {
                 let (index, old_id, new_id) = chunk?;
                 let mut bytes = 0;
@@ -30,6 +31,7 @@ impl Volume {
                 }
                 // The fold asks for the space of its redo, too.
                 if let Some(redo) = new_id.map(|id| Chunk::new(change.number, new, index, id))
+                    && redo.slot.offset() + redo.len as u64 > allocated_bytes
                     && !self.stage.is_in_place(&redo)?
                 {
                     bytes += redo.len;

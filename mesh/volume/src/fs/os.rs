@@ -303,6 +303,12 @@ impl Fs for OsFs {
         Ok(convert(&beneath::Status::of(&self.limbo)?).ctime_ns)
     }
 
+    fn overwrites_in_place(&self) -> bool {
+        // The others copy on write, or may share blocks between files.
+        const EXT4: i128 = 0xef53;
+        rustix::fs::fstatfs(&self.limbo).is_ok_and(|disk| i128::from(disk.f_type) == EXT4)
+    }
+
     fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::fstatvfs(&self.limbo)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
