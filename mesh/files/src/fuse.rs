@@ -441,7 +441,7 @@ impl Filesystem for Requests {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
-        let inode_map = self.0.with_tree(|tree| tree.inode_map);
+        let inode_map = &self.0.inode_map;
         let folder = self.0.listings.folder(handle.0);
         match folder.and_then(|folder| convert::list(&folder, offset, inode_map, &mut reply)) {
             Ok(()) => reply.ok(),

@@ -1,6 +1,6 @@
 //! The inodes that the kernel knows, and their names. No input or output.
 //!
-//! The *id* of a node is the number of its backing inode, except that the root has [`ROOT`]. The kernel limits the
+//! The *id* of a node is the number of its backing inode, with [exceptions](crate::tree::InodeMap). The kernel limits the
 //! number of nodes: it sends `FORGET` when it needs memory.
 
 use std::collections::HashMap;

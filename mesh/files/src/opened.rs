@@ -138,6 +138,17 @@ impl Opened {
         lock(&self.0).by_id.get(&id).filter(|open| open.writable).map(|open| open.fd.clone())
     }
 
+    /// The handles of the file use this empty, writable file from now on.
+    pub(crate) fn replace(&self, id: u64, fd: Arc<OwnedFd>) {
+        let mut files = lock(&self.0);
+        let old = files.by_id.get_mut(&id).map(|open| {
+            open.size = 0;
+            std::mem::replace(&mut open.fd, fd)
+        });
+        // Closing a removed file frees its blocks, which takes time.
+        drop((files, old));
+    }
+
     pub(crate) fn set_size(&self, id: u64, size: u64) {
         if let Some(open) = lock(&self.0).by_id.get_mut(&id) {
             open.size = size;

@@ -66,7 +66,7 @@ impl Server {
             pages: Pages::default(),
             syncs,
             writeback: tree.writeback.clone(),
-            inode_map: tree.inode_map,
+            inode_map: tree.inode_map.clone(),
             verifier: tree.verifier.clone(),
             repairs: Repairs::default(),
             evictable: Evictable::new(guard),

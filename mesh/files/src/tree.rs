@@ -6,8 +6,10 @@
 mod attributes;
 mod caller;
 mod content;
+mod emptying;
 mod entries;
 mod guarded;
+mod inode_map;
 mod reserve;
 mod search;
 mod unnamed;
@@ -30,6 +32,7 @@ pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
 pub(crate) use self::content::ZEROING;
 pub(crate) use self::entries::New;
+pub(crate) use self::inode_map::InodeMap;
 use crate::journal::Journal;
 use crate::nodes::{Name, NodeKind, Nodes, ROOT};
 use crate::opened::{Listings, Opened};
@@ -60,22 +63,6 @@ pub(crate) struct Tree {
     old: Vec<u8>,
 }
 
-/// Turns the number of a backing inode into the id of its node, and back.
-#[derive(Clone, Copy)]
-pub(crate) struct InodeMap {
-    root: u64,
-}
-
-impl InodeMap {
-    pub(crate) fn swap(self, number: u64) -> u64 {
-        match number {
-            ROOT => self.root,
-            _ if number == self.root => ROOT,
-            _ => number,
-        }
-    }
-}
-
 impl Tree {
     pub(crate) fn new(
         backing: &Folder,
@@ -94,7 +81,7 @@ impl Tree {
             journal,
             guard,
             verifier,
-            inode_map: InodeMap { root: status.inode },
+            inode_map: InodeMap::new(status.inode),
             writeback: Arc::default(),
             nodes: Nodes::new(),
             opened,
@@ -120,7 +107,7 @@ impl Tree {
     /// The kernel must later forget each node that this returns.
     pub(crate) fn lookup(&mut self, name: Name) -> Result<(u64, Status)> {
         let status = self.status_at(&name)?;
-        let id = self.inode_map.swap(status.inode);
+        let id = self.inode_map.id(status.inode);
         // The inodes of another file system or subvolume may have the same numbers.
         if id == ROOT || status.kind() == NodeKind::Folder && status.device != self.device {
             return Err(Errno::XDEV);

@@ -58,7 +58,7 @@ type Attempt<T> = std::result::Result<Result<T>, Slot>;
 
 impl Checked {
     pub(crate) fn new(server: &Arc<Server>, id: u64, file: Arc<OwnedFd>) -> Self {
-        Self { server: server.clone(), file, inode: server.inode_map.swap(id) }
+        Self { server: server.clone(), file, inode: server.inode_map.inode(id) }
     }
 
     pub(crate) fn read(

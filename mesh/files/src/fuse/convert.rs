@@ -94,7 +94,7 @@ pub(super) fn attributes(id: u64, status: &Status) -> FileAttr {
 pub(super) fn list(
     folder: &OwnedFd,
     offset: u64,
-    inode_map: InodeMap,
+    inode_map: &InodeMap,
     reply: &mut ReplyDirectory,
 ) -> Result<()> {
     rustix::fs::seek(folder, SeekFrom::Start(offset))?;
@@ -119,7 +119,7 @@ pub(super) fn list(
                 },
             };
         }
-        let (id, name) = (inode_map.swap(entry.ino()), entry.file_name().to_bytes());
+        let (id, name) = (inode_map.id(entry.ino()), entry.file_name().to_bytes());
         if reply.add(
             INodeNo(id),
             entry.next_entry_cookie(),

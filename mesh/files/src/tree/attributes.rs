@@ -102,10 +102,11 @@ impl Tree {
     }
 
     pub(crate) fn set_attributes(&mut self, id: u64, new: &NewAttributes) -> Result<Status> {
-        let fd = self.node_fd(id)?;
         if let Some(size) = new.size {
+            self.replace_if_emptied(id, size)?;
             self.resize(id, size)?;
         }
+        let fd = self.node_fd(id)?;
         self.note_change(id, &fd, 0..0);
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new, self.opened.writable(id).is_some());

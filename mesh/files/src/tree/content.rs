@@ -41,7 +41,7 @@ impl Tree {
         let pinned = self.node_fd(id)?;
         let status = self.visible_status(id, &pinned)?;
         // A process that was in the folder before the mount can put a device there.
-        if status.kind() != NodeKind::File || self.inode_map.swap(status.inode) != id {
+        if status.kind() != NodeKind::File || self.inode_map.id(status.inode) != id {
             return Err(Errno::STALE);
         }
         Ok((Arc::new(rustix::fs::open(proc_path(&pinned), flags, Mode::empty())?), status))

@@ -56,7 +56,7 @@ impl Tree {
             let flags = if folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
             let _ = rustix::fs::unlinkat(&parent, &*name.text, flags);
         })?;
-        let (id, parent) = (self.inode_map.swap(status.inode), name.parent);
+        let (id, parent) = (self.inode_map.id(status.inode), name.parent);
         if status.kind() == NodeKind::File {
             self.guard.created(status.inode);
             self.verifier.created(status.inode);
@@ -153,7 +153,7 @@ impl Tree {
         }
         self.check_length(to)?;
         let moved = self.status_at(from)?;
-        let (id, kind) = (self.inode_map.swap(moved.inode), moved.kind());
+        let (id, kind) = (self.inode_map.id(moved.inode), moved.kind());
         let other = match self.prepare_removal(to) {
             Err(Errno::NOENT) => None,
             found => Some(found?),
@@ -218,7 +218,7 @@ impl Tree {
 
     fn prepare_removal(&mut self, name: &Name) -> Result<Removal> {
         let status = self.status_at(name)?;
-        let id = self.inode_map.swap(status.inode);
+        let id = self.inode_map.id(status.inode);
         let is_last = self.nodes.is_last_name(id, name);
         if is_last {
             self.check_descriptors()?;

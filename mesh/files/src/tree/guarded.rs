@@ -27,11 +27,11 @@ impl Tree {
         size: u64,
     ) -> Option<(Arc<OwnedFd>, Range<u64>)> {
         let cut = size..self.status(id).ok()?.size;
-        if cut.end.saturating_sub(size) <= SLICE_BYTES {
+        if cut.end.saturating_sub(size) <= SLICE_BYTES || self.replaceable(id, size).is_some() {
             return None;
         }
         let (file, _) = self.open_file(id, false).ok()?;
-        Some((file, self.guard.begin_truncation(self.inode_map.swap(id), cut)?))
+        Some((file, self.guard.begin_truncation(self.inode_map.inode(id), cut)?))
     }
 
     /// A cut may have come since the last slice, so the guard needs the present size.
@@ -50,7 +50,7 @@ impl Tree {
         range: Range<u64>,
     ) -> Result<()> {
         self.note_change(id, fd, range.clone());
-        self.guard.before_change(fd, self.inode_map.swap(id), size, range);
+        self.guard.before_change(fd, self.inode_map.inode(id), size, range);
         self.check_guard()
     }
 
@@ -61,7 +61,7 @@ impl Tree {
 
     /// Tells the verifier. If it finds an edit behind the mount, the log makes the next scan read the whole file.
     pub(super) fn note_change(&mut self, id: u64, fd: &OwnedFd, range: Range<u64>) {
-        let inode = self.inode_map.swap(id);
+        let inode = self.inode_map.inode(id);
         // The time of a folder changes with its entries.
         if self.nodes.kind(id) != Some(NodeKind::Folder)
             && self.verifier.before_change(fd, inode, range)
@@ -100,7 +100,7 @@ impl Tree {
         status: &Status,
         act: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let (parent, id) = (self.node_fd(name.parent)?, self.inode_map.swap(status.inode));
+        let (parent, id) = (self.node_fd(name.parent)?, self.inode_map.id(status.inode));
         if status.kind() == NodeKind::File
             && status.links > 1
             && self.is_last_here(name, status.inode)
@@ -123,15 +123,14 @@ impl Tree {
 
     pub(super) fn count_new_name(&mut self, id: u64) {
         if let Some(extra) = &mut self.extra_names {
-            *extra.entry(self.inode_map.swap(id)).or_default() += 1;
+            *extra.entry(self.inode_map.inode(id)).or_default() += 1;
         }
     }
 
     /// Counts the removal of one of several names. Returns whether a guarded folder has no other one. A wrong yes only
     /// costs a copy.
     fn is_last_here(&mut self, name: &Name, inode: u64) -> bool {
-        let may_be =
-            self.guard.is_on() && self.nodes.is_last_name(self.inode_map.swap(inode), name);
+        let may_be = self.guard.is_on() && self.nodes.is_last_name(self.inode_map.id(inode), name);
         if may_be && self.extra_names.is_none() {
             self.extra_names = Some(self.count_extra_names());
         }

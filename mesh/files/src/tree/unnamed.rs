@@ -30,7 +30,7 @@ impl Tree {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::NOATIME | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(&parent, c".", flags, Mode::from_raw_mode(mode & 0o1777))?;
         let (fd, status, _) = chown_to_caller(&parent, b"", Some(fd), mode, caller)?;
-        let (id, fd) = (self.inode_map.swap(status.inode), Arc::new(fd));
+        let (id, fd) = (self.inode_map.id(status.inode), Arc::new(fd));
         self.guard.created(status.inode);
         self.verifier.created(status.inode);
         self.nodes.add_unnamed(id);

@@ -2,7 +2,7 @@
 
 use std::ffi::CStr;
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirEntryExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, thread};
@@ -93,10 +93,49 @@ fn a_state_that_is_cut_during_a_long_truncation_keeps_the_whole_file() {
 }
 
 #[test]
+fn emptying_a_large_file_copies_nothing_and_keeps_its_handles() {
+    let Some((served, mut volume, top)) = on_small_disk(c"size=64m") else { return };
+    let (path, guard) = (served.path("log"), top.join(hedgerow_volume::guard::FOLDER));
+    let (writer, reader) = (open(&path).unwrap(), fs::File::open(&path).unwrap());
+    std::os::unix::fs::chown(&path, Some(472), Some(473)).unwrap();
+    let identity =
+        || fs::metadata(&path).map(|it| (it.ino(), it.mode(), it.uid(), it.gid(), it.nlink()));
+    let free_mib =
+        |path: &Path| rustix::fs::statvfs(path).map(|it| (it.f_bavail * it.f_frsize) >> 20);
+    let before = identity().unwrap();
+
+    for seq in [2, 4] {
+        let old = distinct_bytes(seq as u8, 10);
+        writer.write_all_at(&old, 0).unwrap();
+        assert_eq!(capture(&served, &guard, &mut volume, seq), []);
+        let free = free_mib(&top).unwrap();
+
+        fs::write(&path, "new").unwrap();
+        writer.write_all_at(b"er", 3).unwrap();
+        assert!(free_mib(&top).unwrap() + 2 > free, "the old bytes were copied");
+        assert_eq!(identity().unwrap(), before);
+        assert_eq!(reader.metadata().unwrap().len(), 5);
+        assert_eq!(fs::read(&path).unwrap(), b"newer");
+        let listed = fs::read_dir(served.path("")).unwrap().map(|entry| entry.unwrap().ino());
+        assert_eq!(Vec::from_iter(listed), [before.0]);
+
+        assert_eq!(capture(&served, &guard, &mut volume, seq + 1), []);
+        for (seq, bytes) in [(seq, &old[..]), (seq + 1, b"newer")] {
+            let state = &volume.kept()[&id(seq)];
+            let number = state.resolve(b"log").unwrap().unwrap();
+            for (index, chunk) in (0..).zip(bytes.chunks(16 << 10)) {
+                assert!(volume.read(state, Slot::new(number, index)).unwrap() == chunk);
+            }
+        }
+    }
+    rustix::mount::unmount(&top, UnmountFlags::DETACH).unwrap();
+}
+
+#[test]
 fn a_trial_is_refused_each_change_that_would_cost_the_old_data() {
     let changes: [fn(&Path) -> std::io::Result<()>; 3] = [
         |path| open(path)?.write_all_at(&distinct_bytes(2, 24), 0),
-        |path| open(path)?.set_len(0),
+        |path| open(path)?.set_len(1),
         |path| fs::remove_file(path).and_then(|()| fs::write(path, distinct_bytes(2, 44))),
     ];
     for change in changes {

@@ -156,6 +156,12 @@ impl Guard {
         if is_worthwhile { AHEAD } else { 0 }
     }
 
+    /// How much of a file of `size` bytes the kept states may need.
+    #[doc(hidden)]
+    pub fn old_bytes(&self, inode: u64, size: u64) -> u64 {
+        if self.is_on { self.old_sizes.get(&inode).map_or(size, |old| size.min(*old)) } else { 0 }
+    }
+
     /// The part of the end of a file that [`Guard::before_change`] would save. The caller may pass it in slices, and then
     /// calls [`Guard::end_truncation`]. `None` if there is none, or if it does not fit.
     pub fn begin_truncation(&mut self, inode: u64, cut: Range<u64>) -> Option<Range<u64>> {
