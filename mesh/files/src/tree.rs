@@ -61,6 +61,7 @@ pub(crate) struct Tree {
     extra_names: Option<HashMap<u64, u32>>,
     /// A reused buffer for the bytes that a write overwrites.
     old: Vec<u8>,
+    space_check: Option<reserve::SpaceCheck>,
 }
 
 impl Tree {
@@ -94,6 +95,7 @@ impl Tree {
             only_in_guard: HashSet::new(),
             extra_names: None,
             old: Vec::new(),
+            space_check: None,
         })
     }
 

@@ -1,10 +1,19 @@
 //! Keeps the blocks that a file system reserves for root. The server is root, so the kernel would give them to each
 //! caller, and one service could stop the agent.
 
+use std::time::{Duration, Instant};
+
 use rustix::fs::SeekFrom;
 use rustix::io::{Errno, Result};
 
 use super::{Caller, Status, Tree};
+
+/// A recent look at the free space.
+#[derive(Clone, Copy)]
+pub(super) struct SpaceCheck {
+    at: Instant,
+    is_ample: bool,
+}
 
 impl Tree {
     /// Fails if this many new bytes would take reserved blocks. The guard gives way first.
@@ -34,6 +43,9 @@ impl Tree {
         offset: u64,
         length: u64,
     ) -> Result<()> {
+        if length <= UNCHECKED_BYTES_MAX && self.has_ample_space() {
+            return Ok(());
+        }
         // No state may give way for bytes that have their blocks already.
         if self.guard.lacking_bytes(length) == 0 && self.check_blocks(caller, length).is_ok() {
             return Ok(());
@@ -47,4 +59,23 @@ impl Tree {
         };
         self.check_reserve(caller, length.saturating_sub(allocated_end.saturating_sub(offset)))
     }
+
+    /// Saves most writes a `statfs`. No disk takes [`AMPLE_BYTES`] of writes within [`VALID_FOR`].
+    fn has_ample_space(&mut self) -> bool {
+        if let Some(check) = self.space_check.filter(|check| check.at.elapsed() < VALID_FOR) {
+            return check.is_ample;
+        }
+
+        let at = Instant::now();
+        let free = rustix::fs::fstatvfs(&self.root)
+            .map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let is_ample = free >= AMPLE_BYTES + self.guard.reserved_bytes();
+        self.space_check = Some(SpaceCheck { at, is_ample });
+        is_ample
+    }
 }
+
+const AMPLE_BYTES: u64 = 256 << 20;
+const VALID_FOR: Duration = Duration::from_millis(10);
+/// A larger allocation is always checked.
+const UNCHECKED_BYTES_MAX: u64 = 1 << 20;

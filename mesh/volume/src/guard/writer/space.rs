@@ -83,8 +83,13 @@ impl Guard {
             None => return 0,
         };
         let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
-        let reserved = self.trial.as_ref().map_or(SERVICE_BYTES, Trial::reserved_bytes);
-        bytes.saturating_add(reserved).saturating_sub(free)
+        bytes.saturating_add(self.reserved_bytes()).saturating_sub(free)
+    }
+
+    /// The free space that the service cannot take without an eviction or a refusal.
+    #[doc(hidden)]
+    pub fn reserved_bytes(&self) -> u64 {
+        self.trial.as_ref().map_or(SERVICE_BYTES, Trial::reserved_bytes)
     }
 
     /// The saved bytes are of use only if their copy in the packs fits too.
