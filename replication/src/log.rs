@@ -32,6 +32,8 @@ use serde::{Deserialize, Serialize};
 pub use self::change::{Change, NewEntry, Stamp};
 pub use self::error::LogError;
 pub use self::inbox::Inbox;
+#[doc(hidden)]
+pub use self::inbox::check_slice;
 pub use self::replay::{Replayed, for_each_change, for_each_change_on, replay, replay_from};
 pub use self::segment::{read, remove_before, segments};
 pub(crate) use self::touched::Ranges;

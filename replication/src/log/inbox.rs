@@ -142,26 +142,6 @@ impl Inbox {
         Ok(self.end)
     }
 
-    /// Reads a slice of the synced records from the disk again. Returns where the next slice begins: the end, after the last.
-    ///
-    /// # Errors
-    /// A record is damaged or missing. Open the inbox again then: it ends before that record.
-    #[doc(hidden)]
-    pub fn check_slice(&self, from: Position) -> Result<Position, LogError> {
-        if from >= self.end {
-            return Ok(self.end);
-        }
-        let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
-        let segment = Segment::open(&*self.disk, from.state)?.ok_or_else(damaged)?;
-        segment.file.evict();
-
-        // The longest record fits, so only damage prevents progress.
-        let to = from.offset + RECORD_BYTES_MAX as u64;
-        let found = segment.scan(from.offset, to, |_, _| Ok::<_, LogError>(()))?;
-        let next = found.next.map_or(Position { offset: found.offset, ..from }, Position::of);
-        if next == from { Err(damaged()) } else { Ok(next) }
-    }
-
     /// Removes the segments before the state `id`, which the board must have stored. What cannot be removed stays until the
     /// next call.
     pub fn remove_before(&mut self, id: CkptId) {
@@ -229,6 +209,27 @@ impl Inbox {
         let closed = self.closed.values().map(|len| FILE_BYTES_MIN.max(*len));
         INBOX_BYTES_MAX.saturating_sub(closed.fold(self.end.offset, u64::saturating_add))
     }
+}
+
+/// Reads a slice of the records in `folder` from the disk again, beside an open [`Inbox`] that has synced up to `end`.
+/// Returns where the next slice begins: `end`, after the last.
+///
+/// # Errors
+/// A record is damaged or missing. Open the inbox again then: it ends before that record.
+#[doc(hidden)]
+pub fn check_slice(folder: &Path, from: Position, end: Position) -> Result<Position, LogError> {
+    if from >= end {
+        return Ok(from);
+    }
+    let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
+    let segment = Segment::open(&OsVfs::at(folder), from.state)?.ok_or_else(damaged)?;
+    segment.file.evict();
+
+    // The longest record fits, so only damage prevents progress.
+    let to = from.offset + RECORD_BYTES_MAX as u64;
+    let found = segment.scan(from.offset, to, |_, _| Ok::<_, LogError>(()))?;
+    let next = found.next.map_or(Position { offset: found.offset, ..from }, Position::of);
+    if next == from { Err(damaged()) } else { Ok(next.min(end)) }
 }
 
 impl Tail {

@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::mem::take;
 use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,7 @@ const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
 const CREDIT_STEP_BYTES: u64 = 16 << 10;
 /// A longer segment is deleted as soon as the next state is here.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
-/// After this time without records, a session reads its log again.
+/// A session reads a part of its log again at this interval.
 const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
 /// One such check reads about 1 MiB for each slice.
 const CHECKED_SLICES_MAX: u32 = 8;
@@ -111,7 +112,7 @@ impl Inboxes {
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
             let Some(_guard) = own.lock_unless_closed(&lock) else { return };
-            if let Err(error) = own.write(&folder) {
+            if let Err(error) = own.run(&folder) {
                 let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
                     *warned = Some(Instant::now());
@@ -220,22 +221,45 @@ impl Session {
         self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds damage in the log while the active can send it again. Returns where the next check continues, or None at the
-    /// end. New records interrupt it, so that an fsync waits for one slice at most.
-    fn check_records(&self, inbox: &Inbox, mut at: Position) -> Result<Option<Position>, LogError> {
-        let is_idle = |_: &u32| {
-            let mailbox = self.mailbox();
-            !mailbox.is_closed && mailbox.records.is_empty()
-        };
-        for _ in (0..CHECKED_SLICES_MAX).take_while(is_idle) {
-            at = inbox.check_slice(at)?;
+    /// Writes and checks the log until the session is closed.
+    fn run(&self, folder: &LogFolder) -> Result<(), InboxError> {
+        std::thread::scope(|scope| {
+            let (writing, ended) = sync_channel::<()>(0);
+            // A thread of its own, so that no fsync waits for a read.
+            let checker = std::thread::Builder::new().name("hedgerow-verify".to_owned());
+            let checker = checker.spawn_scoped(scope, move || {
+                self.check_records(&folder.inbox(), &ended).inspect_err(|_| self.close())
+            })?;
+            let written = self.write(folder);
+            drop(writing);
+            written?;
+            Ok(checker.join().unwrap_or(Ok(()))?)
+        })
+    }
+
+    /// Finds damage in the log while the active can send it again. It reads from the newest state to the end, and repeats.
+    fn check_records(&self, inbox: &Path, ended: &Receiver<()>) -> Result<(), LogError> {
+        let mut unchecked = None::<Position>;
+        while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+            let (held, end) = (self.mailbox().held, self.receipt.borrow().synced);
+            let Some((first, end)) = held.map(Position::of).zip(end) else { continue };
+            let mut at = unchecked.map_or(first, |at| at.max(first));
+            for _ in (0..CHECKED_SLICES_MAX).take_while(|_| !self.is_closed()) {
+                match log::check_slice(inbox, at, end) {
+                    Ok(next) => at = next,
+                    // A newer state has replaced that segment.
+                    Err(_) if self.mailbox().held != held => break,
+                    Err(error) => return Err(error),
+                }
+            }
+            unchecked = (at < end).then_some(at);
         }
-        Ok((at < inbox.end()).then_some(at))
+        Ok(())
     }
 
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
-        let (mut inbox, mut known, mut unchecked) = (None::<Inbox>, None, None);
+        let (mut inbox, mut known) = (None::<Inbox>, None);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
         loop {
             let is_idle =
@@ -249,11 +273,7 @@ impl Session {
             }
             if waited.timed_out() {
                 drop(mailbox);
-                if let Some((inbox, held)) = inbox.as_ref().zip(known) {
-                    check_exists(folder, inbox)?;
-                    let first = Position::of(held);
-                    unchecked = self.check_records(inbox, unchecked.unwrap_or(first).max(first))?;
-                }
+                inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
                 continue;
             }
             let (held, arrived) =

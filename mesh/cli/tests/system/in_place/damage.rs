@@ -156,7 +156,10 @@ fn damage_in_a_received_log_is_repaired_before_a_takeover_needs_it() {
 
     let (segment, offset) = find_word().unwrap();
     flip_bit(&segment, offset as u64);
-    until("the active has sent the record again", || find_word().is_some());
+    until("the active has sent the record again, although the service stays busy", || {
+        write(&cluster, active, "date >> busy; sync busy");
+        find_word().is_some()
+    });
 
     assert_eq!(protected(&cluster), (active, standby));
     cluster.cut_power(active);
