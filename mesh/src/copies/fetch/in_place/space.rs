@@ -1,8 +1,11 @@
 //! Frees space for a state on a standby whose disk cannot hold both the old and the new content.
 
+use std::fs::{self, File};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use hedgerow_replication::CkptId;
+use hedgerow_replication::log::segments;
 use hedgerow_volume::Demand;
 use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
@@ -59,23 +62,37 @@ pub(super) fn must_give_up(
     if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
         return Ok(false);
     }
+    let log_bytes: u64 =
+        segments(&worker.log_folder().inbox()).iter().flatten().map(|(_, len)| len).sum();
     let volume = worker.volume()?;
     let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
-    let available = space.free_bytes + space.limbo_bytes + space.pack_bytes + head.bytes;
+    let available =
+        space.free_bytes + space.limbo_bytes + space.pack_bytes + head.bytes + log_bytes;
     Ok(Space::of_totals(&target.totals()?).bytes + RESERVE_BYTES <= available)
 }
 
-/// Drops all states, and removes the content that `target` does not have. The folder must be private.
+/// Drops all states and their log, and removes the content that `target` does not have. The folder must be private.
 pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), FetchError> {
     let all = worker.kept_ids()?;
     worker.report_given_up(all);
     worker.volume()?.free_space_for(target, false)?;
+    remove_log(&worker.log_folder().inbox());
     let demand = Demand::between(worker.volume()?.head(), target)?;
     if !fits(worker, demand) {
         worker.volume()?.free_space_for(target, true)?;
     }
     worker.in_place.lacks_space = None;
     Ok(())
+}
+
+/// The session that has received the log notices that, and ends. After an error, the next fetch lacks the space again.
+fn remove_log(inbox: &Path) {
+    for (base, _) in segments(inbox).unwrap_or_default() {
+        let path = inbox.join(base.to_string());
+        // The session has the last segment open, so its removal alone would free nothing.
+        let opened = File::options().write(true).open(&path);
+        let _ = fs::remove_file(&path).and(opened).and_then(|segment| segment.set_len(0));
+    }
 }
 
 /// Lets older states give way after a fetch has failed for lack of space. Fails with the reason if the next one can succeed.
