@@ -71,6 +71,28 @@ fn until_runs_on(cluster: &Cluster, board: usize) {
 }
 
 #[test]
+fn an_edit_of_a_stopped_service_is_set_aside_if_it_starts_on_the_other_board() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    write(&cluster, active, "echo old | tee word > data; sync word data");
+    cluster.boards[0].json(&["stop", "notes"]);
+    write(&cluster, active, "echo edited > word; sync word");
+    cluster.cut_power(active);
+    until("it is started", || cluster.boards[0].text(&["start", "notes"]).code == Some(0));
+    until_runs_on(&cluster, standby);
+    write(&cluster, standby, "echo later > data");
+    cluster.up(active);
+    until_both_have(&cluster, &content(&live_folder(&cluster, standby)));
+
+    let listed = cluster.boards[0].json(&["prune", "notes", "--dry-run"]);
+    let [entry] = &listed["items"].as_array().unwrap()[..] else { panic!("{listed}") };
+    assert_eq!(
+        content(Path::new(entry["path"].as_str().unwrap())),
+        [None, Some(b"edited\n".to_vec())]
+    );
+}
+
+#[test]
 fn sqlite_loses_no_commit_in_blackouts_with_torn_writes() {
     let writer = include_str!("power_cuts/sqlite_writer.py");
     let Some(mut test) = Setup::with(writer, DEFAULT) else { return };

@@ -66,6 +66,8 @@ pub(crate) enum Superseded {
     Older,
     /// The standby went back in time, and has taken over.
     Newer,
+    /// They may be edits by hand, while the service was stopped. No log has those.
+    Edited,
 }
 
 /// A state folder, from which parts can be set aside.
@@ -110,6 +112,7 @@ impl Superseded {
             Self::Unpassed => ".hedgerow-unpassed",
             Self::Older => ".hedgerow-older",
             Self::Newer => ".hedgerow-newer",
+            Self::Edited => ".hedgerow-stopped",
         }
     }
 
@@ -126,6 +129,7 @@ impl Superseded {
             Self::Restored => Why::new("restored", "the files that an older state has replaced"),
             Self::Older => Why::new("older", "the files of a board that came back with old data"),
             Self::Newer => Why::new("newer", "files with confirmed writes that the service lacks"),
+            Self::Edited => Why::new("unsent", "they were edited while the service was stopped"),
         }
     }
 }
@@ -326,11 +330,11 @@ impl StoreWorker {
         }
         // While the marker exists, a listing waits until the data has reached its final path.
         self.empty_image();
-        for file in Superseded::ALL
-            .map(Superseded::file)
-            .into_iter()
-            .chain([MARK, Superseded::Unpassed.file()])
-        {
+        for file in Superseded::ALL.map(Superseded::file).into_iter().chain([
+            MARK,
+            Superseded::Unpassed.file(),
+            Superseded::Edited.file(),
+        ]) {
             forget(&service, file)?;
         }
         self.retire_image();

@@ -22,7 +22,7 @@ use hedgerow_volume::{Error, guard};
 
 pub(in crate::copies) use self::copy::Selection;
 use super::{FOLDER, GUARD, home};
-use crate::copies::folder::preserve::RESERVE_BYTES;
+use crate::copies::folder::preserve::{RESERVE_BYTES, Superseded};
 use crate::copies::log::report_replay;
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space};
 
@@ -143,6 +143,7 @@ impl StoreWorker {
     /// The folder has the data, so a fault of the volume does not stop the service.
     pub(crate) fn before_run(&mut self, state: &str, is_guarded: bool) {
         self.receiving = None;
+        Superseded::Edited.withdraw(&self.service);
         if self.is_live()
             && !(is_guarded && self.is_live_at(state).unwrap_or(true))
             && let Err(error) = self.leave_live_folder()
@@ -160,6 +161,7 @@ impl StoreWorker {
         if !self.is_live() || self.kept_ids()?.is_empty() {
             return Ok(());
         }
+        self.note_stop();
         let _meter = self.meter(crate::copies::progress::Phase::Capture);
         self.receiving = None;
         if !is_scanned {

@@ -24,7 +24,9 @@ use crate::copies::folder::links;
 use crate::copies::in_place::{FOLDER, Selection, home};
 use crate::copies::progress::Phase;
 use crate::copies::state::State;
-use crate::copies::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space};
+use crate::copies::store_worker::{
+    StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
+};
 use crate::copies::trial::is_unpassed;
 
 /// A larger copy would keep a service down for too long.
@@ -74,7 +76,16 @@ impl StoreWorker {
         Ok(folds)
     }
 
-    /// Copies the files that differ from the state `id`, once, if that state may lack fsyncs of this board. False: the
+    /// Records that the service is stopped, so that an operator may edit its files. The next start here withdraws that.
+    pub(in crate::copies) fn note_stop(&self) {
+        if let Ok(Some(mark)) = EpochMarker::read(&self.service)
+            && let Err(error) = Superseded::Edited.note(&self.service, mark.epoch)
+        {
+            tracing::warn!(instance = %self.instance, %error, "an edit of its files may get lost");
+        }
+    }
+
+    /// Copies the files that the state `id` may lack, once: those with unsent fsyncs, or with edits by hand. False: the
     /// copy does not fit. The folder then stays until the next start, and states are kept beside it.
     fn set_unsent_aside(&mut self, id: CheckpointId, next: &Root) -> Result<bool, FolderError> {
         if !self.is_live() {
@@ -82,7 +93,9 @@ impl StoreWorker {
         }
         let Some(mark) = EpochMarker::read(&self.service)? else { return Ok(true) };
         let about = format!("files of epoch {} that may have unsent writes", mark.epoch.0);
-        if self.has_all_fsyncs(id.epoch, &mark)
+        let has_all_fsyncs = self.has_all_fsyncs(id.epoch, &mark);
+        let was_stopped = Superseded::Edited.recorded_epoch(&self.service) == Some(mark.epoch);
+        if has_all_fsyncs && !was_stopped
             || is_unpassed(&self.service, mark.epoch)
             || Aside::of(&self.service)
                 .entries()
@@ -91,11 +104,17 @@ impl StoreWorker {
         {
             return Ok(true);
         }
-        let (head, why) = (
-            self.volume()?.head().clone(),
-            Why::new("unsent", format!("{about}{}", only_differing(id))),
-        );
-        match self.copy_aside(Selection { root: &head, without: Some(next) }, "", why) {
+
+        // The service has changed further files on the other board. Only its last state here tells them from edits.
+        let volume = self.volume()?;
+        let (head, last) = (volume.head().clone(), volume.kept().last_key_value());
+        let last = last.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
+        let (base, why) = match last.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch) {
+            Some((_, root)) => (root, format!("{about}: {}", Superseded::Edited.why().about)),
+            None => (next.clone(), format!("{about}{}", only_differing(id))),
+        };
+        let unsent = Selection { root: &head, without: Some(&base) };
+        match self.copy_aside(unsent, "", Why::new("unsent", why)) {
             Err(FolderError::SetAside { .. }) => Ok(false),
             Err(error) if error.is_loss() => {
                 // The next attempt then copies the files as they are.
