@@ -47,6 +47,8 @@ use project::Project;
 pub use resolved::{Resolved, ResolvedService};
 pub use settings::Settings;
 use variables::Variables;
+#[doc(hidden)]
+pub use volumes::name_of as volume_of_path;
 use volumes::{Volumes, is_valid_name};
 use warnings::Warnings;
 use yaml::{Key, Node};

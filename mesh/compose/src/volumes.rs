@@ -273,7 +273,7 @@ impl<'a> Volumes<'a> {
 }
 
 /// The name of the volume that a folder or file becomes. `folder` is the folder of the compose file.
-pub(crate) fn name_of(folder: &Path, root: &Path) -> String {
+pub fn name_of(folder: &Path, root: &Path) -> String {
     volume_name(&root.strip_prefix(folder).unwrap_or(root).to_string_lossy())
 }
 

@@ -1,5 +1,7 @@
-//! Writes the small inline files (texts) of an order into their volumes. A program may change such a file, so the file
-//! is replaced only when the operator changes its text.
+//! Writes the inline files (texts) of an order into their volumes. A program may change such a file, so the file is
+//! replaced only when the operator changes its text.
+//!
+//! Texts are the secrets and configs that have no file, and the small mounted folders of shards and of release 0.4.0.
 
 #![warn(clippy::disallowed_methods)]
 

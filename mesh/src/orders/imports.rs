@@ -1,7 +1,7 @@
 //! Brings the files beside a compose file into the volumes of its service.
 //!
-//! This board packs each mounted file or folder, and the board that starts the service fetches the archive. Small texts are also a
-//! part of the order, so that a changed configuration file reaches a volume that exists. [Large](large) imports need no archive.
+//! This board packs each mounted file or folder, and the board that starts the service fetches the archive. [Large](large) imports
+//! need no archive. A volume that exists gets only the [edits].
 
 mod archives;
 pub(super) mod docker;
@@ -9,7 +9,7 @@ pub(super) mod edits;
 pub(super) mod large;
 pub(super) mod listing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStringExt as _;
@@ -18,15 +18,12 @@ use std::path::{Path, PathBuf};
 use hedgerow_compose::{Compose, Import, Kept};
 use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_images::{Packed, VolumeArchive};
-use hedgerow_sys::beneath::{Folder, Resolution};
 use hedgerow_sys::tasks::spawn_blocking;
 
 use self::large::Large;
 use super::{Error, Orders, Progress, Result, images};
 use crate::board::home::{IMAGES, ORIGINS};
 
-/// Maximum size of the text files in an order, with their names, bytes.
-const TEXTS_BYTES_MAX: usize = 12 * 1024;
 /// The folder in [`ORIGINS`] with a marker file for each copy of the files of a service. No service has this name.
 const COPIES: &str = ".copies";
 
@@ -46,10 +43,9 @@ pub(super) async fn add(
         explicit.iter().map(|text| parse(containers, text)).collect::<Result<Vec<_>>>()?;
     let mounted =
         imports.iter().filter(|it| explicit.iter().all(|other| other.volume != it.volume));
-    let mut budget = TEXTS_BYTES_MAX;
     for import in mounted.chain(&explicit) {
         let Import { volume, path } = import;
-        let step = orders.step(Progress::Began(&format!("packing {}", path.display())));
+        let _step = orders.step(Progress::Began(&format!("packing {}", path.display())));
         orders.previews(|preview| drop(preview.imports.insert(volume.clone(), path.clone())));
         // A file that the compose file names stays a file.
         let archive = match explicit.contains(import) {
@@ -70,10 +66,6 @@ pub(super) async fn add(
         match seed {
             Ok(seed) => drop(containers.seeds.insert(volume.clone(), seed)),
             Err(error) => orders.refuse(error)?,
-        }
-        drop(step);
-        if !explicit.contains(import) {
-            containers.files.extend(texts(import, &mut budget).unwrap_or_default());
         }
     }
     Ok(())
@@ -119,35 +111,6 @@ fn parse(containers: &Containers, text: &str) -> Result<Import> {
         return Err(wrong(&format!("no container mounts this volume; the service has {has}")));
     }
     Ok(Import { volume: volume.to_owned(), path: path.into() })
-}
-
-/// All files of an import, if they are texts and fit into `budget`.
-#[warn(clippy::disallowed_methods)]
-fn texts(Import { volume, path }: &Import, budget: &mut usize) -> Option<BTreeMap<String, String>> {
-    // The operator has chosen `path`. A program may change what is below it.
-    let real = Resolution::of(path).ok()?.real;
-    let (top, last) = (Folder::open_real(real.parent()?).ok()?, Path::new(real.file_name()?));
-    let (mut texts, mut left, mut waiting) = (BTreeMap::new(), *budget, vec![last.to_owned()]);
-    while let Some(file) = waiting.pop() {
-        let found = top.status(&file).ok()?;
-        if found.is_folder() {
-            let names = top.folder(&file).ok()?.list().ok()?;
-            waiting.extend(names.flatten().map(|name| file.join(name)));
-        } else if found.is_file() {
-            let inside = if file == last {
-                Path::new(path.file_name()?)
-            } else {
-                file.strip_prefix(last).ok()?
-            };
-            let name = format!("{volume}/{}", inside.to_str()?);
-            let text =
-                top.read_to_string(&file, left as u64).ok().filter(|it| !it.contains('\0'))?;
-            left = left.checked_sub(serde_json::to_string(&(&name, &text)).ok()?.len())?;
-            texts.insert(name, text);
-        }
-    }
-    *budget = left;
-    Some(texts)
 }
 
 /// The compose file from which this board has run a service last.

@@ -429,7 +429,7 @@ fn overwritten(files: &Files, new: &Containers, view: &InstanceView) -> Vec<Stri
         named.insert(volume);
     }
     parts.extend(replaced.difference(&named).map(|name| {
-        format!("The read-only volume `{name}` was edited in {place}, and the new version replaces it: copy what you want to keep, and then add `--set-aside`")
+        format!("The read-only volume `{name}` was edited in {place}, and the new version replaces it: `diff` shows the lines. Copy what you want to keep, and then add `--set-aside`")
     }));
     parts
 }

@@ -82,6 +82,8 @@ impl Orders {
         }
         pasted.check_name(&name)?;
         let (spec, is_everywhere) = containers::from_compose(self, &files, run, written).await?;
+        // A pasted file brings no mounted paths, so it lacks none.
+        written.missing.clear();
         let is_read = |old: &&WrittenFile| written.files.iter().any(|it| it.path == old.path);
         for dropped in pasted.files().iter().filter(|it| !is_read(it) && it.path != Path::new(ENV))
         {

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::changes::MountedChange;
+pub(super) use self::changes::is_one_file;
 pub(super) use self::redact::HIDDEN;
 pub use self::redact::Hider;
 pub use self::written::{FileKind, Written, WrittenFile};

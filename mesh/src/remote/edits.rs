@@ -25,10 +25,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The parts of an archive of edits: a [`Header`], the lines of its changes, the next listing, and a folder with the content.
+/// It may also have lines of [`NewRights`].
 pub(crate) const HEADER: &str = "header";
 pub(crate) const CHANGES: &str = "changes";
 pub(crate) const LISTING: &str = "listing";
 pub(crate) const FILES: &str = "files";
+pub(crate) const RIGHTS: &str = "rights";
+/// The name of the volume itself. No file can have it, and it is the first one in a listing.
+pub(crate) const TOP: &str = "\0";
 /// The most changes of one archive.
 pub(crate) const CHANGES_MAX: usize = 250_000;
 /// The most bytes of changes in one message.
@@ -51,13 +55,13 @@ pub(crate) enum Answer {
     Volume {
         /// The [`Header::parent`] for further edits. None: the volume has had none.
         version: Option<String>,
-        /// The size of the listing, which follows. None: an earlier release has imported the files, or they were texts.
+        /// The size of the listing, which follows. None: an earlier release has imported the files, or the order has them.
         listing_bytes: Option<u64>,
         #[serde(default)]
         gaps: Gaps,
-        /// Whether the board knows [`Change::is_of_database`].
+        /// Whether the board knows [`Change::is_of_database`] and [`NewRights`]. Release 0.4.0 does not.
         #[serde(default)]
-        knows_databases: bool,
+        is_after_0_4: bool,
     },
 }
 
@@ -98,6 +102,26 @@ pub(crate) struct Entry {
     /// When `run` has sent this version, unix seconds. 0: with the import.
     #[serde(default)]
     pub(crate) sent_at: u64,
+    /// In a listing, those in the folder of the user. The service may have set others in the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rights: Option<Rights>,
+}
+
+/// The owner and the mode of a file, a folder or a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Rights {
+    /// The user and the group.
+    pub(crate) owner: (u32, u32),
+    pub(crate) mode: u32,
+}
+
+/// A `chown` or a `chmod` of one path. It follows the changes of the content. None stays as it is.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct NewRights {
+    #[serde(serialize_with = "escape", deserialize_with = "unescape")]
+    pub(crate) name: PathBuf,
+    pub(crate) owner: Option<(u32, u32)>,
+    pub(crate) mode: Option<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -146,14 +170,32 @@ impl Gaps {
     }
 }
 
+impl Rights {
+    pub(crate) fn of(found: &Status) -> Self {
+        Self { owner: (found.uid, found.gid), mode: found.mode }
+    }
+}
+
+impl NewRights {
+    /// Its path in the volume.
+    pub(crate) fn path(&self) -> &Path {
+        if self.name == Path::new(TOP) { Path::new("") } else { &self.name }
+    }
+}
+
 impl Entry {
+    /// The entry of the volume itself. Its form lets release 0.4.0 ignore it.
+    pub(crate) fn top(found: &Status) -> Self {
+        Self { rights: Some(Rights::of(found)), ..Self::missing(Path::new(TOP)) }
+    }
+
     pub(crate) fn missing(name: &Path) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
     /// Describes what is at `path` under the name `name`. The content of a file is not read.
     pub(crate) fn of(name: &Path, (folder, path): (&Folder, &Path), found: &Status) -> Self {
-        let entry = Self::missing(name);
+        let entry = Self { rights: Some(Rights::of(found)), ..Self::missing(name) };
         match found.kind {
             Kind::Folder => Self { form: Form::Folder, ..entry },
             Kind::Link => Self { form: Form::Link, hash: hash((folder, path), found), ..entry },
@@ -164,7 +206,7 @@ impl Entry {
                 is_executable: Some(found.mode & 0o100 != 0),
                 ..entry
             },
-            _ => entry,
+            _ => Self::missing(name),
         }
     }
 
@@ -283,7 +325,7 @@ impl<'a> Walk<'a> {
         walk.enter(Path::new("")).map(|()| walk)
     }
 
-    /// A walk that finds one file.
+    /// A walk that finds one file, or one folder with its content.
     #[cfg(feature = "orders")]
     pub(crate) fn only(top: &'a Folder, path: PathBuf) -> Self {
         Self { top, waiting: vec![path] }
@@ -361,26 +403,37 @@ pub(crate) fn merge_listing<'a, W: Write>(
     listing.finish()
 }
 
-/// Writes the listing of a folder. It reads files until that has cost `budget` bytes; the others are known by size and time.
+/// Writes the listing of a folder. `budget` is as for [`describe`].
 pub(crate) fn write_listing<W: Write>(
     (top, walk): (&Folder, Walk<'_>),
-    mut budget: u64,
+    budget: u64,
     to: W,
 ) -> io::Result<W> {
+    let mut lines = Lines::new(to)?;
+    lines.push(&Entry::top(&top.status("")?))?;
+    describe(top, walk, budget).try_for_each(|entry| lines.push(&entry))?;
+    lines.finish()
+}
+
+/// The entries of a walk. It reads files until that has cost `budget` bytes; the others are known by size and time.
+pub(crate) fn describe(
+    top: &Folder,
+    walk: impl Iterator<Item = Found>,
+    mut budget: u64,
+) -> impl Iterator<Item = Entry> {
     /// Opening a file costs as much as reading these bytes.
     const OPEN_BYTES: u64 = 32 * 1024;
-    let mut lines = Lines::new(to)?;
-    for Found { path, status } in walk {
-        let Some(found) = status else { continue };
+
+    walk.filter_map(move |Found { path, status }| {
+        let found = status?;
         let mut entry = Entry::of(&path, (top, &path), &found);
         if let Some(left) =
             budget.checked_sub(found.len.max(OPEN_BYTES)).filter(|_| found.is_file())
         {
             (entry.hash, budget) = (hash((top, &path), &found), left);
         }
-        lines.push(&entry)?;
-    }
-    lines.finish()
+        Some(entry)
+    })
 }
 
 fn escape<S: Serializer>(name: &Path, to: S) -> Result<S::Ok, S::Error> {

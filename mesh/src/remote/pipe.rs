@@ -100,6 +100,19 @@ impl<'a> Pipe<'a> {
         serde_json::from_slice(&self.expect(JSON_BYTES_MAX).await?).map_err(|_| garbled())
     }
 
+    /// All output of a task that sends plain bytes and no messages. None: it has more than `bytes_max`.
+    #[cfg(feature = "orders")]
+    pub(crate) async fn read_to_end(self, bytes_max: usize) -> Result<Option<Vec<u8>>> {
+        let mut all = Vec::new();
+        while let Some(piece) = self.piece().await? {
+            all.extend_from_slice(&piece);
+            if all.len() > bytes_max {
+                return Ok(None);
+            }
+        }
+        Ok(Some(all))
+    }
+
     /// Waits for `work`, and sends keep-alive frames meanwhile.
     pub(crate) async fn keep_alive<T>(self, work: impl Future<Output = T>) -> Result<T> {
         let keepalives = async {

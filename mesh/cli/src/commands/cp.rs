@@ -4,6 +4,8 @@ mod progress;
 
 use std::io::{self, BufReader, BufWriter, IsTerminal as _};
 use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use futures::FutureExt as _;
 use hedgerow::control::schema::NodeView;
@@ -94,6 +96,7 @@ async fn copy_once(context: &Context, args: &CpArgs) -> Outcome {
         service_task(&instance, verb, &details).map_err(|_| usage("the path is too long"))?;
     let epoch = context.orders().find(&instance).await?.map(|it| it.epoch);
     let channel = remote::begin(context, &board, task).await?;
+    let fetched = (is_get && !is_stream).then(|| (place_of_copy(local, &name), SystemTime::now()));
     let copied = &Copied::default();
     let transfer = async {
         match (is_get, is_stream) {
@@ -113,7 +116,17 @@ async fn copy_once(context: &Context, args: &CpArgs) -> Outcome {
     };
     copied.show_during(context, transfer).await?;
     drop(channel);
+    if let Some((copy, began)) = fetched {
+        let container = details.container.as_deref();
+        context.orders().note_copied((&instance, container), (path, &copy), began).await;
+    }
     if is_get { Ok(()) } else { confirm(context, &instance, epoch).await }
+}
+
+/// The path that a copy with this name gets at a local destination. Call it before the copy.
+fn place_of_copy(destination: &str, name: &str) -> PathBuf {
+    let destination = Path::new(destination);
+    if destination.is_dir() { destination.join(name) } else { destination.to_owned() }
 }
 
 /// Unpacks a tar stream in a folder of a service, with its owners.

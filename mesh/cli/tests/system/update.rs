@@ -19,7 +19,7 @@ use crate::images::{own_network, save_image_with};
 pub(crate) const RELEASE_0_1: &str = "5f2ce83";
 pub(crate) const RELEASE_0_3: &str = "7a045d4";
 pub(crate) const RELEASE_0_3_1: &str = "cf0cc37";
-const RELEASE_0_4: &str = "252f08d";
+pub(crate) const RELEASE_0_4: &str = "252f08d";
 
 /// Each board has a link to its own program in the service's folder, so the service is updated with it.
 const KV: &str = r#"

@@ -33,7 +33,7 @@ pub(super) async fn compare(task: &ServiceTask, client: &Client, pipe: Pipe<'_>)
             version: volume.version(),
             listing_bytes,
             gaps: volume.gaps(),
-            knows_databases: true,
+            is_after_0_4: true,
         };
         std::io::Result::Ok((answer, Some((Arc::new(volume.files), listing))))
     });

@@ -7,6 +7,8 @@ mod compare;
 mod confirm;
 mod databases;
 mod fetched;
+mod live;
+mod rights;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -17,25 +19,27 @@ use std::time::SystemTime;
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
-use hedgerow_core::interface::views::BoardState;
+use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::wire::WIRE_EXTENSIONS;
+use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
 use sha2::{Digest as _, Sha256};
 
 use self::compare::{Base, Compared};
 pub(in crate::orders) use self::confirm::{confirm, warn_of_gaps};
+use self::rights::{Changed, Judge};
 use super::listing::{Checkout, Listing, Tree};
-use super::origin;
+use super::{large, origin};
 use crate::orders::left_behind::volumes_of;
 use crate::orders::resume::Resumed;
 use crate::orders::{Error, OpenPart, Orders, Part, Progress, Result, Revision, Run, Written};
 use crate::remote::Channel;
 use crate::remote::blobs::next_piece;
 use crate::remote::edits::{
-    Answer, Change, Form, Header, Live, key_of, version_of, without_archive,
+    Answer, Change, Form, Header, Live, Rights, key_of, version_of, without_archive,
 };
 use crate::remote::imports::is_streamed;
 use crate::remote::pipe::{self, Pipe, failed, garbled};
@@ -50,6 +54,8 @@ const BATCH_MAX: usize = 24;
 /// If more is gone from a folder, its owner has moved the old data away.
 const REMOVED_MAX: usize = 1000;
 const REMOVED_BYTES_MAX: u64 = 100_000_000;
+/// The most bytes of mounted texts in an order, with their names.
+const TEXTS_BYTES_MAX: usize = 12 * 1024;
 /// The largest listing that a board may send, compressed.
 const LISTING_BYTES_MAX: u64 = 1 << 30;
 
@@ -68,6 +74,21 @@ struct Edits<'a> {
     /// The first instance, which has the imported data.
     view: Option<InstanceView>,
     resumed: &'a Resumed,
+    /// The owner and the mode of the folder of the compose file.
+    project: Option<Rights>,
+    /// Whether edits cannot reach each instance: further shards get none, and release 0.3.1 knows none.
+    needs_texts: bool,
+    /// What is left of [`TEXTS_BYTES_MAX`].
+    text_bytes_left: usize,
+}
+
+/// The first answer of the board that has a volume.
+struct Asked {
+    channel: Channel,
+    board: NodeView,
+    answer: Answer,
+    /// The listing of the volume.
+    stored: Option<File>,
 }
 
 /// A mounted file or folder.
@@ -91,9 +112,26 @@ pub(in crate::orders) async fn add(
     current: Option<&Revision>,
     resumed: &Resumed,
 ) -> Result<()> {
-    let Some(all) = spec.containers().filter(|all| !all.seeds.is_empty()) else { return Ok(()) };
-    let (old, view) = (containers(current), orders.find(&spec.name).await?);
-    let mut edits = Edits { orders, run, service: &spec.name, all, current, old, view, resumed };
+    let missing = std::mem::take(&mut written.missing);
+    let has_mounts = |all: &Containers| !all.seeds.is_empty() || !missing.is_empty();
+    let Some(all) = spec.containers().filter(has_mounts) else { return Ok(()) };
+    let project =
+        written.computer.folder.as_ref().and_then(|it| Folder::open(it).ok()?.status("").ok());
+    let has_shards = spec.later.placement.is_sharded || large::has_further(spec);
+    let mut edits = Edits {
+        orders,
+        run,
+        service: &spec.name,
+        all,
+        current,
+        old: containers(current),
+        view: orders.find(&spec.name).await?,
+        resumed,
+        project: project.as_ref().map(Rights::of),
+        needs_texts: has_shards || orders.board.status().await?.wire < WIRE_EXTENSIONS,
+        text_bytes_left: TEXTS_BYTES_MAX,
+    };
+
     let mut paths = written.import_paths();
     for (volume, path) in run.imports.iter().filter_map(|text| text.split_once('=')) {
         paths.remove(volume);
@@ -101,36 +139,15 @@ pub(in crate::orders) async fn add(
             edits.explain_import(volume, Path::new(path));
         }
     }
+    for (volume, path) in &missing {
+        edits.explain_kept_data(volume, path, false);
+    }
     for (volume, path) in &paths {
         let Some(tree) = Tree::open(path).map(Arc::new) else { continue };
         let mut listing = tree.list(LISTED_MAX / paths.len());
+        listing.texts = tree.texts(&listing, paths.len());
         let before = current.and_then(|it| it.listing(volume));
-        // The volume keeps its data, even if the user has moved the original away.
-        let was_kept = before.as_ref().is_some_and(|it| it.is_kept);
-        if !was_kept && !texts_of(&edits.all, volume).is_empty() {
-            edits.explain_texts(&Mounted { volume, path, tree, before, listing });
-            continue;
-        }
-        listing.is_kept = was_kept || edits.keeps_data(volume) && listing != Listing::default();
-        if listing.is_kept {
-            listing.texts = tree.texts(&listing, paths.len());
-            let known = before.as_ref().map(|before| before.checkout.clone());
-            listing.checkout = known.unwrap_or_else(|| Some(Checkout::of(path)));
-            edits.all.files.retain(|name, _| name.split('/').next() != Some(volume));
-            match edits.is_new(volume) {
-                true if resumed.volumes().contains(volume) => {
-                    edits.explain_import(volume, path);
-                    edits.keep_unknown(volume).await?;
-                    // Nothing has compared the folder yet.
-                    listing =
-                        Listing { is_kept: true, rest: "unknown".to_owned(), ..Listing::default() };
-                }
-                true => edits.explain_import(volume, path),
-                false => {
-                    listing = edits.send(Mounted { volume, path, tree, before, listing }).await?
-                }
-            }
-        }
+        let listing = edits.bring(Mounted { volume, path, tree, before, listing }).await?;
         written.listings.insert(volume.clone(), listing);
     }
     spec.later.containers = Text::capped(&edits.all.to_json()?);
@@ -157,6 +174,91 @@ pub(in crate::orders) fn undo_later(
 }
 
 impl Edits<'_> {
+    /// Lets the order bring a mounted path into its volume. Returns the listing for the revision.
+    async fn bring(&mut self, mut it: Mounted<'_>) -> Result<Listing> {
+        // The volume keeps its data, even if it is read-only now.
+        let was_kept = it.before.as_ref().is_some_and(|before| before.is_kept);
+        if !was_kept
+            && (self.add_texts(&it)
+                || !self.keeps_data(it.volume) && !self.old.can_write(it.volume))
+        {
+            self.explain_replacement(&it);
+            return Ok(it.listing);
+        }
+
+        it.listing.is_kept = true;
+        if !self.is_new(it.volume) {
+            if it.listing.is_empty() {
+                self.explain_kept_data(it.volume, it.path, true);
+            }
+            let known = it.before.as_ref().map(|before| before.checkout.clone());
+            it.listing.checkout = known.unwrap_or(Some(Checkout::SEVERAL));
+            return self.send(it).await;
+        }
+
+        if !it.listing.is_empty() {
+            self.explain_import(it.volume, it.path);
+        }
+        if !self.resumed.volumes().contains(it.volume) {
+            return Ok(Listing { checkout: Some(self.checkout(&it)), ..it.listing });
+        }
+        self.keep_unknown(it.volume).await?;
+        // Nothing has compared the folder yet, and nothing tells from which checkout the data has come.
+        let (rest, checkout) = ("unknown".to_owned(), Some(Checkout::SEVERAL));
+        Ok(Listing { is_kept: true, rest, checkout, ..Listing::default() })
+    }
+
+    /// Puts a folder of small texts into the order itself, if no archive would reach all its volumes. Returns whether it does.
+    fn add_texts(&mut self, it: &Mounted<'_>) -> bool {
+        let had_texts = !texts_of(&self.old, it.volume).is_empty();
+        let is_needed = if self.all.can_write(it.volume) {
+            // The first text replaces no file.
+            self.needs_texts && (had_texts || self.is_new(it.volume))
+        } else {
+            // Such a volume may have been writable under release 0.4.0. It then ignores a new archive.
+            had_texts
+        };
+        let Some(texts) = it.listing.all_texts().filter(|_| is_needed) else { return false };
+
+        let with_volume =
+            |(name, text): (&String, &String)| (format!("{}/{name}", it.volume), text.clone());
+        let texts: Texts = texts.iter().map(with_volume).collect();
+        let bytes = serde_json::to_string(&texts).map_or(usize::MAX, |json| json.len());
+        let Some(left) = self.text_bytes_left.checked_sub(bytes) else { return false };
+        self.text_bytes_left = left;
+        self.all.files.extend(texts);
+        true
+    }
+
+    fn checkout(&self, it: &Mounted<'_>) -> Checkout {
+        if self.run.is_release { Checkout::of_releases() } else { Checkout::of(&it.tree) }
+    }
+
+    /// With Docker, removing a mounted folder resets its service. Here the volume stays, and the user must learn that.
+    fn explain_kept_data(&self, volume: &str, path: &Path, exists: bool) {
+        if self.view.is_none() || !self.old.can_write(volume) {
+            return;
+        }
+        let before = self.current.and_then(|it| it.listing(volume));
+        let is_changed = before.is_some_and(|before| !exists || !before.is_empty());
+        let is_stopped =
+            self.view.as_ref().is_some_and(|it| it.service_state() == ServiceState::Stopped);
+
+        let text = format!(
+            "{} is {}, but the volume {volume} keeps its data. To begin with an empty one, mount a folder of another name, \
+             and give the file to `{} run --set-aside`",
+            shown(path),
+            if exists { "empty" } else { "missing" },
+            self.orders.program
+        );
+        if is_changed {
+            self.orders.warn_of_unsent(text);
+        } else if is_stopped {
+            // The files of the service were never in the folder, so their removal there leaves no trace.
+            self.orders.report(Progress::Note(&format!("{text}.")));
+        }
+    }
+
     /// The volume may have edits of which no revision tells. An order with only its import would undo them.
     async fn keep_unknown(&mut self, volume: &str) -> Result<()> {
         if self.orders.board.status().await?.wire >= WIRE_EXTENSIONS {
@@ -203,31 +305,36 @@ impl Edits<'_> {
         if let Err(error) = it.tree.top().and_then(|top| it.tree.walk(&top).map(drop)) {
             return Ok(self.skip(it, &format!("this user cannot read it ({error})")));
         }
-        let (channel, board, version, stored, knows_databases) = match self.ask(it.volume).await? {
-            Ok((channel, board, Answer::Volume { version, knows_databases, .. }, stored)) => {
-                (channel, board, version, stored, knows_databases)
+        let Asked { channel, board, answer, stored } =
+            match ask(self.orders, self.view.as_ref(), it.volume).await? {
+                Ok(asked) => asked,
+                Err(why) => return Ok(self.skip(it, &why)),
+            };
+        let (version, is_after_0_4) = match answer {
+            Answer::Volume { version, is_after_0_4, .. } => (version, is_after_0_4),
+            Answer::NoVolume => {
+                return Ok(Listing { checkout: Some(self.checkout(&it)), ..it.listing });
             }
-            Ok((.., Answer::NoVolume, _)) => return Ok(it.listing),
-            Ok((_, board, ..)) => {
+            Answer::NotHere => {
                 return Ok(self.skip(it, &format!("{} does not have its files yet", board.name)));
             }
-            Err(why) => return Ok(self.skip(it, &why)),
         };
-        let (folder, base) = (shown(it.path), self.base(&it, stored));
-        let unsent =
-            |why: io::Error| Error::Failed(format!("cannot send the edits of {folder}: {why}"));
-        let (tree, step) =
-            (it.tree.clone(), self.orders.step(Progress::Began(&format!("comparing {folder}"))));
+
+        let (tree, base) = (it.tree.clone(), self.base(&it, stored));
+        let step = self.orders.step(Progress::Began(&format!("comparing {}", shown(it.path))));
         let compared = on_thread(move || compare::compare(&tree, base?, unix_now()));
-        let mut compared = compared.await.map_err(Error::Refused)?.map_err(unsent)?;
-        let has_all_files = self.check_checkout(&it, &mut compared).map_err(unsent)?;
+        let mut compared = compared.await.map_err(Error::Refused)?.map_err(it.unsent())?;
+        let has_all_files = self.check_checkout(&it, &mut compared).map_err(it.unsent())?;
         let live = compare_live(Pipe::of_asker(&channel), &compared.changes).await;
         let live =
             live.map_err(|error| Error::Refused(crate::orders::states::of_board(&board, error)))?;
         drop((step, channel));
-        if !knows_databases {
+
+        if !is_after_0_4 {
             databases::refuse_conflict(&board.name, &compared.changes, &live)?;
+            self.drop_rights(&it, &board, &mut compared.rights).map_err(it.unsent())?;
         }
+        databases::refuse_postgres((it.path, &self.orders.program), &compared.changes, &live)?;
         let skipped = self.judge(&it, &compared, &live)?;
         let is_edit = |(change, live): &(&Change, &Live)| {
             !skipped.contains(&change.new.name)
@@ -236,47 +343,57 @@ impl Edits<'_> {
         let edited = compared.changes.iter().zip(&live).filter(is_edit);
         let edited: BTreeSet<String> =
             edited.map(|(it, _)| it.new.name.display().to_string()).collect();
+        let has_edits = !edited.is_empty() || compared.rights.count > 0;
+        self.explain_edits(&it, &edited);
+        self.explain_rights(&mut it, &compared.rights);
+
         let is_current = self.is_current(it.volume, version.as_deref());
         self.keep_version(it.volume);
-        if !edited.is_empty() || !is_current {
-            // The texts of an earlier release stay in the volume, and would undo the edits.
-            self.all.files.retain(|name, _| name.split('/').next() != Some(it.volume));
-            let (tree, header) = (it.tree.clone(), Header { parent: version, made_at: now_ns() });
-            let seed = match self.orders.is_preview() {
-                true => without_archive(new_digest()),
-                false => {
-                    let packed =
-                        on_thread(move || with_digest(compared.pack((&tree, &header), &skipped)?));
-                    let packed = packed.await.map_err(Error::Refused)?.map_err(unsent)?;
-                    self.upload(&board, packed).await?
-                }
-            };
-            self.all.seeds.insert(key_of(it.volume), seed);
+        if has_edits || !is_current {
+            self.add_archive(&it, (&board, version), (compared, skipped)).await?;
         }
+
         // An order without edits stays the same revision, from whichever checkout it comes.
-        if has_all_files && !edited.is_empty() {
-            it.listing.checkout = Some(Checkout::of(it.path));
-        } else if !has_all_files && (!edited.is_empty() || it.listing.checkout.is_none()) {
+        if has_all_files && (has_edits || self.is_same_checkout(&it)) {
+            it.listing.checkout = Some(self.checkout(&it));
+        } else if has_edits || !is_current || it.listing.checkout.is_none() {
             it.listing.checkout = Some(Checkout::SEVERAL);
         }
-        self.explain_edits(&it, &edited);
         it.listing.edited = self.orders.is_preview().then_some(edited);
         Ok(it.listing)
+    }
+
+    /// Packs the edits that build on the version `parent`, sends them, and lets the order name them.
+    async fn add_archive(
+        &mut self,
+        it: &Mounted<'_>,
+        (board, parent): (&NodeView, Option<String>),
+        (compared, skipped): (Compared, BTreeSet<PathBuf>),
+    ) -> Result<()> {
+        // The texts of an earlier release stay in the volume, and would undo the edits.
+        self.all.files.retain(|name, _| name.split('/').next() != Some(it.volume));
+
+        let seed = if self.orders.is_preview() {
+            without_archive(new_digest())
+        } else {
+            let (tree, header) = (it.tree.clone(), Header { parent, made_at: now_ns() });
+            let packed = on_thread(move || with_digest(compared.pack((&tree, &header), &skipped)?));
+            self.upload(board, packed.await.map_err(Error::Refused)?.map_err(it.unsent())?).await?
+        };
+        self.all.seeds.insert(key_of(it.volume), seed);
+        Ok(())
     }
 
     /// Another checkout may lack files that nobody has removed, such as the uploads that Git ignores. Returns false if
     /// such files stay in the volume.
     fn check_checkout(&self, it: &Mounted<'_>, compared: &mut Compared) -> io::Result<bool> {
-        let is_same = match &it.listing.checkout {
-            Some(checkout) => *checkout == Checkout::of(it.path),
-            None => self.had_path(it),
-        };
-        if is_same || self.run.set_aside {
+        if self.is_same_checkout(it) || self.run.set_aside {
             return Ok(true);
         }
 
         let absent = compared.keep_absent_files()?;
-        if !absent.is_empty() {
+        // An empty folder has a warning of its own.
+        if !absent.is_empty() && compared.has_files {
             self.orders.warn_of_unsent(format!(
                 "these files are missing here, but stay in the volume {}, because they came from another checkout: {}. \
                  To remove them, add `--set-aside`",
@@ -287,18 +404,68 @@ impl Edits<'_> {
         Ok(absent.is_empty())
     }
 
-    /// Whether the present revision has read this folder at the same path, as far as it tells.
-    fn had_path(&self, it: &Mounted<'_>) -> bool {
-        let earlier = self.current.and_then(|Revision { written, .. }| {
-            Some(written.computer.folder.as_ref()?.join(written.imports.get(it.volume)?))
-        });
-        earlier.is_none_or(|path| Checkout::of(&path) == Checkout::of(it.path))
+    /// Whether the volume has got its files from this very folder.
+    fn is_same_checkout(&self, it: &Mounted<'_>) -> bool {
+        if let Some(checkout) = &it.listing.checkout {
+            return *checkout == self.checkout(it);
+        }
+
+        // A revision of release 0.4.0 tells only the path and the time.
+        self.current.is_some_and(|Revision { written, cause, .. }| {
+            let had_path =
+                written.import_paths().get(it.volume).is_some_and(|path| path == it.path);
+            let is_older = it.tree.birth().is_none_or(|(birth, _)| birth <= self.since());
+            if self.run.is_release { cause == "release" } else { had_path && is_older }
+        })
     }
 
-    /// As [`Self::explain_edits`], for a folder whose texts travel in the order.
-    fn explain_texts(&self, it: &Mounted<'_>) {
-        let [old, new] = [&self.old, &self.all].map(|all| texts_of(all, it.volume));
-        if self.view.is_some() && !old.is_empty() {
+    /// The time of the present revision, unix seconds. If that is unknown, nothing is later.
+    fn since(&self) -> i64 {
+        self.current.map(|it| it.at.cast_signed()).filter(|at| *at > 0).unwrap_or(i64::MAX)
+    }
+
+    /// Takes back the owners and modes that a board of release 0.4.0 would ignore, and names them.
+    fn drop_rights(
+        &self,
+        it: &Mounted<'_>,
+        board: &NodeView,
+        rights: &mut Changed,
+    ) -> io::Result<()> {
+        if rights.count > 0 {
+            self.orders.warn_of_unsent(format!(
+                "the new owner or mode of {} is not sent: update {}, or set it with `{} exec`",
+                self.name_first(it, rights.named.iter().map(|it| it.path()), rights.count),
+                board.name,
+                self.orders.program
+            ));
+        }
+        *rights = Changed::new()?;
+        Ok(())
+    }
+
+    fn explain_rights(&self, it: &mut Mounted<'_>, rights: &Changed) {
+        if rights.count == 0 {
+            return;
+        }
+        let note = format!(
+            "The volume {} gets the new owner or mode of {}. Files that only the volume has keep theirs.",
+            it.volume,
+            self.name_first(it, rights.named.iter().map(|it| it.path()), rights.count)
+        );
+        self.orders.report(Progress::Note(&note));
+        if self.orders.previews(|preview| preview.edits.push(note)) {
+            let named = rights.named.iter();
+            it.listing.new_rights = named
+                .map(|new| (new.path().display().to_string(), rights::describe(new)))
+                .collect();
+        }
+    }
+
+    /// As [`Self::explain_edits`], for a folder that the order brings as a whole.
+    fn explain_replacement(&self, it: &Mounted<'_>) {
+        let is_whole = |before: &&Listing| before.rest.is_empty() && it.listing.rest.is_empty();
+        if let Some(before) = it.before.as_ref().filter(is_whole).filter(|_| self.view.is_some()) {
+            let (old, new) = (&before.files, &it.listing.files);
             let names =
                 old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name));
             self.explain_edits(it, &names.cloned().collect());
@@ -328,44 +495,6 @@ impl Edits<'_> {
         }
     }
 
-    /// Begins the comparison on the board of the service, and gets the listing. The inner error says why that is not possible.
-    async fn ask(
-        &self,
-        volume: &str,
-    ) -> Result<std::result::Result<(Channel, NodeView, Answer, Option<File>), String>> {
-        if self.run.is_release {
-            return Ok(Err("a release changes no folder with data".to_owned()));
-        }
-        let status = self.orders.board.status().await?;
-        if status.wire < WIRE_EXTENSIONS {
-            return Ok(Err("a board has an older release. Update all boards".to_owned()));
-        }
-        let active = self.view.as_ref().and_then(|it| it.boards.first());
-        let is_active =
-            |it: &NodeView| Some(&it.node) == active && it.board_state() != BoardState::Down;
-        let Some(board) = status.nodes.into_iter().find(is_active) else {
-            return Ok(Err("the board of the service is down".to_owned()));
-        };
-        let begun =
-            self.orders.task_for(board.node, self.service, Verb::CompareFiles, &volume).await?;
-        let answered = async {
-            let channel = begun?;
-            let pipe = Pipe::of_asker(&channel);
-            let answer = pipe.expect_json().await?;
-            let stored = match answer {
-                Answer::Volume { listing_bytes: Some(bytes), .. } => {
-                    Some(receive(pipe, bytes).await?)
-                }
-                _ => None,
-            };
-            pipe::Result::Ok((channel, answer, stored))
-        };
-        Ok(match answered.await {
-            Ok((channel, answer, stored)) => Ok((channel, board, answer, stored)),
-            Err(error) => Err(format!("{}: {}", board.name, error.message)),
-        })
-    }
-
     /// Sends no edits. The revision keeps its listing, so that `diff` and `restart` still name them.
     fn skip(&mut self, it: Mounted<'_>, why: &str) -> Listing {
         let digest = |all: &Containers| all.seeds.get(it.volume).map(|it| it.digest.clone());
@@ -373,16 +502,23 @@ impl Edits<'_> {
             Some(before) => before.has_files_of(&it.listing),
             None => digest(&self.old) == digest(&self.all),
         };
+        let is_same =
+            is_same && !(self.is_same_checkout(&it) && it.tree.may_have_new_rights(self.since()));
         // If the volume was never filled, it needs the new import.
         let has_edits = self.old.seeds.contains_key(&key_of(it.volume));
         let import = self.all.seeds.get(it.volume).cloned().filter(|_| !is_same && !has_edits);
         self.keep_version(it.volume);
+        let sequel = if import.is_some() {
+            ". The volume gets them only if it is still to be filled"
+        } else {
+            ""
+        };
         self.all.seeds.extend(import.map(|seed| (it.volume.to_owned(), seed)));
         if is_same {
             return it.listing;
         }
         self.orders.warn_of_unsent(format!(
-            "{} has changed, but `run` does not send the edits: {why}",
+            "{} has changed, but `run` does not send the edits: {why}{sequel}",
             shown(it.path)
         ));
         it.before.map_or(it.listing, |before| Listing { is_kept: true, ..before })
@@ -402,10 +538,11 @@ impl Edits<'_> {
     /// `stored` is the listing of the volume.
     fn base(&self, it: &Mounted<'_>, stored: Option<File>) -> io::Result<Base> {
         let fetched = self.orders.fetched_listing(self.service, it.path);
-        // While a folder has only texts, orders bring them, and no listing follows.
-        let has_only_texts = it.before.as_ref().is_some_and(|it| !it.is_kept);
-        if let Some(stored) = stored.filter(|_| !has_only_texts) {
-            return Ok(Base { sent: compare::entries(stored)?, is_complete: true, fetched });
+        let is_same_checkout = self.is_same_checkout(it);
+        let judge = Judge { is_same_checkout, project: self.project, since: self.since() };
+        // No listing follows the texts that an order brings.
+        if let Some(stored) = stored.filter(|_| texts_of(&self.old, it.volume).is_empty()) {
+            return Ok(Base { sent: compare::entries(stored)?, is_complete: true, fetched, judge });
         }
         let was_missing = self.current.is_some() && !self.old.seeds.contains_key(it.volume);
         let is_complete = it.before.as_ref().map_or(was_missing, |it| it.rest.is_empty());
@@ -418,7 +555,7 @@ impl Edits<'_> {
             ));
         }
         let entries = it.before.iter().flat_map(Listing::entries).collect::<Vec<_>>();
-        Ok(Base { sent: Box::new(entries.into_iter().map(Ok)), is_complete, fetched })
+        Ok(Base { sent: Box::new(entries.into_iter().map(Ok)), is_complete, fetched, judge })
     }
 
     /// Returns the removals that are not sent.
@@ -440,10 +577,10 @@ impl Edits<'_> {
             // A fetched copy of a file that the service keeps writing differs again at once.
             let remove = if it.tree.file.is_none() { "move yours out of the folder, " } else { "" };
             let part = format!(
-                "Both you and the service have changed or removed {}. To keep the version of the service, {remove}undo your edit, \
-                 or stop the service and fetch its version with `{} cp`. To replace it with yours, add `--set-aside`",
+                "Both you and the service have changed or removed {}, as `{program} diff` shows. To keep the version of the service, {remove}undo your edit, \
+                 or stop the service and fetch its version with `{program} cp`. To replace it with yours, add `--set-aside`",
                 self.name_some(it, both),
-                self.orders.program
+                program = self.orders.program
             );
             if !self.run.set_aside {
                 self.orders
@@ -489,17 +626,69 @@ impl Edits<'_> {
         Ok(Seed { digest: part.digest, bytes: part.bytes, packer: Some(board.node) })
     }
 
-    fn name_some<'a>(&self, it: &Mounted<'_>, mut names: impl Iterator<Item = &'a Path>) -> String {
+    fn name_some<'a>(&self, it: &Mounted<'_>, names: impl Iterator<Item = &'a Path>) -> String {
+        let names: Vec<&Path> = names.collect();
+        self.name_first(it, names.iter().copied(), names.len())
+    }
+
+    /// Names the first of `count` paths.
+    fn name_first<'a>(
+        &self,
+        it: &Mounted<'_>,
+        names: impl Iterator<Item = &'a Path>,
+        count: usize,
+    ) -> String {
         let local =
             |name| shown(&it.tree.file.as_ref().map_or(it.path.join(name), |_| it.path.into()));
-        let text = names.by_ref().take(NAMED_MAX).map(local).collect::<Vec<_>>().join(", ");
+        let text = names.take(NAMED_MAX).map(local).collect::<Vec<_>>().join(", ");
         // A board may have sent the names.
         let text = hedgerow_core::words::plain::clean(&text);
-        match names.count() {
+        match count.saturating_sub(NAMED_MAX) {
             0 => text,
             more => format!("{text} and {more} more"),
         }
     }
+}
+
+impl Mounted<'_> {
+    fn unsent(&self) -> impl Fn(io::Error) -> Error + use<> {
+        let folder = shown(self.path);
+        move |why| Error::Failed(format!("cannot send the edits of {folder}: {why}"))
+    }
+}
+
+/// Begins the comparison on the board of an instance, and gets the listing. The inner error says why that is not possible.
+async fn ask(
+    orders: &Orders,
+    view: Option<&InstanceView>,
+    volume: &str,
+) -> Result<std::result::Result<Asked, String>> {
+    let status = orders.board.status().await?;
+    if status.wire < WIRE_EXTENSIONS {
+        return Ok(Err("a board has an older release. Update all boards".to_owned()));
+    }
+    let active = view.and_then(|it| it.boards.first());
+    let is_active =
+        |it: &NodeView| Some(&it.node) == active && it.board_state() != BoardState::Down;
+    let Some((board, view)) = status.nodes.into_iter().find(is_active).zip(view) else {
+        return Ok(Err("the board of the service is down".to_owned()));
+    };
+
+    let begun = orders.task_for(board.node, &view.instance, Verb::CompareFiles, &volume).await?;
+    let answered = async {
+        let channel = begun?;
+        let pipe = Pipe::of_asker(&channel);
+        let answer = pipe.expect_json().await?;
+        let stored = match answer {
+            Answer::Volume { listing_bytes: Some(bytes), .. } => Some(receive(pipe, bytes).await?),
+            _ => None,
+        };
+        pipe::Result::Ok((channel, answer, stored))
+    };
+    Ok(match answered.await {
+        Ok((channel, answer, stored)) => Ok(Asked { channel, board, answer, stored }),
+        Err(error) => Err(format!("{}: {}", board.name, error.message)),
+    })
 }
 
 async fn receive(pipe: Pipe<'_>, mut left: u64) -> pipe::Result<File> {

@@ -162,7 +162,7 @@ fn obstacle(spec: &ServiceSpec, all: &Containers, volume: &str) -> Option<&'stat
     }
 }
 
-fn has_further(spec: &ServiceSpec) -> bool {
+pub(super) fn has_further(spec: &ServiceSpec) -> bool {
     spec.later.placement.instances() > 1 || spec.later.scaling.is_some()
 }
 

@@ -9,13 +9,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
+use rustix::fs::{AtFlags, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use crate::remote::edits::{Entry, Form, READ_BYTES_MAX, Walk, fingerprint};
 
 /// The largest file whose lines a revision keeps, and the size of all of them.
-const TEXT_BYTES_MAX: usize = 64 * 1024;
+pub(super) const TEXT_BYTES_MAX: usize = 64 * 1024;
 const TEXTS_BYTES_MAX: usize = 256 * 1024;
+/// In a folder with no more files, people edit all of them.
+const FEW_FILES: usize = 64;
 /// How the names of configuration files end.
 const ENDINGS: [&str; 10] =
     ["cfg", "cnf", "conf", "ini", "json", "properties", "toml", "xml", "yaml", "yml"];
@@ -23,7 +26,7 @@ const ENDINGS: [&str; 10] =
 /// A fingerprint for the content of each file, by its path in the volume.
 pub(in crate::orders) type Fingerprints = BTreeMap<String, String>;
 
-/// The files of a mounted folder that is more than a few texts.
+/// The files of a mounted folder.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::orders) struct Listing {
@@ -31,12 +34,15 @@ pub(in crate::orders) struct Listing {
     pub(in crate::orders) files: Fingerprints,
     /// One fingerprint for all other files. Empty: there are none.
     pub(in crate::orders) rest: String,
-    /// The content of some configuration files, so that a difference can show their lines.
+    /// The content of some small texts, so that a difference can show their lines.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::orders) texts: BTreeMap<String, String>,
     /// In a preview: the files that `run` would change in the volume.
     #[serde(skip)]
     pub(in crate::orders) edited: Option<BTreeSet<String>>,
+    /// In a preview: the first paths whose owner or mode `run` would change, with the new ones.
+    #[serde(skip)]
+    pub(in crate::orders) new_rights: Vec<(String, String)>,
     /// Whether the volume keeps its data. If not, each order replaces it.
     pub(in crate::orders) is_kept: bool,
     /// The folder that has had all files which the volume has got. Only there is a missing file a removal.
@@ -44,7 +50,7 @@ pub(in crate::orders) struct Listing {
     pub(in crate::orders) checkout: Option<Checkout>,
 }
 
-/// A fingerprint of a computer and of a path on it.
+/// A fingerprint of a computer and of a folder on it. A new folder at the same path has another one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::orders) struct Checkout(String);
 
@@ -52,11 +58,17 @@ impl Checkout {
     /// No single folder has had all files.
     pub(super) const SEVERAL: Self = Self(String::new());
 
-    pub(super) fn of(path: &Path) -> Self {
-        let real = Resolution::of(path).map_or_else(|_| path.to_owned(), |found| found.real);
-        let system = rustix::system::uname();
+    /// Each signed release has all its files, in a folder of its own.
+    pub(super) fn of_releases() -> Self {
+        Self("releases".to_owned())
+    }
+
+    /// A file system may give a new folder the inode of a removed one, so the time of its birth counts, too.
+    pub(super) fn of(tree: &Tree) -> Self {
+        let inode = tree.top().and_then(|top| top.status("")).map_or(0, |top| top.inode);
+        let folder = format!("{inode} {:?}", tree.birth());
         Self(fingerprint(
-            &[system.nodename().to_bytes(), real.as_os_str().as_encoded_bytes()].concat(),
+            &[rustix::system::uname().nodename().to_bytes(), folder.as_bytes()].concat(),
         ))
     }
 }
@@ -87,6 +99,28 @@ impl Tree {
         self.parent_folder.folder(if self.file.is_some() { Path::new("") } else { &self.last })
     }
 
+    /// When that folder was made: unix seconds and nanoseconds. None: its file system does not record that.
+    pub(super) fn birth(&self) -> Option<(i64, u32)> {
+        #[expect(clippy::disallowed_methods, reason = "the folder itself")]
+        let found = statx(self.top().ok()?, c"", AtFlags::EMPTY_PATH, StatxFlags::BTIME).ok()?;
+        let has_birth = found.stx_mask & StatxFlags::BTIME.bits() != 0;
+        has_birth.then_some((found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
+    }
+
+    /// Whether the last change of some path, after this unix time, has left its content alone.
+    pub(super) fn may_have_new_rights(&self, since: i64) -> bool {
+        let is_new = |it: Status| it.changed > it.modified && it.changed.0 > since;
+        let Ok(top) = self.top() else { return false };
+        let inside = self.walk(&top).into_iter().flatten().filter_map(|found| found.status);
+        self.parent_folder.status(&self.last).into_iter().chain(inside).any(is_new)
+    }
+
+    /// The content of a small text file.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        let text = self.parent_folder.read_to_string(self.path(name), TEXT_BYTES_MAX as u64);
+        text.ok().filter(|text| !text.contains('\0'))
+    }
+
     pub(super) fn walk<'a>(&self, top: &'a Folder) -> io::Result<Walk<'a>> {
         self.file.as_ref().map_or_else(|| Walk::of(top), |_| Ok(Walk::only(top, self.last.clone())))
     }
@@ -101,14 +135,14 @@ impl Tree {
         self.file.as_ref().map_or(name, |_| &self.last).to_owned()
     }
 
-    /// The configuration files of a listing, those nearest to the top first. It is one of `count` listings.
+    /// The texts of a listing that people may edit, those nearest to the top first. It is one of `count` listings.
     pub(super) fn texts(&self, listing: &Listing, count: usize) -> BTreeMap<String, String> {
-        let mut names: Vec<_> = listing.files.keys().filter(|it| is_configuration(it)).collect();
-        names.sort_by_key(|name| name.matches('/').count());
+        let is_edited = |name: &&String| listing.files.len() <= FEW_FILES || is_configuration(name);
+        let mut names: Vec<_> = listing.files.keys().filter(is_edited).collect();
+        names.sort_by_key(|name| (!is_configuration(name), name.matches('/').count()));
         let mut left = TEXTS_BYTES_MAX / count;
         let read = |name: &String| {
-            let text = self.parent_folder.read_to_string(self.path(name), TEXT_BYTES_MAX as u64);
-            let text = text.ok().filter(|it| !it.contains('\0'))?;
+            let text = self.text(name)?;
             left = left.checked_sub(serde_json::to_string(&(name, &text)).ok()?.len())?;
             Some((name.clone(), text))
         };
@@ -164,7 +198,17 @@ impl Listing {
     /// The listing of a folder that has only these texts.
     pub(super) fn of_texts(texts: &BTreeMap<String, String>) -> Self {
         let files = texts.iter().map(|(name, text)| (name.clone(), fingerprint(text.as_bytes())));
-        Self { files: files.collect(), ..Self::default() }
+        Self { files: files.collect(), texts: texts.clone(), ..Self::default() }
+    }
+
+    /// The content of all files, if it has that.
+    pub(in crate::orders) fn all_texts(&self) -> Option<&BTreeMap<String, String>> {
+        let is_whole = self.rest.is_empty() && self.files.keys().eq(self.texts.keys());
+        (is_whole && !self.is_empty()).then_some(&self.texts)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty() && self.rest.is_empty()
     }
 
     /// Whether the folder is as in `other`.

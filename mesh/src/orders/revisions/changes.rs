@@ -16,6 +16,18 @@ pub struct MountedChange {
     pub path: PathBuf,
     /// Its old and its new lines, each as it is and with its secrets hidden. None: the revisions do not have the content.
     pub lines: Option<[Vec<(String, String)>; 2]>,
+    /// What to say after the path if there are no lines, such as `differs`.
+    pub summary: String,
+}
+
+impl MountedChange {
+    pub(in crate::orders) fn new(
+        path: PathBuf,
+        lines: Option<[Vec<(String, String)>; 2]>,
+        summary: &str,
+    ) -> Self {
+        Self { path, lines, summary: summary.to_owned() }
+    }
 }
 
 impl Revision {
@@ -60,13 +72,19 @@ impl Revision {
                             Vec::from_iter(all.iter().map(|it| it.0.clone()))
                         };
                         let lines = lines.filter(|[old, new]| real(old) != real(new));
-                        changes.push(MountedChange { path, lines });
+                        changes.push(MountedChange::new(path, lines, "differs"));
                     }
                 }
             }
+            for (name, rights) in
+                self.written.listings.get(volume).iter().flat_map(|it| &it.new_rights)
+            {
+                let path = if is_file { path.clone() } else { path.join(name) };
+                changes.push(MountedChange::new(path, None, &format!("gets {rights}")));
+            }
             let [was, is] = all.each_ref().map(|it| version_of(it, volume).map(|it| &it.digest));
             if changes.len() == count && was != is {
-                changes.push(MountedChange { path: path.clone(), lines: None });
+                changes.push(MountedChange::new(path.clone(), None, "differs"));
             }
         }
         changes
@@ -80,7 +98,7 @@ impl std::fmt::Debug for MountedChange {
 }
 
 /// Whether the volume holds the single file `path`.
-fn is_one_file(all: &Containers, volume: &str, path: &Path) -> bool {
+pub(in crate::orders) fn is_one_file(all: &Containers, volume: &str, path: &Path) -> bool {
     let file = format!("{volume}/{}", path.file_name().unwrap_or_default().display());
     let mounts = all.containers.iter().flat_map(|container| &container.mounts);
     let mut sources =

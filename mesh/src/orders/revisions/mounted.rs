@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Seek as _};
 use std::path::Path;
 
-use hedgerow_core::service::containers::{Containers, Seed, Source};
+use hedgerow_core::service::containers::{Seed, Source};
 use hedgerow_images::{Blobs, Packed, Store};
 use hedgerow_replication::restore::{RestoreOptions, restore};
 use hedgerow_sys::beneath::Folder;
@@ -24,7 +24,7 @@ struct Fetched(File);
 
 impl Orders {
     /// Writes a mounted file or folder of a revision to `path`, in the folder `project`. The present revision gives the files
-    /// that the service has now, and another one gives those of its import. Files that are there stay, so write deeper paths
+    /// that the service has now, and another one gives its texts, or the files of its import. Files that are there stay, so write deeper paths
     /// first. Returns a warning if files are old or left out.
     ///
     /// # Errors
@@ -63,8 +63,7 @@ impl Orders {
         let warning = match self.fetch_mounted(revision, volume, (scratch.path(), &files)).await {
             Ok(doubt) => doubt.map(|why| format!("{} may be out of date: {why}.", path.display())),
             Err(why) => {
-                let is_whole = write_texts(&all, volume, &files).map_err(unwritten)?
-                    && !revision.written.listings.contains_key(volume);
+                let is_whole = write_texts(revision, volume, &files).map_err(unwritten)?;
                 if !is_whole && !is_kept {
                     return Err(missing(&why));
                 }
@@ -85,7 +84,10 @@ impl Orders {
         };
         fs::create_dir_all(path.parent().unwrap_or(path)).map_err(unwritten)?;
         merge(&from, path).map_err(unwritten)?;
-        self.note_fetched(&revision.service, path).await;
+        // The files of an earlier revision are edits, which lead back to it.
+        if revision.is_present {
+            self.note_fetched(&revision.service, path).await;
+        }
         Ok(warning)
     }
 
@@ -110,12 +112,16 @@ impl Orders {
             written.await.map_err(Error::Refused)?.map_err(|it| Error::Failed(it.to_string()))?;
             return Ok(doubt);
         }
-        if let Some(seed) = revision.spec.containers().unwrap_or_default().seeds.get(volume) {
+        let seeds = revision.spec.containers().unwrap_or_default().seeds;
+        let has_edits = seeds.contains_key(&key_of(volume));
+        let has_texts = has_edits
+            && write_texts(revision, volume, into).map_err(|it| Error::file("write", into, it))?;
+        if let Some(seed) = seeds.get(volume).filter(|_| !has_texts) {
             if is_streamed(seed) {
                 return Err(Error::Failed("it is large, so use `export`".to_owned()));
             }
             self.unpack(&revision.service, seed, scratch, into).await?;
-            if revision.spec.containers().is_some_and(|it| it.seeds.contains_key(&key_of(volume))) {
+            if has_edits {
                 return Ok(Some("it is the first import, without later edits".to_owned()));
             }
         }
@@ -145,19 +151,16 @@ fn drop_inner_mounts(revision: &Revision, volume: &str, files: &Path) {
     }
 }
 
-/// Writes the texts that the order itself has for a volume. Returns whether it has any.
-fn write_texts(all: &Containers, volume: &str, into: &Path) -> io::Result<bool> {
-    let prefix = format!("{volume}/");
-    let texts =
-        all.files.iter().filter_map(|(name, text)| Some((name.strip_prefix(&prefix)?, text)));
-    let mut has_any = false;
+/// Writes the files of a volume if the revision has all of them as texts. Returns whether it has.
+fn write_texts(revision: &Revision, volume: &str, into: &Path) -> io::Result<bool> {
+    let listing = revision.listing(volume).unwrap_or_default();
+    let Some(texts) = listing.all_texts() else { return Ok(false) };
+    let into = Folder::open(into)?;
     for (name, text) in texts {
-        let path = into.join(name);
-        fs::create_dir_all(path.parent().unwrap_or(into))?;
-        fs::write(path, text)?;
-        has_any = true;
+        into.make_folders(Path::new(name).parent().unwrap_or(Path::new("")), 0o755)?;
+        into.replace(name, text.as_bytes(), if text.starts_with("#!") { 0o755 } else { 0o644 })?;
     }
-    Ok(has_any)
+    Ok(true)
 }
 
 /// Moves what is not at `to` yet. A project may mount its own folder.

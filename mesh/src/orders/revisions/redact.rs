@@ -153,7 +153,7 @@ impl Hider {
 
     /// The lines of a mounted text, as they are and hidden. Its syntax is unknown, so a secret name hides its whole line and the
     /// indented lines below. Any file but a configuration file may be a secret as a whole.
-    pub(super) fn mounted(&self, name: &str, text: &str) -> Vec<(String, String)> {
+    pub(in crate::orders) fn mounted(&self, name: &str, text: &str) -> Vec<(String, String)> {
         let has_suffix =
             |word: &str| ENDS.iter().any(|end| word.to_ascii_lowercase().ends_with(end));
         let has_secret = |text: &str| {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use hedgerow_compose::{Compose, Files};
+use hedgerow_compose::{Compose, Files, Kept, volume_of_path};
 use serde::{Deserialize, Serialize};
 
 use crate::orders::imports::listing::Listing;
@@ -22,7 +22,7 @@ pub struct Written {
     pub variables: BTreeMap<String, String>,
     /// The mounted file or folder with which each volume begins.
     pub imports: BTreeMap<String, PathBuf>,
-    /// A listing of each import, unless the order contains all its files as texts.
+    /// A listing of each import. Release 0.4.0 has none for a folder whose texts are in the order.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::orders) listings: BTreeMap<String, Listing>,
     /// The options of `run`, each with its value: `--keep=disk`.
@@ -41,6 +41,9 @@ pub struct Written {
     /// The large imports, until `run` has chosen their way.
     #[serde(skip)]
     pub(in crate::orders) large: Vec<crate::orders::imports::large::Large>,
+    /// The writable mounted paths that this computer lacks, by their volumes, until `run` has named them.
+    #[serde(skip)]
+    pub(in crate::orders) missing: BTreeMap<String, PathBuf>,
 }
 
 /// Where a compose project was read. With this, an edit finds the same paths.
@@ -122,6 +125,12 @@ impl Written {
         let imports =
             compose.imports.iter().map(|it| (it.volume.clone(), relative(&it.path, folder)));
         self.imports = imports.filter(|(_, path)| path.to_str().is_some()).collect();
+        let missing = compose
+            .paths
+            .iter()
+            .filter(|it| it.kept == Kept::State && it.is_writable && !it.exists);
+        self.missing =
+            missing.map(|it| (volume_of_path(folder, &it.path), it.path.clone())).collect();
         self.computer.folder = folder.to_str().map(PathBuf::from);
         (self.computer.variables, self.variables) =
             variables.into_iter().partition(|(name, _)| OF_THE_COMPUTER.contains(&&**name));

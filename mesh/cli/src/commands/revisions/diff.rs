@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::base::context::Context;
 use crate::base::exit::{Failure, Outcome};
 use crate::commands::service::FileArgs;
-use crate::operations::revisions::diff::{between, previous};
+use crate::operations::revisions::diff::{between, in_volumes, previous};
 use crate::operations::revisions::{Hide, choose, printable};
 
 #[derive(clap::Args, Debug)]
@@ -34,6 +34,8 @@ struct Compared {
     to: Option<u32>,
     /// In the unified format. Empty: nothing differs.
     diff: String,
+    /// What the volumes have that the mounted files on this computer lack, in the same format.
+    volumes: String,
     /// The changes that `run` would not apply, and the data or images for which it would refuse the order.
     warnings: Vec<String>,
 }
@@ -72,15 +74,36 @@ pub(crate) async fn diff(context: &Context, args: DiffArgs) -> Outcome {
         (number, _) => choose(context, &all, number)?,
     };
     let to = local.is_none().then_some(new.number);
-    let diff = between((old, new), to, Hide::unless(args.secrets));
-    let compared = Compared { service: new.service.clone(), from: old.number, to, diff, warnings };
-    context.show(&compared, |it| match it.diff.is_empty() {
-        true => "Nothing differs.".to_owned(),
-        false => printable(&it.diff),
-    })?;
-    if compared.diff.lines().any(|it| it.starts_with(['+', '-']) && it.contains("<hidden>")) {
+    let hide = Hide::unless(args.secrets);
+    let (diff, mut volumes) = (between((old, new), to, hide), String::new());
+    if let Some(here) = &local {
+        let (changes, doubts) = orders.changes_in_volumes(here, old).await?;
+        volumes = in_volumes(changes, here, hide);
+        warnings.extend(doubts);
+    }
+
+    let (service, from) = (new.service.clone(), old.number);
+    let compared = Compared { service, from, to, diff, volumes, warnings };
+    context.show(&compared, Compared::text)?;
+    let mut lines = compared.diff.lines().chain(compared.volumes.lines());
+    if lines.any(|it| it.starts_with(['+', '-']) && it.contains("<hidden>")) {
         context.note("`--secrets` shows what is hidden.");
     }
     compared.warnings.iter().for_each(|warning| context.note(&format!("warning: {warning}")));
     Ok(())
+}
+
+impl Compared {
+    fn text(&self) -> String {
+        const HEADING: &str = "The volumes differ from the files here:";
+
+        printable(&match (&*self.diff, &*self.volumes) {
+            ("", "") => "Nothing differs.".to_owned(),
+            ("", volumes) => {
+                format!("The files here have no edits to send.\n\n{HEADING}\n{volumes}")
+            }
+            (diff, "") => diff.to_owned(),
+            (diff, volumes) => format!("{diff}\n{HEADING}\n{volumes}"),
+        })
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use hedgerow::orders::Revision;
+use hedgerow::orders::{MountedChange, Revision};
 use similar::{ChangeTag, TextDiff};
 
 use super::Hide;
@@ -44,32 +44,55 @@ pub(crate) fn between((old, new): (&Revision, &Revision), to: Option<u32>, hide:
         format!("revision {}", old.number),
         to.map_or("here".to_owned(), |it| format!("revision {it}")),
     ];
-    let of = |name: &str, [old, new]: [&[(String, String)]; 2], around: usize| {
-        let hunks = unified(old, new, around, hide == Hide::Nothing);
-        let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
-        if hunks.is_empty() { hunks } else { head + &hunks }
-    };
     let (before, after) = (texts(old, hide), texts(new, hide));
     let mut text = String::new();
     for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
         let lines = [&before, &after].map(|all| all.get(name).map_or(&[][..], Vec::as_slice));
-        text += &of(name, lines, CONTEXT_LINES);
+        text += &of_file((name, &sides), lines, CONTEXT_LINES, hide);
     }
-    let mut others = Vec::new();
-    for change in new.mounted_changes(old) {
+    text += &of_mounted(new.mounted_changes(old), [old, new], &sides, hide);
+    let [was, is] = [old, new].map(|it| hide.lines(it, settings(it)));
+    text + &of_file((SETTINGS, &sides), [&was, &is], 0, hide)
+}
+
+/// The `changes` from the mounted files of `here` to their volumes, in the same format.
+pub(crate) fn in_volumes(changes: Vec<MountedChange>, here: &Revision, hide: Hide) -> String {
+    of_mounted(changes, [here, here], &["here".to_owned(), "volume".to_owned()], hide)
+}
+
+fn of_mounted(
+    changes: Vec<MountedChange>,
+    [old, new]: [&Revision; 2],
+    sides: &[String; 2],
+    hide: Hide,
+) -> String {
+    let (mut text, mut others) = (String::new(), Vec::new());
+    for change in changes {
         let name = Path::new(".").join(&change.path).display().to_string();
-        match change.lines {
-            // Unchanged lines could only show further secrets.
-            Some([was, is]) => text += &of(&name, [&hide.lines(old, was), &hide.lines(new, is)], 0),
-            None => others.push(format!("{name} differs\n")),
-        }
+        let Some([was, is]) = change.lines else {
+            others.push(format!("{name} {}\n", change.summary));
+            continue;
+        };
+        // Unchanged lines could only show further secrets.
+        text += &of_file((&name, sides), [&hide.lines(old, was), &hide.lines(new, is)], 0, hide);
     }
+
     text.extend(others.iter().take(FILES_MAX).map(String::as_str));
     if others.len() > FILES_MAX {
         text += &format!("{} more files differ\n", others.len() - FILES_MAX);
     }
-    let [was, is] = [old, new].map(|it| hide.lines(it, settings(it)));
-    text + &of(SETTINGS, [&was, &is], 0)
+    text
+}
+
+fn of_file(
+    (name, sides): (&str, &[String; 2]),
+    [old, new]: [&[(String, String)]; 2],
+    around: usize,
+    hide: Hide,
+) -> String {
+    let hunks = unified(old, new, around, hide == Hide::Nothing);
+    let head = format!("--- {name} ({})\n+++ {name} ({})\n", sides[0], sides[1]);
+    if hunks.is_empty() { hunks } else { head + &hunks }
 }
 
 /// The settings that no other part of a difference shows.

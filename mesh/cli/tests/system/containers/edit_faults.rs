@@ -1,6 +1,7 @@
 //! Edits of a mounted folder on a weak board: with power cuts, a full card, a failed trial, and a volume of release 0.3.1.
 
 use std::fs;
+use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -10,7 +11,7 @@ use hedgerow_testkit::{
 };
 
 use crate::harness::program::HEDGEROW;
-use crate::update::{RELEASE_0_3_1, released};
+use crate::update::{RELEASE_0_3_1, RELEASE_0_4, released};
 
 const COMPOSE: &str = r#"
 name: home
@@ -116,6 +117,37 @@ fn edits_reach_a_volume_of_release_0_3_1() {
     }
 }
 
+#[test]
+fn edits_reach_the_texts_of_release_0_4_and_its_board_names_a_new_owner() {
+    let Some(old) = released(RELEASE_0_4) else { return };
+    let Some(mut home) = Home::new(&old) else { return };
+    let compose =
+        COMPOSE.replace(r#""./config:/config""#, r#""./config:/config", "./small:/small""#);
+    let text = home.dir.path().join("small/text");
+    fs::create_dir(text.parent().unwrap()).unwrap();
+    fs::write(home.dir.path().join("compose.yaml"), compose).unwrap();
+    fs::write(&text, "first").unwrap();
+    home.run(&[]).json();
+
+    // Only the command is of today at first.
+    home.mesh.boards[0].program = HEDGEROW.into();
+    home.inside("touch /same-container");
+    home.run(&[]).json();
+    home.inside("ls /same-container");
+    fs::write(&text, "second").unwrap();
+    home.run(&[]).json();
+    assert_eq!(home.inside("cat /small/text"), "second");
+    chown(&text, Some(472), None).unwrap();
+    let ran = home.run(&[]);
+    assert!(ran.code == Some(0) && ran.err.contains("new owner"), "{ran:?}");
+
+    home.mesh.cut_power(&[0], Unflushed::Lost);
+    home.mesh.boot(0);
+    assert_eq!(home.version(), "first");
+    home.run(&[]).json();
+    assert_eq!(home.inside("busybox stat -c %u /small/text"), "472\n");
+}
+
 /// One board, and a service that has changed the database in its folder.
 struct Home {
     mesh: WeakMesh,
@@ -144,7 +176,7 @@ impl Home {
 
     fn edit(&self, version: &str) {
         for number in 0..FILES {
-            // So much text does not fit into an order.
+            // Earlier releases put less text into the order itself.
             fs::write(
                 self.dir.path().join(format!("config/conf/{number}")),
                 format!("{version:1000}\n"),

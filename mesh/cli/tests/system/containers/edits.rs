@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::thread;
@@ -31,6 +31,34 @@ impl Home {
         names.iter().for_each(|name| home.edit(name, "first "));
         home.run(&[]);
         Some(home)
+    }
+
+    /// The folder is empty at first, and the service has generated the file `app.yaml` with this content.
+    fn generated(content: &str) -> Option<Self> {
+        let shells = Shells::new(1, "")?;
+        let home = Self { config: shells.folder("home/config"), shells };
+        home.run(&[]);
+        home.inside(&format!("printf '{content}' > app.yaml"));
+        Some(home)
+    }
+
+    /// Copies a path of the container into the folder.
+    fn fetch(&self, path: &str, name: &str) {
+        let (source, copy) = (format!("home:{path}"), self.config.join(name));
+        let copied = self.shells.boards[0].text(&["cp", &source, copy.to_str().unwrap()]);
+        assert_eq!(copied.code, Some(0), "{copied:?}");
+    }
+
+    /// Replaces the project by a copy at the same path, as a new clone does.
+    fn clone_again(&self) {
+        self.shells.on_board("cp -r home new; rm -r home; cp -r new home; rm -r new");
+    }
+
+    /// What `diff` says about the volumes.
+    fn diff_of_volumes(&self) -> String {
+        let file = self.shells.path("home/compose.yaml");
+        let diff = self.shells.boards[0].json(&["diff", file.to_str().unwrap()]);
+        diff["volumes"].as_str().unwrap().to_owned()
     }
 
     fn edit(&self, name: &str, text: &str) {
@@ -88,7 +116,7 @@ fn edits_of_any_kind_arrive_and_what_the_service_has_changed_stays() {
     ["was-file/b", "was-dir"].iter().for_each(|name| home.edit(name, "new "));
     let (diff, warnings) = home.diff();
     assert!(diff.contains("./config/main.yaml (here)\n-first \n+edited \n"), "{diff}");
-    assert!(diff.contains("large.bin differs") && diff.contains("old.py differs"), "{diff}");
+    assert!(diff.contains("large.bin differs") && diff.contains("old.py (here)"), "{diff}");
     assert!(!diff.contains("seeds.") && !diff.contains("own.json") && warnings == "[]", "{diff}");
 
     let edits = home.shells.try_run("home", &APP, &["--dry-run"]).json()["edits"].to_string();
@@ -316,26 +344,147 @@ fn a_start_waits_for_a_copy_into_the_stopped_service() {
 #[test]
 fn files_that_another_checkout_lacks_stay_until_their_removal_is_confirmed() {
     let Some(home) = Home::new(1, &["main.yaml", "uploads/photo"]) else { return };
-    let clone = home.shells.folder("clone/home");
-    fs::rename(home.shells.path("home"), &clone).unwrap();
-    fs::remove_dir_all(clone.join("config/uploads")).unwrap();
-    let run = |options: &[&str]| {
-        let ran = home.shells.try_run("clone/home", &APP, options);
-        assert_eq!(ran.code, Some(0), "{ran:?}");
-        ran.out + &ran.err
-    };
+    home.clone_again();
+    fs::remove_dir_all(home.config.join("uploads")).unwrap();
 
     for text in ["second ", "third "] {
-        fs::write(clone.join("config/main.yaml"), text).unwrap();
-        assert!(run(&[]).contains("uploads/photo"));
+        home.edit("main.yaml", text);
+        assert!(home.run(&[]).contains("uploads/photo"));
         assert_eq!(home.inside("cat main.yaml uploads/photo"), format!("{text}first "));
     }
 
-    run(&["--set-aside"]);
+    home.run(&["--set-aside"]);
     assert_eq!(home.inside("ls"), "db\nmain.yaml\n");
 
     // This checkout has had all files now.
-    fs::remove_file(clone.join("config/main.yaml")).unwrap();
-    run(&[]);
+    fs::remove_file(home.config.join("main.yaml")).unwrap();
+    home.run(&[]);
     assert_eq!(home.inside("ls"), "db\n");
+}
+
+#[test]
+fn a_generated_file_is_fetched_and_edited_whatever_its_size() {
+    let Some(home) = Home::generated("port: 1\\n") else { return };
+    home.inside("busybox seq 6000 > long.txt; printf one > read.txt");
+    for name in ["app.yaml", "long.txt"] {
+        home.fetch(&format!("/config/{name}"), "");
+        let text = fs::read_to_string(home.config.join(name)).unwrap();
+        home.edit(name, &format!("{text}edited\n"));
+        home.run(&[]);
+        assert_eq!(home.inside(&format!("busybox tail -n 1 {name}")), "edited\n");
+    }
+
+    // A copy that is only read, and then removed, changes nothing.
+    home.fetch("/config/read.txt", "read.txt");
+    home.inside("printf two > read.txt; word=kept");
+    home.run(&[]);
+    fs::remove_file(home.config.join("read.txt")).unwrap();
+    home.inside("printf one > read.txt");
+    home.run(&[]);
+    assert_eq!(home.inside("cat read.txt; echo $word"), "onekept\n");
+
+    // The volume has never had a file from another place.
+    home.inside("printf other > /elsewhere");
+    home.fetch("/elsewhere", "elsewhere");
+    home.run(&[]);
+    assert_eq!(home.inside("cat elsewhere"), "other");
+}
+
+#[test]
+fn diff_shows_the_lines_that_were_changed_in_a_volume() {
+    let Some(home) = Home::generated("port: 1\\n") else { return };
+    home.edit("site.conf", "colour red\n");
+    home.edit("same.conf", "first\n");
+    assert_eq!(home.diff_of_volumes(), "./config/app.yaml is only in the volume\n");
+
+    home.run(&[]);
+    home.inside("echo 'colour blue' > site.conf; busybox rm app.yaml");
+    home.edit("same.conf", "edited here\n");
+    let lines = "--- ./config/site.conf (here)\n+++ ./config/site.conf (volume)\n-colour red\n+colour blue\n";
+    assert_eq!(home.diff_of_volumes(), lines);
+    assert!(home.diff().0.contains("-first\n+edited here\n"));
+    home.shells.stop("home");
+    assert_eq!(home.diff_of_volumes(), lines);
+}
+
+#[test]
+fn a_chown_and_a_chmod_arrive_but_not_the_owners_of_another_checkout() {
+    let Some(home) = Home::new(1, &["logs/a", "own.json"]) else { return };
+    let rights = || home.inside("busybox stat -c %u:%a . logs db own.json").replace('\n', " ");
+    home.inside("busybox chown 70 own.json");
+    chown(&home.config, Some(472), None).unwrap();
+    chown(home.config.join("db"), Some(472), None).unwrap();
+    fs::set_permissions(home.config.join("logs"), fs::Permissions::from_mode(0o777)).unwrap();
+    let (diff, _) = home.diff();
+    assert!(diff.contains("db gets the owner 472:0") && diff.contains("mode 777"), "{diff}");
+
+    home.run(&[]);
+    assert_eq!(rights(), "472:755 0:777 472:644 70:644 ");
+    home.roll_back(&[]);
+    assert_eq!(rights(), "0:755 0:755 0:644 70:644 ");
+    home.run(&[]);
+    assert_eq!(rights(), "472:755 0:777 472:644 70:644 ");
+
+    // Another user with another umask has a clone, and changes one owner on purpose.
+    home.clone_again();
+    home.shells.on_board("chown -R 1001 home; chmod -R g+w home; chown 33 home/config/logs");
+    for text in ["second ", "third "] {
+        home.edit("own.json", text);
+        home.run(&[]);
+        assert_eq!(rights(), "472:755 33:777 472:644 70:644 ");
+    }
+}
+
+#[test]
+fn a_removed_or_emptied_folder_is_named_because_its_volume_stays() {
+    let Some(home) = Home::new(1, &[]) else { return };
+    let is_named = |how: &str| {
+        let said = Vec::from_iter(home.run(&[]).split_whitespace()).join(" ");
+        said.contains(&format!("config is {how}, but the volume config keeps its data"))
+    };
+    fs::remove_file(home.config.join("db")).unwrap();
+    assert!(is_named("empty") && !is_named("empty"));
+    fs::remove_dir(&home.config).unwrap();
+    assert!(is_named("missing") && !is_named("missing"));
+
+    // After a stop, the user may have tried to remove the folder.
+    home.shells.stop("home");
+    let file = home.shells.path("home/compose.yaml");
+    let talk = home.shells.path("talk");
+    let ran = home.shells.boards[0].text(&[
+        "run",
+        file.to_str().unwrap(),
+        "--local",
+        talk.to_str().unwrap(),
+    ]);
+    assert!(ran.err.contains("missing"), "{ran:?}");
+    assert_eq!(home.inside("ls"), "db\n");
+}
+
+#[test]
+fn each_edit_of_read_only_settings_arrives_and_leaves_nothing_behind() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let home = Home { config: shells.folder("home/config"), shells };
+    for text in ["first\n", "second\n"] {
+        home.edit("site.conf", text);
+        home.shells.try_run("home", &[("app", "'./config:/config:ro'", "")], &[]).json();
+        assert_eq!(home.inside("cat site.conf"), text);
+    }
+    assert!(home.set_aside("site.conf").is_empty());
+    home.roll_back(&[]);
+    assert_eq!(home.inside("cat site.conf"), "first\n");
+    assert!(home.diff().0.contains("-first\n+second\n"));
+}
+
+#[test]
+fn each_shard_gets_the_edits_of_a_few_texts() {
+    let Some(shells) = Shells::new(1, "") else { return };
+    let home = Home { config: shells.folder("home/config"), shells };
+    for text in ["first", "second"] {
+        home.edit("site.conf", text);
+        home.run(&["--shards", "2"]);
+        until("the second shard has the text", || {
+            home.shells.boards[0].text(&["exec", "home.1", "cat", "/config/site.conf"]).out == text
+        });
+    }
 }

@@ -50,7 +50,7 @@ fn a_container_that_swaps_its_files_gets_nothing_of_its_boards() {
             ("swap", "'./conf:/conf', 'named:/data', 'plain:/data/in/plain'", ""),
             ("beside", "'named:/data'", ""),
         ];
-        shells.try_run("swap", &all, &["--keep", "disk"]).json();
+        shells.try_run("swap", &all, &["--keep", "disk", "--set-aside"]).json();
     };
     run("first ");
     for (kind, line) in outside.swaps("/conf/$kind", "file") {

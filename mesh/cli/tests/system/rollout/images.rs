@@ -102,7 +102,7 @@ fn a_compose_project_is_released_with_its_files_and_removed() {
         publisher.push_ok();
         until("it has ended", || boards.iter().all(|it| it.ps()[0].is_null()));
     };
-    let placed = "    volumes: ['data:/data', './word:/etc/word:ro']\nvolumes: { data: }";
+    let placed = "    volumes: ['data:/data', './word:/etc/word']\nvolumes: { data: }";
     for (word, output) in [("one", "+one=one"), ("two", "+one+two=two")] {
         add_project(&publisher, word, placed);
         publisher.push_ok();

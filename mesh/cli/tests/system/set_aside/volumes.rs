@@ -66,13 +66,15 @@ fn run_keeps_or_refuses_what_a_changed_compose_file_would_leave_behind() {
     site.stop("shop");
     fs::write(volumes.join("conf/a.conf"), "edited\n").unwrap();
     fs::write(volumes.join("pages/added"), "added\n").unwrap();
-    write("conf/a.conf", "changed\n");
     write("pages/logo", "newer\0");
     let before = site.service();
     let message = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
-    for part in ["`db`", "`conf/a.conf`", "`pages`", "--set-aside"] {
+    for part in ["`db`", "`pages`", "--set-aside"] {
         assert!(message.contains(part), "{message}");
     }
+    write("conf/a.conf", "changed\n");
+    let message = run(&site, "shop", &fewer, &[]).failure(1, "leaves-data");
+    assert!(message.contains("conf/a.conf"), "{message}");
     let message = run(&site, "store", ALL, &[]).failure(1, "leaves-data");
     assert!(message.contains("name: shop") && message.contains("`app-data`"), "{message}");
     let now = site.service();

@@ -10,11 +10,13 @@ use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 
 use hedgerow_images::Packed;
+use hedgerow_sys::beneath::Status;
 
 use super::super::listing::Tree;
+use super::rights::{Changed, Judge};
 use crate::remote::edits::{
     self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, Found, HEADER, Header, LISTING, Lines,
-    read_lines,
+    RIGHTS, TOP, read_lines,
 };
 
 /// The entries of a listing, in the order of their names.
@@ -26,20 +28,50 @@ pub(super) struct Base {
     pub(super) sent: Entries,
     /// False: `sent` has only some files, so a further one is no edit.
     pub(super) is_complete: bool,
-    /// What `show --to` has written into the folder, and when. The service has had these files.
+    /// What `show --to` has written into the folder, and when. The service has had these files. An entry with a time of
+    /// its own comes from `cp`.
     pub(super) fetched: Option<(u64, Entries)>,
+    pub(super) judge: Judge,
 }
 
 /// The differences between a folder and its [`Base`].
 pub(super) struct Compared {
     /// In the order of their names.
     pub(super) changes: Vec<Change>,
+    pub(super) rights: Changed,
     /// The entries of the next listing that no change names.
     unchanged: File,
     pub(super) has_files: bool,
 }
 
+/// The versions that the user has had of each path, in the order of the names.
+struct Versions {
+    sent: Cursor,
+    fetched: Option<(u64, Cursor)>,
+}
+
 struct Cursor(Peekable<Entries>);
+
+impl Versions {
+    fn name(&mut self) -> io::Result<Option<&Path>> {
+        let fetched = self.fetched.as_mut().map(|(_, it)| it.name()).transpose()?.flatten();
+        Ok(self.sent.name()?.into_iter().chain(fetched).min())
+    }
+
+    /// The entry of the listing, and all versions with the newest one last.
+    fn take(&mut self, name: &Path, exists: bool) -> (Option<Entry>, Vec<Entry>) {
+        let listed = self.sent.take(name);
+        let mut known = vec![listed.clone().unwrap_or_else(|| Entry::missing(name))];
+        if let Some((shown_at, fetched)) = &mut self.fetched {
+            let entry = fetched.take(name).unwrap_or_else(|| Entry::missing(name));
+            // The user may have copied a file only to read it. Removing that copy is no edit.
+            let is_dropped_copy = entry.sent_at > 0 && !exists;
+            let is_newer = known[0].sent_at < entry.sent_at.max(*shown_at);
+            known.extend((is_newer && !is_dropped_copy).then_some(entry));
+        }
+        (listed, known)
+    }
+}
 
 impl Cursor {
     fn name(&mut self) -> io::Result<Option<&Path>> {
@@ -61,17 +93,25 @@ pub(super) fn entries(from: impl Read + Send + 'static) -> io::Result<Entries> {
 pub(super) fn compare(tree: &Tree, base: Base, now: u64) -> io::Result<Compared> {
     let top = tree.top()?;
     let mut walk = tree.walk(&top)?.peekable();
-    let mut sent = Cursor(base.sent.peekable());
-    let mut fetched = base.fetched.map(|(at, entries)| (at, Cursor(entries.peekable())));
+    let fetched = base.fetched.map(|(at, entries)| (at, Cursor(entries.peekable())));
+    let mut versions = Versions { sent: Cursor(base.sent.peekable()), fetched };
     let (mut changes, mut unchanged) = (Vec::new(), Lines::new(tempfile::tempfile()?)?);
-    let (mut unreadable, mut has_files) = (None::<PathBuf>, false);
+    let (mut rights, mut unreadable, mut has_files) = (Changed::new()?, None::<PathBuf>, false);
+
+    // The folder around a single mounted file is not in the volume.
+    let (_, known) = versions.take(Path::new(TOP), true);
+    if tree.file.is_none() {
+        let (found, old) = (top.status("")?, known.last().and_then(|it| it.rights));
+        base.judge.change(Path::new(TOP), old, &found).map_or(Ok(()), |it| rights.push(it))?;
+        unchanged.push(&Entry { sent_at: now, ..Entry::top(&found) })?;
+    }
+
     loop {
         let here = walk.peek().map(|it| tree.name_of(&it.path));
-        let shown = fetched.as_mut().map(|(_, it)| it.name()).transpose()?.flatten();
-        let names = here.into_iter().chain(sent.name()?).chain(shown);
+        let names = here.into_iter().chain(versions.name()?);
         let Some(name) = names.min().map(Path::to_owned) else { break };
         let found = walk.next_if(|it| tree.name_of(&it.path) == name);
-        let listed = sent.take(&name);
+        let (listed, known) = versions.take(&name, found.is_some());
         if found.as_ref().is_some_and(|it| it.status.is_none()) {
             unreadable = Some(name.clone());
         }
@@ -79,42 +119,63 @@ pub(super) fn compare(tree: &Tree, base: Base, now: u64) -> io::Result<Compared>
         let entry = |(path, it): &(PathBuf, _)| Entry::of(&name, (&top, path), it);
         let mut new = found.as_ref().map_or_else(|| Entry::missing(&name), entry);
         has_files |= new.form == Form::File;
-        let mut known = vec![listed.clone().unwrap_or_else(|| Entry::missing(&name))];
-        if let Some((at, fetched)) = &mut fetched {
-            let entry = fetched.take(&name).unwrap_or_else(|| Entry::missing(&name));
-            known.extend((known[0].sent_at < *at).then_some(entry));
-        }
+
+        let last = &known[known.len() - 1];
+        let status = found.as_ref().map(|(_, status)| status).filter(|it| has_history(last, it));
+        let new_rights = status.and_then(|it| base.judge.change(&name, last.rights, it));
+        // The listing must have the new rights, also of a file that only `cp` has brought.
+        let listed =
+            new_rights.as_ref().map_or(listed, |_| Some(Entry { sent_at: now, ..last.clone() }));
+        new_rights.map_or(Ok(()), |it| rights.push(it))?;
+
         let read = OnceCell::new();
         let hash_of = |(path, status): &(PathBuf, _)| edits::hash((&top, path), status);
         let hash = || read.get_or_init(|| found.as_ref().and_then(hash_of)).clone();
-        let has_mode = |it: &Entry| it.is_executable.is_none_or(|it| Some(it) == new.is_executable);
+        let has_mode = last.is_executable.is_none_or(|it| Some(it) == new.is_executable);
         // An entry of the folder may belong to another user. The board has read it for the import.
         let is_hidden = unreadable.as_ref().is_some_and(|it| name.starts_with(it));
-        if is_hidden || known.last().is_some_and(|it| has_mode(it) && it.is_like(&new, hash)) {
-            listed.iter().try_for_each(|it| unchanged.push(it))?;
+        if is_hidden || has_mode && last.is_like(&new, hash) {
+            let with_rights = |it: Entry| Entry { rights: new.rights.or(it.rights), ..it };
+            listed.map_or(Ok(()), |it| unchanged.push(&with_rights(it)))?;
         } else if listed.is_none() && known.len() == 1 && !base.is_complete {
             unchanged.push(&new)?;
-        } else if changes.len() == CHANGES_MAX {
-            return Err(io::Error::other(format!(
-                "more than {CHANGES_MAX} files have changed: move some of them away, and send them with the next run"
-            )));
         } else {
             if new.form == Form::File {
-                let unread = || {
-                    io::Error::other(format!("{} has changed, but cannot be read", name.display()))
-                };
-                new.hash = Some(hash().ok_or_else(unread)?);
+                new.hash = Some(hash().ok_or_else(|| unread(&name))?);
             }
-            changes.push(Change::new(Entry { sent_at: now, ..new }, known));
+            push_change(&mut changes, Change::new(Entry { sent_at: now, ..new }, known))?;
         }
     }
-    // Beside a single mounted file, no other one is in the volume.
+
     if tree.file.is_none() {
         changes = super::databases::complete(&top, changes)?;
     }
     count_names(&mut changes);
     mark_new_folders(&mut changes);
-    Ok(Compared { changes, unchanged: unchanged.finish()?, has_files })
+    Ok(Compared { changes, rights, unchanged: unchanged.finish()?, has_files })
+}
+
+/// Whether the volume may have this path with other rights. A new file brings its own, but a new folder may be there already.
+fn has_history(last: &Entry, found: &Status) -> bool {
+    match last.form {
+        Form::Missing | Form::Folder => found.is_folder(),
+        Form::File => found.is_file(),
+        Form::Link => found.is_link(),
+    }
+}
+
+fn push_change(changes: &mut Vec<Change>, change: Change) -> io::Result<()> {
+    if changes.len() == CHANGES_MAX {
+        return Err(io::Error::other(format!(
+            "more than {CHANGES_MAX} files have changed: move some of them away, and send them with the next run"
+        )));
+    }
+    changes.push(change);
+    Ok(())
+}
+
+fn unread(name: &Path) -> io::Error {
+    io::Error::other(format!("{} has changed, but cannot be read", name.display()))
 }
 
 fn count_names(changes: &mut [Change]) {
@@ -159,7 +220,8 @@ impl Compared {
         (tree, header): (&Tree, &Header),
         skipped: &BTreeSet<PathBuf>,
     ) -> io::Result<File> {
-        let parts = self.write_parts(header, skipped)?;
+        let mut parts = self.write_parts(header, skipped)?;
+        parts.push((RIGHTS, self.rights.finish()?));
         let top = tree.top()?;
         let sent = self.changes.iter().filter(|it| it.new.form != Form::Missing);
         let files =

@@ -12,7 +12,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::database::{is_sqlite, of_sidecar, sidecars};
 
 use crate::orders::Error;
-use crate::remote::edits::{self, Change, Entry, Live};
+use crate::remote::edits::{self, Change, Entry, Form, Live};
 
 /// Completes the `changes` of the folder `top`. They stay in the order of their names.
 pub(super) fn complete(top: &Folder, changes: Vec<Change>) -> io::Result<Vec<Change>> {
@@ -46,6 +46,28 @@ pub(super) fn refuse_conflict(board: &str, changes: &[Change], live: &[Live]) ->
             "both you and the service have changed a database, and {board} would corrupt it: update that board"
         );
         return Err(Error::refused("update-first", why));
+    }
+    Ok(())
+}
+
+/// The files of PostgreSQL cannot be merged, not even with `--set-aside`. Each run of its server changes the control file.
+pub(super) fn refuse_postgres(
+    (folder, program): (&Path, &str),
+    changes: &[Change],
+    live: &[Live],
+) -> Result<(), Error> {
+    let is_conflict = |(change, live): (&Change, &Live)| {
+        change.new.form == Form::File
+            && change.new.name.ends_with("global/pg_control")
+            && *live == Live::Other
+    };
+    if changes.iter().zip(live).any(is_conflict) {
+        let why = format!(
+            "both you and the service have changed the PostgreSQL database in {}. To keep that of the service, move yours \
+             out of the folder. To replace it as a whole, use `{program} cp -a`",
+            super::shown(folder)
+        );
+        return Err(Error::refused("leaves-data", why));
     }
     Ok(())
 }

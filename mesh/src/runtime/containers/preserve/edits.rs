@@ -22,7 +22,7 @@ use crate::copies::aside::Why;
 use crate::copies::folder::EpochMarker;
 use crate::remote::edits::{
     self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, Gaps, HEADER, Header, LISTING, Lines,
-    Live, Walk, merge_listing, read_lines,
+    Live, NewRights, RIGHTS, Walk, merge_listing, read_lines,
 };
 
 /// In the records of a volume: its [`History`], the edits that are being unpacked, and the files that will be set aside.
@@ -83,7 +83,7 @@ impl Volumes {
         all: &Containers,
     ) -> io::Result<()> {
         self.state.folder.remove_tree(records_of(name))?;
-        // The order itself lists a folder that has only texts.
+        // An order with texts changes the files without a listing.
         let has_texts = all.files.keys().any(|it| it.split('/').next() == Some(name));
         match all.can_write(name) && !has_texts {
             true => record_listing(&self.state.folder, name),
@@ -195,7 +195,9 @@ impl Editable {
             merge_listing(listing, changes.iter().map(|it| &it.new), new.create(LISTING, 0o600)?)?;
         }
         self.secure(&changes)?;
-        let undone = self.write_undo(&records.make_folders(undo_of(wanted), 0o700)?, &changes)?;
+        let undo = records.make_folders(undo_of(wanted), 0o700)?;
+        let undone = self.write_undo(&undo, &changes)?;
+        self.write_old_rights(&undo, &new)?;
         rustix::fs::syncfs(new.open_itself()?)?;
         Ok((changes, undone))
     }
@@ -263,7 +265,9 @@ impl Editable {
 
     /// Writes the edits that lead back. Returns for each change whether they have the file that it replaces.
     fn write_undo(&self, undo: &Folder, changes: &[Change]) -> io::Result<Vec<bool>> {
-        [FILES, CHANGES, LISTING, LASTING].iter().try_for_each(|it| undo.remove_tree(it))?;
+        [FILES, CHANGES, LISTING, LASTING, RIGHTS]
+            .iter()
+            .try_for_each(|it| undo.remove_tree(it))?;
         let files = undo.make_folders(FILES, 0o700)?;
         let (mut lines, mut left) = (Lines::new(undo.create(CHANGES, 0o600)?)?, UNDO_BYTES_MAX);
         let (mut undone, mut lasting) = (Vec::new(), Vec::new());
@@ -297,6 +301,38 @@ impl Editable {
             merge_listing(listing, lasting.into_iter(), undo.create(LISTING, 0o600)?)?;
         }
         Ok(undone)
+    }
+
+    /// Writes the owners and modes that lead back from those in `edits`.
+    fn write_old_rights(&self, undo: &Folder, edits: &Folder) -> io::Result<()> {
+        let mut lines = Lines::new(undo.create(RIGHTS, 0o600)?)?;
+        for rights in rights_in(edits)? {
+            let rights = rights?;
+            if let Ok(old) = self.files.status(rights.path()) {
+                let owner = rights.owner.and(Some((old.uid, old.gid)));
+                lines.push(&NewRights {
+                    owner,
+                    mode: rights.mode.and(Some(old.mode)),
+                    ..rights
+                })?;
+            }
+        }
+        lines.finish().map(drop)
+    }
+
+    /// Sets the owners and modes of `edits`. The service may have removed a path meanwhile.
+    fn set_rights(&self, edits: &Folder) -> io::Result<()> {
+        for rights in rights_in(edits)? {
+            let rights = rights?;
+            let Ok(old) = self.files.status(rights.path()) else { continue };
+            if let Some((user, group)) = rights.owner {
+                self.files.set_owner(rights.path(), Some(user), Some(group))?;
+            }
+            if let Some(mode) = rights.mode.filter(|_| old.is_file() || old.is_folder()) {
+                self.files.set_mode(rights.path(), mode & 0o7777)?;
+            }
+        }
+        Ok(())
     }
 
     /// Moves the content of `from` into the volume. Removals come first, the deepest first.
@@ -350,16 +386,8 @@ impl Editable {
                 }
             }
         }
-        match from.has(LISTING) {
-            // A repeated undo needs the file again.
-            true => {
-                records.remove_tree(FILES)?;
-                io::copy(&mut from.file(LISTING)?, &mut records.create(FILES, 0o600)?)?;
-                rustix::fs::syncfs(records.open_itself()?)?;
-                records.rename(FILES, records, LISTING)?;
-            }
-            false => records.remove_tree(LISTING)?,
-        }
+        self.set_rights(from)?;
+        take_listing(records, from)?;
         Ok(rustix::fs::syncfs(records.open_itself()?)?)
     }
 
@@ -432,6 +460,23 @@ fn rename_last(records: &Folder, mut history: History, name: &str) -> io::Result
 
 fn save(records: &Folder, history: &History) -> io::Result<()> {
     records.replace(HISTORY, &serde_json::to_vec(history)?, 0o600)
+}
+
+/// Makes the listing of `edits` that of the volume. It is copied, because a repeated undo needs the file again.
+fn take_listing(records: &Folder, edits: &Folder) -> io::Result<()> {
+    if !edits.has(LISTING) {
+        return records.remove_tree(LISTING);
+    }
+    records.remove_tree(FILES)?;
+    io::copy(&mut edits.file(LISTING)?, &mut records.create(FILES, 0o600)?)?;
+    rustix::fs::syncfs(records.open_itself()?)?;
+    records.rename(FILES, records, LISTING)
+}
+
+/// The edits and undos of release 0.4.0 have none.
+fn rights_in(edits: &Folder) -> io::Result<impl Iterator<Item = io::Result<NewRights>>> {
+    let lines = edits.has(RIGHTS).then(|| edits.file(RIGHTS).and_then(read_lines));
+    Ok(lines.transpose()?.into_iter().flatten())
 }
 
 fn changes_in(edits: &Folder) -> io::Result<Vec<Change>> {
