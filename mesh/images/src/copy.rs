@@ -10,6 +10,7 @@
 #![warn(clippy::disallowed_methods)]
 
 mod overwritten;
+mod postgres;
 mod unpack;
 
 use std::collections::HashMap;
@@ -60,6 +61,9 @@ pub enum CopyError {
     /// A program would continue to write into the replaced file.
     #[error("a program has {} open for writing: stop its service, and repeat the command", .0.display())]
     OpenForWriting(PathBuf),
+    /// The copy has only some files of the PostgreSQL database in this folder.
+    #[error("{} has a PostgreSQL database, which a part of its files would corrupt: copy the whole folder", .0.display())]
+    PartOfDatabase(PathBuf),
 }
 
 impl CopyError {

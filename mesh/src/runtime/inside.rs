@@ -213,8 +213,9 @@ impl Site {
     }
 
     /// The work for a copy out of the service, or into it. Blocks.
-    pub(crate) fn copy(&self, details: CopyDetails, writes: bool) -> Result<Work, Refusal> {
+    pub(crate) fn copy(&self, mut details: CopyDetails, writes: bool) -> Result<Work, Refusal> {
         let setting = self.setting(None)?;
+        details.is_stopped &= setting.is_none();
         // The folder of a service that is starting, or that runs elsewhere, is about to be replaced.
         let is_stopped = details.is_stopped && self.spec.as_ref().is_some_and(|it| !it.is_hosted());
         // A service in a crash loop hardly ever runs, and its files may show the cause.

@@ -13,6 +13,7 @@ mod inside;
 mod judged;
 mod older;
 mod paths;
+mod postgres;
 mod protection;
 mod settings;
 mod shells;

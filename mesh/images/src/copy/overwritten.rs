@@ -11,7 +11,7 @@ use std::path::Path;
 use hedgerow_sys::beneath::{Folder, Kind};
 use tar::Builder;
 
-use crate::files;
+use super::Packer;
 
 /// The size of the zeros at the end of an archive.
 const END_BYTES: u64 = 1024;
@@ -31,19 +31,19 @@ pub(super) fn save(
     save_always(archive, folder, old, path)
 }
 
-/// As [`save`], whatever takes the place of the file.
+/// As [`save`], whatever takes the place of the file. A folder is saved with its content.
 pub(super) fn save_always(
     mut archive: &File,
     folder: &Folder,
     old: &OsStr,
     path: &Path,
 ) -> io::Result<()> {
-    let status = folder.status(old)?;
     let length = archive.metadata()?.len();
     let start = archive.seek(SeekFrom::Start(length.saturating_sub(END_BYTES)))?;
     let append = || {
         let mut tar = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, archive));
-        files::append(&mut tar, &mut HashMap::new(), (folder, old.as_ref()), &status, path.into())?;
+        let mut packer = Packer { archive: &mut tar, names: HashMap::new() };
+        packer.add((folder, old), path, path).map_err(io::Error::other)?;
         tar.into_inner()?.flush()?;
         archive.sync_all()
     };

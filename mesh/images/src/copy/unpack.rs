@@ -12,12 +12,12 @@ use hedgerow_sys::database;
 use rustix::fs::{AtFlags, utimensat};
 use tar::EntryType;
 
-use super::{CopyError, DEPTH_MAX, locate, overwritten};
+use super::{CopyError, DEPTH_MAX, locate, overwritten, postgres};
 use crate::entries::{Entries, Entry};
 use crate::unpack::timestamps;
 
-/// The most files of one copy that have the name of a sidecar.
-const SIDECARS_MAX: usize = 1 << 16;
+/// The most files of one copy that have the name of a sidecar, or of the version of PostgreSQL.
+const DATABASE_FILES_MAX: usize = 1 << 16;
 
 /// What a stream holds.
 #[derive(Clone, Copy, Debug)]
@@ -53,21 +53,21 @@ pub fn unpack_saving(
     from: impl Read,
     saved: Option<File>,
 ) -> Result<(), CopyError> {
-    unpack_into_data(root, path, (shape, keeps_owners), from, saved, false)
+    unpack_into_data(root, path, (shape, keeps_owners), from, saved, (false, false))
 }
 
 /// As [`unpack_saving`]. The [databases](database) in the data of a service stay whole. Unless all of the destination
-/// `is_data`, that is what is mounted in `root`.
+/// `is_data`, that is what is mounted in `root`. PostgreSQL is replaced only if the service `is_stopped`.
 ///
 /// # Errors
-/// As for [`unpack`], or [`CopyError::OpenForWriting`].
+/// As for [`unpack`], or [`CopyError::OpenForWriting`], or [`CopyError::PartOfDatabase`].
 pub fn unpack_into_data(
     root: &Folder,
     path: &str,
     (shape, keeps_owners): (Shape<'_>, bool),
     from: impl Read,
     saved: Option<File>,
-    is_data: bool,
+    (is_data, is_stopped): (bool, bool),
 ) -> Result<(), CopyError> {
     let mut entries = Entries::new(from);
     let first = entries.next().map_err(CopyError::Archive)?;
@@ -87,15 +87,24 @@ pub fn unpack_into_data(
         keeps_owners,
         saved,
         image_device,
-        new_sidecars: BTreeSet::new(),
+        is_stopped,
+        database_files: BTreeSet::new(),
+        staged: BTreeSet::new(),
         open: Vec::new(),
     };
-    let mut next = Some(first);
-    while let Some(entry) = next {
-        copy.entry(&entry, &mut entries)?;
-        next = entries.next().map_err(CopyError::Archive)?;
+    if copy.is_data(&copy.folder)
+        && let Some(data_folder) = postgres::data_folder_of(root, &copy.label)
+    {
+        return Err(CopyError::PartOfDatabase(data_folder.into()));
     }
-    copy.close_folders(Path::new(""))?;
+
+    let copied = copy.entries(first, &mut entries).and_then(|()| copy.replace_staged());
+    for data_folder in &copy.staged {
+        // The next copy removes what stays.
+        let _ = copy.folder.remove_tree(data_folder.join(postgres::STAGING));
+    }
+    copied?;
+
     // A folder may be writable, but not readable.
     if let (Some(_), Ok(folder)) = (&copy.saved, copy.folder.open_itself()) {
         rustix::fs::syncfs(folder).map_err(|why| CopyError::Io(copy.label, why.into()))?;
@@ -158,8 +167,11 @@ struct Unpacker {
     saved: Option<File>,
     /// The files on this device are no data.
     image_device: Option<u64>,
-    /// The sidecars that this copy has written. An archive may have them before their database.
-    new_sidecars: BTreeSet<PathBuf>,
+    is_stopped: bool,
+    /// The sidecars and the versions of PostgreSQL that this copy has written. They are no signs of an old database.
+    database_files: BTreeSet<PathBuf>,
+    /// The data folders of PostgreSQL for which this copy collects files.
+    staged: BTreeSet<PathBuf>,
     /// The ancestor folders of the last entry. Each gets its mode and time when its content is complete.
     open: Vec<(PathBuf, u32, (i64, u32))>,
 }
@@ -176,11 +188,71 @@ impl Unpacker {
         }
     }
 
-    fn entry(&mut self, entry: &Entry, content: &mut impl Read) -> Result<(), CopyError> {
-        let path = self.local_path(&entry.name)?;
-        let (label, is_folder) = (self.label.join(&path), entry.kind == EntryType::Directory);
+    fn entries(&mut self, first: Entry, entries: &mut Entries<impl Read>) -> Result<(), CopyError> {
+        let mut next = Some(first);
+        while let Some(entry) = next {
+            let path = self.local_path(&entry.name)?;
+            let staged = self.stage(&path)?;
+            self.entry(staged.as_ref().unwrap_or(&path), &entry, entries)?;
+            if let Some(staged) = staged.filter(|_| !self.keeps_owners) {
+                self.adopt_owner(&staged);
+            }
+            next = entries.next().map_err(CopyError::Archive)?;
+        }
+        self.close_folders(Path::new(""))
+    }
+
+    /// Where a file waits until the end of the stream, if it belongs to a PostgreSQL database that was there before.
+    fn stage(&mut self, path: &Path) -> Result<Option<PathBuf>, CopyError> {
+        let is_old = |folder: &&Path| {
+            !self.database_files.contains(&folder.join(postgres::VERSION))
+                && self.folder.folder(folder).is_ok_and(|folder| self.is_data(&folder))
+        };
+        let Some(data_folder) = postgres::data_folder_of(&self.folder, path).filter(is_old) else {
+            return Ok(None);
+        };
+        // An idle server may have none of its files open.
+        if !self.is_stopped {
+            return Err(CopyError::OpenForWriting(self.label.join(data_folder)));
+        }
+
+        let staging = data_folder.join(postgres::STAGING);
+        if self.staged.insert(data_folder.to_owned()) {
+            self.folder.remove_tree(&staging).map_err(CopyError::at(&self.label.join(&staging)))?;
+        }
+        Ok(path.strip_prefix(data_folder).ok().map(|inside| staging.join(inside)))
+    }
+
+    /// Gives a staged file to the owner of its data folder, or the server could not read it. Only root can and must.
+    fn adopt_owner(&self, staged: &Path) {
+        let data_folder = staged.ancestors().find(|folder| self.staged.contains(*folder));
+        if let Some(status) = data_folder.and_then(|folder| self.folder.status(folder).ok()) {
+            let _ = self.folder.set_owner(staged, Some(status.uid), Some(status.gid));
+        }
+    }
+
+    fn replace_staged(&self) -> Result<(), CopyError> {
+        let Some(archive) = &self.saved else { return Ok(()) };
+        for path in &self.staged {
+            let label = self.label.join(path);
+            let folder = self.folder.folder(path).map_err(CopyError::at(&label))?;
+            if !postgres::is_complete(&folder) {
+                return Err(CopyError::PartOfDatabase(label));
+            }
+            postgres::replace(&folder, archive, path).map_err(CopyError::at(&label))?;
+        }
+        Ok(())
+    }
+
+    fn entry(
+        &mut self,
+        path: &Path,
+        entry: &Entry,
+        content: &mut impl Read,
+    ) -> Result<(), CopyError> {
+        let (label, is_folder) = (self.label.join(path), entry.kind == EntryType::Directory);
         let failed = CopyError::at(&label);
-        self.close_folders(&path)?;
+        self.close_folders(path)?;
         let Some((parent, name)) = path.parent().zip(path.file_name()) else {
             // The destination itself stays as it is.
             return if is_folder { Ok(()) } else { Err(CopyError::IsFolder(label.clone())) };
@@ -197,18 +269,25 @@ impl Unpacker {
                     folder.create_folder(name, 0o700).map_err(&failed)?;
                 }
                 self.set_owner(&folder, name, entry).map_err(&failed)?;
-                self.open.push((path.clone(), self.mode(entry), entry.time));
+                self.open.push((path.to_owned(), self.mode(entry), entry.time));
                 Ok(())
             }
             (_, false) => {
-                self.check_writers(&folder, &path).map_err(&failed)?;
-                self.note_sidecar(&path)?;
-                let original =
-                    (entry.kind == EntryType::Link).then(|| self.local_path(&entry.link));
-                let new = (entry, original.transpose()?, existing.is_some());
-                self.replace((&folder, name, &path), new, content).map_err(&failed)
+                self.check_writers(&folder, path).map_err(&failed)?;
+                self.note_database_file(path)?;
+                let new = (entry, self.original(entry)?, existing.is_some());
+                self.replace((&folder, name, path), new, content).map_err(&failed)
             }
         }
+    }
+
+    /// The target of a hard link.
+    fn original(&mut self, entry: &Entry) -> Result<Option<PathBuf>, CopyError> {
+        if entry.kind != EntryType::Link {
+            return Ok(None);
+        }
+        let path = self.local_path(&entry.link)?;
+        Ok(self.stage(&path)?.or(Some(path)))
     }
 
     fn is_data(&self, folder: &Folder) -> bool {
@@ -226,13 +305,15 @@ impl Unpacker {
         Ok(())
     }
 
-    fn note_sidecar(&mut self, path: &Path) -> Result<(), CopyError> {
-        if self.saved.is_some() && database::of_sidecar(path).is_some() {
-            self.new_sidecars.insert(path.to_owned());
+    fn note_database_file(&mut self, path: &Path) -> Result<(), CopyError> {
+        let is_sign = database::of_sidecar(path).is_some() || path.ends_with(postgres::VERSION);
+        if self.saved.is_some() && is_sign {
+            self.database_files.insert(path.to_owned());
         }
-        if self.new_sidecars.len() > SIDECARS_MAX {
-            let why =
-                format!("it has more than {SIDECARS_MAX} files of databases: copy it in parts");
+        if self.database_files.len() > DATABASE_FILES_MAX {
+            let why = format!(
+                "it has more than {DATABASE_FILES_MAX} files of databases: copy it in parts"
+            );
             return Err(CopyError::Archive(io::Error::other(why)));
         }
         Ok(())
@@ -250,7 +331,7 @@ impl Unpacker {
             self.is_data(folder) && (replaces || folder.file(new).is_ok_and(database::is_sqlite));
         let is_old = |sidecar: &PathBuf| {
             may_have_sidecars
-                && !self.new_sidecars.contains(sidecar)
+                && !self.database_files.contains(sidecar)
                 && self.folder.status(sidecar).is_ok_and(|status| status.is_file())
         };
         let sidecars: Vec<_> = database::sidecars(path).into_iter().filter(is_old).collect();

@@ -215,8 +215,8 @@ async fn put(
     drop(theirs);
     let shape = details.name.as_deref().map_or(Shape::Archive, Shape::One);
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
-    let saved = saved.map(File::from);
-    match copy::unpack_into_data(&root, &path, (shape, details.keeps_owners), input, saved, is_data)
+    let (saved, service) = (saved.map(File::from), (is_data, details.is_stopped));
+    match copy::unpack_into_data(&root, &path, (shape, details.keeps_owners), input, saved, service)
     {
         // A stop would not help, because only a running container has this path.
         Err(CopyError::OpenForWriting(file)) if !is_data => Err(failed(format!(
