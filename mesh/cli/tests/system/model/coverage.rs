@@ -14,7 +14,7 @@ const READS_ONLY: &str = "alert ls, backup list, clusters, completion, compose c
     api POST /v1/services/{service}/files/download, api POST /v1/services/{service}/backups/list";
 
 /// What needs no step, with the reason.
-const EXEMPT: [(&str, &str); 10] = [
+const EXEMPT: [(&str, &str); 9] = [
     ("demo", "makes its own mesh"),
     ("demo clean-up", "works only in the mesh of `demo`"),
     ("demo plug", "works only in the mesh of `demo`"),
@@ -22,7 +22,6 @@ const EXEMPT: [(&str, &str); 10] = [
     ("trial", "makes its own mesh"),
     ("demo-page", "is a service, and gives no order"),
     ("kv", "is a service, and gives no order"),
-    ("scrub", "changes only damaged copies, and the model damages none"),
     ("update describe", "only an agent of release 0.3.0 calls it"),
     ("socket POST /v1/clusters/{mesh}/boards/{node}", "only forwards the connection of a client"),
 ];

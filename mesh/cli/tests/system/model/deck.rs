@@ -28,6 +28,7 @@ pub(super) enum Verb {
     Interrupt,
     Cut,
     Boot,
+    Late,
     Let,
     Sh,
 }
@@ -93,6 +94,7 @@ impl Sequence {
             "interrupt" => Verb::Interrupt,
             "cut" => Verb::Cut,
             "boot" => Verb::Boot,
+            "late" => Verb::Late,
             "let" => Verb::Let,
             "sh" => Verb::Sh,
             _ => panic!("the sequence {} has the unknown word `{word}`", self.labels[0]),

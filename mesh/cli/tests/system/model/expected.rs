@@ -1,4 +1,5 @@
-//! The model: where each acknowledged marker of a service must be, and how the effects of a command change that.
+//! The model: where each acknowledged marker of a service must be, which photos it must have, and how the effects of a
+//! command change that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -6,8 +7,12 @@ use std::ops::Range;
 /// The services with data. There are two, so that a command for one can be seen to harm the other.
 pub(super) const SERVICES: [&str; 2] = ["notes", "diary"];
 
-/// A line `marker NUMBER VOLUME` in a volume. Numbers grow with the time at which the write was sent.
+/// A line `marker NUMBER PLACE`. The place is a volume such as `data`, or its database `data.db`. Numbers grow with the
+/// time at which the write was sent.
 pub(super) type Markers = BTreeSet<(u64, String)>;
+
+/// The hash of each large file, by its name.
+type Photos = BTreeMap<String, String>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -28,6 +33,8 @@ pub(super) struct Expected {
     pub(super) set_aside: Markers,
     /// These must be missing when the live data is read next. Otherwise the command did not do its work.
     undone: Markers,
+    /// The live data must have exactly these.
+    pub(super) photos: Photos,
     saved: BTreeMap<String, Saved>,
 }
 
@@ -35,6 +42,7 @@ pub(super) struct Expected {
 struct Saved {
     has: Markers,
     lacks_from: u64,
+    photos: Photos,
 }
 
 impl Phase {
@@ -50,26 +58,32 @@ impl Phase {
 
 impl Expected {
     /// Applies a `then` line. The markers with the numbers `during` were sent while the command ran. The first of
-    /// them is for the command itself.
-    pub(super) fn apply(&mut self, effect: &str, during: &Range<u64>) {
+    /// them is for the command itself. `output` is what it has printed.
+    pub(super) fn apply(&mut self, effect: &str, during: &Range<u64>, output: &str) {
         self.phase = Phase::named(effect).unwrap_or(self.phase);
         match effect.split_once(' ').unwrap_or((effect, "")) {
             ("running" | "stopped", "") => {}
             ("removed", "") => {
                 self.save("removal", &(during.end..during.end));
                 self.allow_to_drop(self.live_in(0..during.end));
+                self.photos.clear();
             }
             ("empty", "") => self.undone = &self.dropped | &self.set_aside,
             ("marked", "") => self.live.extend([(during.start, "data".to_owned())]),
+            ("marked", place) => self.live.extend([(during.start, place.to_owned())]),
+            ("changed", "") => {
+                self.photos.extend(photos(output));
+                self.photos.retain(|_, hash| hash != GONE);
+            }
             ("saved", name) => self.save(name, during),
             ("back-at", name) => {
-                self.undone = self.live_in(self.saved[name].lacks_from..during.start);
-                self.allow_to_drop(self.live_in(0..during.end));
-                self.live.extend(self.saved[name].has.iter().cloned());
+                self.go_back(name, during, |_| true);
+                self.photos.clone_from(&self.saved[name].photos);
             }
-            ("without", volume) => {
+            ("database-at", name) => self.go_back(name, during, |place| place == "data.db"),
+            ("without", place) => {
                 let mut markers = self.live_in(0..during.end);
-                markers.retain(|it| it.1 == volume);
+                markers.retain(|it| it.1 == place);
                 self.allow_to_drop(markers);
             }
             ("pruned", "") => {
@@ -89,8 +103,31 @@ impl Expected {
         }
     }
 
-    /// Compares the live data with the model. A dropped marker that is live must stay live from now on.
-    pub(super) fn check_live(&mut self, service: &str, found: &Markers) {
+    /// Compares what `app.sh` has read from the live data with the model.
+    pub(super) fn check_live(&mut self, service: &str, text: &str) {
+        let damage = Vec::from_iter(text.lines().filter(|line| line.starts_with("damage ")));
+        assert!(damage.is_empty(), "a database of {service} is corrupt: {damage:?}");
+
+        self.check_markers(service, &markers(text));
+        self.check_photos(service, &photos(text));
+    }
+
+    fn check_photos(&self, service: &str, found: &Photos) {
+        let is_right = |name: &String| match (self.photos.get(name), found.get(name)) {
+            (Some(wanted), Some(hash)) => wanted == hash || wanted == DAMAGED,
+            _ => false,
+        };
+        let names = self.photos.keys().chain(found.keys());
+        let wrong = BTreeSet::from_iter(names.filter(|name| !is_right(name)));
+        assert!(
+            wrong.is_empty(),
+            "{service} has wrong photos: {wrong:?}\nexpected {:?}\nfound {found:?}",
+            self.photos
+        );
+    }
+
+    /// A dropped marker that is live must stay live from now on.
+    fn check_markers(&mut self, service: &str, found: &Markers) {
         let (lost, count) = (&self.live - found, self.live.len());
         assert!(lost.is_empty(), "{service} lost {} of {count} markers: {lost:?}", lost.len());
         let stale = &std::mem::take(&mut self.undone) & found;
@@ -102,8 +139,19 @@ impl Expected {
     }
 
     fn save(&mut self, name: &str, during: &Range<u64>) {
-        let saved = Saved { has: self.live_in(0..during.start), lacks_from: during.end };
-        self.saved.insert(name.to_owned(), saved);
+        let (has, photos) = (self.live_in(0..during.start), self.photos.clone());
+        self.saved.insert(name.to_owned(), Saved { has, lacks_from: during.end, photos });
+    }
+
+    /// Returns the markers of some places to a saved copy.
+    fn go_back(&mut self, name: &str, during: &Range<u64>, is_affected: impl Fn(&str) -> bool) {
+        let affected = |mut markers: Markers| {
+            markers.retain(|(_, place)| is_affected(place));
+            markers
+        };
+        self.undone = affected(self.live_in(self.saved[name].lacks_from..during.start));
+        self.allow_to_drop(affected(self.live_in(0..during.end)));
+        self.live.extend(affected(self.saved[name].has.clone()));
     }
 
     fn allow_to_drop(&mut self, markers: Markers) {
@@ -121,3 +169,14 @@ pub(super) fn markers(text: &str) -> Markers {
     let parts = text.lines().filter_map(|line| line.strip_prefix("marker ")?.split_once(' '));
     parts.filter_map(|(number, volume)| Some((number.parse().ok()?, volume.to_owned()))).collect()
 }
+
+/// The lines `photo NAME HASH` of a text. The last line about a name counts.
+fn photos(text: &str) -> Photos {
+    let parts = text.lines().filter_map(|line| line.strip_prefix("photo ")?.split_once(' '));
+    parts.map(|(name, hash)| (name.to_owned(), hash.to_owned())).collect()
+}
+
+/// A step prints this in place of a hash if it has removed the photo.
+const GONE: &str = "gone";
+/// A step prints this in place of a hash if it has damaged the last copy of the photo.
+const DAMAGED: &str = "damaged";

@@ -3,6 +3,7 @@
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 export HEDGEROW_NO_MDNS=true NO_PROXY='*' no_proxy='*'
+declare -A PORTS=([relay]=8000 [notes]=8001 [diary]=8002)
 
 # --- Commands and routes
 
@@ -56,6 +57,7 @@ row() { status ".workloads[] | select(.instance == env.SERVICE) | $1"; }
 is_down() { status ".nodes | any(.name == \"$1\" and .state == \"down\")"; }
 # An order to a master that has just died has an unknown result.
 has_master_but() { status ".master and .master.name != \"$1\""; }
+all_protected() { status '.workloads | all(.ready and (.instance == "relay" or .fsync == "protected"))'; }
 all_ready() { status '.workloads | all(.ready)'; }
 boards_but() { tr ' ' '\n' <<<"$BOARDS" | grep -vx "$1"; }
 another_board() { boards_but "$1" | tail -n 1; }
@@ -63,23 +65,32 @@ backups_of() { hedgerow backup list usb | jq "[.backups[].services[] | select(.s
 
 # --- What the oracle reads
 
-stopped_data() { hedgerow cp "$1:/v/data" - | tar -xO; }
+stopped_data() {
+  rm -rf stopped
+  mkdir stopped
+  hedgerow cp "$1:/v/data" - | tar -xC stopped
+  VOLUMES=stopped QUERY_STRING=read sh "$SCRIPTS/app.sh"
+}
+
+# Finds markers in any bytes, so also in a database, its WAL or an archive.
+only_markers() { LC_ALL=C grep -axE 'marker [0-9]+ [a-z.]+' || true; }
+markers_below() { find "$1" -type f \( -name 'markers*' -o -name 'app.db*' -o -name '*.tar' \) -exec cat {} + | only_markers; }
 
 set_aside_data() {
   local path
   for path in $(hedgerow prune --dry-run "$1" | jq -r '.items[].path'); do
-    find "$path" -type f -name 'markers*' -exec cat {} + || true
+    markers_below "$path" || true
   done
 }
 
 stored_data() {
   local it
   for it in $(hedgerow states "$1" | jq -r '[.states[], .before_updates[]? | .state] | unique[]'); do
-    "$PROGRAM" export "$1" --at "$it" - | tar -xO || true
+    "$PROGRAM" export "$1" --at "$it" - | only_markers || true
   done
   for it in $(hedgerow backup list usb | jq -r '.backups[].backup'); do
     rm -rf plain
-    hedgerow restore "$1" --from usb --at "$it" --to plain && find plain -name 'markers*' -exec cat {} +
+    hedgerow restore "$1" --from usb --at "$it" --to plain && markers_below plain
   done || true
 }
 
@@ -89,13 +100,95 @@ describe() {
   "$PROGRAM" prune --dry-run
   "$PROGRAM" states "$SERVICE"
   "$PROGRAM" logs -t -n 20 "$SERVICE"
+  for board in $BOARDS; do echo "$board: $(space "$board" '%a of %b blocks are free')"; done
 }
+
+# --- What the service does with its data
+
+# Repeats a request to app.sh until its whole answer has arrived.
+ask() {
+  local answer
+  until answer=$(curl -sS "http://127.0.0.1:${PORTS[$SERVICE]}/cgi-bin/app?$1") && [[ $answer == *end ]]; do
+    ((SECONDS < 200)) || { echo "no answer to $1: $answer" >&2; return 1; }
+    sleep 1
+  done
+  echo "$answer"
+}
+
+# photos HOW WHICH changes `all` photos, the `third` of this sequence, or one photo.
+photos() {
+  case $2 in
+    all) ask "photos=$1,$(seq -s , 12)" ;;
+    third) ask "photos=$1,$(seq -s , $((THIRD + 1)) 3 12)" ;;
+    *) ask "photos=$1,$2" ;;
+  esac
+}
+
+# Three photos make the room. Other writes to the card may cost some more.
+make_room() {
+  ask "make-room=$(seq -s , 12)" | tee removed
+  (($(grep -c gone removed) <= 8)) || { echo 'removing a photo frees no space' >&2; return 1; }
+}
+
+use_free_space() {
+  ask use-free-space >answer
+  ! grep -B 9 failed answer >&2
+}
+
+new_database() { QUERY_STRING=create=$1 sh "$SCRIPTS/app.sh"; }
+
+# --- Cards
+
+space() { stat -f -c "$2" "$1.card/card/files/"; }
+
+# fill PERCENT BOARD... grows or shrinks a file on each card, until the card is that full.
+fill() {
+  local board filler blocks
+  for board in "${@:2}"; do
+    filler=$board.card/card/files/filler
+    touch "$filler"
+    blocks=$(($(stat -c %s "$filler") / 4096 + $(space "$board" "%a - %b * (100 - $1) / 100")))
+    ((blocks > 0)) || blocks=1
+    truncate -s "<$((blocks * 4096))" "$filler"
+    fallocate -l $((blocks * 4096)) "$filler"
+    sync "$filler"
+    echo "      $board is $(($(space "$board" '100 - 100 * %a / %b'))) % full"
+  done
+}
+
+# These two need a board without power.
+save_image() { cp --sparse=always "$1.card/image" old.image; }
+write_image() { cp --sparse=always old.image "$1.card/image"; }
+
+# The path of a photo on this board, below its data folder.
+live_photo() { echo "services/$SERVICE/volumes/data/photos/$1"; }
+copied_photo() { echo "copies/$SERVICE.0/.in-place/folder/data/photos/$1"; }
+
+# Whether the standby's folder has the present content of this photo. It runs on the standby.
+has_copy() { ask read | grep -x "photo $1 $(md5sum <"$HEDGEROW_HOME/$(copied_photo "$1")" | cut -d ' ' -f 1)"; }
+
+# Flips a bit in the second block of a file of this board. That happens in the card, so the file system notices nothing.
+flip_bit() {
+  local card=${HEDGEROW_HOME%/files/board} block byte
+  sync -f "$card"
+  block=$(debugfs -R "bmap files/board/$1 1" "$(findmnt -no SOURCE "$card")")
+  ((block > 0))
+  byte=$(od -An -tu1 -j $((block * 4096)) -N 1 "$HERE.card/image")
+  printf '%b' "\\x$(printf %x $((byte ^ 1)))" | dd of="$HERE.card/image" bs=4096 seek="$block" conv=notrunc status=none
+
+  # The page cache still has the right bit. A second mount of the card reaches the file below the mount of a service.
+  dd if="$HEDGEROW_HOME/$1" iflag=nocache count=0 status=none
+  mkdir -p beneath
+  # shellcheck disable=SC2016 # The inner shell expands its arguments.
+  unshare --mount sh -ec 'mount --bind "$0" beneath; dd if="beneath/files/board/$1" iflag=nocache count=0 status=none' "$card" "$1"
+}
+
+names_damage() { status ".problems | tostring | contains(\"photos/$1\")"; }
 
 # --- Files and images
 
 # Writes a changed compose file. MOUNTS adds volumes, KEY adds a key, and IMAGE replaces the image.
 compose() {
-  local -A ports=([relay]=8000 [notes]=8001 [diary]=8002)
   local volumes="data:/v/data, ${MOUNTS:-}"
   [ "$SERVICE" != relay ] || volumes=
   mkdir -p "$SERVICE/outer/inner"
@@ -105,7 +198,7 @@ services:
   $SERVICE:
     image: ${IMAGE:-$REGISTRY/$SERVICE:1}
     environment: { EDITED: "$EPOCHREALTIME" }
-    ports: ["${ports[$SERVICE]}:80"]
+    ports: ["${PORTS[$SERVICE]}:80"]
     networks: [shared]
     volumes: [$volumes]
     ${KEY:-}
@@ -117,7 +210,7 @@ END
 # push [OPTIONS OF UMOCI] moves the tag of the service to a new image.
 push() {
   umoci config --image image:base --tag next --config.env "BUILT=$EPOCHREALTIME" "$@"
-  skopeo copy -q --insecure-policy --dest-tls-verify=false --digestfile digest oci:image:next "docker://$REGISTRY/$SERVICE:1"
+  skopeo copy -q --insecure-policy --dest-tls-verify=false --digestfile digest oci:image:next "docker://$REGISTRY/$SERVICE:${TAG:-1}"
 }
 
 # A signed release names its image by digest.
@@ -136,7 +229,7 @@ archive() {
 }
 
 # Writes the marker of this step into a file, and prints its name.
-marker_file() { printf '\nmarker %s data\n' "$NUMBER" >"markers.$NUMBER" && echo "markers.$NUMBER"; }
+marker_file() { printf '\nmarker %s %s\n' "$NUMBER" "${1:-data}" >"markers.$NUMBER" && echo "markers.$NUMBER"; }
 
 # --- Boards
 
@@ -150,6 +243,7 @@ write_settings() {
 }
 
 share_keys() {
+  ln -sfn "${HEDGEROW_HOME%/card/files/board}" "$HERE.card"
   [ -e root.key ] || cp "$HEDGEROW_HOME"/{root.key,operator.key,operator.credential} .
   cp root.key operator.key operator.credential "$HEDGEROW_HOME"
   hedgerow token new --role operate | jq -r .token >"$HERE.token"
@@ -160,7 +254,8 @@ run_services() {
   echo 'the first passphrase' >passphrase
   install -D "$(command -v busybox)" root/bin/busybox
   install -D "$SCRIPTS/app.sh" root/www/cgi-bin/app
-  for it in sh cat httpd sleep sync wget false; do ln -s busybox "root/bin/$it"; done
+  for it in sh cat dd false grep httpd md5sum mkdir mv rm sed sleep stat sync wget; do ln -s busybox "root/bin/$it"; done
+  [ "$CARDS" = Roomy ] || add_sqlite
   tar -cf layer -C root .
   umoci init --layout image
   umoci new --image image:base
@@ -172,6 +267,13 @@ run_services() {
     compose
     hedgerow run "$SERVICE"
   done
+}
+
+add_sqlite() {
+  local sqlite
+  sqlite=$(command -v sqlite3)
+  install "$sqlite" root/bin/
+  for it in $(ldd "$sqlite" | grep -o '/[^ ]*'); do install -D "$it" "root$it"; done
 }
 
 # The process that listens on this port of this board.

@@ -29,15 +29,15 @@ pub(super) fn until_agreed(site: &Site, phases: &[Phase]) {
     });
 }
 
-/// Checks that each acknowledged marker is where it must be. While a board is off, only running services are checked.
+/// Checks that all acknowledged data is where it must be. While a board is off, only running services are checked.
 pub(super) fn check(site: &Site, writers: &Writers, model: &mut [Expected]) {
     for (service, expected) in model.iter_mut().enumerate() {
         let name = SERVICES[service];
         let found = match expected.phase {
             Phase::Running => read_live(site, writers, service),
             _ if !site.off.is_empty() => continue,
-            Phase::Stopped => markers(&site.shell(&format!("stopped_data {name}"))),
-            Phase::Removed => Markers::new(),
+            Phase::Stopped => site.shell(&format!("stopped_data {name}")),
+            Phase::Removed => String::new(),
         };
         expected.check_live(name, &found);
         if site.off.is_empty() {
@@ -47,7 +47,7 @@ pub(super) fn check(site: &Site, writers: &Writers, model: &mut [Expected]) {
 }
 
 /// The first complete answer counts: a service may never show older data.
-fn read_live(site: &Site, writers: &Writers, service: usize) -> Markers {
+fn read_live(site: &Site, writers: &Writers, service: usize) -> String {
     let mut found = None;
     until_within(&format!("{} answers", SERVICES[service]), TIMEOUT, || {
         found = writers.read(site.here().unwrap(), service);

@@ -1,9 +1,9 @@
 //! The boards, a registry, and an operator's folder that no power cut affects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use std::{env, fs};
 
 use hedgerow_testkit::{
     Hardware, Lan, Running, TempDir, Unflushed, WeakMesh, finish_within, has_programs, skip,
@@ -16,8 +16,19 @@ use crate::harness::program::HEDGEROW;
 
 /// Ends a command or a wait that hangs.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(240);
+/// A board fetches an image only if about 70 MB are free, so a tenth of the card must be more than that.
+const TIGHT_CARD_BYTES: u64 = 1 << 30;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cards {
+    /// The cards are nearly empty, and the services have only files with markers. That needs the least processor time.
+    Roomy,
+    /// The cards are small and mostly full. The services also have photos and a database.
+    Tight,
+}
 
 pub(super) struct Site {
+    pub(super) cards: Cards,
     _registry: Running,
     mesh: WeakMesh,
     folder: TempDir,
@@ -31,8 +42,14 @@ pub(super) struct Site {
 
 impl Site {
     /// Moves this thread to the host of the clients. Skips the test if this computer cannot run it.
-    pub(super) fn new(boards: usize) -> Option<Self> {
-        let mesh = WeakMesh::new(HEDGEROW, &vec![Hardware::default(); boards])?;
+    pub(super) fn new(boards: usize, cards: Cards) -> Option<Self> {
+        let program = env::var("HEDGEROW_PROGRAM").unwrap_or_else(|_| HEDGEROW.to_owned());
+        let mut hardware = Hardware::default();
+        if cards == Cards::Tight {
+            has_programs(&["sqlite3", "debugfs"]).then_some(())?;
+            hardware.card_bytes = TIGHT_CARD_BYTES;
+        }
+        let mesh = WeakMesh::new(&program, &vec![hardware; boards])?;
         hedgerow_files::check().inspect_err(|reason| skip(reason)).ok()?;
         let programs =
             ["runc", "nft", "umoci", "skopeo", "docker-registry", "busybox", "curl", "jq"];
@@ -40,6 +57,7 @@ impl Site {
         mesh.lan.go_to(boards);
         let (folder, address) = (temp_dir(), format!("{}:5000", Lan::address(boards)));
         let mut site = Self {
+            cards,
             _registry: start_registry(&folder, &address),
             mesh,
             folder,
@@ -47,6 +65,8 @@ impl Site {
             variables: BTreeMap::new(),
             earlier_logs: vec![String::new(); boards],
         };
+        site.set("PROGRAM", &program);
+        site.set("CARDS", &format!("{cards:?}"));
         site.set("REGISTRY", &address);
         site.set("BOARDS", &Vec::from_iter((0..boards).map(board_name)).join(" "));
         Some(site)
@@ -84,7 +104,7 @@ impl Site {
         let board = self.here().map(|it| &self.mesh.boards[it]);
         let mut command = board.map_or_else(|| Command::new("bash"), |it| it.enter("bash"));
         command.args(["-c", &format!(". \"$SCRIPTS/operator.sh\"; {script}")]);
-        command.envs(&self.variables).env("SCRIPTS", scripts()).env("PROGRAM", HEDGEROW);
+        command.envs(&self.variables).env("SCRIPTS", scripts());
         command.envs(board.map(|it| ("HEDGEROW_HOME", &it.home)));
         command.envs(self.here().map(|it| ("HERE", board_name(it))));
         command.current_dir(self.folder.path());
@@ -103,13 +123,20 @@ impl Site {
         self.off.extend(boards);
     }
 
-    pub(super) fn boot(&mut self, boards: &[usize]) {
+    /// Boots those of the boards that are off. Without `has_network`, their cables are pulled.
+    pub(super) fn boot(&mut self, boards: &[usize], has_network: bool) {
         for &board in boards {
             if self.off.remove(&board) {
                 self.earlier_logs[board] += &(self.mesh.boards[board].log() + "(power cut)\n");
-                self.mesh.boot(board);
+                self.mesh.power_on(board);
+                assert!(self.mesh.lan.plug(board, has_network));
+                self.mesh.up(board);
             }
         }
+    }
+
+    pub(super) fn plug_in(&self, board: usize) {
+        assert!(self.mesh.lan.plug(board, true));
     }
 
     pub(super) fn print_logs(&self) {

@@ -1,4 +1,4 @@
-//! Runs the drawn sequences, adds power cuts, and calls the oracle after each step.
+//! Runs the drawn sequences, adds power cuts and late networks, and calls the oracle after each step.
 
 use std::thread;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use hedgerow_testkit::{Rng, Unflushed, finish_within};
 use super::deck::{Deck, Line, Sequence, Verb};
 use super::expected::{Expected, Phase, SERVICES};
 use super::oracle;
-use super::site::{Site, TIMEOUT, board_index, board_name};
+use super::site::{Cards, Site, TIMEOUT, board_index, board_name};
 use super::writers::Writers;
 
 /// One mesh with its model.
@@ -25,8 +25,8 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(boards: usize, seed: u64) -> Option<Self> {
-        let (site, rng) = (Site::new(boards)?, Rng::new(!seed));
+    pub(super) fn new(boards: usize, cards: Cards, seed: u64) -> Option<Self> {
+        let (site, rng) = (Site::new(boards, cards)?, Rng::new(!seed));
         Some(Self { site, steps: 0, model: Default::default(), rng, service: 0, must_serve: true })
     }
 
@@ -43,6 +43,9 @@ impl Run {
                 drawn = deck.draw(holds);
             }
             let Some((sequence, service)) = drawn else { return };
+            if self.site.cards == Cards::Tight {
+                self.fill_cards(&writers);
+            }
             self.service = service;
             self.sequence(&sequence, &writers);
         }
@@ -53,6 +56,28 @@ impl Run {
             Some(("boards", counts)) => counts.contains(&self.site.boards().to_string()),
             Some(("all", condition)) => self.model.iter().all(|it| it.holds(condition)),
             _ => self.model[service].holds(condition),
+        }
+    }
+
+    /// Gives photos to each running service that has none, and fills each card to between 50 and 90 %.
+    fn fill_cards(&mut self, writers: &Writers) {
+        let script = "photos replace all";
+        let line =
+            Line { verb: Verb::Do, scripts: Vec::new(), effects: vec!["changed".to_owned()] };
+        for (service, name) in SERVICES.iter().enumerate() {
+            let expected = &self.model[service];
+            if expected.phase == Phase::Running && expected.photos.is_empty() {
+                self.service = service;
+                self.site.set("SERVICE", name);
+                self.step(&line, script, false, writers);
+            }
+        }
+
+        let third = self.rng.below(3);
+        self.site.set("THIRD", &third.to_string());
+        for board in 0..self.site.boards() {
+            let percent = 50 + 10 * self.rng.below(5);
+            print!("{}", self.site.shell(&format!("fill {percent} {}", board_name(board))));
         }
     }
 
@@ -90,37 +115,40 @@ impl Run {
         let first = writers.number();
         self.site.set("NUMBER", &first.to_string());
         self.announce(&format!("{:?} {script}   # NUMBER={first}", line.verb));
-        let during = writers.during(self.site.boards(), || {
-            self.act(line.verb, script);
+        let (during, output) = writers.during(self.site.boards(), || {
+            let output = self.act(line.verb, script);
             let during = first..writers.number();
             self.must_serve |= line.effects.iter().any(|it| it == "serving");
             // No pause comes before this cut: what a command has reported as done must be durable.
             if may_cut && self.site.off.is_empty() && self.rng.below(STEPS_PER_CUT) == 0 {
                 let boards = self.random_cut();
                 self.settle(writers, &phases);
-                self.boot(&boards);
+                self.random_boot(&boards);
             }
             self.settle(writers, &phases);
-            during
+            (during, output)
         });
         for (expected, acknowledged) in self.model.iter_mut().zip(writers.take_acknowledged()) {
             expected.live.extend(acknowledged);
         }
         for effect in line.effects.iter().filter(|it| *it != "serving") {
-            match effect.strip_prefix("all ") {
-                Some(effect) => self.model.iter_mut().for_each(|it| it.apply(effect, &during)),
-                None => self.model[self.service].apply(effect, &during),
-            }
+            let (affected, effect) = match effect.split_once(' ') {
+                Some(("all", effect)) => (0..SERVICES.len(), effect),
+                _ => (self.service..self.service + 1, effect.as_str()),
+            };
+            self.model[affected].iter_mut().for_each(|it| it.apply(effect, &during, &output));
         }
         if self.must_serve {
             oracle::check(&self.site, writers, &mut self.model);
         }
     }
 
-    fn act(&mut self, verb: Verb, script: &str) {
+    /// Returns the output of a script.
+    fn act(&mut self, verb: Verb, script: &str) -> String {
         match verb {
             Verb::Cut => self.cut(&self.named_boards(script)),
             Verb::Boot => self.boot(&self.named_boards(script)),
+            Verb::Late => self.boot_late(&self.named_boards(script)),
             Verb::Interrupt => {
                 let command = self.site.command(script);
                 let first_try = thread::spawn(move || finish_within(command, "", TIMEOUT));
@@ -130,10 +158,11 @@ impl Run {
                 self.boot(&boards);
                 first_try.join().expect("an interrupted command ends");
                 oracle::until_agreed(&self.site, &[]);
-                self.site.shell(script);
+                return self.site.shell(script);
             }
-            Verb::Do | Verb::Let | Verb::Sh => drop(self.site.shell(script)),
+            Verb::Do | Verb::Let | Verb::Sh => return self.site.shell(script),
         }
+        String::new()
     }
 
     fn settle(&self, writers: &Writers, phases: &[Phase]) {
@@ -166,8 +195,27 @@ impl Run {
     }
 
     fn boot(&mut self, boards: &[usize]) {
-        self.site.boot(boards);
+        self.site.boot(boards, true);
         self.must_serve |= self.site.off.is_empty();
+    }
+
+    /// Boots boards whose network comes some seconds after their agents, as with Wi-Fi.
+    fn boot_late(&mut self, boards: &[usize]) {
+        let delay = Duration::from_secs(NETWORK_DELAY_MIN_S + self.rng.below(NETWORK_DELAY_MIN_S));
+        println!("      the network comes after {delay:?}");
+        self.site.boot(boards, false);
+        // The pause is the fault. A correct program passes with any pause.
+        thread::sleep(delay);
+        boards.iter().for_each(|&board| self.site.plug_in(board));
+        self.must_serve |= self.site.off.is_empty();
+    }
+
+    fn random_boot(&mut self, boards: &[usize]) {
+        if self.site.cards == Cards::Tight && self.rng.below(BOOTS_PER_LATE_NETWORK) == 0 {
+            self.boot_late(boards);
+        } else {
+            self.boot(boards);
+        }
     }
 
     fn named_boards(&self, words: &str) -> Vec<usize> {
@@ -187,3 +235,6 @@ impl Run {
 /// On average, one of this many commands is followed by a power cut.
 const STEPS_PER_CUT: u64 = 14;
 const INTERRUPT_WITHIN_MS: u64 = 3000;
+const BOOTS_PER_LATE_NETWORK: u64 = 3;
+/// Longer than a board needs to elect itself. The longest delay is twice as long.
+const NETWORK_DELAY_MIN_S: u64 = 9;

@@ -60,11 +60,11 @@ impl Writers {
                 self.ask(board, RELAY_PORT, &format!("{}={number}", SERVICES[service]))
             }
         };
-        answer.map(|it| self.acknowledged.lock().unwrap()[service].extend(it)).is_some()
+        answer.map(|it| self.acknowledged.lock().unwrap()[service].extend(markers(&it))).is_some()
     }
 
     /// The live data of a service, as a client sees it.
-    pub(super) fn read(&self, board: usize, service: usize) -> Option<Markers> {
+    pub(super) fn read(&self, board: usize, service: usize) -> Option<String> {
         self.ask(board, PORTS[service], "read")
     }
 
@@ -86,7 +86,7 @@ impl Writers {
     }
 
     /// None unless the whole answer of `app.sh` has arrived.
-    fn ask(&self, board: usize, port: u16, query: &str) -> Option<Markers> {
+    fn ask(&self, board: usize, port: u16, query: &str) -> Option<String> {
         let address = format!("{}:{port}", Lan::address(board)).parse().unwrap();
         let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
         stream.set_read_timeout(Some(POLL_INTERVAL)).unwrap();
@@ -97,7 +97,7 @@ impl Writers {
                 break;
             }
         }
-        String::from_utf8_lossy(&answer).strip_suffix("end\n").map(markers)
+        String::from_utf8_lossy(&answer).strip_suffix("end\n").map(str::to_owned)
     }
 }
 
