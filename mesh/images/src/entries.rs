@@ -39,11 +39,19 @@ pub(crate) struct Entries<R> {
     padding: u64,
     needs_padding: bool,
     allows_sparse: bool,
+    has_end_mark: bool,
 }
 
 impl<R: Read> Entries<R> {
     pub(crate) fn new(archive: R) -> Entries<R> {
-        Entries { archive, content: 0, padding: 0, needs_padding: true, allows_sparse: false }
+        Entries {
+            archive,
+            content: 0,
+            padding: 0,
+            needs_padding: true,
+            allows_sparse: false,
+            has_end_mark: false,
+        }
     }
 
     /// Lets the archive end directly after the content of a file, as the layers of `umoci insert` do. The caller must check by a
@@ -86,6 +94,11 @@ impl<R: Read> Entries<R> {
         }
     }
 
+    /// Whether the archive has ended as it should. Otherwise its sender may have failed between two entries.
+    pub(crate) fn has_end_mark(&self) -> bool {
+        self.has_end_mark
+    }
+
     /// The rest of the archive, for its digest.
     pub(crate) fn into_inner(self) -> R {
         self.archive
@@ -116,6 +129,7 @@ impl<R: Read> Entries<R> {
             _ => return Err(ErrorKind::UnexpectedEof.into()),
         }
         if block.iter().all(|byte| *byte == 0) {
+            self.has_end_mark = true;
             return Ok(None);
         }
         // The checksum counts its own eight bytes as spaces.

@@ -3,7 +3,7 @@
 //! A copy collects the new files in [`STAGING`], because only the end of the stream shows whether they are complete.
 //! Settings, certificates and logs are no part of the database, and are copied as usual.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -19,6 +19,32 @@ pub(super) const VERSION: &str = "PG_VERSION";
 const GLOBAL: &str = "global";
 /// Each database has these folders.
 const REQUIRED: [&str; 2] = [GLOBAL, "base"];
+/// The names that belong to the database. Users keep folders such as `pg_dumps` beside them.
+const PARTS: [&str; 23] = [
+    GLOBAL,
+    "base",
+    VERSION,
+    "backup_label",
+    "postmaster.pid",
+    "tablespace_map",
+    "pg_clog",
+    "pg_commit_ts",
+    "pg_dynshmem",
+    "pg_logical",
+    "pg_multixact",
+    "pg_notify",
+    "pg_replslot",
+    "pg_serial",
+    "pg_snapshots",
+    "pg_stat",
+    "pg_stat_tmp",
+    "pg_subtrans",
+    "pg_tblspc",
+    "pg_twophase",
+    "pg_wal",
+    "pg_xact",
+    "pg_xlog",
+];
 
 /// The data folder below `top`, if `path` is a part of its database.
 pub(super) fn data_folder_of<'a>(top: &Folder, path: &'a Path) -> Option<&'a Path> {
@@ -41,18 +67,18 @@ pub(super) fn is_complete(folder: &Folder) -> bool {
 ///
 /// [`GLOBAL`] goes first and comes last, so the server refuses to start after an interruption.
 pub(super) fn replace(folder: &Folder, archive: &File, path: &Path) -> io::Result<()> {
-    let (old, new) = (parts(folder)?, folder.folder(STAGING)?);
+    let (old, new) = (parts(folder), folder.folder(STAGING)?);
     for name in &old {
         overwritten::save_always(archive, folder, name, &path.join(name))?;
     }
     rustix::fs::syncfs(new.open_itself()?)?;
 
     // Without the version, an image would take the folder for a new one.
-    for name in old.iter().filter(|name| *name != VERSION) {
+    for name in old.iter().filter(|name| **name != VERSION) {
         folder.remove_tree(name)?;
         folder.sync()?;
     }
-    for name in parts(&new)?.iter().rev() {
+    for name in parts(&new).iter().rev() {
         new.rename(name, folder, name)?;
         folder.sync()?;
     }
@@ -60,23 +86,10 @@ pub(super) fn replace(folder: &Folder, archive: &File, path: &Path) -> io::Resul
 }
 
 /// The names in a data folder that belong to the database, with [`GLOBAL`] first.
-fn parts(folder: &Folder) -> io::Result<Vec<OsString>> {
-    /// PostgreSQL has about 25.
-    const PARTS_MAX: usize = 1000;
-
-    let names = folder.list()?.filter(|name| name.as_ref().map_or(true, |name| is_part(name)));
-    let mut names = names.take(PARTS_MAX + 1).collect::<io::Result<Vec<_>>>()?;
-    if names.len() > PARTS_MAX {
-        return Err(io::Error::other(format!("more than {PARTS_MAX} names begin with `pg_`")));
-    }
-    names.sort_by_key(|name| name != GLOBAL);
-    Ok(names)
+fn parts(folder: &Folder) -> Vec<&'static OsStr> {
+    PARTS.into_iter().filter(|name| folder.has(name)).map(OsStr::new).collect()
 }
 
 fn is_part(name: &OsStr) -> bool {
-    const FILES: [&str; 4] = [VERSION, "backup_label", "postmaster.pid", "tablespace_map"];
-
-    let name = name.to_str().unwrap_or_default();
-    let is_own_folder = name.starts_with("pg_") && !name.contains('.') && name != "pg_log";
-    is_own_folder || REQUIRED.contains(&name) || FILES.contains(&name)
+    name.to_str().is_some_and(|name| PARTS.contains(&name))
 }

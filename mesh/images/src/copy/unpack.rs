@@ -98,7 +98,9 @@ pub fn unpack_into_data(
         return Err(CopyError::PartOfDatabase(data_folder.into()));
     }
 
-    let copied = copy.entries(first, &mut entries).and_then(|()| copy.replace_staged());
+    let copied = copy
+        .entries(first, &mut entries)
+        .and_then(|()| copy.replace_staged(entries.has_end_mark()));
     for data_folder in &copy.staged {
         // The next copy removes what stays.
         let _ = copy.folder.remove_tree(data_folder.join(postgres::STAGING));
@@ -231,12 +233,12 @@ impl Unpacker {
         }
     }
 
-    fn replace_staged(&self) -> Result<(), CopyError> {
+    fn replace_staged(&self, is_stream_complete: bool) -> Result<(), CopyError> {
         let Some(archive) = &self.saved else { return Ok(()) };
         for path in &self.staged {
             let label = self.label.join(path);
             let folder = self.folder.folder(path).map_err(CopyError::at(&label))?;
-            if !postgres::is_complete(&folder) {
+            if !is_stream_complete || !postgres::is_complete(&folder) {
                 return Err(CopyError::PartOfDatabase(label));
             }
             postgres::replace(&folder, archive, path).map_err(CopyError::at(&label))?;

@@ -45,7 +45,15 @@ fn a_database_of_postgres_is_restored_and_copied_as_a_whole_or_not_at_all() {
     assert!(restore("/pg/base").failure(1, "failed").contains("PostgreSQL"));
     assert_eq!(database(), "livealiveaalive\n");
 
+    // Each of these files has a header and one block, so the archive ends between two entries, before `pg_wal/01`.
+    let archive = format!("tar -c -C shop/pg {} | head -c 4096", FILES.join(" "));
+    let program = format!("{} --home {}", board.program.display(), board.home.display());
+    let refused = shells.on_board(&format!("{archive} | {program} cp - shop:/pg 2>&1 || true"));
+    assert_eq!(database(), "livealiveaalive\n", "{refused}");
+
+    inside("mkdir pg_dumps");
     restore("/pg").json();
+    assert_eq!(inside("ls -d pg_dumps"), "pg_dumps\n");
     assert_eq!(database(), "aaaa\n");
     assert_eq!(inside("cat pg_hba.conf; ls -A | busybox grep hedgerow"), "trust");
     let listed = board.json(&["prune", "shop", "--dry-run"]);
