@@ -88,9 +88,9 @@ impl Session {
             )));
         }
         let folds = !is_beside && worker.prepare_to_receive(self.id, &target)?;
-        if folds && space::must_give_up(worker, &target, demand)? {
+        if folds && space::must_give_up(worker, ckpt(self.id), &target, demand)? {
             worker.make_private(self.id, &target)?;
-            space::give_up(worker, &target)?;
+            space::give_up(worker, ckpt(self.id), &target)?;
             return Err(FetchError::Repaired(
                 "the outdated copy here has given up its space".to_owned(),
             ));

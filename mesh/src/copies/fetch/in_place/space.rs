@@ -55,6 +55,7 @@ pub(super) fn fold_without_undo(
 /// Whether the outdated copy here must go, because `target` fits only in its place.
 pub(super) fn must_give_up(
     worker: &mut StoreWorker,
+    id: CkptId,
     target: &Root,
     demand: Demand,
 ) -> Result<bool, FetchError> {
@@ -62,8 +63,8 @@ pub(super) fn must_give_up(
     if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
         return Ok(false);
     }
-    let log_bytes: u64 =
-        segments(&worker.log_folder().inbox()).iter().flatten().map(|(_, len)| len).sum();
+    let log = segments(&worker.log_folder().inbox()).unwrap_or_default();
+    let log_bytes: u64 = log.iter().filter(|(base, _)| *base < id).map(|(_, len)| len).sum();
     let volume = worker.volume()?;
     let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
     let available =
@@ -72,11 +73,15 @@ pub(super) fn must_give_up(
 }
 
 /// Drops all states and their log, and removes the content that `target` does not have. The folder must be private.
-pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), FetchError> {
+pub(super) fn give_up(
+    worker: &mut StoreWorker,
+    id: CkptId,
+    target: &Root,
+) -> Result<(), FetchError> {
     let all = worker.kept_ids()?;
     worker.report_given_up(all);
     worker.volume()?.free_space_for(target, false)?;
-    remove_log(&worker.log_folder().inbox());
+    remove_log(&worker.log_folder().inbox(), id);
     let demand = Demand::between(worker.volume()?.head(), target)?;
     if !fits(worker, demand) {
         worker.volume()?.free_space_for(target, true)?;
@@ -85,9 +90,12 @@ pub(super) fn give_up(worker: &mut StoreWorker, target: &Root) -> Result<(), Fet
     Ok(())
 }
 
-/// The session that has received the log notices that, and ends. After an error, the next fetch lacks the space again.
-fn remove_log(inbox: &Path) {
-    for (base, _) in segments(inbox).unwrap_or_default() {
+/// Removes the log before the state `target`. The later segments stay, because their session may go on confirming writes.
+///
+/// A session that still appends to a removed segment ends. After an error, the next fetch lacks the space again.
+fn remove_log(inbox: &Path, target: CkptId) {
+    let all = segments(inbox).unwrap_or_default();
+    for (base, _) in all.into_iter().filter(|(base, _)| *base < target) {
         let path = inbox.join(base.to_string());
         // The session has the last segment open, so its removal alone would free nothing.
         let opened = File::options().write(true).open(&path);
