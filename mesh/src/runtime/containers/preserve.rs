@@ -2,13 +2,12 @@
 //!
 //! `run` asks the same questions before it gives the order. Files that are exactly as `run` has imported them are no reason
 //! to refuse an order. A volume with such files is still set aside when it is dropped or replaced: it may be their
-//! last copy. The exception is a few read-only settings, which each edit replaces.
+//! last copy.
 
 #![warn(clippy::disallowed_methods)]
 
 pub(in crate::runtime) mod edits;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write as _};
 use std::ops::ControlFlow;
@@ -39,8 +38,6 @@ const LAST_ORDER: &str = ".hedgerow-order";
 /// The marker of a read-only volume while it is set aside or put back. It matches no archive. Without a marker, its files
 /// would count as writable data, which no import replaces.
 const IN_TRANSIT: &str = "in transit";
-/// A replaced read-only volume with no more text than this is a version of some settings, and no data.
-const SETTINGS_BYTES_MAX: u64 = 12 * 1024;
 /// No marker file is longer.
 const MARKER_BYTES_MAX: u64 = 1024;
 
@@ -156,8 +153,7 @@ impl Volumes {
                 let mut why = Why::new("volume", about);
                 let unedited = recorded.as_ref().filter(|_| !self.inspect(name).has_data);
                 why.belongs_to = unedited.map(|digest| key(digest, name));
-                let is_spare = unedited.is_some() && self.has_only_settings(name);
-                self.drop_volume(name, (!is_spare).then_some(why))?;
+                self.drop_volume(name, why)?;
             }
             let is_empty = || self.state.folder.folder(name).map_or(true, |it| is_empty(&it));
             if is_replaced || recorded.is_none() && is_empty() {
@@ -250,7 +246,7 @@ impl Volumes {
                 Why::new("volume", format!("the volume `{name}`, which no container mounts"));
             why.belongs_to = last.as_ref().map(|last| key(last, name));
             // The volume is safe where it is, so the service need not wait for free disk space.
-            if let Err(error) = self.drop_volume(name, Some(why)) {
+            if let Err(error) = self.drop_volume(name, why) {
                 tracing::warn!(%error, "service {}: the unused volume {name} stays", plan.service);
             }
         }
@@ -287,9 +283,9 @@ impl Volumes {
         Ok(())
     }
 
-    /// Sets a volume aside, or removes it if there is no reason `why`. After a failure at any step, a later volume of this
-    /// name still gets its import.
-    fn drop_volume(&self, name: &str, why: Option<Why>) -> io::Result<()> {
+    /// Sets a volume aside, or removes an empty one. After a failure at any step, a later volume of this name still gets
+    /// its import.
+    fn drop_volume(&self, name: &str, why: Why) -> io::Result<()> {
         self.before_change(name)?;
         let (folder, found) = (&self.state.folder, self.inspect(name));
         let is_kept = found.has_data || !folder.folder(name).is_ok_and(|it| is_empty(&it));
@@ -301,9 +297,10 @@ impl Volumes {
             None => remove(name)?,
         }
         remove(&import_marker(name))?;
-        match why.filter(|_| is_kept && folder.has(name)) {
-            Some(why) => self.state.take(Path::new(name), why)?,
-            None => folder.remove_tree(name)?,
+        if is_kept && folder.has(name) {
+            self.state.take(Path::new(name), why)?;
+        } else {
+            folder.remove_tree(name)?;
         }
         remove(name).and_then(|()| remove(&named_marker(name)))
     }
@@ -346,16 +343,6 @@ impl Volumes {
             layers.remove_tree(&name)?;
         }
         Ok(())
-    }
-
-    fn has_only_settings(&self, volume: &str) -> bool {
-        let bytes = Cell::new(0_u64);
-        !self.has_files(Path::new(volume), |path, length| {
-            bytes.set(bytes.get().saturating_add(length));
-            let is_binary =
-                || self.state.folder.read(path, SETTINGS_BYTES_MAX).is_ok_and(|it| it.contains(&0));
-            bytes.get() > SETTINGS_BYTES_MAX || is_binary()
-        })
     }
 
     fn has_only_texts(&self, volume: &str) -> bool {

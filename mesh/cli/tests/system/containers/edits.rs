@@ -462,7 +462,7 @@ fn a_removed_or_emptied_folder_is_named_because_its_volume_stays() {
 }
 
 #[test]
-fn each_edit_of_read_only_settings_arrives_and_leaves_nothing_behind() {
+fn each_edit_of_read_only_settings_arrives_and_sets_the_old_ones_aside() {
     let Some(shells) = Shells::new(1, "") else { return };
     let home = Home { config: shells.folder("home/config"), shells };
     for text in ["first\n", "second\n"] {
@@ -470,7 +470,7 @@ fn each_edit_of_read_only_settings_arrives_and_leaves_nothing_behind() {
         home.shells.try_run("home", &[("app", "'./config:/config:ro'", "")], &[]).json();
         assert_eq!(home.inside("cat site.conf"), text);
     }
-    assert!(home.set_aside("site.conf").is_empty());
+    assert_eq!(home.set_aside("site.conf").len(), 1);
     home.roll_back(&[]);
     assert_eq!(home.inside("cat site.conf"), "first\n");
     assert!(home.diff().0.contains("-first\n+second\n"));
