@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::board::home::Home;
-use crate::copies::in_place::{make_room_for_plain_services, wanted_after_takeover};
+use crate::copies::in_place::{reclaim_space_for_plain_services, wanted_after_takeover};
 use crate::copies::log::Repair;
 use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
@@ -99,7 +99,7 @@ impl Client {
         let suspects = async {
             while self.runs_after(SUSPECT_INTERVAL).await {
                 let data_folder = PathBuf::from(&*self.home);
-                self.read_disk(move |_| make_room_for_plain_services(&data_folder)).await;
+                self.read_disk(move |_| reclaim_space_for_plain_services(&data_folder)).await;
                 for instance in self.scrubbed_instances().await {
                     if let Err(error) = self.scrub_job(&instance, StoreWorker::check_guard).await {
                         tracing::warn!(%instance, error.message, "some of its listed states may be lost");

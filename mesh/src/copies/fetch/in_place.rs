@@ -191,8 +191,8 @@ impl Receiver<'_> {
             // The stage must not keep the disk full. If this fails, the first error says enough.
             let demand = self.session.lock().unwrap_or_else(PoisonError::into_inner).demand;
             let freed = self.queue.run(move |worker| session::free_space(worker, demand)).await;
-            if let Ok(Err(made_room @ FetchError::Repaired(_))) = freed {
-                return made_room;
+            if let Ok(Err(reclaimed @ FetchError::Repaired(_))) = freed {
+                return reclaimed;
             }
         }
         error

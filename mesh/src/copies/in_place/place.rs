@@ -74,7 +74,7 @@ impl StoreWorker {
         if self.kept_root(id)?.is_none() {
             return Err(Error::damaged(format!("state {} is lost", ckpt(id))).into());
         }
-        if replays && let Err(error) = self.make_room_to_start(ckpt(id)) {
+        if replays && let Err(error) = self.reclaim_space_to_start(ckpt(id)) {
             tracing::warn!(instance = %self.instance, %error, "older states cannot give way to its start");
         }
         let (lock, inbox) = (self.inbox_lock.clone(), self.log_folder().inbox());

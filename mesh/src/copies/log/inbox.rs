@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use super::LogFolder;
 use super::ends::for_node;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
-use crate::copies::in_place::make_room_for_log;
+use crate::copies::in_place::reclaim_space_for_log;
 use crate::copies::store_worker::{StoreWorker, StoreWorkers, ckpt};
 
 /// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
@@ -294,7 +294,7 @@ impl Session {
                     older.filter(|(id, _)| *id >= before).any(|it| it.1 > SPARE_BYTES_MAX);
                 inbox.remove_before(if is_long { held } else { before });
             }
-            make_room_for_log(
+            reclaim_space_for_log(
                 folder.path(),
                 arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum(),
             );

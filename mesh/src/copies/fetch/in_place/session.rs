@@ -225,24 +225,24 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     } else {
         return Ok(());
     };
-    space::make_room(worker, demand)?;
+    space::reclaim_space(worker, demand)?;
     space::note_lack(worker);
     worker.report_lack_of_space();
     Err(FetchError::DoesNotFit(lack))
 }
 
 /// Discards the stage. The files of the folder stay even without a state: they may become the last copy.
-/// Then older states [give way](space::make_room) to what the fetch has tried to stage.
+/// Then older states [give way](space::reclaim_space) to what the fetch has tried to stage.
 pub(super) fn free_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
     let private = std::fs::read_dir(home(worker.folder()).join(FOLDER));
     if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
         worker.remove_volume()?;
-        return space::make_room(worker, demand);
+        return space::reclaim_space(worker, demand);
     }
     let volume = worker.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
     if freed.is_ok() {
-        space::make_room(worker, demand)?;
+        space::reclaim_space(worker, demand)?;
     }
     space::note_lack(worker);
     worker.report_lack_of_space();

@@ -104,10 +104,10 @@ fn remove_log(inbox: &Path, target: CkptId) {
 }
 
 /// Lets older states give way after a fetch has failed for lack of space. Fails with the reason if the next one can succeed.
-pub(super) fn make_room(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
+pub(super) fn reclaim_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
     // Whether the fold needs further space depends on the file system and on the files.
     let (least, most) = (staged_bytes(demand) + RESERVE_BYTES / 2, needed_bytes(demand));
-    if worker.make_room(least)? || worker.make_room(most)? {
+    if worker.reclaim_space(least)? || worker.reclaim_space(most)? {
         return Err(FetchError::Repaired("older states have given up their space".to_owned()));
     }
     Ok(())

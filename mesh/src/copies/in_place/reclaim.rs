@@ -23,7 +23,7 @@ use crate::copies::trial::is_unpassed;
 const WORTHWHILE_BYTES: u64 = 32 << 20;
 
 /// Call it before `bytes` of a received log are written to the folder `log` in a store. Blocks.
-pub(in crate::copies) fn make_room_for_log(log: &Path, bytes: u64) {
+pub(in crate::copies) fn reclaim_space_for_log(log: &Path, bytes: u64) {
     let lacking = lacking_bytes(log, bytes + FOLD_RESERVE_BYTES);
     if let Some(store) = log.parent().filter(|_| lacking > 0) {
         Neighbours::around(store).evict(lacking + WORTHWHILE_BYTES);
@@ -31,7 +31,7 @@ pub(in crate::copies) fn make_room_for_log(log: &Path, bytes: u64) {
 }
 
 /// Keeps some space free while a service without a file server runs, because nothing sees its writes. Blocks.
-pub(crate) fn make_room_for_plain_services(data_folder: &Path) {
+pub(crate) fn reclaim_space_for_plain_services(data_folder: &Path) {
     let stores = data_folder.join(COPIES);
     let lacking = lacking_bytes(&stores, nearly_full_below(&stores));
     if lacking == 0 {
@@ -105,7 +105,7 @@ impl StoreWorker {
         })
     }
 
-    /// The space that [`Self::make_room`] could free.
+    /// The space that [`Self::reclaim_space`] could free.
     fn reclaimable_bytes(&mut self) -> u64 {
         let mut bytes = Neighbours::around(self.folder()).evictable_bytes();
         if let Some(newest) = self.newest_of_own_copy() {
@@ -125,7 +125,10 @@ impl StoreWorker {
 
     /// Gives up older states until `bytes` are free: first those of this copy, then those of its neighbours. It may discard
     /// the stage. Returns whether space was lacking, and is there now. If all states are not enough, they stay.
-    pub(in crate::copies) fn make_room(&mut self, bytes: u64) -> Result<bool, StoreWorkerError> {
+    pub(in crate::copies) fn reclaim_space(
+        &mut self,
+        bytes: u64,
+    ) -> Result<bool, StoreWorkerError> {
         let lacking = lacking_bytes(self.folder(), bytes);
         if lacking == 0 || lacking > self.reclaimable_bytes() {
             return Ok(false);
@@ -156,7 +159,7 @@ impl StoreWorker {
     }
 
     /// Frees the space that a ready standby has counted on for a takeover from the state `id`.
-    pub(super) fn make_room_to_start(&mut self, id: CkptId) -> Result<(), StoreWorkerError> {
+    pub(super) fn reclaim_space_to_start(&mut self, id: CkptId) -> Result<(), StoreWorkerError> {
         if self.newest_of_own_copy() != Some(id) || self.has_ample_space_to_start() {
             return Ok(());
         }
@@ -164,6 +167,6 @@ impl StoreWorker {
         // The estimate is high, so even a part of it may be enough.
         let needed = self.space_to_start().bytes + FOLD_RESERVE_BYTES;
         let missing = lacking_bytes(self.folder(), needed).saturating_sub(self.reclaimable_bytes());
-        self.make_room(needed - missing).map(drop)
+        self.reclaim_space(needed - missing).map(drop)
     }
 }
