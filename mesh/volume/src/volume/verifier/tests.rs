@@ -42,7 +42,7 @@ fn after_a_power_cut_damage_in_a_growing_file_is_told_from_an_edit() {
         run.write(0..9);
         run.write(CHUNKS * CHUNK..CHUNKS * CHUNK + 9);
         if is_edited {
-            std::thread::sleep(std::time::Duration::from_nanos(marks::INTERVAL_NS as u64));
+            std::thread::sleep(std::time::Duration::from_nanos(2 * marks::INTERVAL_NS as u64));
             run.next_tick();
             run.file.write_all_at(b"edit", 20 * CHUNK).unwrap();
         }
