@@ -87,7 +87,8 @@ async fn a_board_with_an_old_ticket_learns_why_it_is_not_in_the_mesh() {
         assert!(refused.to_string().contains("ticket"), "{refused}");
     }
     drop(late);
-    std::fs::remove_dir_all(folder).unwrap();
+    // The board may still write while it stops.
+    hedgerow_testkit::until("the folder is removed", || std::fs::remove_dir_all(&folder).is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread")]
