@@ -9,6 +9,7 @@ pub mod jobs;
 pub(crate) mod lineage;
 pub mod links;
 pub mod members;
+pub(crate) mod open_trials;
 pub(crate) mod order_id;
 pub mod power;
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use hedgerow_core::state::table::CheckpointId;
 
 use super::World;
 use super::task::Task;
-use super::trial::is_tried;
+use super::trial::{is_tried, is_tried_by_move};
 use crate::board::{self, Operator, Wake};
 use crate::expect::Expect;
 use crate::faults::Fault;
@@ -310,6 +310,7 @@ impl World {
             Release { number, fails }.put_into(&mut spec);
             let reserve = reserve.unwrap_or(service.placing.reserve_mib);
             spec.later.placement.reserve_bytes = u64::from(reserve) << 20;
+            spec.later.update_by_move = is_tried_by_move(&service.name);
             if service.name.starts_with("unpinned") {
                 spec.later.placement.constraints = Default::default();
             }
@@ -383,7 +384,8 @@ impl World {
         }
         let Operator { key, credential, .. } = &self.operator;
         let mut signed = SignedOrder::seal(&order, key, credential.clone());
-        if matches!(wanted.what, OrderKind::Update(..)) && is_tried(&wanted.subject) {
+        let is_in_place = is_tried(&wanted.subject) && !is_tried_by_move(&wanted.subject);
+        if matches!(wanted.what, OrderKind::Update(..)) && is_in_place {
             signed = signed.and_then(|it| it.with_trial_in_place(key));
         }
         signed.expect("a small order fits")

@@ -14,6 +14,11 @@ pub(super) fn is_tried(service: &str) -> bool {
     service.starts_with("tried")
 }
 
+/// Whether the standby of this service tries its updates.
+pub(super) fn is_tried_by_move(service: &str) -> bool {
+    service.starts_with("tried-by-move")
+}
+
 impl World {
     /// Holds the report `Started` of a version on trial back.
     pub(super) fn begin_trial(

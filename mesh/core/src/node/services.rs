@@ -583,11 +583,12 @@ impl Node {
         let has_role = |row: &&Row| [Some(row.active), row.standby, row.fill].contains(&Some(me));
         // The list would be incomplete before a master has sent a table. During a trial, the list would lack the old
         // version.
-        self.directory.newest().filter(|_| !self.failover.may_revert())?;
-        let rows = self.rows();
-        let specs = rows.into_values().filter(has_role).map(|row| self.specs.get(&row.spec));
+        let table = &self.directory.newest().filter(|_| !self.failover.may_revert())?.table;
+        let rows: Vec<&Row> = self.rows().into_values().filter(has_role).collect();
+        let specs = rows.iter().map(|row| self.specs.get(&row.spec));
         let specs: Vec<&ServiceSpec> = specs.collect::<Option<_>>()?;
-        let specs = specs.into_iter().chain(self.failover.new_versions());
+        let fallbacks = rows.iter().filter_map(|row| self.specs.get(&table.fallback_order(row)?));
+        let specs = specs.into_iter().chain(fallbacks).chain(self.failover.new_versions());
         let texts = specs.map(|spec| spec.later.containers.to_string());
         Some(texts.filter(|text| !text.is_empty()).collect())
     }

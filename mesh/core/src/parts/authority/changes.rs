@@ -37,6 +37,14 @@ impl ChangeOf {
     }
 }
 
+impl Change {
+    /// The present rows that this change replaces for an operator. Other changes may return to an old order, but try none.
+    fn ordered_rows(&self, table: &Table) -> Vec<Row> {
+        let changed = self.what.rows().into_iter().filter(|_| self.order.is_some());
+        changed.filter_map(|(instance, ..)| table.row(instance).cloned()).collect()
+    }
+}
+
 impl Authority {
     /// Asks for a change. [`Authority::take_verdicts`] returns the result.
     pub(crate) fn submit(&mut self, ctx: &mut CallContext<'_>, change: Change) {
@@ -92,20 +100,28 @@ impl Authority {
         let mut table = self.table.clone();
         let unix = ctx.time.for_orders(ctx.now);
         table.orders.retain(|(_, expires)| *expires > unix);
+        let has_extensions = ctx.members.below(WIRE_EXTENSIONS).next().is_none();
         for change in core::mem::take(&mut self.waiting) {
             let moving = change.what.moves(&table);
+            let ordered = change.ordered_rows(&table);
             let applied = if self.breaks_promise(ctx, &change) {
                 Err(Verdict::Conflict)
             } else {
                 apply(&mut table, ctx.specs, &change, unix)
             };
+            if applied.is_ok() && has_extensions {
+                for before in &ordered {
+                    table.record_trial(before, ctx.specs, ctx.directory);
+                }
+            }
             match applied {
                 Ok(()) => self.in_flight.push((change.id, moving)),
                 Err(verdict) => self.verdicts.push((change.id, verdict)),
             }
         }
         if !self.in_flight.is_empty() {
-            if ctx.members.below(WIRE_EXTENSIONS).next().is_none() {
+            table.forget_finished_trials(ctx.directory);
+            if has_extensions {
                 table.record_rewinds(&self.table, unix);
             }
             self.propose(ctx, |current| *current = table);

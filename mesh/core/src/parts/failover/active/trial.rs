@@ -39,6 +39,9 @@ use crate::trust::record::Name;
 /// No row has this epoch, so earlier releases ignore a record with it.
 const NO_EPOCH: Epoch = Epoch(0);
 
+/// Why the old version continues in the epoch after an open trial.
+const INTERRUPTED: &str = "its board failed or stopped before it had passed its trial";
+
 type Ports = List<(Name, u16), PORTS_MAX>;
 
 /// The trial of a new version on this board. A hash without a name is the order of the old version.
@@ -138,7 +141,11 @@ impl Assignment {
     /// The row is about to get another epoch.
     fn move_trial(&mut self, ctx: &mut CallContext<'_>, row: &Row, standby_spec: Option<SpecHash>) {
         self.skip_trial(ctx);
-        self.trial = core::mem::take(&mut self.trial).next(row, standby_spec);
+        let newest = ctx.directory.newest();
+        self.trial = match newest.is_some_and(|it| it.table.has_interrupted_trial(row)) {
+            true => Trial::Reverted(INTERRUPTED.to_owned()),
+            false => core::mem::take(&mut self.trial).next(row, standby_spec),
+        };
     }
 
     /// The row is about to get another order. A trial that has begun fails, so that this order finds no half-finished
@@ -324,6 +331,20 @@ pub(in crate::parts::failover) fn revert(
     // Without a previous epoch, no state of the trial counts for the start.
     let reverted = Row { spec: old, previous: Epoch(0), ready, lost: false, ..next };
     (old == row.spec || row.released && is_by_move(ctx, &row.spec)).then_some(reverted)
+}
+
+/// As master: the first row of the epoch after `row`, with the old order if a trial was still open (rule
+/// `takeover-ends-trial`).
+pub(in crate::parts::failover) fn without_open_trial(
+    ctx: &CallContext<'_>,
+    row: &Row,
+    next: Row,
+) -> Row {
+    let newest = ctx.directory.newest();
+    let old = newest.and_then(|it| it.table.order_before_trial(row, next.base, ctx.directory));
+    // The voters confirm a table only if they can get all of its orders.
+    let spec = old.filter(|old| ctx.specs.get(old).is_some()).unwrap_or(next.spec);
+    Row { spec, ..next }
 }
 
 fn is_by_move(ctx: &CallContext<'_>, order: &SpecHash) -> bool {

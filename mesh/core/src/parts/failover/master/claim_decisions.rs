@@ -146,7 +146,6 @@ impl Failover {
         if power.is_some_and(PowerRecord::is_waking) {
             return None;
         }
-        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
         // The new active starts with at least the state that it has now. If it loses that state before the
         // start, it must not begin with an older one. Newer states may still come (rule
         // `newest-state-at-start`).
@@ -156,14 +155,16 @@ impl Failover {
             base,
             active: from,
             standby: Some(row.active),
-            ready: stateless,
             lost: false,
             ..next
         };
+        let next = trial::without_open_trial(ctx, row, next);
+        let stateless = ctx.specs.get(&next.spec).is_some_and(|spec| spec.state.is_none());
+        let next = Row { ready: stateless, ..next };
         // The silent board is most likely dead, and commits would wait for it. So a future standby is named at once.
         // Only the new active can make that board the standby. If the master did so here, the board could take over
         // from an active that never learnt of its epoch.
-        let able = row.able != Some(false) || row.lost;
+        let able = row.able != Some(false) || row.lost || next.spec != row.spec;
         let next_standby = match able {
             true => self.choose(ctx, snapshot, &next),
             // A standby that cannot start the service takes over only to pass it on. Without a third board,
@@ -222,7 +223,7 @@ impl Failover {
         // The next epoch must not begin with a state that is older than the base of the row.
         let base = last.max(row.base);
         let previous = if blank { Epoch::default() } else { row.epoch };
-        let next = Row { previous, base, ..next };
+        let next = trial::without_open_trial(ctx, row, Row { previous, base, ..next });
         // The newest message of the standby counts: the active may not know it yet.
         let able = row.able != Some(false);
         if (row.ready || blank) && able && row.standby == Some(to) {
@@ -230,7 +231,7 @@ impl Failover {
             // binds: that board may rely on it.
             let instance = row.instance();
             self.granted.retain(|of, granted| *of != instance || granted.to != row.active);
-            let next = Row { spec: self.order_queue.update_of(row).unwrap_or(row.spec), ..next };
+            let next = Row { spec: self.order_queue.update_of(row).unwrap_or(next.spec), ..next };
             let (standby, ready) = (Some(row.active), row.ready);
             return Row { active: to, standby, ready, released: true, ..next };
         }
@@ -281,6 +282,15 @@ impl Failover {
         let has_ended: Vec<Row> = newest.table.rows.iter().filter(has_ended).cloned().collect();
         for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
+        }
+        if newest.table.has_finished_trials(ctx.directory) {
+            // Each new version of the table drops them. No row changes, so no handover is cancelled.
+            let what = ChangeOf::Rows(Vec::new());
+            self.notices.push(Notice::Change(Box::new(Change {
+                id: NO_REQUEST,
+                what,
+                order: None,
+            })));
         }
         self.replace_sick_standbys(ctx, snapshot);
         self.find_better_standbys(ctx, snapshot);

@@ -14,6 +14,7 @@ use crate::parts::call_context::CallContext;
 use crate::parts::failover::{Failover, Notice};
 use crate::parts::ops::Purpose;
 use crate::service::order::{Instance, SignedOrder};
+use crate::state::open_trials::has_trial_in_place;
 use crate::state::specs::SpecHash;
 use crate::state::table::CheckpointId;
 use crate::wire::WIRE_TRIES_IN_PLACE;
@@ -23,17 +24,12 @@ use crate::wire::failover::Claimed;
 pub(super) const NOT_SAVED: &str = "it was not started, because the data could not be saved first. Check the disk space and the log of the board, or update without a trial: `run --update restart`";
 
 impl Assignment {
-    /// Decides whether a new order gets a trial, once this board has that order. Only the first instance has one: the
-    /// others get a version after it has served there.
+    /// Decides whether a new order gets a trial, once this board has that order.
     pub(in crate::parts::failover) fn plan_trial(&mut self, ctx: &mut CallContext<'_>) {
-        let (&Trial::Due(old), Some(spec)) = (&self.trial, ctx.specs.get(&self.row.spec)) else {
+        let (&Trial::Due(old), Some(_)) = (&self.trial, ctx.specs.get(&self.row.spec)) else {
             return;
         };
-        let is_possible = self.row.ordinal == 0 && spec.later.job.is_none() && !spec.is_hosted();
-        // If only one version has a state, none is saved, and a failed trial would return to an outdated base.
-        let can_return =
-            ctx.specs.get(&old).is_none_or(|old| old.state.is_some() == spec.state.is_some());
-        if is_possible && can_return && is_in_place(ctx, &self.row.spec) {
+        if has_trial_in_place(&self.row, &old, ctx.specs) {
             ctx.persist(self.trial_record(NO_EPOCH, old), Purpose::Memory);
         } else {
             self.trial = Trial::None;
