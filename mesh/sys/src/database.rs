@@ -30,6 +30,12 @@ pub fn is_sqlite(mut file: File) -> bool {
     file.read_exact(&mut header).is_ok() && header == *b"SQLite format 3\0"
 }
 
+/// Whether files with the names of its sidecars belong to this file. An encrypted database has no readable header, but
+/// mostly an extension. A script `backup` has neither, so `backup-wal` is a file of its own.
+pub fn may_have_sidecars(path: &Path, file: File) -> bool {
+    path.extension().is_some() || is_sqlite(file)
+}
+
 /// Whether any process has this file open for writing. `file` must be open only for reading.
 ///
 /// Linux refuses a read lease in that case. The answer is false if this user or this file system gets no leases.

@@ -309,7 +309,7 @@ impl Unpacker {
 
     fn note_database_file(&mut self, path: &Path) -> Result<(), CopyError> {
         let is_sign = database::of_sidecar(path).is_some() || path.ends_with(postgres::VERSION);
-        if self.saved.is_some() && is_sign {
+        if is_sign {
             self.database_files.insert(path.to_owned());
         }
         if self.database_files.len() > DATABASE_FILES_MAX {
@@ -329,14 +329,10 @@ impl Unpacker {
         (new, replaces): (&OsStr, bool),
     ) -> io::Result<()> {
         // A removed database may have left its WAL behind.
-        let may_have_sidecars =
-            self.is_data(folder) && (replaces || folder.file(new).is_ok_and(database::is_sqlite));
-        let is_old = |sidecar: &PathBuf| {
-            may_have_sidecars
-                && !self.database_files.contains(sidecar)
-                && self.folder.status(sidecar).is_ok_and(|status| status.is_file())
-        };
-        let sidecars: Vec<_> = database::sidecars(path).into_iter().filter(is_old).collect();
+        let is_database = folder.file(new).is_ok_and(database::is_sqlite)
+            || folder.file(name).is_ok_and(|old| database::may_have_sidecars(path, old));
+        let sidecars =
+            if is_database && self.is_data(folder) { self.old_sidecars(path) } else { Vec::new() };
 
         let old_files = || sidecars.iter().map(PathBuf::as_path).chain(replaces.then_some(path));
         if replaces && sidecars.is_empty() {
@@ -350,6 +346,24 @@ impl Unpacker {
         // A program may have opened them during the copy.
         old_files().try_for_each(|file| self.check_writers(folder, file))?;
         sidecars.iter().try_for_each(|sidecar| self.folder.remove_file(sidecar))
+    }
+
+    /// Without an archive, the old sidecars of a new database stay under names that SQLite ignores.
+    fn rename_old_sidecars(&self, path: &Path) -> io::Result<()> {
+        self.old_sidecars(path).iter().try_for_each(|sidecar| {
+            let mut renamed = sidecar.clone().into_os_string();
+            renamed.push(".old");
+            self.folder.rename(sidecar, &self.folder, renamed)
+        })
+    }
+
+    /// The sidecars of this file that were there before the copy.
+    fn old_sidecars(&self, path: &Path) -> Vec<PathBuf> {
+        let is_old = |sidecar: &PathBuf| {
+            !self.database_files.contains(sidecar)
+                && self.folder.status(sidecar).is_ok_and(|status| status.is_file())
+        };
+        database::sidecars(path).into_iter().filter(is_old).collect()
     }
 
     /// Creates a file or link under a temporary name, and then renames it. `original` is the target of a hard link.
@@ -375,6 +389,9 @@ impl Unpacker {
         };
         let saved = made.and_then(|()| match &self.saved {
             Some(archive) => self.set_aside(archive, (folder, name, path), (&new, replaces)),
+            None if folder.file(&new).is_ok_and(database::is_sqlite) => {
+                self.rename_old_sidecars(path)
+            }
             None => Ok(()),
         });
         let renamed = saved.and_then(|()| folder.rename(&new, folder, name));

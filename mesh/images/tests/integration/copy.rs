@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use hedgerow_images::copy::{CopyError, Shape, name_of, pack, unpack};
+use hedgerow_images::copy::{CopyError, Shape, name_of, pack, unpack, unpack_into_data};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_testkit::temp_dir;
 use tar::{EntryType, Header};
@@ -197,4 +197,42 @@ fn no_link_leads_out_of_the_root_while_links_are_swapped() {
     });
     assert!(!leaked);
     assert_eq!(fs::read_dir(outside).unwrap().count(), 1);
+}
+
+#[test]
+fn a_fetched_database_never_lies_beside_the_wal_of_an_older_one() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("src/app.db"), "SQLite format 3\0 new").unwrap();
+    fs::write(fixture.path("dest/app.db"), "SQLite format 3\0 old").unwrap();
+    fs::write(fixture.path("dest/app.db-wal"), "old commits").unwrap();
+    fixture.copy("/src/app.db", "/dest", false).unwrap();
+    assert_eq!(fixture.names("dest"), ["app.db", "app.db-wal.old"]);
+
+    // Its own WAL stays, whether it comes before or after the database.
+    fs::write(fixture.path("src/app.db-wal"), "new commits").unwrap();
+    for names in [["app.db", "app.db-wal"], ["app.db-wal", "app.db"]] {
+        let mut stream = tar::Builder::new(Vec::new());
+        for name in names {
+            stream.append_path_with_name(fixture.path("src").join(name), name).unwrap();
+        }
+        let stream = stream.into_inner().unwrap();
+        unpack(&fixture.root, "/dest", (Shape::Archive, false), &stream[..]).unwrap();
+        assert_eq!(fs::read(fixture.path("dest/app.db-wal")).unwrap(), b"new commits");
+    }
+}
+
+#[test]
+fn only_a_database_takes_the_files_with_the_names_of_its_sidecars_along() {
+    let fixture = Fixture::new();
+    for name in ["backup", "encrypted.db"] {
+        for path in [format!("src/{name}"), format!("dest/{name}"), format!("dest/{name}-wal")] {
+            fs::write(fixture.path(&path), &path).unwrap();
+        }
+        let stream = fixture.packed(&format!("/src/{name}"), false).unwrap();
+        let mut options = fs::File::options();
+        let saved = options.read(true).write(true).create(true).open(fixture.path(name)).ok();
+        let shape = (Shape::One(name), false);
+        unpack_into_data(&fixture.root, "/dest", shape, &stream[..], saved, (true, true)).unwrap();
+    }
+    assert_eq!(fixture.names("dest"), ["backup", "backup-wal", "encrypted.db"]);
 }

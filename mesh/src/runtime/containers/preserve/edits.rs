@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use hedgerow_core::service::containers::{Containers, VOLUMES};
 use hedgerow_images::ImageError;
 use hedgerow_sys::beneath::{Folder, Status};
-use hedgerow_sys::database::sidecars;
+use hedgerow_sys::database::{may_have_sidecars, sidecars};
 use serde::{Deserialize, Serialize};
 
 use super::{MARKERS, Volumes, is_empty};
@@ -227,6 +227,11 @@ impl Editable {
         self.volumes.before_changes(names.map(|name| self.in_state(&name)))
     }
 
+    /// A file that is missing may have been set aside just before a power cut.
+    fn may_be_database(&self, name: &Path) -> bool {
+        self.files.file(name).ok().is_none_or(|file| may_have_sidecars(name, file))
+    }
+
     /// The sidecars that the volume has beside a file.
     fn sidecars(&self, name: &Path) -> impl Iterator<Item = PathBuf> {
         sidecars(name)
@@ -368,7 +373,7 @@ impl Editable {
                     }
                     let is_kept =
                         change.is_of_database || live != Live::AsNew && !is_disposable(at, live);
-                    if change.is_of_database || live == Live::Other {
+                    if change.is_of_database || live == Live::Other && self.may_be_database(name) {
                         // The new sidecars follow their database.
                         self.sidecars(name).try_for_each(|sidecar| self.keep(records, &sidecar))?;
                     }
