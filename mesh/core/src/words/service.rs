@@ -8,6 +8,7 @@ use crate::interface::capacity::{
     DRILL_FAILED, NO_OTHER_BOARD, STANDBY_REBOOTS, TOO_MANY_FAILED_DRILLS,
 };
 use crate::interface::reason::{CommitBlocker, ServiceReason};
+use crate::policy::protection::DATA_ELSEWHERE;
 use crate::policy::protection::Protection;
 use crate::service::exit::PAUSED;
 use crate::state::table::Row;
@@ -129,6 +130,9 @@ write!(f, "{exit} until its board reaches the standby or a master")
             Self::ContainersFail { failing, logs: (service, active), also } => {
                 write!(f, "{failing}; `{hedgerow} logs {service}` on {active} shows the output")?;
                 also.iter().try_for_each(|also| write!(f, "; {}", also.in_terms(terms)))
+            }
+            Self::NotCopied { active, why } if why == DATA_ELSEWHERE => {
+                write!(f, "some of {why}, and would be lost with {active}")
             }
             Self::NotCopied { active, why } => write!(
                 f,

@@ -29,6 +29,8 @@ fn files_in_a_local_path_are_protected_only_if_the_standby_has_them() {
     let text = problem(&shells, "local-data").unwrap();
     assert!(text.contains(pictures.to_str().unwrap()) && !text.contains("talk"), "{text}");
     assert_ne!(shells.boards[0].status().unwrap()["survives"], true);
+    let service = shells.service("gallery").to_string();
+    assert!(service.contains("some of its data is not in its state folder"), "{service}");
 
     shells.inside("one", "touch /pictures/.hedgerow-local");
     shells.until("gallery", "the marker counts", |it| it["ready"] == true);

@@ -7,6 +7,7 @@ use super::{AuthoritySnapshot, Failover, Notice, want_spec};
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::reason::CommandError;
 use crate::parts::call_context::CallContext;
+use crate::policy::protection::DATA_ELSEWHERE;
 use crate::service::order::{Action, Instance, Order, Pace};
 use crate::state::order_id::order_id;
 use crate::state::table::CheckpointId;
@@ -142,6 +143,8 @@ impl Failover {
         // For a sick active, the master leaves this check to that board.
         let row = &assignment.row;
         let fault = ctx.disk_fault(&row.active).and(ctx.protection().copy_fault(row));
+        // Data outside of the state stays behind in any case, so it does not hold the rest back.
+        let fault = fault.filter(|why| *why != DATA_ELSEWHERE);
         if let Some((why, standby)) = fault.zip(row.standby) {
             let (board, why) =
                 (ctx.name_of(&standby), format!("its state cannot be copied: {why}"));

@@ -54,8 +54,13 @@ impl Failover {
         let why = match &*reported.why {
             _ if assignment.is_paused() => PAUSED,
             PAUSED => &fault,
-            "" | STANDBY_STALLS | STANDBY_IS_CUT_OFF if is_cut_off => STANDBY_IS_CUT_OFF,
-            "" | STANDBY_STALLS if assignment.has_stalled_standby(ctx) => STANDBY_STALLS,
+            // The runtime repeats `DATA_ELSEWHERE`, so that reason returns when the standby works again.
+            "" | DATA_ELSEWHERE | STANDBY_STALLS | STANDBY_IS_CUT_OFF if is_cut_off => {
+                STANDBY_IS_CUT_OFF
+            }
+            "" | DATA_ELSEWHERE | STANDBY_STALLS if assignment.has_stalled_standby(ctx) => {
+                STANDBY_STALLS
+            }
             STANDBY_STALLS | STANDBY_IS_CUT_OFF => "",
             other => other,
         };
