@@ -10,43 +10,8 @@ pub(crate) const BYTES_MAX: u64 = 2 << 30;
 /// The same limit for the number of files and folders. A replicated state cannot have more.
 const ENTRIES_MAX: usize = 1 << 19;
 
-/// System paths, including everything below them.
-const SYSTEM: &[&str] = &[
-    "/bin",
-    "/boot",
-    "/dev",
-    "/etc/group",
-    "/etc/hostname",
-    "/etc/hosts",
-    "/etc/localtime",
-    "/etc/machine-id",
-    "/etc/os-release",
-    "/etc/passwd",
-    "/etc/resolv.conf",
-    "/etc/shadow",
-    "/etc/ssl/certs",
-    "/etc/timezone",
-    "/lib",
-    "/lib64",
-    "/opt/vc",
-    "/proc",
-    "/run",
-    "/sbin",
-    "/sys",
-    "/tmp/.X11-unix",
-    "/usr/bin",
-    "/usr/lib",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/share/zoneinfo",
-    "/usr/src",
-    "/var/lib/dbus",
-    "/var/lib/docker",
-    "/var/log",
-    "/var/run",
-];
-/// System paths whose subfolders need not be system paths.
-const SYSTEM_TOPS: &[&str] = &["/", "/etc", "/tmp", "/usr", "/var", "/var/lib"];
+use hedgerow_core::service::system_paths::is_system_path;
+
 /// System paths at which an empty folder does no harm.
 const MAY_BE_EMPTY: &[&str] = &["/usr/src", "/var/lib/docker", "/var/log"];
 /// Folders in `/run` that the system creates. That could fail if root has created them earlier.
@@ -70,9 +35,7 @@ const SYSTEM_FILES: &str = "btmp lastlog messages secure syslog utmp wtmp";
 
 /// Whether the path is a part of the operating system, a socket, a pipe or a device.
 pub(crate) fn is_system(path: &Path) -> bool {
-    SYSTEM_TOPS.iter().any(|top| path == Path::new(top))
-        || is_below(path, SYSTEM)
-        || is_special(path)
+    is_system_path(path) || is_special(path)
 }
 
 /// Whether the path is a socket, a pipe or a device. They hold no data.

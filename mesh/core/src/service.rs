@@ -13,3 +13,5 @@ pub mod placement;
 pub mod routing;
 pub mod scaling;
 pub mod spec;
+#[doc(hidden)]
+pub mod system_paths;

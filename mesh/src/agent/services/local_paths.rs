@@ -13,6 +13,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::system_paths::is_system_path;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_sys::mounts::Entry;
@@ -30,8 +31,6 @@ use crate::remote::{Asker, Channel, service_task};
 const MARKER: &str = ".hedgerow-local";
 /// No file below these paths outlives a reboot.
 const WITHOUT_DATA: [&str; 6] = ["/dev", "/proc", "/run", "/sys", "/tmp/.X11-unix", "/var/run"];
-/// The files below these paths are about one board.
-const OF_THE_BOARD: [&str; 2] = ["/var/cache", "/var/log"];
 /// The types of file systems whose files are on another computer.
 const NETWORK_KINDS: [&str; 16] = [
     "9p",
@@ -234,13 +233,20 @@ fn is_on_network(real: &Path) -> bool {
     Entry::holding("/proc/self/mounts", real).is_some_and(|it| NETWORK_KINDS.contains(&&*it.kind))
 }
 
+/// Whether the files at this path are useless on another board.
+fn is_about_the_board(path: &Path) -> bool {
+    // A volume of Docker and a removable disk lie in system paths, but have data.
+    let has_data = path.ends_with("_data") || path.starts_with("/run/media");
+    path.starts_with("/var/cache") || is_system_path(path) && !has_data
+}
+
 fn candidates(node: &Node) -> Vec<Candidate> {
     let rows = node.directory().newest().into_iter().flat_map(|it| &it.table.rows);
     let here = rows.filter(|row| row.active == node.id() && !row.retiring);
     let all = here.filter_map(|row| {
         let (instance, standby) = (row.instance(), row.standby.or(row.fill)?);
         let mut paths = written_paths(&node.ordered(&instance)?.0.later.containers);
-        paths.retain(|path| !OF_THE_BOARD.iter().any(|top| Path::new(path).starts_with(top)));
+        paths.retain(|path| !is_about_the_board(Path::new(path)));
         (!paths.is_empty()).then_some(Candidate { instance, standby, paths })
     });
     all.collect()
@@ -259,4 +265,21 @@ pub(super) fn written_paths(containers: &str) -> BTreeSet<String> {
         WITHOUT_DATA.iter().any(|top| path.starts_with(top)) && !path.starts_with("/run/media")
     };
     paths.filter(|path| !has_no_data(Path::new(path))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_system_mounts_are_no_data() {
+        for path in ["/", "/lib/modules", "/etc/machine-id", "/var/lib/docker/volumes", "/var/log"]
+        {
+            assert!(is_about_the_board(Path::new(path)), "{path}");
+        }
+        for path in ["/mnt/media", "/etc/app", "/run/media/usb", "/var/lib/docker/volumes/db/_data"]
+        {
+            assert!(!is_about_the_board(Path::new(path)), "{path}");
+        }
+    }
 }
