@@ -16,6 +16,7 @@ mod memory_limits;
 mod monitor;
 #[cfg(feature = "orders")]
 mod orders;
+mod path_probes;
 mod power;
 mod pulls;
 mod removed;
@@ -232,6 +233,7 @@ impl Services {
             alerts: alerts::Alerts::default(),
             pulls: pulls::Pulls::default(),
             monitor: monitor::Monitor::default(),
+            path_probes: path_probes::PathProbes::default(),
             unshared_paths: local_paths::UnsharedPaths::default(),
             name_conflicts: self.name_conflicts.clone(),
         }

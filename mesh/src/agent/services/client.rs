@@ -35,6 +35,7 @@ pub(in crate::agent) struct Handle {
     pub(super) pulls: super::pulls::Pulls,
     pub(super) monitor: super::monitor::Monitor,
     pub(super) unshared_paths: super::local_paths::UnsharedPaths,
+    pub(super) path_probes: super::path_probes::PathProbes,
     pub(super) name_conflicts: hedgerow_network::names::Conflicts,
 }
 

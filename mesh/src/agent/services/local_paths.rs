@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::containers::{Containers, Source};
@@ -17,7 +18,6 @@ use hedgerow_core::service::system_paths::is_system_path;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_sys::mounts::Entry;
-use hedgerow_sys::tasks::spawn_blocking;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use serde::{Deserialize, Serialize};
@@ -118,17 +118,21 @@ impl Client {
         let Candidate { instance, standby, paths } = candidate;
         let mut unproven = Vec::from_iter(paths.iter().cloned());
         unproven.retain(|path| !proofs.contains(&(*standby, path.clone())));
-        if unproven.is_empty() {
-            return Vec::new();
+
+        let (mut used, mut unshared) = (Vec::new(), Vec::new());
+        for path in unproven {
+            match self.services.path_probes.run(&path, Used::open).await {
+                Some(found) => used.extend(found),
+                // A path that hangs keeps its last result.
+                None if self.services.unshared_paths.has(instance, &path) => unshared.push(path),
+                None => {}
+            }
         }
-        let used = spawn_blocking(|| Vec::from_iter(unproven.into_iter().filter_map(Used::open)));
-        let used = used.await.unwrap_or_default();
         if used.is_empty() {
-            return Vec::new();
+            return unshared;
         }
 
         let answer = self.ask_about_paths(*standby, instance).await.unwrap_or_default();
-        let mut unshared = Vec::new();
         for Used { path, is_on_network, .. } in used {
             match answer.get(&path) {
                 Some(Storage::SameFolder) => drop(proofs.insert((*standby, path))),
@@ -162,15 +166,21 @@ impl Client {
         });
         let paths = paths.await.ok().flatten().unwrap_or_default();
 
-        let describe = |path: String| {
-            let storage = Storage::at(Path::new(&path));
+        let describe = |path: String| async move {
+            let storage = self.services.path_probes.run(&path, |it| Storage::at(Path::new(&it)));
+            let storage = storage.await.unwrap_or(Storage::Own);
             (path, storage)
         };
-        spawn_blocking(move || paths.into_iter().map(describe).collect()).await.unwrap_or_default()
+        join_all(paths.into_iter().map(describe)).await.into_iter().collect()
     }
 }
 
 impl UnsharedPaths {
+    fn has(&self, instance: &Instance, path: &String) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(&instance.to_string()).is_some_and(|paths| paths.contains(path))
+    }
+
     pub(super) fn remark(&self, instance: &str) -> Option<Remark> {
         let paths = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(instance)?.clone();
         let text = format!(
