@@ -46,9 +46,12 @@ impl Judge {
         let has_unusual_mode =
             self.project.is_some_and(|usual| (usual.mode ^ new.mode) & bits != 0);
 
+        // A new content changes the same time, and an editor that renames changes that of the folder, too.
+        let has_only_new_status = found.changed.0 > self.since && found.modified.0 <= self.since;
+
         let is_edit = |differs: Option<bool>, is_unusual: bool| match differs {
             Some(differs) => differs && (self.is_same_checkout || is_unusual),
-            None => is_unusual && found.changed.0 > self.since,
+            None => is_unusual && has_only_new_status,
         };
         let has_owner = is_edit(old.map(|old| old.owner != new.owner), has_unusual_owner);
         let has_mode =
@@ -84,4 +87,32 @@ pub(super) fn describe(rights: &NewRights) -> String {
     let owner = rights.owner.map(|(user, group)| format!("the owner {user}:{group}"));
     let mode = rights.mode.map(|mode| format!("the mode {mode:o}"));
     Vec::from_iter(owner.into_iter().chain(mode)).join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::time::UNIX_EPOCH;
+
+    use hedgerow_sys::beneath::Folder;
+
+    use super::*;
+
+    #[test]
+    fn without_recorded_rights_a_new_content_is_no_change_of_them() {
+        let top = hedgerow_testkit::temp_dir();
+        let (folder, name) = (Folder::open_root(top.path()).unwrap(), Path::new("app.ini"));
+        let file = File::create(top.path().join(name)).unwrap();
+        file.set_permissions(fs::Permissions::from_mode(0o600)).unwrap();
+        let project = Some(Rights::of(&folder.status(name).unwrap()));
+        let judge = Judge { is_same_checkout: true, project, since: 1000 };
+
+        file.set_permissions(fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(judge.change(name, None, &folder.status(name).unwrap()).is_none());
+
+        file.set_modified(UNIX_EPOCH).unwrap();
+        let change = judge.change(name, None, &folder.status(name).unwrap());
+        assert_eq!(change.unwrap().mode, Some(0o644));
+    }
 }
