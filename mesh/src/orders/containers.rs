@@ -22,8 +22,8 @@ use super::external_volumes;
 use super::file::compose::{self, ExtraFlags};
 use super::file::image::add_mount;
 use super::{
-    Error, ImageService, Orders, Pasted, Progress, Result, Run, Source, Written, builds, images,
-    imports,
+    Error, ImageService, Orders, Pasted, Progress, Result, Resume, Run, Source, Written, builds,
+    images, imports,
 };
 
 /// The compose files of a source. None: it is something else.
@@ -77,7 +77,10 @@ pub(super) async fn from_compose(
     written.add_project((files, &compose), variables);
 
     let external = external_volumes::of_project(files, &compose, &variable)?;
-    external_volumes::refuse_shared(orders, &compose.name, &external).await?;
+    // A service of an earlier release may have left its own copy of such a volume behind.
+    if !matches!(run.resume, Resume::Newest | Resume::UpTo(_)) {
+        external_volumes::refuse_shared(orders, &compose.name, &external).await?;
+    }
     written.external_volumes = external.into_values().collect();
 
     for warning in &compose.warnings {

@@ -52,7 +52,8 @@ pub(super) async fn refuse_shared(
             let (owner, why) = (&owner.service, "Services do not share volumes, so");
             let message = format!(
                 "the external volume `{name}` belongs to {owner}. {why} {service} would get an empty one. To share \
-                 the files, make both one project with `include`. For a separate volume, remove `external` from `{key}`"
+                 the files, make both one project with `include`. For a separate volume, remove `external` from `{key}`. \
+                 If {service} has had its own copy, `--resume` continues with that"
             );
             orders.refuse(Error::refused("shared-volume", message))?;
         }
