@@ -186,14 +186,20 @@ pub(super) async fn apply(
         return Ok(());
     };
     let downloads = orders.downloads(service);
-    for image in all.containers.iter_mut().map(|it| &mut it.image) {
+    for container in &mut all.containers {
+        // No trial would start a stopped container. So its download waits for an order that does.
+        let is_used =
+            !run.stopped.contains(&container.name) || run.one_off.as_ref() == Some(&container.name);
+        let image = &mut container.image;
         let is_local = is_path(&image.name) || current.written.local_images.contains(&image.name);
         let same = present.containers.iter().find(|it| it.image.name == image.name);
         let Some(same) = same.filter(|_| !is_local && run.kept_images.contains(&image.name)) else {
             continue;
         };
         image.digest = match downloads.get(&image.name) {
-            Some((before, downloaded)) if *before == same.image.digest => downloaded.clone(),
+            Some((before, downloaded)) if is_used && *before == same.image.digest => {
+                downloaded.clone()
+            }
             _ => same.image.digest.clone(),
         };
         all.logins.extend(present.logins.clone());

@@ -50,6 +50,9 @@ pub struct Run {
     pub kept_images: BTreeSet<String>,
     /// The containers of a compose file that are prepared, but not started. Boards of release 0.3.1 start them.
     pub stopped: BTreeSet<String>,
+    /// The stopped container that `compose run` copies for its command.
+    #[doc(hidden)]
+    pub one_off: Option<String>,
     /// These settings as options of `hedgerow run`, for the [`Revision`].
     pub options: Vec<String>,
     /// Whether a signed release gives the order. It never removes another service.
@@ -131,6 +134,7 @@ impl Run {
             resume: Resume::default(),
             build: false,
             kept_images: BTreeSet::new(),
+            one_off: None,
             stopped: BTreeSet::new(),
             options: Vec::new(),
             is_release: false,

@@ -389,6 +389,25 @@ fn a_build_for_another_processor_restarts_nothing_and_undoes_no_rollback() {
     assert_eq!(keeps_running(), "1\n");
 }
 
+#[test]
+fn a_one_off_command_leaves_the_pulled_image_of_another_container_to_its_trial() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let (db, web) = ("127.0.0.1:5000/db:1", "127.0.0.1:5000/web:1");
+    shop.push_as(db, "VERSION=1");
+    shop.push_as(web, "VERSION=1");
+    fs::write(shop.folder.join("compose.yaml"), with_images(db, web)).unwrap();
+    shop.ok("compose up -d");
+    shop.ok("compose stop");
+
+    shop.push_as(db, "BAD=1");
+    shop.push_as(web, "VERSION=2");
+    shop.ok("compose pull");
+    assert_eq!(shop.ok("compose run --rm web sh -c 'echo $VERSION'"), "2\n");
+    assert_eq!(shop.hedgerow("compose up -d").code, Some(1));
+    shop.ok("compose start");
+    assert_eq!(shop.ok("compose exec web cat /data/rows"), "first\n");
+}
+
 /// Two containers. An image with `BAD` destroys the data, and crashes.
 fn with_images(db: &str, web: &str) -> String {
     let container = |image| {

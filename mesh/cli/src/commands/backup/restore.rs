@@ -39,7 +39,7 @@ pub(crate) struct RestoreArgs {
     /// Take the services from the backups in this folder or on this server, with their files and secrets.
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// Only this file or folder: a path in a container, or VOLUME/PATH. The service keeps running, and its other files stay.
+    /// Only this file or folder: a path in a container, or VOLUME/PATH. Its other files stay. The service stops meanwhile only if it has that file open.
     #[arg(long, requires = "names", conflicts_with = "trust")]
     path: Option<String>,
     /// Write the files and keys of the backup into this new folder. Needs no mesh. With --path, only that path.

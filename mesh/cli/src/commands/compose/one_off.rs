@@ -51,6 +51,7 @@ pub(super) async fn run(project: &Project<'_>, args: RunArgs) -> Outcome {
     }
     let live = project.live().await?;
     let mut run = up::describe(project, live.as_ref(), &args.images).await?;
+    run.one_off = Some(name.clone());
     let running = match live.filter(|it| !it.is_stopped()) {
         Some(live) => Some((live, project.revision().await?)),
         None => None,

@@ -81,7 +81,7 @@ fn a_second_project_cannot_have_the_external_volume_of_the_first() {
 
     // As under 0.4.0, the second one has data of its own in a volume of that name.
     shells.inside("second", "echo own > /data/file");
-    shells.boards[0].json(&["rm", "second", "--yes"]);
+    shells.boards[0].json(&["rm", "second"]);
     run("second", "{external: true, name: media}").failure(1, "shared-volume");
     finish(shells.command_run("second", &["--resume"]), "").json();
     assert_eq!(shells.inside("second", "cat /data/file").trim(), "own");
