@@ -68,9 +68,20 @@ pub(super) fn choose(listed: &ExtendedStatesView, time: u64) -> Result<Chosen, N
         last_rewind = Some(rewind.at);
     }
 
-    let oldest = || NoState::TooOld(listed.states.iter().filter_map(|state| state.at).min());
-    newest(&listed.states, time, |id| id <= limit)
-        .ok_or_else(|| last_rewind.map_or_else(oldest, NoState::BaseIsGone))
+    let chosen = newest(&listed.states, time, |id| id <= limit);
+    if let Some(at) = last_rewind {
+        return chosen.ok_or(NoState::BaseIsGone(at));
+    }
+    chosen.or_else(|| before_update(listed, time)).ok_or_else(|| {
+        let stored = listed.states.iter().filter_map(|state| state.at);
+        NoState::TooOld(stored.chain(listed.before_updates.iter().map(|it| it.at)).min())
+    })
+}
+
+/// The newest state from before an update that is not from after `time`.
+fn before_update(listed: &ExtendedStatesView, time: u64) -> Option<Chosen> {
+    let kept = listed.before_updates.iter().filter(|it| it.at <= time).max_by_key(|it| it.at)?;
+    Some(Chosen { id: parse(&kept.state)?, stored: None })
 }
 
 /// The newest of these states that is not from after `time`, if possible on the board that runs the service.
@@ -192,7 +203,8 @@ mod tests {
         assert_eq!(chosen(&listed, 8_999), Ok((2, 4)), "the standby has a newer one, by 10 s");
         assert_eq!(chosen(&listed, 4_000), Ok((2, 3)));
         assert_eq!(chosen(&listed, 2_000), Ok((2, 1)));
-        assert_eq!(chosen(&listed, 999), Err(NoState::TooOld(Some(1_000))));
+        assert_eq!(chosen(&listed, 999), Ok((0, 7)), "it is from before an update");
+        assert_eq!(chosen(&listed, 149), Err(NoState::TooOld(Some(150))));
     }
 
     #[test]
