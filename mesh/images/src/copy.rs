@@ -64,6 +64,9 @@ pub enum CopyError {
     /// The copy has only some files of the PostgreSQL database in this folder.
     #[error("{} has a PostgreSQL database, which a part of its files would corrupt: copy the whole folder", .0.display())]
     PartOfDatabase(PathBuf),
+    /// The copy is a sidecar of this database, without the database.
+    #[error("this file is a part of the database {}, and would corrupt it: copy the folder with both files", .0.display())]
+    SidecarAlone(PathBuf),
 }
 
 impl CopyError {

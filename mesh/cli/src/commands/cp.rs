@@ -2,6 +2,7 @@
 
 mod progress;
 
+use std::fs::File;
 use std::io::{self, BufReader, BufWriter, IsTerminal as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,7 @@ use hedgerow::net::remote::{CHUNK_BYTES_MAX, Channel, CopyDetails, Frame, servic
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_images::copy::{self, CopyError, Shape};
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::database;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
@@ -60,8 +62,48 @@ pub(crate) async fn cp(context: &Context, args: CpArgs) -> Outcome {
         Some((target, _)) => {
             stopping_writers(context, &target, async || copy_once(context, &args).await).await
         }
-        None => copy_once(context, &args).await,
+        None => {
+            let fetched = place_of_fetched(&args);
+            copy_once(context, &args).await?;
+            match fetched.filter(|file| File::open(file).is_ok_and(database::is_sqlite)) {
+                Some(file) => fetch_sidecars(context, &args, &file).await,
+                None => Ok(()),
+            }
+        }
     }
+}
+
+/// The local path of a copy out of a service. Call it before the copy.
+fn place_of_fetched(args: &CpArgs) -> Option<PathBuf> {
+    let (_, path) = in_service(&args.source).filter(|_| args.destination != "-")?;
+    Some(place_of_copy(&args.destination, copy::name_of(path)))
+}
+
+/// Completes a fetched SQLite file, whose latest commits may be only in its WAL.
+async fn fetch_sidecars(context: &Context, args: &CpArgs, file: &Path) -> Outcome {
+    let Some((target, _)) = in_service(&args.source) else { return Ok(()) };
+    let mut details = CopyDetails::default();
+    find(context, &target, args.board.as_deref(), &mut details).await?;
+    // A WAL from a later moment could corrupt the copy.
+    if !details.is_stopped {
+        context.note(
+            "warning: the service runs, so this copy of its database may lack the latest commits, or be torn. \
+             Stop the service first, or use `export`",
+        );
+        return Ok(());
+    }
+
+    for suffix in ["-wal", "-journal"] {
+        let source = format!("{}{suffix}", args.source);
+        let destination =
+            format!("{}{suffix}", std::path::absolute(file).map_err(pipe_error)?.display());
+        let sidecar = CpArgs { source, destination, board: args.board.clone(), ..*args };
+        match copy_once(context, &sidecar).await {
+            Err(failure) if failure.exit == Exit::NotFound => {}
+            fetched => fetched?,
+        }
+    }
+    Ok(())
 }
 
 async fn copy_once(context: &Context, args: &CpArgs) -> Outcome {

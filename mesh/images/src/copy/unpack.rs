@@ -60,7 +60,7 @@ pub fn unpack_saving(
 /// `is_data`, that is what is mounted in `root`. PostgreSQL is replaced only if the service `is_stopped`.
 ///
 /// # Errors
-/// As for [`unpack`], or [`CopyError::OpenForWriting`], or [`CopyError::PartOfDatabase`].
+/// As for [`unpack`], or [`CopyError::OpenForWriting`], [`CopyError::PartOfDatabase`], or [`CopyError::SidecarAlone`].
 pub fn unpack_into_data(
     root: &Folder,
     path: &str,
@@ -96,6 +96,9 @@ pub fn unpack_into_data(
         && let Some(data_folder) = postgres::data_folder_of(root, &copy.label)
     {
         return Err(CopyError::PartOfDatabase(data_folder.into()));
+    }
+    if matches!(shape, Shape::One(_)) && first.kind != EntryType::Directory {
+        copy.refuse_sidecar()?;
     }
 
     let copied = copy
@@ -305,6 +308,19 @@ impl Unpacker {
             return Err(ErrorKind::ExecutableFileBusy.into());
         }
         Ok(())
+    }
+
+    /// Fails if the only file of this copy would become the sidecar of a database that is there.
+    fn refuse_sidecar(&self) -> Result<(), CopyError> {
+        let is_database = |path: &&Path| {
+            self.folder.file(path).is_ok_and(|file| database::may_have_sidecars(path, file))
+        };
+        match database::of_sidecar(&self.top).filter(is_database) {
+            Some(database) if self.is_data(&self.folder) => {
+                Err(CopyError::SidecarAlone(self.label.join(database)))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn note_database_file(&mut self, path: &Path) -> Result<(), CopyError> {

@@ -122,3 +122,23 @@ fn an_edit_conflicts_with_commits_that_are_only_in_the_wal() {
     run(&[]).json();
     assert_eq!(shop.rows(), "7 ok");
 }
+
+#[test]
+fn a_wal_leaves_a_service_with_its_database_and_enters_none_without_it() {
+    let Some(shop) = Shop::new() else { return };
+    let board = &shop.shells.boards[0];
+    let original = shop.original.to_str().unwrap();
+    let fetch = || board.text(&["cp", "shop:/config/app.db", original]);
+    shop.insert(20);
+    assert!(fetch().err.contains("may lack the latest commits"));
+
+    shop.shells.stop("shop");
+    assert_eq!(fetch().code, Some(0));
+    let wal = format!("{original}-wal");
+    let refused = board.text(&["cp", &wal, "shop:/config"]);
+    assert!(refused.code == Some(1) && refused.err.contains("would corrupt it"), "{refused:?}");
+
+    shop.edit("insert into t values (2)");
+    shop.shells.try_run("shop", &APP, &[]).json();
+    assert_eq!(shop.rows(), "22 ok");
+}
