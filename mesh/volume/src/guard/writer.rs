@@ -181,16 +181,19 @@ impl Guard {
     pub fn before_removal(&mut self, parent: impl AsFd, name: &[u8], inode: u64) -> bool {
         // Changes of names reach the disk in order, so the link needs no sync.
         let has_old_bytes = self.is_on && self.old_sizes.remove(&inode) != Some(0);
-        let is_linked = has_old_bytes
-            && free_bytes(&self.folder) >= SERVICE_BYTES
+        let has_space = has_old_bytes && free_bytes(&self.folder) >= SERVICE_BYTES;
+        let is_linked = has_space
             && rustix::fs::linkat(parent, name, CWD, link(&self.folder, inode), AtFlags::empty())
                 .is_ok();
 
         if is_linked {
             self.takes_space = true;
             self.growth_bytes += evict::disk_bytes(&link(&self.folder, inode)).cast_signed();
-        } else if has_old_bytes {
-            self.refuse_in_trial();
+        } else if has_old_bytes && !self.refuse_in_trial() && !has_space {
+            // The disk is no longer full when the volume finds the lost states. Without the mark, it would blame damage.
+            if evict::is_marked(&self.folder).is_ok_and(|is_marked| !is_marked) {
+                let _ = evict::set_mark(&self.folder, true);
+            }
         }
         is_linked
     }
