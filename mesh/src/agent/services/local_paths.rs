@@ -69,6 +69,8 @@ pub(in crate::agent) enum Storage {
     Network,
     /// The folder that the active has locked. Boards on one computer, such as containers, can have that.
     SameFolder,
+    /// Files of that board alone, such as those that the service has written there before a move.
+    OwnFiles,
     /// Anything else.
     #[serde(other)]
     Own,
@@ -81,9 +83,10 @@ struct Candidate {
     paths: BTreeSet<String>,
 }
 
-/// A local path with data on this board.
+/// A local path on this board.
 struct Used {
     path: String,
+    has_data: bool,
     is_on_network: bool,
     /// The folder, with a lock that the standby looks for.
     _locked: Option<File>,
@@ -133,12 +136,14 @@ impl Client {
         }
 
         let answer = self.ask_about_paths(*standby, instance).await.unwrap_or_default();
-        for Used { path, is_on_network, .. } in used {
+        for Used { path, has_data, is_on_network, .. } in used {
             match answer.get(&path) {
                 Some(Storage::SameFolder) => drop(proofs.insert((*standby, path))),
                 // A standby of release 0.4.0 does not answer, and most likely has the share.
                 Some(Storage::Network) | None if is_on_network => {}
-                _ => unshared.push(path),
+                Some(Storage::OwnFiles) => unshared.push(path),
+                _ if has_data => unshared.push(path),
+                _ => {}
             }
         }
         unshared
@@ -184,7 +189,7 @@ impl UnsharedPaths {
     pub(super) fn remark(&self, instance: &str) -> Option<Remark> {
         let paths = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(instance)?.clone();
         let text = format!(
-            "unprotected: its standby lacks the files in the local path {}. To copy them, `run` it with `--state PATH`. \
+            "unprotected: its two boards do not share the files in the local path {}, so a move leaves them behind. To copy them, `run` it with `--state PATH`. \
              Or mount a network share there on both boards. If it only reads them, add `:ro`. If each board may \
              have its own, create {MARKER} there",
             paths.join(", ")
@@ -194,23 +199,15 @@ impl UnsharedPaths {
 }
 
 impl Used {
-    /// None: the path has no data that a takeover would miss. Blocks.
+    /// None: the path is missing, or each board may have its own content there. Blocks.
     fn open(path: String) -> Option<Self> {
-        let real = fs::canonicalize(&path).ok()?;
-        let has_data = if real.is_dir() {
-            fs::read_dir(&real).ok()?.any(|entry| entry.is_ok_and(|it| is_data(&it)))
-        } else {
-            real.is_file()
-        };
-        let folder = folder_of(&real);
-        if !has_data || folder.join(MARKER).exists() {
-            return None;
-        }
+        let real = fs::canonicalize(&path).ok().filter(|real| !has_marker(real))?;
+        let (folder, has_data) = (folder_of(&real), has_data(&real));
 
         // No program can have a write lock on a folder, so this lock disturbs none.
         let is_locked = |it: &File| fcntl_lock(it, FlockOperation::NonBlockingLockShared).is_ok();
         let locked = File::open(folder).ok().filter(is_locked);
-        Some(Self { path, is_on_network: is_on_network(&real), _locked: locked })
+        Some(Self { path, has_data, is_on_network: is_on_network(&real), _locked: locked })
     }
 }
 
@@ -225,8 +222,25 @@ impl Storage {
         let wanted = Flock::from(FlockType::WriteLock);
         let lock =
             File::open(folder_of(&real)).ok().and_then(|it| fcntl_getlk(it, &wanted).ok()?);
-        if lock.is_some() { Self::SameFolder } else { Self::Own }
+        if lock.is_some() {
+            Self::SameFolder
+        } else if has_data(&real) && !has_marker(&real) {
+            Self::OwnFiles
+        } else {
+            Self::Own
+        }
     }
+}
+
+fn has_data(real: &Path) -> bool {
+    match fs::read_dir(real) {
+        Ok(mut entries) => entries.any(|entry| entry.is_ok_and(|it| is_data(&it))),
+        Err(_) => real.is_file(),
+    }
+}
+
+fn has_marker(real: &Path) -> bool {
+    folder_of(real).join(MARKER).exists()
 }
 
 /// Sockets and the empty `lost+found` of a new disk do not count.

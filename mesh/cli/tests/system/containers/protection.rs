@@ -32,6 +32,13 @@ fn files_in_a_local_path_are_protected_only_if_the_standby_has_them() {
     let service = shells.service("gallery").to_string();
     assert!(service.contains("some of its data is not in its state folder"), "{service}");
 
+    // The new board has an empty folder, but the only copy of the photo is still on the other one.
+    let from = shells.service("gallery")["active"].clone();
+    shells.boards[0].json(&["failover", "gallery"]);
+    shells.until("gallery", "it has moved", |it| it["active"] != from && it["state"] == "running");
+    assert_eq!(shells.inside("one", "busybox ls /pictures"), "");
+    until("status names the folder again", || problem(&shells, "local-data").is_some());
+
     shells.inside("one", "touch /pictures/.hedgerow-local");
     shells.until("gallery", "the marker counts", |it| it["ready"] == true);
 }
