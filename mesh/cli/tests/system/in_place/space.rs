@@ -89,6 +89,26 @@ fn the_space_of_older_states_is_free_for_their_service_and_for_its_neighbour() {
 }
 
 #[test]
+fn a_removal_on_a_full_disk_does_not_pass_for_damage() {
+    let Some(disk) = SmallDisk::ext4(160) else { return };
+    let boards = [Board::new(HEDGEROW), disk.board(HEDGEROW), Board::new(HEDGEROW)];
+    let Some(cluster) = Cluster::of(boards, DEFAULT) else { return };
+    cluster.boards[0].json(&["run", &file(&cluster.boards[0], &on_small_disk("notes"))]);
+    write(&cluster, 1, "head -c 50M /dev/urandom > clip; sync clip");
+    cluster.boards[0].json(&["checkpoint", "notes"]);
+    until_in_place(&cluster.boards[1], "notes");
+
+    let home = &cluster.boards[1].home;
+    fs::write(home.join("filler"), vec![1; free_bytes(home) as usize - (3 << 20)]).unwrap();
+    write(&cluster, 1, "rm clip; sync .");
+    let problems = || cluster.boards[1].status().unwrap()["problems"].to_string();
+    until_within("the loss is reported", 3 * TIMEOUT, || {
+        problems().contains("has lost checkpoint")
+    });
+    assert!(!problems().contains("Another program"), "{}", problems());
+}
+
+#[test]
 fn a_stopped_service_and_its_copy_give_their_older_states_to_an_active_and_a_standby() {
     let [Some(one), Some(two)] = [(); 2].map(|()| SmallDisk::ext4(140)) else { return };
     let boards = [Board::new(HEDGEROW), one.board(HEDGEROW), two.board(HEDGEROW)];
