@@ -40,8 +40,10 @@ impl Orders {
         }
         let started = self.run(run).await;
         if matches!(started, Ok(_) | Err(Error::NotRunning { .. } | Error::Reverted { .. })) {
-            for kind in [EMPTIED, DOWNLOADS] {
-                let _ = fs::remove_file(self.record_path(service, kind));
+            let _ = fs::remove_file(self.record_path(service, EMPTIED));
+            // A stopped container has not got its download yet. After a failed trial, no download may return unasked.
+            if run.stopped.is_empty() || matches!(started, Err(Error::Reverted { .. })) {
+                self.forget_downloads(service);
             }
         }
         started
@@ -192,7 +194,9 @@ pub(super) async fn apply(
             !run.stopped.contains(&container.name) || run.one_off.as_ref() == Some(&container.name);
         let image = &mut container.image;
         let is_local = is_path(&image.name) || current.written.local_images.contains(&image.name);
-        let same = present.containers.iter().find(|it| it.image.name == image.name);
+        // Two containers with one tag may have different images, so its own earlier image comes first.
+        let with_tag = present.containers.iter().filter(|it| it.image.name == image.name);
+        let same = with_tag.min_by_key(|it| it.name != container.name);
         let Some(same) = same.filter(|_| !is_local && run.kept_images.contains(&image.name)) else {
             continue;
         };
