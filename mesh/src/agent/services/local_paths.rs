@@ -259,8 +259,11 @@ fn is_on_network(real: &Path) -> bool {
 
 /// Whether the files at this path are useless on another board.
 fn is_about_the_board(path: &Path) -> bool {
-    // A volume of Docker and a removable disk lie in system paths, but have data.
-    let has_data = path.ends_with("_data") || path.starts_with("/run/media");
+    // A volume of Docker, a removable disk and an application lie in system paths, but have data.
+    let in_sources = path.strip_prefix("/usr/src").ok().and_then(Path::to_str).unwrap_or_default();
+    let is_application = !in_sources.is_empty() && !in_sources.starts_with("linux");
+    let has_data =
+        path.iter().any(|name| name == "_data") || path.starts_with("/run/media") || is_application;
     path.starts_with("/var/cache") || is_system_path(path) && !has_data
 }
 
@@ -297,11 +300,12 @@ mod tests {
 
     #[test]
     fn the_usual_system_mounts_are_no_data() {
-        for path in ["/", "/lib/modules", "/etc/machine-id", "/var/lib/docker/volumes", "/var/log"]
+        for path in ["/", "/lib/modules", "/etc/machine-id", "/var/lib/docker/volumes", "/usr/src"]
         {
             assert!(is_about_the_board(Path::new(path)), "{path}");
         }
-        for path in ["/mnt/media", "/etc/app", "/run/media/usb", "/var/lib/docker/volumes/db/_data"]
+        for path in
+            ["/mnt/media", "/usr/src/app", "/run/media/usb", "/var/lib/docker/volumes/db/_data/pg"]
         {
             assert!(!is_about_the_board(Path::new(path)), "{path}");
         }
