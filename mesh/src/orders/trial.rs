@@ -179,6 +179,13 @@ async fn await_result(
                     Err(Error::Reverted { name, why: why.to_string() })
                 }
                 _ if was_tried && it.spec.is_some_and(|runs| runs != version) => break,
+                // A board of release 0.4.0 continues with the old version, but reports no trial.
+                _ if it.current
+                    && it.epoch > before.epoch
+                    && it.spec.is_some_and(|runs| runs != version && Some(runs) == before.spec) =>
+                {
+                    Err(Error::Reverted { name, why: "another board has taken over".to_owned() })
+                }
                 _ if is_stuck => {
                     let message = format!(
                         "the trial of {name} has no result yet: `{} ps` shows its state",

@@ -41,8 +41,9 @@ impl OpenTrial {
     /// Whether neither the table nor the active has shown that the new version has data of its own.
     fn is_open(&self, row: &Row, directory: &Directory) -> bool {
         let has_served = directory.serving(&self.instance).is_some_and(|it| {
+            // The version may have ended since. A failed trial counts as one until its rollback.
             let is_on_trial = it.later.update == Some(Update::OnTrial);
-            (it.epoch, it.spec) == (self.epoch, self.tried) && it.runs && !is_on_trial
+            (it.epoch, it.spec) == (self.epoch, self.tried) && !is_on_trial
         });
         self.is_about(row) && !has_served
     }
@@ -76,6 +77,13 @@ impl Table {
         self.trial_of(row).is_some_and(|it| it.was_interrupted_by(row))
     }
 
+    /// The order that has passed its trial after all, if the epoch of `row` would start from one of its states. The next
+    /// active can receive such a state after it has asked to take over.
+    pub(crate) fn order_after_trial(&self, row: &Row, start: CheckpointId) -> Option<SpecHash> {
+        let trial = self.trial_of(row).filter(|it| it.was_interrupted_by(row))?;
+        (!trial.shares_epoch && start.epoch == trial.epoch).then_some(trial.tried)
+    }
+
     /// The order that a takeover of this row may need, beside the one that the row names.
     pub(crate) fn fallback_order(&self, row: &Row) -> Option<SpecHash> {
         self.trial_of(row).filter(|it| it.is_about(row)).map(|it| it.old)
@@ -99,6 +107,10 @@ impl Table {
         let Some(row) = self.row(&instance).filter(|row| asks_for_trial(before, row, specs)) else {
             return;
         };
+        // A planned move has returned to the old order, which needs no trial.
+        if self.has_interrupted_trial(row) {
+            return;
+        }
         let is_in_place = row.epoch == before.epoch;
         let has_run =
             directory.serving(&instance).is_some_and(|it| it.epoch == row.epoch && it.runs);
@@ -194,6 +206,16 @@ mod tests {
         assert_eq!(table.order_before_trial(&row, captured, &directory), Some(OLD));
         let begun = Row { base: captured, ..row };
         assert_eq!(table.order_before_trial(&begun, captured, &directory), None);
+    }
+
+    #[test]
+    fn a_state_of_the_new_version_that_arrives_late_brings_its_order_back() {
+        let (table, row) = table_with_trial(false);
+        let next = Row { epoch: Epoch(4), previous: row.epoch, spec: OLD, ..row.clone() };
+        let captured = CheckpointId { epoch: row.epoch, seq: 1 };
+        assert_eq!(table.order_after_trial(&next, row.base), None);
+        assert_eq!(table.order_after_trial(&next, captured), Some(row.spec));
+        assert_eq!(table_with_trial(true).0.order_after_trial(&next, captured), None);
     }
 
     #[test]

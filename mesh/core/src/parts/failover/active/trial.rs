@@ -148,6 +148,16 @@ impl Assignment {
         };
     }
 
+    /// The order that the master has given up too early: this board would start the old version on its data.
+    pub(in crate::parts::failover) fn passed_order(
+        &self,
+        ctx: &CallContext<'_>,
+    ) -> Option<SpecHash> {
+        let is_unstarted_revert = matches!(self.trial, Trial::Reverted(_)) && self.is_unused();
+        let newest = ctx.directory.newest().filter(|_| is_unstarted_revert)?;
+        newest.table.order_after_trial(&self.row, ctx.holdings.start_of(&self.row)?)
+    }
+
     /// The row is about to get another order. A trial that has begun fails, so that this order finds no half-finished
     /// migration in the state.
     fn replace_trial(&mut self, ctx: &mut CallContext<'_>, order: SpecHash) {
@@ -224,6 +234,7 @@ impl Failover {
             }
         }
         !matches!(it.trial, Trial::None | Trial::Open(_) | Trial::Reverted(_))
+            || it.passed_order(ctx).is_some()
     }
 
     /// A record of the trial with this epoch is durable.
@@ -325,6 +336,12 @@ pub(in crate::parts::failover) fn revert(
     let spec = ctx.specs.get(&old).filter(|spec| spec.name == row.service)?;
     if old != row.spec && is_in_place(ctx, &row.spec) {
         // Only the active knows whether the new version has touched the folder. If so, it repeats its claim.
+        return Some(row.with_order(old));
+    }
+    let of_trial = CheckpointId { epoch: row.previous, seq: 0 };
+    if ctx.directory.newest().and_then(|it| it.table.order_after_trial(row, of_trial)) == Some(old)
+    {
+        // The active has got a state of the version whose trial seemed to be open.
         return Some(row.with_order(old));
     }
     let ready = row.ready && spec.state.is_none();

@@ -164,7 +164,7 @@ impl Failover {
         // The silent board is most likely dead, and commits would wait for it. So a future standby is named at once.
         // Only the new active can make that board the standby. If the master did so here, the board could take over
         // from an active that never learnt of its epoch.
-        let able = row.able != Some(false) || row.lost || next.spec != row.spec;
+        let able = row.able != Some(false) || row.lost;
         let next_standby = match able {
             true => self.choose(ctx, snapshot, &next),
             // A standby that cannot start the service takes over only to pass it on. Without a third board,

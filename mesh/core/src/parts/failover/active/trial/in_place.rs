@@ -64,7 +64,7 @@ impl Assignment {
             Trial::Withdrawn(old) if ctx.members.below(WIRE_TRIES_IN_PLACE).next().is_none() => {
                 Some(Claimed::Revert(old))
             }
-            _ => None,
+            _ => self.passed_order(ctx).map(Claimed::Revert),
         }
     }
 }
