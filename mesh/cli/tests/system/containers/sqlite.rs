@@ -130,13 +130,13 @@ fn a_wal_leaves_a_service_with_its_database_and_enters_none_without_it() {
     let original = shop.original.to_str().unwrap();
     let fetch = || board.text(&["cp", "shop:/config/app.db", original]);
     shop.insert(20);
-    assert!(fetch().err.contains("may lack the latest commits"));
+    assert!(fetch().err.contains("warning: the service runs"));
 
     shop.shells.stop("shop");
     assert_eq!(fetch().code, Some(0));
     let wal = format!("{original}-wal");
     let refused = board.text(&["cp", &wal, "shop:/config"]);
-    assert!(refused.code == Some(1) && refused.err.contains("would corrupt it"), "{refused:?}");
+    assert!(refused.code == Some(1) && refused.err.contains("corrupt"), "{refused:?}");
 
     shop.edit("insert into t values (2)");
     shop.shells.try_run("shop", &APP, &[]).json();

@@ -89,7 +89,8 @@ fn damage_in_a_growing_file_is_repaired_after_a_blackout() {
     cluster.up(standby);
     assert_eq!(protected(&cluster), (active, standby));
 
-    write(&cluster, active, "until cmp data twin; do sleep 1; done");
+    // The reports of before the blackout last until the service has started. Only a whole path finds its new mount.
+    write(&cluster, active, "until cmp $PWD/data $PWD/twin; do sleep 1; done");
     assert!(exported(&cluster.boards[0], &["--at", &at]) == old);
     let problems = cluster.boards[active].status().unwrap()["problems"].to_string();
     assert!(!problems.contains("checksums"), "{problems}");
