@@ -76,7 +76,7 @@ pub(crate) async fn failover(
     };
     let moved = Moved { done: "moved".to_owned(), object: name.to_string(), to };
     let sentence = format!(
-        "{name} has moved to {} with all that it had written to its volumes or its state folder{}.",
+        "{name} has moved to {}. Apart from local paths, it has all that it had written to its files{}.",
         moved.to.as_deref().unwrap_or("its standby"),
         context.hint("; `{}` shows its new standby", "ps")
     );
