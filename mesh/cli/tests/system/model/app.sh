@@ -107,9 +107,16 @@ make_room() {
   for name in "$@"; do [ -e "$photos/$name" ] || describe_photo "$name"; done
 }
 
-# Writes as much as the free space promises, apart from a margin for the log and for the other service.
+# Writes as much as the free space promises, apart from a margin. It asks again before each piece, because the log and
+# the copies of other services take space meanwhile.
 use_free_space() {
-  write_random /v/data/scratch bs=64k count=$((($(free_kib) - 12288) / 64)) conv=fsync 2>&1 || echo failed
+  : >/v/data/scratch
+  piece=0
+  while [ "$(free_kib)" -gt $((12288 + 2048)) ]; do
+    write_random /v/data/scratch bs=2M seek=$piece count=1 conv=notrunc 2>&1 || { echo failed && break; }
+    piece=$((piece + 1))
+  done
+  sync /v/data/scratch
   rm /v/data/scratch
   sync /v/data
 }
