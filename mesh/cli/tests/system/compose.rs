@@ -343,6 +343,22 @@ fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
 }
 
 #[test]
+fn a_tag_that_has_left_its_registry_blocks_no_other_image() {
+    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
+    let [db, web] = ["db", "web"].map(|name| format!("127.0.0.1:5000/{name}:1"));
+    [&db, &web].iter().for_each(|tag| shop.push_as(tag, "VERSION=1"));
+    fs::write(shop.folder.join("compose.yaml"), with_images(&db, &web)).unwrap();
+    shop.ok("compose up -d");
+    shop.ok("pull --schedule '0 4 29 2 *'");
+
+    let top = shop.home.dir.path().display();
+    shop.home.lan.shell(0, &format!("rm -r $(find {top} -path '*/repositories/db' -prune)"));
+    shop.push_as(&web, "VERSION=2");
+    shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");
+    assert_eq!(shop.ok("compose exec web sh -c 'echo $VERSION'"), "2\n");
+}
+
+#[test]
 fn another_tag_gets_a_trial() {
     let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
     let (file, bad) = (shop.folder.join("compose.yaml"), "127.0.0.1:5000/mosquitto:3");

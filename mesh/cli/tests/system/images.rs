@@ -194,12 +194,18 @@ fn docker_builds_the_project_of_the_current_folder() {
         fs::write(folder.join("app/note"), "two").unwrap();
     }
     assert!(images[0] == images[1] && images[1] != images[2], "only `--build` builds again");
+
+    // A build whose program does not start fails its trial.
+    fs::write(folder.join("app/busybox"), "no program").unwrap();
+    finish(command(&["--build", "--keep", "volumes"])).failure(1, "reverted");
+    fs::copy(BUSYBOX, folder.join("app/busybox")).unwrap();
+
     let broken = command(&["-f", "compose.yaml", "-f", "broken.yaml", "--build"]);
     let message = finish(broken).failure(1, "image");
     assert!(message.contains("failed to reach build target missing"), "{message}");
     boards[0].json(&["rm", "hello"]);
 
-    let ran = finish(command(&["-f", "compose.yaml", "-f", "all.yaml"])).json();
+    let ran = finish(command(&["-f", "compose.yaml", "-f", "all.yaml", "--build"])).json();
     assert_eq!((&ran["instance"], &ran["state"]), (&"all".into(), &"running".into()), "{ran}");
     assert!(boards[0].text(&["rm", "all"]).out.contains("stops on every board"));
 }
