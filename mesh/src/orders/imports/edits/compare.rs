@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_images::Packed;
 use hedgerow_sys::beneath::Status;
+use hedgerow_sys::database::of_sidecar;
 
 use super::super::listing::Tree;
 use super::rights::{Changed, Judge};
@@ -48,6 +49,8 @@ pub(super) struct Compared {
 struct Versions {
     sent: Cursor,
     fetched: Option<(u64, Cursor)>,
+    /// The files so far that `cp` has brought, and that are still there.
+    copies: BTreeSet<PathBuf>,
 }
 
 struct Cursor(Peekable<Entries>);
@@ -65,7 +68,12 @@ impl Versions {
         if let Some((shown_at, fetched)) = &mut self.fetched {
             let entry = fetched.take(name).unwrap_or_else(|| Entry::missing(name));
             // The user may have copied a file only to read it. Removing that copy is no edit.
-            let is_dropped_copy = entry.sent_at > 0 && !exists;
+            // But SQLite removes a WAL when it has moved the commits into the copy of the database.
+            let is_merged = of_sidecar(name).is_some_and(|database| self.copies.contains(database));
+            let is_dropped_copy = entry.sent_at > 0 && !exists && !is_merged;
+            if entry.sent_at > 0 && exists {
+                self.copies.insert(name.to_owned());
+            }
             let is_newer = known[0].sent_at < entry.sent_at.max(*shown_at);
             known.extend((is_newer && !is_dropped_copy).then_some(entry));
         }
@@ -94,7 +102,8 @@ pub(super) fn compare(tree: &Tree, base: Base, now: u64) -> io::Result<Compared>
     let top = tree.top()?;
     let mut walk = tree.walk(&top)?.peekable();
     let fetched = base.fetched.map(|(at, entries)| (at, Cursor(entries.peekable())));
-    let mut versions = Versions { sent: Cursor(base.sent.peekable()), fetched };
+    let mut versions =
+        Versions { sent: Cursor(base.sent.peekable()), fetched, copies: BTreeSet::new() };
     let (mut changes, mut unchanged) = (Vec::new(), Lines::new(tempfile::tempfile()?)?);
     let (mut rights, mut unreadable, mut has_files) = (Changed::new()?, None::<PathBuf>, false);
 
