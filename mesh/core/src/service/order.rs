@@ -580,6 +580,11 @@ impl Serving {
     pub fn age(&self) -> (Epoch, Incarnation, u64) {
         (self.epoch, self.life, self.stamp)
     }
+
+    /// Whether the instance runs, or may run by now: its board has restarted, and has reported no end since.
+    pub(crate) fn may_run(&self) -> bool {
+        self.runs || self.why.is_empty()
+    }
 }
 
 impl Signable for Serving {

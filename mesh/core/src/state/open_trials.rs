@@ -5,7 +5,8 @@
 //! the old order (rule `takeover-ends-trial`).
 //!
 //! An entry may be outdated, because an older master keeps the list without changing it. So an entry alone never
-//! decides: the state with which the next board starts must show that the new version has not written to it.
+//! decides: the state with which the next board starts must show that the new version has not written to it. A service
+//! without state has no such evidence. For it, the last report of the active decides.
 
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +114,7 @@ impl Table {
         }
         let is_in_place = row.epoch == before.epoch;
         let has_run =
-            directory.serving(&instance).is_some_and(|it| it.epoch == row.epoch && it.runs);
+            directory.serving(&instance).is_some_and(|it| it.epoch == row.epoch && it.may_run());
 
         // An order that replaces an untried one has the same way back.
         let replaced = self.trial_of(before).filter(|it| it.is_open(before, directory));

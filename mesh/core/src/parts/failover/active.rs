@@ -329,6 +329,7 @@ impl Failover {
             self.start_if_allowed(ctx, &instance);
             self.hand_over(ctx, &instance);
             self.announce_adopted(ctx, &instance);
+            self.withdraw_outdated_report(ctx, &instance);
             self.make_claim(ctx, snapshot, &instance);
         }
     }

@@ -215,7 +215,7 @@ pub(super) fn who_prepares(ctx: &CallContext<'_>, order: &Order, change: &Change
     let board = |old: &Row| {
         // The active may have started a moment ago, before its report is here.
         let may_run =
-            !old.retiring && ctx.directory.serving(&old.instance()).is_none_or(|it| it.runs);
+            !old.retiring && ctx.directory.serving(&old.instance()).is_none_or(|it| it.may_run());
         let is_new = ctx.specs.get(&old.spec).is_none_or(|known| !known.is_same_version(spec));
         let stays = old.ordinal < spec.later.placement.instances();
         let board = if is_trial { old.standby? } else { old.active };

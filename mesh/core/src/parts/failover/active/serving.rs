@@ -26,6 +26,8 @@ use crate::wire::failover::Drilled;
 const DRILLS_APART_MIN: Duration = Duration::from_secs(5);
 /// An agent has found its own addresses this long after its start.
 const ADDRESSES_KNOWN_AFTER: Duration = Duration::from_secs(1);
+/// An agent has found the services that outlived its predecessor this long after its start.
+const ADOPTED_AFTER: Duration = Duration::from_secs(3);
 /// The fault that is announced for a stalled standby.
 const STANDBY_STALLS: &str =
     "its standby makes no progress. Check the disk and the network of the standby";
@@ -83,6 +85,36 @@ impl Failover {
         {
             self.announce_serving(ctx, instance, &ports);
         }
+    }
+
+    /// Withdraws a report from before a power cut. Otherwise all members would show the instance as running, and send
+    /// clients here, until it has started again.
+    pub(super) fn withdraw_outdated_report(&mut self, ctx: &CallContext<'_>, instance: &Instance) {
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        let Some(reported) = ctx.directory.serving(instance) else { return };
+        let is_from_before_restart =
+            reported.node == ctx.me.id() && !ctx.me.is_of_this_life(reported.life);
+        let is_down = match assignment.run {
+            Run::Starting => true,
+            Run::Idle => ctx.now.since(assignment.workload.runs_since) >= ADOPTED_AFTER,
+            Run::Running | Run::Stopping | Run::Waiting(_) => false,
+        };
+        if !(reported.runs && is_from_before_restart && is_down) || assignment.is_prepared_job() {
+            return;
+        }
+
+        // The other fields describe the service, and a takeover still needs them.
+        let mut serving = Serving {
+            life: ctx.me.record().incarnation,
+            // A start that is announced in the same moment must win.
+            stamp: ctx.now.0.saturating_sub(1),
+            runs: false,
+            why: Text::default(),
+            endpoints: List::new(),
+            ..reported.clone()
+        };
+        serving.later.fsync = assignment.fsync_status();
+        self.publish_serving(ctx, &serving);
     }
 
     /// Announces why the state of a local instance is not copied. An empty reason clears the fault.

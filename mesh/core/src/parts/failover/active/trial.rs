@@ -315,7 +315,7 @@ pub(in crate::parts::failover) fn needs_move(
         return false;
     };
     let Some(old) = newest.table.row(instance) else { return false };
-    let runs = !old.retiring && ctx.directory.serving(instance).is_some_and(|it| it.runs);
+    let runs = !old.retiring && ctx.directory.serving(instance).is_some_and(|it| it.may_run());
     let is_new = old.spec != new.spec && !newest.table.orders.contains(&order_id(order));
     // An order that also replaces the data begins an epoch by itself.
     is_new

@@ -95,3 +95,43 @@ fn a_row_that_is_older_than_the_remembered_one_changes_nothing() {
     assert_eq!(stops(&effects), [true]);
     assert!(bench.failover.assignments.is_empty());
 }
+
+#[test]
+fn a_report_from_before_a_power_cut_is_withdrawn_unless_the_service_is_found() {
+    use crate::base::id::Incarnation;
+    use crate::base::signed::Signed;
+    use crate::service::order::Serving;
+
+    let reports_at = |ms, is_found: bool| {
+        let (mut bench, row) = assigned(false, |_| ());
+        let old = Serving {
+            instance: kv(),
+            epoch: row.epoch,
+            life: Incarnation(0),
+            stamp: 1,
+            node: bench.me,
+            runs: true,
+            spec: row.spec,
+            why: Text::default(),
+            endpoints: List::new(),
+            later: Default::default(),
+        };
+        let signed = Signed::seal(&old, bench.test_board.me.keypair()).unwrap();
+        assert!(bench.test_board.directory.put_serving(old, signed));
+        if is_found {
+            let found = Found { epoch: row.epoch, spec: None, ports: Default::default() };
+            bench.report(10, Report::Found(found));
+        }
+
+        bench.claims(ms);
+        let notices = bench.failover.take_notices();
+        notices.iter().rev().find_map(|notice| match notice {
+            Notice::Serving(signed) => Some(signed.peek().unwrap().runs),
+            _ => None,
+        })
+    };
+
+    assert_eq!(reports_at(1_000, false), None, "the runtime may still find it");
+    assert_eq!(reports_at(3_000, false), Some(false));
+    assert_eq!(reports_at(3_000, true), Some(true));
+}
