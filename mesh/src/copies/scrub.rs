@@ -25,6 +25,7 @@ pub(super) const SLICE_BYTES: u64 = 1 << 20;
 const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
 const UNREPAIRED_MAX: usize = 1024;
+const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
 
 type Result<T> = std::result::Result<T, StoreWorkerError>;
 
@@ -97,6 +98,8 @@ pub(crate) struct Note {
     suspects: Vec<(u64, u64)>,
     /// Says which damaged file the service has got. It lasts as long as `found`.
     damage_in_use: Option<String>,
+    /// Whether a takeover has found its write log damaged. It lasts as long as `found`.
+    has_lost_writes: bool,
     /// The damage since the last pass that found none.
     found: Scrubbed,
     /// Whether some of it was found after `ended_at`.
@@ -135,6 +138,7 @@ impl Note {
             unrepaired,
             suspects: std::mem::take(&mut self.suspects),
             damage_in_use: self.damage_in_use.take().filter(|_| self.is_recent),
+            has_lost_writes: self.has_lost_writes && self.is_recent,
             ..Self::default()
         };
     }
@@ -198,6 +202,7 @@ impl Note {
             .damage_in_use
             .clone()
             .into_iter()
+            .chain(self.has_lost_writes.then(|| LOST_WRITES.to_owned()))
             .chain(found)
             .chain(waiting)
             .reduce(|a, b| format!("{a}; {b}"))?;
@@ -314,6 +319,15 @@ impl StoreWorker {
         tracing::error!(instance = %self.instance, "{text}");
         let noted =
             self.change_scrub_note(|it| (it.damage_in_use, it.is_recent) = (Some(text), true));
+        if let Err(error) = noted {
+            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
+        }
+    }
+
+    /// Tells the operator that damage in the received log has cost writes which this board had confirmed.
+    pub(super) fn record_lost_writes(&self) {
+        tracing::error!(instance = %self.instance, "{LOST_WRITES}: check the disk");
+        let noted = self.change_scrub_note(|it| (it.has_lost_writes, it.is_recent) = (true, true));
         if let Err(error) = noted {
             tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
         }

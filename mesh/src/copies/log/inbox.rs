@@ -111,7 +111,7 @@ impl Inboxes {
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
-            let Some(_guard) = own.lock_unless_closed(&lock) else { return };
+            let Some(mut confirmed) = own.lock_unless_closed(&lock) else { return };
             if let Err(error) = own.run(&folder) {
                 let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
@@ -120,6 +120,7 @@ impl Inboxes {
                 }
             }
             own.close();
+            *confirmed = own.receipt.borrow().synced.max(*confirmed);
         };
         std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
         self.sessions().insert(instance.clone(), session.clone());
@@ -205,7 +206,7 @@ impl Session {
     }
 
     /// On a stalled disk, an earlier session keeps the lock. The threads of later sessions must not pile up behind it.
-    fn lock_unless_closed<'a>(&self, lock: &'a Mutex<()>) -> Option<MutexGuard<'a, ()>> {
+    fn lock_unless_closed<'a, T>(&self, lock: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
         const STEP: Duration = Duration::from_millis(20);
         while !self.is_closed() {
             match lock.try_lock() {
@@ -342,15 +343,26 @@ pub(crate) fn replay(
     root: &Path,
     options: RestoreOptions,
 ) -> Result<(), LogError> {
-    let _guard = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let confirmed = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
     let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
-    report_replay(worker, &replayed);
+    report_replay(worker, &replayed, *confirmed);
     Ok(())
 }
 
-pub(crate) fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
+/// Tells the operator if a replay has ended early. `confirmed` is the end of the log that this agent has confirmed.
+pub(crate) fn report_replay(
+    worker: &StoreWorker,
+    replayed: &log::Replayed,
+    confirmed: Option<Position>,
+) {
     tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
-    if replayed.dropped_bytes > 0 {
+
+    // A power cut can tear only records that were never confirmed.
+    let end = replayed.end;
+    let lacks_confirmed = confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
+    if worker.replays_log && lacks_confirmed {
+        worker.record_lost_writes();
+    } else if replayed.dropped_bytes > 0 {
         tracing::warn!(
             "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
              Otherwise synced writes may be lost: check the disk",

@@ -89,7 +89,7 @@ fn damage_in_a_growing_file_is_repaired_after_a_blackout() {
     cluster.up(standby);
     assert_eq!(protected(&cluster), (active, standby));
 
-    // The reports of before the blackout last until the service has started. Only a whole path finds its new mount.
+    // The reports of before the blackout last for a moment. Only a whole path finds its new mount.
     write(&cluster, active, "until cmp $PWD/data $PWD/twin; do sleep 1; done");
     assert!(exported(&cluster.boards[0], &["--at", &at]) == old);
     let problems = cluster.boards[active].status().unwrap()["problems"].to_string();
@@ -147,25 +147,48 @@ fn damage_in_a_received_log_is_repaired_before_a_takeover_needs_it() {
     let (active, standby) = protected(&cluster);
     checkpoint(&cluster.boards[0]);
     write(&cluster, active, "echo acknowledged > word; sync word .");
-    let inbox = cluster.boards[standby].home.join("copies/notes.0/.log/inbox");
-    let find_word = || {
-        fs::read_dir(&inbox).unwrap().flatten().find_map(|segment| {
-            let bytes = fs::read(segment.path()).ok()?;
-            Some((segment.path(), bytes.windows(12).position(|it| it == b"acknowledged")?))
-        })
-    };
 
-    let (segment, offset) = find_word().unwrap();
-    flip_bit(&segment, offset as u64);
+    let (segment, offset) = find_in_log(&cluster, standby, b"acknowledged").unwrap();
+    flip_bit(&segment, offset);
     until("the active has sent the record again, although the service stays busy", || {
         write(&cluster, active, "date >> busy; sync busy");
-        find_word().is_some()
+        find_in_log(&cluster, standby, b"acknowledged").is_some()
     });
 
     assert_eq!(protected(&cluster), (active, standby));
     cluster.cut_power(active);
     until_runs_on(&cluster, standby);
     assert_eq!(fs::read(live_folder(&cluster, standby).join("word")).unwrap(), b"acknowledged\n");
+}
+
+#[test]
+fn damage_in_a_received_log_that_only_the_takeover_finds_is_reported() {
+    let Some(mut cluster) = with_notes(DEFAULT) else { return };
+    let (active, standby) = protected(&cluster);
+    checkpoint(&cluster.boards[0]);
+    write(&cluster, active, "echo acknowledged > word; sync word .");
+    let (segment, offset) = find_in_log(&cluster, standby, b"acknowledged").unwrap();
+
+    // The takeover waits for the lease of the active. Zeros look like the regular end of a log.
+    let segment = File::options().write(true).open(segment).unwrap();
+    cluster.cut_power(active);
+    segment.write_all_at(&vec![0; offset as usize + 4096], 0).unwrap();
+
+    until_runs_on(&cluster, standby);
+    until("status reports the loss", || {
+        let status = cluster.boards[standby].status().unwrap();
+        status["problems"].to_string().contains("lost its last synced writes")
+    });
+}
+
+/// The segment of a board's received log that has these bytes, and their offset.
+fn find_in_log(cluster: &Cluster, board: usize, wanted: &[u8]) -> Option<(PathBuf, u64)> {
+    let inbox = cluster.boards[board].home.join("copies/notes.0/.log/inbox");
+    fs::read_dir(inbox).unwrap().flatten().find_map(|segment| {
+        let bytes = fs::read(segment.path()).ok()?;
+        let offset = bytes.windows(wanted.len()).position(|it| it == wanted)?;
+        Some((segment.path(), offset as u64))
+    })
 }
 
 #[test]
