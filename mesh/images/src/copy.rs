@@ -65,7 +65,7 @@ pub enum CopyError {
     #[error("{} has a PostgreSQL database, which a part of its files would corrupt: copy the whole folder", .0.display())]
     PartOfDatabase(PathBuf),
     /// The copy is a sidecar of this database, without the database.
-    #[error("this file is a part of the database {}, and would corrupt it: copy the folder with both files", .0.display())]
+    #[error("a WAL or journal of the database {} was left out, because it would corrupt that database: copy both files together", .0.display())]
     SidecarAlone(PathBuf),
 }
 

@@ -99,8 +99,15 @@ async fn fetch_sidecars(context: &Context, args: &CpArgs, file: &Path) -> Outcom
             format!("{}{suffix}", std::path::absolute(file).map_err(pipe_error)?.display());
         let sidecar = CpArgs { source, destination, board: args.board.clone(), ..*args };
         match copy_once(context, &sidecar).await {
+            Ok(()) => {}
             Err(failure) if failure.exit == Exit::NotFound => {}
-            fetched => fetched?,
+            Err(failure) => {
+                let (file, why) = (file.display(), &failure.message);
+                let message = format!(
+                    "{file} is incomplete without its `{suffix}` file, so repeat the copy: {why}"
+                );
+                return Err(Failure { message, ..failure });
+            }
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The receiving end of `cp`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -16,7 +16,7 @@ use super::{CopyError, DEPTH_MAX, locate, overwritten, postgres};
 use crate::entries::{Entries, Entry};
 use crate::unpack::timestamps;
 
-/// The most files of one copy that have the name of a sidecar, or of the version of PostgreSQL.
+/// The most SQLite files, sidecars and `PG_VERSION` files in one copy.
 const DATABASE_FILES_MAX: usize = 1 << 16;
 
 /// What a stream holds.
@@ -90,6 +90,7 @@ pub fn unpack_into_data(
         is_stopped,
         database_files: BTreeSet::new(),
         staged: BTreeSet::new(),
+        waiting_sidecars: BTreeMap::new(),
         open: Vec::new(),
     };
     if copy.is_data(&copy.folder)
@@ -103,13 +104,16 @@ pub fn unpack_into_data(
 
     let copied = copy
         .entries(first, &mut entries)
+        .and_then(|()| copy.refuse_waiting_sidecars())
         .and_then(|()| copy.replace_staged(entries.has_end_mark()));
     for data_folder in &copy.staged {
         // The next copy removes what stays.
         let _ = copy.folder.remove_tree(data_folder.join(postgres::STAGING));
     }
+    for temporary in copy.waiting_sidecars.values() {
+        let _ = copy.folder.remove_file(temporary);
+    }
     copied?;
-
     // A folder may be writable, but not readable.
     if let (Some(_), Ok(folder)) = (&copy.saved, copy.folder.open_itself()) {
         rustix::fs::syncfs(folder).map_err(|why| CopyError::Io(copy.label, why.into()))?;
@@ -156,6 +160,11 @@ fn clean(name: &[u8]) -> Result<PathBuf, CopyError> {
     parts.collect()
 }
 
+fn temporary_name() -> OsString {
+    let random = data_encoding::HEXLOWER.encode(&hedgerow_sys::random_seed()[..8]);
+    format!(".hedgerow-cp-{random}").into()
+}
+
 fn device_of(folder: &Folder) -> Option<u64> {
     rustix::fs::fstat(folder).ok().map(|status| status.st_dev)
 }
@@ -173,10 +182,12 @@ struct Unpacker {
     /// The files on this device are no data.
     image_device: Option<u64>,
     is_stopped: bool,
-    /// The sidecars and the versions of PostgreSQL that this copy has written. They are no signs of an old database.
+    /// The SQLite files, sidecars and `PG_VERSION` files that this copy has written. They are no signs of an old database.
     database_files: BTreeSet<PathBuf>,
     /// The data folders of PostgreSQL for which this copy collects files.
     staged: BTreeSet<PathBuf>,
+    /// The sidecars whose database has not arrived yet, and their temporary paths.
+    waiting_sidecars: BTreeMap<PathBuf, PathBuf>,
     /// The ancestor folders of the last entry. Each gets its mode and time when its content is complete.
     open: Vec<(PathBuf, u32, (i64, u32))>,
 }
@@ -279,9 +290,15 @@ impl Unpacker {
             }
             (_, false) => {
                 self.check_writers(&folder, path).map_err(&failed)?;
-                self.note_database_file(path)?;
-                let new = (entry, self.original(entry)?, existing.is_some());
-                self.replace((&folder, name, path), new, content).map_err(&failed)
+                let original = self.original(entry)?;
+                if self.is_data(&folder) && self.belongs_to_old_database(path) {
+                    return self.hold_sidecar((&folder, path), (entry, original), content);
+                }
+
+                let new = (entry, original, existing.is_some());
+                self.replace((&folder, name, path), new, content).map_err(&failed)?;
+                self.note_database_file(&folder, path)?;
+                self.release_sidecars(path).map_err(&failed)
             }
         }
     }
@@ -292,7 +309,8 @@ impl Unpacker {
             return Ok(None);
         }
         let path = self.local_path(&entry.link)?;
-        Ok(self.stage(&path)?.or(Some(path)))
+        let waiting = self.waiting_sidecars.get(&path).cloned();
+        Ok(self.stage(&path)?.or(waiting).or(Some(path)))
     }
 
     fn is_data(&self, folder: &Folder) -> bool {
@@ -323,12 +341,63 @@ impl Unpacker {
         }
     }
 
-    fn note_database_file(&mut self, path: &Path) -> Result<(), CopyError> {
-        let is_sign = database::of_sidecar(path).is_some() || path.ends_with(postgres::VERSION);
+    /// Whether this is the path of a sidecar of an SQLite file that this copy has not written.
+    fn belongs_to_old_database(&self, path: &Path) -> bool {
+        database::of_sidecar(path).is_some_and(|database| {
+            !self.database_files.contains(database)
+                && self.folder.file(database).is_ok_and(database::is_sqlite)
+        })
+    }
+
+    /// Stores a sidecar under a temporary name until its database arrives. It would corrupt the old database.
+    fn hold_sidecar(
+        &mut self,
+        (folder, path): (&Folder, &Path),
+        (entry, original): (&Entry, Option<PathBuf>),
+        content: &mut impl Read,
+    ) -> Result<(), CopyError> {
+        let name = temporary_name();
+        let temporary = path.with_file_name(&name);
+        self.replace((folder, &name, &temporary), (entry, original, false), content)
+            .map_err(CopyError::at(&self.label.join(path)))?;
+
+        if let Some(repeated) = self.waiting_sidecars.insert(path.to_owned(), temporary) {
+            let _ = self.folder.remove_file(repeated);
+        }
+        self.check_database_files()
+    }
+
+    /// Fails if the stream has ended without the database of a sidecar.
+    fn refuse_waiting_sidecars(&self) -> Result<(), CopyError> {
+        match self.waiting_sidecars.keys().find_map(|sidecar| database::of_sidecar(sidecar)) {
+            Some(database) => Err(CopyError::SidecarAlone(self.label.join(database))),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives the waiting sidecars of a database their names. Call it when that database is in place.
+    fn release_sidecars(&mut self, database: &Path) -> io::Result<()> {
+        for sidecar in database::sidecars(database) {
+            if let Some(temporary) = self.waiting_sidecars.remove(&sidecar) {
+                self.folder.rename(temporary, &self.folder, &sidecar)?;
+                self.database_files.insert(sidecar);
+            }
+        }
+        Ok(())
+    }
+
+    fn note_database_file(&mut self, folder: &Folder, path: &Path) -> Result<(), CopyError> {
+        let is_sign = database::of_sidecar(path).is_some()
+            || path.ends_with(postgres::VERSION)
+            || self.is_data(folder) && self.folder.file(path).is_ok_and(database::is_sqlite);
         if is_sign {
             self.database_files.insert(path.to_owned());
         }
-        if self.database_files.len() > DATABASE_FILES_MAX {
+        self.check_database_files()
+    }
+
+    fn check_database_files(&self) -> Result<(), CopyError> {
+        if self.database_files.len() + self.waiting_sidecars.len() > DATABASE_FILES_MAX {
             let why = format!(
                 "it has more than {DATABASE_FILES_MAX} files of databases: copy it in parts"
             );
@@ -389,8 +458,7 @@ impl Unpacker {
         (entry, original, replaces): (&Entry, Option<PathBuf>, bool),
         content: &mut impl Read,
     ) -> io::Result<()> {
-        let random = data_encoding::HEXLOWER.encode(&hedgerow_sys::random_seed()[..8]);
-        let new = OsString::from(format!(".hedgerow-cp-{random}"));
+        let new = temporary_name();
         let made = match (entry.kind, original) {
             (_, Some(original)) => self.folder.hard_link(original, folder, &new),
             (EntryType::Symlink, _) => {

@@ -236,3 +236,33 @@ fn only_a_database_takes_the_files_with_the_names_of_its_sidecars_along() {
     }
     assert_eq!(fixture.names("dest"), ["backup", "backup-wal", "encrypted.db"]);
 }
+
+#[test]
+fn a_wal_in_a_folder_enters_a_service_only_with_its_database() {
+    let fixture = Fixture::new();
+    let read = |name| fs::read_to_string(fixture.path("dest").join(name)).unwrap();
+    let copy = |names: &[&str]| {
+        fs::write(fixture.path("dest/app.db"), "SQLite format 3\0 old").unwrap();
+        fs::write(fixture.path("dest/app.db-wal"), "old commits").unwrap();
+        let mut stream = tar::Builder::new(Vec::new());
+        for name in names {
+            stream.append_path_with_name(fixture.path("src").join(name), name).unwrap();
+        }
+        let stream = stream.into_inner().unwrap();
+        let saved = fs::File::create_new(fixture.path(&names.concat())).ok();
+        let shape = (Shape::Archive, false);
+        unpack_into_data(&fixture.root, "/dest", shape, &stream[..], saved, (true, true))
+    };
+    fs::write(fixture.path("src/app.db"), "SQLite format 3\0 new").unwrap();
+    fs::write(fixture.path("src/app.db-wal"), "new commits").unwrap();
+
+    assert!(matches!(copy(&["app.db-wal"]), Err(CopyError::SidecarAlone(_))));
+    assert_eq!(fixture.names("dest"), ["app.db", "app.db-wal"]);
+    assert_eq!(read("app.db-wal"), "old commits");
+
+    for names in [["app.db", "app.db-wal"], ["app.db-wal", "app.db"]] {
+        copy(&names).unwrap();
+        assert_eq!(fixture.names("dest"), ["app.db", "app.db-wal"]);
+        assert_eq!([read("app.db"), read("app.db-wal")], ["SQLite format 3\0 new", "new commits"]);
+    }
+}
