@@ -317,6 +317,10 @@ impl Disk {
     }
 
     /// Replaces the file by a new one, which is durable.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.action.is_none()
+    }
+
     fn put(&mut self, file: Vec<u8>) {
         (self.synced, self.snapshot_bytes, self.confirmed_bytes) =
             (file.len(), file.len() as u64, 0);

@@ -200,7 +200,7 @@ impl World {
     fn check_status(&self, it: &Subject<'_>, history: &mut History) -> Option<String> {
         let is_untrue = |board: &&Board| {
             it.is_silent
-                && self.hidden_fault(it.row) != Some(Sickness::Stalled)
+                && !self.is_beyond_sensors(it.row)
                 && !self.net.paused[usize::from(board.index)]
                 && status::says_all_is_well(board, self.now, &it.row.instance())
         };
@@ -211,6 +211,22 @@ impl World {
         let limit = UNTRUE_SECONDS_MAX + copy_seconds(it.service);
         let (board, seconds) = history.untrue_for.iter().find(|(_, seconds)| **seconds > limit)?;
         Some(format!("has written nothing for {seconds} s, but n{board} says that all is well"))
+    }
+
+    /// Whether only a sensor could tell that the service is stuck, and this run has turned the sensors off.
+    ///
+    /// A start waits for a write of the journal. In a real agent, the failure of that write is such a sensor.
+    fn is_beyond_sensors(&self, row: &Row) -> bool {
+        let start_waits = |board: &Board| {
+            !board.disk.is_idle() && !board.host.shims.contains_key(&row.instance())
+        };
+        match self.hidden_fault(row) {
+            Some(Sickness::Stalled) => true,
+            Some(Sickness::ReadOnly | Sickness::Errors) => {
+                self.running(&row.active).is_some_and(start_waits)
+            }
+            Some(Sickness::Full | Sickness::Slow) | None => false,
+        }
     }
 
     /// The unreported fault of the active's disk. Only its sensors make an active give way, and without them a service
