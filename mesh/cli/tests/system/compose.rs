@@ -321,17 +321,26 @@ fn what_would_differ_from_docker_is_refused_and_loses_nothing() {
     );
 }
 
-#[test]
-fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
-    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
-    let [db, web] = ["db", "web"].map(|name| format!("127.0.0.1:5000/{name}:1"));
-    [&db, &web].iter().for_each(|tag| shop.push_as(tag, "VERSION=1"));
-    fs::write(shop.folder.join("compose.yaml"), with_images(&db, &web)).unwrap();
+const DB_TAG: &str = "127.0.0.1:5000/db:1";
+const WEB_TAG: &str = "127.0.0.1:5000/web:1";
+
+/// A running project with two tags, which `start pull-shop` pulls.
+fn shop_with_scheduled_pull() -> Option<Project> {
+    let shop = Project::new(Home::with_one_board("wan")?);
+    shop.push_as(DB_TAG, "VERSION=1");
+    shop.push_as(WEB_TAG, "VERSION=1");
+    fs::write(shop.folder.join("compose.yaml"), with_images(DB_TAG, WEB_TAG)).unwrap();
     shop.ok("compose up -d");
     shop.ok("pull --schedule '0 4 29 2 *'");
+    Some(shop)
+}
 
-    shop.push_as(&db, "BAD=yes");
-    shop.push_as(&web, "VERSION=2");
+#[test]
+fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
+    let Some(shop) = shop_with_scheduled_pull() else { return };
+
+    shop.push_as(DB_TAG, "BAD=yes");
+    shop.push_as(WEB_TAG, "VERSION=2");
     shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");
     until("it runs again", || shop.running() == "db web");
     assert_eq!(shop.ok("compose exec web sh -c 'echo $VERSION; : > /mark'"), "2\n");
@@ -344,16 +353,11 @@ fn an_image_that_has_failed_does_not_return_and_blocks_no_other_one() {
 
 #[test]
 fn a_tag_that_has_left_its_registry_blocks_no_other_image() {
-    let Some(shop) = Home::with_one_board("wan").map(Project::new) else { return };
-    let [db, web] = ["db", "web"].map(|name| format!("127.0.0.1:5000/{name}:1"));
-    [&db, &web].iter().for_each(|tag| shop.push_as(tag, "VERSION=1"));
-    fs::write(shop.folder.join("compose.yaml"), with_images(&db, &web)).unwrap();
-    shop.ok("compose up -d");
-    shop.ok("pull --schedule '0 4 29 2 *'");
+    let Some(shop) = shop_with_scheduled_pull() else { return };
 
     let top = shop.home.dir.path().display();
     shop.home.lan.shell(0, &format!("rm -r $(find {top} -path '*/repositories/db' -prune)"));
-    shop.push_as(&web, "VERSION=2");
+    shop.push_as(WEB_TAG, "VERSION=2");
     shop.hedgerow("-o json start pull-shop").failure(1, "job-failed");
     assert_eq!(shop.ok("compose exec web sh -c 'echo $VERSION'"), "2\n");
 }
