@@ -190,7 +190,7 @@ impl Guard {
             self.takes_space = true;
             self.growth_bytes += evict::disk_bytes(&link(&self.folder, inode)).cast_signed();
         } else if has_old_bytes && !self.refuse_in_trial() && !has_space {
-            // The disk is no longer full when the volume finds the lost states. Without the mark, it would blame damage.
+            // The volume may find the lost states only after space was freed. The mark tells it that damage was not the cause.
             if evict::is_marked(&self.folder).is_ok_and(|is_marked| !is_marked) {
                 let _ = evict::set_mark(&self.folder, true);
             }
