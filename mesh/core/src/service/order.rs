@@ -581,7 +581,8 @@ impl Serving {
         (self.epoch, self.life, self.stamp)
     }
 
-    /// Whether the instance runs, or may run by now: its board has restarted, and has reported no end since.
+    /// Whether the instance runs, or may run. A report without a reason tells of no end: the board has restarted, or the
+    /// instance still finishes its clients.
     pub(crate) fn may_run(&self) -> bool {
         self.runs || self.why.is_empty()
     }

@@ -82,8 +82,8 @@ pub(crate) enum Loss {
 pub(crate) enum Fork {
     /// The active has resumed. Its states from then on have names above `floor`.
     ///
-    /// A forced recovery has the number 0 of its new epoch as its floor. Boards of release 0.4.0 ignore such a fork, but
-    /// could not decode another variant.
+    /// A forced recovery, or the takeover by a board that was not ready, has the number 0 of its new epoch as its floor.
+    /// Boards of release 0.4.0 ignore such a fork, but could not decode another variant.
     Resumed { by: NodeId, from: Extent, floor: CheckpointId, was_protected: bool },
     /// A restarted standby has ended this epoch before its active had checked it.
     TakenOver { by: NodeId, from: Position, ended: Epoch },

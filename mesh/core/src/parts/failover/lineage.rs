@@ -7,10 +7,11 @@ use core::time::Duration;
 
 use super::Failover;
 use super::active::proof::Proof;
-use crate::base::id::NodeId;
+use crate::base::id::{Epoch, NodeId};
 use crate::interface::lineage::{Position, Preserve};
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
+use crate::service::spec::Fsync;
 use crate::state::lineage::{Fork, Setback};
 use crate::state::table::{CheckpointId, Row};
 use crate::wire::WIRE_COMPARES;
@@ -184,9 +185,24 @@ pub(super) fn keep_folder_with_tail(ctx: &mut CallContext<'_>, row: &Row, from: 
 
 /// An operator has recovered `row` from this board. Boards that return with newer data must learn where it began.
 pub(super) fn record_recovery(ctx: &mut CallContext<'_>, row: &Row) {
-    let (by, from) = (ctx.me.id(), ctx.holdings.extent(&row.instance()));
-    let floor = CheckpointId { epoch: row.epoch, seq: 0 };
-    if let Some(lineage) = ctx.holdings.lineage(&row.instance()) {
+    record_unproven_start(ctx, &row.instance(), row.epoch);
+}
+
+/// This board takes over from an active that has lost its data, although it was not ready. A strict fsync may then be only
+/// on the board that was being filled, which must keep its copy (rule `newer-copy-is-kept`).
+pub(super) fn record_unready_takeover(ctx: &mut CallContext<'_>, row: &Row) {
+    let is_strict = ctx.specs.get(&row.spec).is_some_and(|it| it.fsync() == Some(Fsync::Strict));
+    if let Some(newest) = ctx.directory.newest().filter(|_| is_strict) {
+        let epoch = row.next_epoch(newest.table.version.generation);
+        record_unproven_start(ctx, &row.instance(), epoch);
+    }
+}
+
+/// Records that `epoch` begins with the data of this board, which may not be the newest.
+fn record_unproven_start(ctx: &mut CallContext<'_>, instance: &Instance, epoch: Epoch) {
+    let (by, from) = (ctx.me.id(), ctx.holdings.extent(instance));
+    let floor = CheckpointId { epoch, seq: 0 };
+    if let Some(lineage) = ctx.holdings.lineage(instance) {
         lineage.fork(Fork::Resumed { by, from, floor, was_protected: false });
     }
 }

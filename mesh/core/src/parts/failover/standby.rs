@@ -8,7 +8,7 @@ pub(super) mod ability;
 
 use core::time::Duration;
 
-use super::lineage::keep_folder_with_tail;
+use super::lineage::{keep_folder_with_tail, record_unready_takeover};
 use super::{AuthoritySnapshot, Failover, want_spec};
 use crate::base::id::Epoch;
 use crate::base::machine::Time;
@@ -40,6 +40,8 @@ pub struct StandbyWatch {
     /// had leases from another standby (rule `former-standby-ignored`).
     learnt: Time,
     pub(super) poll_at: Time,
+    /// Whether the row was ready when the active last had its data. The row of a lost active is always ready.
+    was_ready: bool,
     /// When this board last asked to take over.
     asked: Option<Time>,
     /// When the active has last asked for a lease over its present link.
@@ -75,7 +77,12 @@ impl Failover {
                 self.standby_watches.get_mut(&row.instance()).filter(|v| v.epoch == row.epoch);
             match known {
                 // The row has changed: perhaps this board may take over now.
-                Some(watch) => watch.poll_at = ctx.now,
+                Some(watch) => {
+                    watch.poll_at = ctx.now;
+                    if !row.lost {
+                        watch.was_ready = row.ready;
+                    }
+                }
                 None => {
                     if ctx.specs.get(&row.spec).is_none() {
                         lacking.push(row.clone());
@@ -84,6 +91,7 @@ impl Failover {
                         epoch: row.epoch,
                         learnt: ctx.now,
                         poll_at: ctx.now,
+                        was_ready: row.ready && !row.lost,
                         asked: None,
                         renewed_at: None,
                         silences: LinkDelays::default(),
@@ -148,6 +156,9 @@ impl Failover {
                 let epoch = row.epoch.0;
                 ctx.event(Event::Takes { instance: instance.to_string(), epoch });
                 keep_folder_with_tail(ctx, &row, from);
+                if !watch.was_ready {
+                    record_unready_takeover(ctx, &row);
+                }
             }
             self.claim(ctx, snapshot, &row, Claimed::Take { from });
         }

@@ -405,3 +405,28 @@ fn a_former_active_keeps_its_folder_if_its_successor_has_lost_the_tail() {
         assert_eq!(bench.test_board.holdings.lineages[&kv()].note.preserve, kept);
     }
 }
+
+#[test]
+fn a_board_with_strict_fsyncs_keeps_its_copy_if_an_unready_standby_replaces_a_lost_active() {
+    for was_ready in [false, true] {
+        let mut bench = Fixture::new();
+        let mut spec = ServiceSpec { state: Some(Text::capped("data")), ..spec() };
+        spec.later.log = Some(Fsync::Strict);
+        let spec = bench.test_board.specs.put(order(1, Action::Run(Box::new(spec)))).unwrap();
+        let row = Row { spec, fill: Some(bench.two), ..row("kv", bench.one, Some(bench.me)) };
+        bench.snapshot.master = Some(bench.two);
+        bench.test_board.holdings.put(&kv(), state(3, 1));
+        bench.test_board.holdings.lineage(&kv());
+
+        bench.learn_table(0, vec![Row { ready: was_ready, ..row.clone() }]);
+        let revision = row.revision + 1;
+        bench.learn_table(100, vec![Row { lost: true, ready: true, revision, ..row }]);
+        assert!(claims(&mut bench, 10_000, Claimed::Take { from: state(3, 1) }));
+
+        let filled = crate::state::lineage::Lineage::default();
+        let newer = filled.extent(state(3, 2));
+        let forks = &bench.test_board.holdings.lineages[&kv()].note.forks;
+        let kept = forks.iter().find_map(|fork| filled.left_out_by(fork, &newer));
+        assert_eq!(kept, (!was_ready).then_some((Preserve::NewerCopy(newer.state), bench.me)));
+    }
+}
