@@ -10,6 +10,7 @@
 //! No fsync passes through the node. The node only says which boards an fsync needs, and learns how far they are behind.
 //! The [ledger](hedgerow_core::policy::ledger) decides when an fsync is answered. See `docs/design/fsync.md`.
 
+mod confirmed;
 mod ends;
 mod feed;
 mod inbox;

@@ -317,30 +317,30 @@ impl StoreWorker {
     pub(super) fn record_damage_in_use(&self, what: &str) {
         let text = format!("{what}: compare that file with a backup");
         tracing::error!(instance = %self.instance, "{text}");
-        let noted =
-            self.change_scrub_note(|it| (it.damage_in_use, it.is_recent) = (Some(text), true));
-        if let Err(error) = noted {
-            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
-        }
+        self.note_damage(|note| note.damage_in_use = Some(text));
     }
 
     /// Tells the operator that damage in the received log has cost writes which this board had confirmed.
     pub(super) fn record_lost_writes(&self) {
         tracing::error!(instance = %self.instance, "{LOST_WRITES}: check the disk");
-        let noted = self.change_scrub_note(|it| (it.has_lost_writes, it.is_recent) = (true, true));
-        if let Err(error) = noted {
-            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
-        }
+        self.note_damage(|note| note.has_lost_writes = true);
     }
 
     pub(super) fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
         let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
         tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
-        let noted = self.change_scrub_note(|note| {
+        self.note_damage(|note| {
             note.found.include(found);
-            note.is_recent = true;
             let all = unrepaired.iter().map(|id| id.0).chain(std::mem::take(&mut note.unrepaired));
             note.unrepaired = all.take(UNREPAIRED_MAX).collect();
+        });
+    }
+
+    /// Adds damage to the note that `status` reads.
+    fn note_damage(&self, add: impl FnOnce(&mut Note)) {
+        let noted = self.change_scrub_note(|note| {
+            add(note);
+            note.is_recent = true;
         });
         if let Err(error) = noted {
             tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");

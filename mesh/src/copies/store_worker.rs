@@ -21,7 +21,6 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::record::Name;
 use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::delta::Index;
-use hedgerow_replication::log::Position;
 use hedgerow_replication::path::RelPath;
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
@@ -118,7 +117,7 @@ pub(crate) struct Queue {
     instance: Instance,
     jobs: mpsc::Sender<Job>,
     /// As [`StoreWorker::inbox_lock`].
-    pub(super) inbox_lock: Arc<Mutex<Option<Position>>>,
+    pub(super) inbox_lock: Arc<Mutex<()>>,
 }
 
 /// A store, as its jobs see it.
@@ -132,9 +131,8 @@ pub(crate) struct StoreWorker {
     pub(super) service: PathBuf,
     /// Whether the next start from a stored state continues with the write log behind that state.
     pub(crate) replays_log: bool,
-    /// Locked while the write log that this board receives is written or replayed. It holds the highest
-    /// position that this agent has confirmed.
-    pub(super) inbox_lock: Arc<Mutex<Option<Position>>>,
+    /// Locked while the write log that this board receives is written or replayed.
+    pub(super) inbox_lock: Arc<Mutex<()>>,
     /// A folder that is prepared for this epoch does not continue the folders of other boards.
     pub(super) since: Option<Epoch>,
     /// The epoch of the folder that was set aside when the service was removed.

@@ -78,11 +78,11 @@ impl StoreWorker {
             tracing::warn!(instance = %self.instance, %error, "older states cannot give way to its start");
         }
         let (lock, inbox) = (self.inbox_lock.clone(), self.log_folder().inbox());
-        let confirmed = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _locked = lock.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut target, mut damaged) = (root.clone(), Taints::default());
         if replays {
             let tail = Tail::read(self.volume()?.trees(), root, &inbox, ckpt(id), None)?;
-            report_replay(self, &tail.replayed(), *confirmed);
+            report_replay(self, &tail.replayed());
             (target, damaged) = tail.into_state_despite_damage(self.volume()?)?;
         }
         if target != *self.volume()?.head() && self.cancel_move()? {

@@ -24,6 +24,7 @@ use rustix::fs::{Access, access};
 use tokio::sync::watch;
 
 use super::LogFolder;
+use super::confirmed::Confirmed;
 use super::ends::for_node;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
 use crate::copies::in_place::reclaim_space_for_log;
@@ -111,7 +112,7 @@ impl Inboxes {
         let folder = self.stores.log_folder(instance);
         let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
         let write = move || {
-            let Some(mut confirmed) = own.lock_unless_closed(&lock) else { return };
+            let Some(_locked) = own.lock_unless_closed(&lock) else { return };
             if let Err(error) = own.run(&folder) {
                 let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
                 if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
@@ -120,7 +121,6 @@ impl Inboxes {
                 }
             }
             own.close();
-            *confirmed = own.receipt.borrow().synced.max(*confirmed);
         };
         std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
         self.sessions().insert(instance.clone(), session.clone());
@@ -206,7 +206,7 @@ impl Session {
     }
 
     /// On a stalled disk, an earlier session keeps the lock. The threads of later sessions must not pile up behind it.
-    fn lock_unless_closed<'a, T>(&self, lock: &'a Mutex<T>) -> Option<MutexGuard<'a, T>> {
+    fn lock_unless_closed<'a>(&self, lock: &'a Mutex<()>) -> Option<MutexGuard<'a, ()>> {
         const STEP: Duration = Duration::from_millis(20);
         while !self.is_closed() {
             match lock.try_lock() {
@@ -261,6 +261,7 @@ impl Session {
     /// Writes records until the session is closed. All queued records share one sync.
     fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
         let (mut inbox, mut known) = (None::<Inbox>, None);
+        let mut confirmed = Confirmed::open(folder);
         let mut decompressor = zstd::bulk::Decompressor::new()?;
         loop {
             let is_idle =
@@ -305,9 +306,10 @@ impl Session {
                     false => inbox.append(at, &bytes)?,
                 }
             }
-            let synced = Some(inbox.sync()?);
+            let synced = inbox.sync()?;
             check_exists(folder, inbox)?;
-            self.receipt.send_modify(|receipt| receipt.synced = synced);
+            self.receipt.send_modify(|receipt| receipt.synced = Some(synced));
+            confirmed.raise_to(synced);
         }
     }
 }
@@ -343,22 +345,18 @@ pub(crate) fn replay(
     root: &Path,
     options: RestoreOptions,
 ) -> Result<(), LogError> {
-    let confirmed = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let _locked = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
     let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
-    report_replay(worker, &replayed, *confirmed);
+    report_replay(worker, &replayed);
     Ok(())
 }
 
-/// Tells the operator if a replay has ended early. `confirmed` is the end of the log that this agent has confirmed.
-pub(crate) fn report_replay(
-    worker: &StoreWorker,
-    replayed: &log::Replayed,
-    confirmed: Option<Position>,
-) {
+/// Tells the operator if a replay has ended early.
+pub(crate) fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
     tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
 
     // A power cut can tear only records that were never confirmed.
-    let end = replayed.end;
+    let (end, confirmed) = (replayed.end, Confirmed::open(&worker.log_folder()).position());
     let lacks_confirmed = confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
     if worker.replays_log && lacks_confirmed {
         worker.record_lost_writes();

@@ -169,10 +169,12 @@ fn damage_in_a_received_log_that_only_the_takeover_finds_is_reported() {
     write(&cluster, active, "echo acknowledged > word; sync word .");
     let (segment, offset) = find_in_log(&cluster, standby, b"acknowledged").unwrap();
 
-    // The takeover waits for the lease of the active. Zeros look like the regular end of a log.
+    // Zeros look like the regular end of a log, and the next agent has not seen the records.
     let segment = File::options().write(true).open(segment).unwrap();
     cluster.cut_power(active);
+    cluster.cut_power(standby);
     segment.write_all_at(&vec![0; offset as usize + 4096], 0).unwrap();
+    cluster.up(standby);
 
     until_runs_on(&cluster, standby);
     until("status reports the loss", || {
