@@ -36,6 +36,15 @@ pub fn may_have_sidecars(path: &Path, file: File) -> bool {
     path.extension().is_some() || is_sqlite(file)
 }
 
+/// Whether a file is an SQLite database, or looks like an encrypted one: it has an extension, and consists of whole pages.
+pub fn may_be_sqlite(path: &Path, file: File) -> bool {
+    const PAGE_BYTES_MIN: u64 = 512;
+
+    let bytes = file.metadata().map_or(0, |status| status.len());
+    let has_whole_pages = bytes > 0 && bytes.is_multiple_of(PAGE_BYTES_MIN);
+    (path.extension().is_some() && has_whole_pages) || is_sqlite(file)
+}
+
 /// Whether any process has this file open for writing. `file` must be open only for reading.
 ///
 /// Linux refuses a read lease in that case. The answer is false if this user or this file system gets no leases.

@@ -1,6 +1,6 @@
 //! The receiving end of `cp`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -18,6 +18,8 @@ use crate::unpack::timestamps;
 
 /// The most SQLite files, sidecars and `PG_VERSION` files in one copy.
 const DATABASE_FILES_MAX: usize = 1 << 16;
+/// How many files that look like encrypted databases may come between such a database and its sidecars.
+const MAYBE_ENCRYPTED_MAX: usize = 4096;
 
 /// What a stream holds.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +91,7 @@ pub fn unpack_into_data(
         image_device,
         is_stopped,
         database_files: BTreeSet::new(),
+        maybe_encrypted: VecDeque::new(),
         staged: BTreeSet::new(),
         waiting_sidecars: BTreeMap::new(),
         open: Vec::new(),
@@ -113,12 +116,14 @@ pub fn unpack_into_data(
     for temporary in copy.waiting_sidecars.values() {
         let _ = copy.folder.remove_file(temporary);
     }
+
+    // The files before a failure stay, so they are synced too. A folder may be writable, but not readable.
+    let synced = match (&copy.saved, copy.folder.open_itself()) {
+        (Some(_), Ok(folder)) => rustix::fs::syncfs(folder),
+        _ => Ok(()),
+    };
     copied?;
-    // A folder may be writable, but not readable.
-    if let (Some(_), Ok(folder)) = (&copy.saved, copy.folder.open_itself()) {
-        rustix::fs::syncfs(folder).map_err(|why| CopyError::Io(copy.label, why.into()))?;
-    }
-    Ok(())
+    synced.map_err(|why| CopyError::Io(copy.label, why.into()))
 }
 
 /// The destination folder, the name of the copy in that folder, and the folder's path for errors.
@@ -184,6 +189,8 @@ struct Unpacker {
     is_stopped: bool,
     /// The SQLite files, sidecars and `PG_VERSION` files that this copy has written. They are no signs of an old database.
     database_files: BTreeSet<PathBuf>,
+    /// The last files of this copy that look like encrypted databases. Any number of other files may look so, too.
+    maybe_encrypted: VecDeque<PathBuf>,
     /// The data folders of PostgreSQL for which this copy collects files.
     staged: BTreeSet<PathBuf>,
     /// The sidecars whose database has not arrived yet, and their temporary paths.
@@ -345,8 +352,13 @@ impl Unpacker {
     fn belongs_to_old_database(&self, path: &Path) -> bool {
         database::of_sidecar(path).is_some_and(|database| {
             !self.database_files.contains(database)
-                && self.folder.file(database).is_ok_and(database::is_sqlite)
+                && self.may_be_sqlite(database)
+                && !self.maybe_encrypted.iter().any(|written| written == database)
         })
+    }
+
+    fn may_be_sqlite(&self, path: &Path) -> bool {
+        self.folder.file(path).is_ok_and(|file| database::may_be_sqlite(path, file))
     }
 
     /// Stores a sidecar under a temporary name until its database arrives. It would corrupt the old database.
@@ -387,11 +399,16 @@ impl Unpacker {
     }
 
     fn note_database_file(&mut self, folder: &Folder, path: &Path) -> Result<(), CopyError> {
+        let may_be_sqlite = self.is_data(folder) && self.may_be_sqlite(path);
         let is_sign = database::of_sidecar(path).is_some()
             || path.ends_with(postgres::VERSION)
-            || self.is_data(folder) && self.folder.file(path).is_ok_and(database::is_sqlite);
+            || may_be_sqlite && self.folder.file(path).is_ok_and(database::is_sqlite);
+
         if is_sign {
             self.database_files.insert(path.to_owned());
+        } else if may_be_sqlite {
+            self.maybe_encrypted.push_front(path.to_owned());
+            self.maybe_encrypted.truncate(MAYBE_ENCRYPTED_MAX);
         }
         self.check_database_files()
     }

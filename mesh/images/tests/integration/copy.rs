@@ -239,10 +239,19 @@ fn only_a_database_takes_the_files_with_the_names_of_its_sidecars_along() {
 
 #[test]
 fn a_wal_in_a_folder_enters_a_service_only_with_its_database() {
+    check_wal_needs_its_database("SQLite format 3\0 old", "SQLite format 3\0 new");
+}
+
+#[test]
+fn a_wal_in_a_folder_enters_a_service_only_with_its_encrypted_database() {
+    check_wal_needs_its_database(&"o".repeat(4096), &"n".repeat(4096));
+}
+
+fn check_wal_needs_its_database(old: &str, new: &str) {
     let fixture = Fixture::new();
     let read = |name| fs::read_to_string(fixture.path("dest").join(name)).unwrap();
     let copy = |names: &[&str]| {
-        fs::write(fixture.path("dest/app.db"), "SQLite format 3\0 old").unwrap();
+        fs::write(fixture.path("dest/app.db"), old).unwrap();
         fs::write(fixture.path("dest/app.db-wal"), "old commits").unwrap();
         let mut stream = tar::Builder::new(Vec::new());
         for name in names {
@@ -253,7 +262,7 @@ fn a_wal_in_a_folder_enters_a_service_only_with_its_database() {
         let shape = (Shape::Archive, false);
         unpack_into_data(&fixture.root, "/dest", shape, &stream[..], saved, (true, true))
     };
-    fs::write(fixture.path("src/app.db"), "SQLite format 3\0 new").unwrap();
+    fs::write(fixture.path("src/app.db"), new).unwrap();
     fs::write(fixture.path("src/app.db-wal"), "new commits").unwrap();
 
     assert!(matches!(copy(&["app.db-wal"]), Err(CopyError::SidecarAlone(_))));
@@ -263,6 +272,6 @@ fn a_wal_in_a_folder_enters_a_service_only_with_its_database() {
     for names in [["app.db", "app.db-wal"], ["app.db-wal", "app.db"]] {
         copy(&names).unwrap();
         assert_eq!(fixture.names("dest"), ["app.db", "app.db-wal"]);
-        assert_eq!([read("app.db"), read("app.db-wal")], ["SQLite format 3\0 new", "new commits"]);
+        assert_eq!([read("app.db"), read("app.db-wal")], [new, "new commits"]);
     }
 }
