@@ -12,7 +12,7 @@ use serde::Deserialize;
 /// The file with the mutants, seen from the workspace.
 pub const FILE: &str = "netsim/mutants.toml";
 /// The folders with the code that the mutants change.
-const MUTATED_FOLDERS: [&str; 3] = ["mesh/core/src", "mesh/volume/src", "replication/src"];
+const MUTATED_FOLDERS: [&str; 3] = ["mesh/core/src", "replication/volume/src", "replication/src"];
 /// The environment variable that names the rule that a program is to break.
 pub(super) const SWITCH: &str = "NETSIM_BREAKS";
 
