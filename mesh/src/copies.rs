@@ -14,8 +14,8 @@
 //! is deleted. See [`hedgerow_core::parts::copies`].
 
 pub(crate) mod aside;
+pub(crate) mod board;
 pub(crate) mod capture;
-mod clone;
 pub(crate) mod compression;
 pub(crate) mod emptied;
 pub(crate) mod folder;

@@ -32,6 +32,8 @@ pub(crate) mod pipe;
 mod splice;
 #[cfg(feature = "net")]
 pub(crate) mod states;
+#[cfg(feature = "net")]
+pub(crate) mod undo;
 
 #[cfg(feature = "net")]
 pub use self::ask::{Asker, service_task};

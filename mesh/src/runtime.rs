@@ -8,6 +8,7 @@ mod backend;
 pub(crate) mod calendar;
 mod checks;
 mod clients;
+mod clone;
 #[cfg(feature = "containers")]
 mod containers;
 pub(crate) mod data;

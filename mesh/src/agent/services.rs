@@ -27,6 +27,7 @@ mod settings;
 mod states;
 #[cfg(feature = "containers")]
 mod stopped_containers;
+mod store_board;
 #[cfg(feature = "orders")]
 mod successors;
 mod sweep;
@@ -146,11 +147,9 @@ impl Services {
         places: watch::Receiver<Places>,
         board: &Board,
     ) -> Result<Self, StartError> {
+        stores.set_board(store_board::StoreBoard::new(home, installed.as_deref()));
         let (workloads, reported) =
             Workloads::open(&settings.shim, home, identity.public(), stores.clone(), hosts)?;
-        if let Some(installed) = &installed {
-            stores.watch_trials(hedgerow_updates::steps::Programs::new(home, installed.clone()));
-        }
         let program = installed.map(|installed| Program { installed, application });
         let updates = Updates::start((home, lock), identity, (program, is_gateway), &workloads)
             .map_err(|source| StartError::System { what: "the thread of updates", source })?;

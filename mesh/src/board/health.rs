@@ -29,7 +29,6 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::disk::Disk;
 #[cfg(feature = "net")]
-pub(crate) use self::disk::{is_disk_fault, probe};
 use self::mounts::Mount;
 use super::facts::bytes_in;
 

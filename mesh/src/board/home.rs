@@ -23,9 +23,9 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_core::service::order::Instance;
-use hedgerow_core::service::placement::COUNT_MAX;
 pub(crate) use hedgerow_sys::files::IMAGES;
 use hedgerow_sys::files::{sync_folder, write_durably};
+pub(crate) use hedgerow_sys::layout::*;
 use hedgerow_sys::random_seed;
 use rustix::fs::{FlockOperation, flock};
 use zeroize::Zeroizing;
@@ -37,29 +37,9 @@ const OTHERS: u32 = 0o077;
 /// Set on folders in which every user may have files.
 const STICKY: u32 = 0o1000;
 
-/// The folder with one folder for each service.
-pub(crate) const SERVICES: &str = "services";
-/// The folder with the states that are kept for this board and others.
-pub(crate) const COPIES: &str = "copies";
-/// The folder with the first states of services inside this program.
-pub(crate) const HOSTED: &str = "hosted";
-/// The folder with the logs of services. If there is no tmpfs, their sockets are here, too.
-pub(crate) const RUN: &str = "run";
 /// The name of the link in [`RUN`] to the folder on tmpfs.
 #[cfg(feature = "net")]
 pub(crate) const LIVE: &str = "live";
-/// The folder of the updater.
-pub(crate) const UPDATES: &str = "updates";
-/// The folder with data that no service uses, and that only an operator removes.
-pub(crate) const SET_ASIDE: &str = "set-aside";
-/// The folder with the releases of the program itself.
-const PROGRAM: &str = "program";
-/// The folder that records from which compose file each service came.
-pub(crate) const ORIGINS: &str = "compose";
-/// The folders of the node. Services must not see them, except for their own part. The name of each further folder
-/// begins with [`RESERVED`](hedgerow_sys::files::RESERVED), so that this release hides it, too.
-pub(crate) const FOLDERS: [&str; 9] =
-    [SERVICES, COPIES, HOSTED, RUN, IMAGES, UPDATES, PROGRAM, ORIGINS, SET_ASIDE];
 /// The file with the settings of the board.
 pub(crate) const SETTINGS: &str = "hedgerow.toml";
 /// The files of the node and of the `hedgerow` program.
@@ -231,7 +211,7 @@ impl Home {
     /// see `hedgerow_replication::Store::open_to_read`.
     pub fn store_of(&self, service: &str) -> PathBuf {
         let own = self.path.join(COPIES).join(format!("{service}.0"));
-        let further = further_instance(service).map(|instance| self.store(&instance));
+        let further = Instance::further(service).map(|instance| self.store(&instance));
         further.filter(|further| further.exists() && !own.exists()).unwrap_or(own)
     }
 
@@ -389,11 +369,6 @@ fn unwrap_key(bytes: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     let mut seed = Zeroizing::new([0; 32]);
     seed.copy_from_slice(&content[8..]);
     Some(seed)
-}
-
-/// The replica or shard that is shown by this name, such as `web.2`. A service may have the same name, but not at the same time.
-pub(crate) fn further_instance(name: &str) -> Option<Instance> {
-    Instance::with_ordinal(name).filter(|it| (1..COUNT_MAX).contains(&it.ordinal))
 }
 
 #[cfg(test)]

@@ -25,12 +25,12 @@ use std::process::{Command, Stdio};
 use hedgerow_core::words::plain::date;
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::layout::{SERVICES, SET_ASIDE};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::folder::EpochMarker;
 use super::removed::Origin;
-use crate::board::home::{SERVICES, SET_ASIDE};
 
 /// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
@@ -189,7 +189,6 @@ impl Aside {
     }
 
     /// Copies some files of `from`, with the folders above them. The files of one folder should follow each other.
-    #[cfg(feature = "containers")]
     pub(crate) fn copy_files(&self, from: &Folder, paths: &[PathBuf], why: Why) -> io::Result<()> {
         self.write(FILES, why, |to| {
             let top = Folder::open(to.parent().unwrap_or(to))?.make_folders(FILES, PRIVATE)?;
@@ -203,7 +202,6 @@ impl Aside {
 
     /// Makes an entry with a file that another process fills and syncs. `hand_over` gets the open file. Blocks until that
     /// is closed everywhere, and returns its path. A file that has stayed empty leaves no entry.
-    #[cfg(feature = "containers")]
     pub(crate) fn collect(
         &self,
         name: &str,
@@ -370,7 +368,6 @@ impl Entry {
     }
 
     /// Moves the data to the unused name `name` in `into`, and removes the entry.
-    #[cfg(feature = "containers")]
     pub(crate) fn put_back(&self, into: &Folder, name: &str) -> io::Result<()> {
         let (holder, own) = (self.holder()?, &self.note.name);
         if holder.rename(own, into, name).is_err() {

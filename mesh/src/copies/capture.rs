@@ -12,11 +12,10 @@ pub(super) mod logged;
 mod priority;
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-#[cfg(feature = "containers")]
-use hedgerow_containers::memory::freeze;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
@@ -35,7 +34,6 @@ use super::emptied::StateSize;
 use super::folder::{EpochMarker, FolderError, in_use, links};
 use super::progress::{Meter, Phase};
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
-use crate::hosted::Fault;
 
 /// Freezes a service.
 pub(crate) trait Freezer {
@@ -81,22 +79,11 @@ pub(crate) enum FreezeError {
     #[error("its shim answered {0:?}")]
     Unexpected(Box<Reply>),
     #[error("its checkpoint failed: {0}")]
-    Checkpoint(#[source] Fault),
+    Checkpoint(#[source] Box<dyn Error + Send + Sync>),
     #[error("its checkpoint panicked")]
     CheckpointPanicked,
-    #[cfg(feature = "containers")]
     #[error(transparent)]
-    Containers(freeze::FreezeError),
-}
-
-#[cfg(feature = "containers")]
-impl From<freeze::FreezeError> for FreezeError {
-    fn from(error: freeze::FreezeError) -> Self {
-        match error {
-            freeze::FreezeError::BeingStarted => Self::BeingStarted,
-            error => Self::Containers(error),
-        }
-    }
+    Containers(Box<dyn Error + Send + Sync>),
 }
 
 /// Why there is no new state. The node knows the texts of the failures that last, as `LASTING_FAILURES`.

@@ -13,7 +13,6 @@
 #![warn(clippy::disallowed_methods)]
 
 mod diagnosis;
-#[cfg(feature = "containers")]
 pub(crate) mod fallback;
 mod identity;
 pub(crate) mod links;

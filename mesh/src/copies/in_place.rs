@@ -29,7 +29,6 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::guard::neighbours::Offer;
 
 pub(super) use self::choice::board_suits;
-#[cfg(any(test, feature = "containers"))]
 pub(super) use self::choice::can_hold_volume;
 pub(crate) use self::history::History;
 pub(crate) use self::losses::recent_losses;

@@ -22,7 +22,6 @@ pub(crate) fn read(state: &Folder) -> Digests {
 }
 
 /// Call it before the images start. If they cannot be recorded, the former ones are forgotten.
-#[cfg(feature = "containers")]
 pub(crate) fn record(state: &Folder, digests: &Digests) {
     use rustix::fs::{XattrFlags, fremovexattr, fsetxattr};
     let Some(folder) = state.open_itself().ok().filter(|_| read(state) != *digests) else { return };

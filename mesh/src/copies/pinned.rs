@@ -3,16 +3,16 @@
 use std::sync::{Arc, Weak};
 
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::manifest::{Entry, Kind, Manifest};
 use hedgerow_replication::path::RelPath;
+use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_volume::parts::{Part, Parts, Slots};
 
 use super::state::State;
 use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, ckpt};
-use crate::remote::pipe::{self, NO_VOLUME, Pipe, TOO_LARGE, error, failed};
-use crate::remote::states::chunks::{blocking, compress, offer_part, pack};
-use crate::remote::states::{Head, Which};
 
 /// Keeps a state in its store until it is dropped.
 #[derive(Debug)]
@@ -27,13 +27,26 @@ pub(super) struct Pins(Vec<(CheckpointId, Weak<()>)>);
 pub(crate) struct PinnedState {
     state: State,
     /// When the state was stored here, unix seconds.
-    at: Option<u64>,
+    pub(crate) at: Option<u64>,
     queue: Queue,
     _pin: Pin,
 }
 
-/// A part, where its chunks are in a volume, and the further parts.
-type Offer = (Part, Slots, Option<Parts>);
+/// One part of a pinned state.
+pub(crate) struct Offer {
+    pub(crate) part: Part,
+    /// Where its chunks are in a volume.
+    slots: Slots,
+    rest: Option<Parts>,
+}
+
+/// Why a pinned state is not offered.
+pub(crate) enum NotOffered {
+    /// The state lacks the folder that is asked for.
+    NoVolume,
+    /// The reader takes only one part, and the state needs more.
+    TooLarge,
+}
 
 impl Pins {
     pub(super) fn add(&mut self, id: CheckpointId) -> Pin {
@@ -81,88 +94,92 @@ impl StoreWorker {
 }
 
 impl PinnedState {
-    /// Answers a task that asks for this state of `service`, until the other side has enough.
-    pub(crate) async fn offer(
+    /// The first part of the state, or of its folder `volume`. Without `in_parts`, that must be the only part.
+    pub(crate) async fn first_part(
         &self,
-        pipe: Pipe<'_>,
-        service: &str,
-        which: Which,
-        doubt: Option<String>,
-    ) -> pipe::Result<()> {
-        let (state, service) = (self.state.clone(), service.to_owned());
-        let first = self.list(move || first_part(&state, &service, &which));
-        let mut next = pipe.keep_alive(first).await???;
-        pipe.send_json(&Head { at: self.at, doubt }).await?;
-        loop {
-            let (part, slots, rest) = next;
-            let wants_more = offer_part(pipe, &part, |ids| self.chunks(ids, &slots)).await?;
-            let Some(rest) = rest.filter(|_| wants_more) else { return Ok(()) };
-            drop((part, slots));
-            next = pipe.keep_alive(self.list(|| next_part(rest))).await??;
-        }
+        volume: Option<String>,
+        in_parts: bool,
+    ) -> Result<Result<Offer, NotOffered>, StoreWorkerError> {
+        let state = self.state.clone();
+        self.list(move || first_part(&state, volume.as_deref(), in_parts)).await
+    }
+
+    /// The part after `last`. None: a manifest has the whole state.
+    pub(crate) async fn next_part(&self, last: Offer) -> Result<Option<Offer>, StoreWorkerError> {
+        let Offer { part, slots, rest } = last;
+        // Only one part is in memory at a time.
+        drop((part, slots));
+        self.list(|| rest.map(next_part).transpose()).await
+    }
+
+    /// Reads chunks of a part, and gives them to `encode` on the store's thread.
+    pub(crate) async fn read_chunks(
+        &self,
+        offer: &Offer,
+        ids: Vec<ChunkId>,
+        encode: fn(&[Vec<u8>]) -> Result<Vec<u8>, StoreError>,
+    ) -> Result<Vec<u8>, StoreWorkerError> {
+        let state = self.state.clone();
+        let slots: Vec<_> = ids.iter().filter_map(|id| offer.slots.get(id).copied()).collect();
+
+        let read = move |worker: &mut StoreWorker| {
+            let chunks = match state {
+                State::InPlace { root, .. } => worker.read_to_send(&root, &slots)?,
+                State::Listed(_) => {
+                    let store = worker.store()?.chunks(STATES);
+                    ids.iter().map(|id| store.read_chunk(id)).collect::<Result<_, _>>()?
+                }
+            };
+            Ok(encode(&chunks)?)
+        };
+        self.read(read).await
     }
 
     /// Reads the index beside the store's thread, so that no capture waits for it.
     async fn list<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> hedgerow_volume::Result<T> + Send + 'static,
-    ) -> pipe::Result<T> {
-        match blocking(work).await? {
+    ) -> Result<T, StoreWorkerError> {
+        match spawn_blocking(work).await.map_err(|_| self.queue.stuck())? {
             Ok(listed) => Ok(listed),
             Err(error) => self.read(|_| Err(error.into())).await,
         }
-    }
-
-    /// The answer to one request for chunks of a part.
-    async fn chunks(&self, ids: Vec<ChunkId>, slots: &Slots) -> pipe::Result<Vec<u8>> {
-        let State::InPlace { root, .. } = self.state.clone() else {
-            return self.read(move |worker| Ok(pack(&worker.store()?.chunks(STATES), &ids)?)).await;
-        };
-        let slots: Vec<_> = ids.iter().filter_map(|id| slots.get(id).copied()).collect();
-        self.read(move |worker| Ok(compress(&worker.read_to_send(&root, &slots)?)?)).await
     }
 
     /// Reads, as one job of the store.
     async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut StoreWorker) -> Result<T, StoreWorkerError> + Send + 'static,
-    ) -> pipe::Result<T> {
+    ) -> Result<T, StoreWorkerError> {
         let id = self.state.id();
-        self.queue.run(move |worker| worker.read(id, read)).await.map_err(failed)?.map_err(failed)
+        self.queue.run(move |worker| worker.read(id, read)).await?
     }
 }
 
-/// The inner error says that the state does not have what is asked for.
 fn first_part(
     state: &State,
-    service: &str,
-    which: &Which,
-) -> hedgerow_volume::Result<pipe::Result<Offer>> {
-    let volume = which.volume.as_deref().unwrap_or_default();
-    let missing = error(NO_VOLUME, format!("{service} has no volume {volume}"));
-    let whole = match state {
-        State::Listed(manifest) if which.volume.is_none() => Ok((manifest.clone(), Slots::new())),
-        State::Listed(manifest) => {
-            volume_of(manifest, volume).zip(Some(Slots::new())).ok_or(missing)
+    volume: Option<&str>,
+    in_parts: bool,
+) -> hedgerow_volume::Result<Result<Offer, NotOffered>> {
+    let whole = match (state, volume) {
+        (State::Listed(manifest), None) => Ok((manifest.clone(), Slots::new())),
+        (State::Listed(manifest), Some(volume)) => {
+            volume_of(manifest, volume).zip(Some(Slots::new())).ok_or(NotOffered::NoVolume)
         }
-        State::InPlace { id, root } => match Parts::new(root, ckpt(*id), volume.as_bytes()) {
-            Err(hedgerow_volume::Error::Invalid(_)) => Err(missing),
-            parts if which.in_parts => return next_part(parts?).map(Ok),
-            parts => parts?.into_manifest()?.ok_or_else(|| {
-                let advice = "use `export` or `backup` of the release that runs on the boards";
-                error(
-                    TOO_LARGE,
-                    format!("the state of {service} is too large for this program: {advice}"),
-                )
-            }),
-        },
+        (State::InPlace { id, root }, _) => {
+            match Parts::new(root, ckpt(*id), volume.unwrap_or_default().as_bytes()) {
+                Err(hedgerow_volume::Error::Invalid(_)) => Err(NotOffered::NoVolume),
+                parts if in_parts => return next_part(parts?).map(Ok),
+                parts => parts?.into_manifest()?.ok_or(NotOffered::TooLarge),
+            }
+        }
     };
-    Ok(whole.map(|(manifest, slots)| (Part::whole(manifest), slots, None)))
+    Ok(whole.map(|(manifest, slots)| Offer { part: Part::whole(manifest), slots, rest: None }))
 }
 
 fn next_part(mut parts: Parts) -> hedgerow_volume::Result<Offer> {
     let (part, slots) = parts.next_part()?;
-    Ok((part, slots, Some(parts)))
+    Ok(Offer { part, slots, rest: Some(parts) })
 }
 
 impl State {

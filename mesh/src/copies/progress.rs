@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::io::ReplyError;
+use hedgerow_sys::tasks::WORK_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::store_worker::StoreWorker;
-use crate::remote::pipe::{Result, WORK_MAX, failed};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -70,14 +71,18 @@ pub(crate) fn of(service: &Path) -> BTreeMap<Phase, u64> {
 }
 
 /// Waits for `work` for as long as the meters of this instance advance.
-pub(crate) async fn unless_stalled<T>(service: &Path, work: impl Future<Output = T>) -> Result<T> {
+pub(crate) async fn unless_stalled<T>(
+    service: &Path,
+    work: impl Future<Output = T>,
+) -> Result<T, ReplyError> {
     let (mut work, mut watchdog) = (std::pin::pin!(work), Watchdog::new(Instant::now()));
     loop {
         if let Ok(done) = timeout(CHECK_INTERVAL, &mut work).await {
             return Ok(done);
         }
         if watchdog.is_stalled(&of(service), Instant::now()) {
-            return Err(failed("the disk does not answer"));
+            let message = "the disk does not answer".to_owned();
+            return Err(ReplyError { code: "failed".to_owned(), message });
         }
     }
 }

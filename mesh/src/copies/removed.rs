@@ -14,6 +14,7 @@ use hedgerow_replication::Store;
 use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::log::segments;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::layout::{COPIES, SERVICES};
 use serde::{Deserialize, Serialize};
 
 use super::aside::{self, Entry, LOST_AND_FOUND, Why};
@@ -25,7 +26,6 @@ use super::previous::LocalCopy;
 use super::progress::{Meter, Phase};
 use super::store_worker::{STATES, ckpt, to_checkpoint_id};
 use super::uploads::{Opened, Uploads, with_upload_id};
-use crate::board::home::{COPIES, SERVICES, further_instance};
 
 /// The reason in the note of such data.
 const REASON: &str = "removed";
@@ -92,7 +92,7 @@ impl Origin {
 /// The data of all instances of a service, oldest first. Blocks.
 pub(crate) fn list(home: &Path, service: &Name) -> Vec<Removed> {
     let describe = |entry: Entry| {
-        let shard = further_instance(&entry.note.service).filter(|it| it.service == *service);
+        let shard = Instance::further(&entry.note.service).filter(|it| it.service == *service);
         let ordinal = if entry.note.service == **service { 0 } else { shard?.ordinal };
         let (origin, age) = (origin_of(&entry)?, unix_now().saturating_sub(entry.note.at));
         // Data on a missing disk is listed, too. Otherwise older data would count as the newest.

@@ -33,7 +33,6 @@ type Result<T> = std::result::Result<T, StoreWorkerError>;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-#[cfg_attr(not(feature = "orders"), allow(unreachable_pub, reason = "only `orders` exports it"))]
 pub struct Scrubbed {
     /// The verified bytes of stored states.
     pub stored_bytes: u64,

@@ -27,11 +27,13 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_replication::{CkptId, Store, StoreConfig};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::layout::{COPIES, SERVICES};
+use hedgerow_sys::probe::{is_disk_fault, probe};
 use hedgerow_sys::threads::SpawnThread as _;
-use hedgerow_updates::steps::Programs;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use tokio::sync::{mpsc, oneshot};
 
+use super::board::Board;
 use super::capture::Tracked;
 use super::emptied::StateSize;
 use super::in_place::{self, InPlace};
@@ -40,9 +42,6 @@ use super::log::LogFolder;
 use super::outdated::Deletion;
 use super::pinned::Pins;
 use super::scrub::Note;
-use crate::board::health::{is_disk_fault, probe};
-use crate::board::home::{COPIES, SERVICES};
-use crate::hosted;
 
 /// The name of the one instance in each store.
 pub(crate) const STATES: &str = "states";
@@ -105,7 +104,7 @@ pub(crate) struct StoreWorkers {
     /// Only one process, and one node in it, uses these stores at a time.
     lock: Arc<File>,
     inputs: InputSender,
-    programs: Arc<OnceLock<Programs>>,
+    board: Arc<OnceLock<Box<dyn Board>>>,
 }
 
 /// The channel for reports to the node, such as unreadable states. It is set after the start.
@@ -165,8 +164,7 @@ pub(crate) struct StoreWorker {
     /// When the disk was last probed because the store had stopped.
     probed_at: Option<Instant>,
     inputs: InputSender,
-    /// The versions of the program, if signed releases can replace it.
-    programs: Arc<OnceLock<Programs>>,
+    board: Arc<OnceLock<Box<dyn Board>>>,
 }
 
 impl StoreWorkers {
@@ -175,9 +173,9 @@ impl StoreWorkers {
         let _ = self.inputs.set(inputs.downgrade());
     }
 
-    /// From now on, the stores keep their format while a new version of the program is on trial.
-    pub(crate) fn watch_trials(&self, programs: Programs) {
-        let _ = self.programs.set(programs);
+    /// Call it before a service starts.
+    pub(crate) fn set_board(&self, board: impl Board + 'static) {
+        let _ = self.board.set(Box::new(board));
     }
 
     /// Opens every store below `home`, and lists its complete states. Blocks.
@@ -190,10 +188,10 @@ impl StoreWorkers {
         create_durably(&root).map_err(failed(&root))?;
         let path = root.join(".lock");
         let lock = File::create(&path).and_then(lock_with_timeout).map_err(failed(&path))?;
-        let (queues, inputs, programs) = Default::default();
+        let (queues, inputs, board) = Default::default();
         let services = home.join(SERVICES);
         let store_workers =
-            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs, programs };
+            Self { root: root.clone(), services, queues, lock: Arc::new(lock), inputs, board };
         let mut held = Held::new();
         for entry in fs::read_dir(&root).map_err(failed(&root))? {
             let name = entry.map_err(failed(&root))?.file_name();
@@ -282,7 +280,7 @@ impl StoreWorkers {
             reported_full_at: None,
             probed_at: None,
             inputs: self.inputs.clone(),
-            programs: self.programs.clone(),
+            board: self.board.clone(),
         }
     }
 
@@ -356,7 +354,7 @@ impl Queue {
         outcome.blocking_recv().map_err(|_| self.stuck())
     }
 
-    fn stuck(&self) -> StoreWorkerError {
+    pub(super) fn stuck(&self) -> StoreWorkerError {
         StoreWorkerError::Stuck(self.instance.clone())
     }
 }
@@ -406,14 +404,14 @@ impl StoreWorker {
         self.kept_at(id).or_else(|| self.store().ok()?.arrived(STATES, ckpt(id)))
     }
 
-    /// The version that a hosted service has given its newest state here. None if there is none, or it cannot be read.
-    pub(crate) fn hosted_version(&mut self) -> Option<u32> {
+    /// A small file of the newest state with a manifest. None if there is no such file, or it cannot be read.
+    pub(crate) fn read_small_file(&mut self, path: &str, bytes_max: u64) -> Option<Vec<u8>> {
         let store = self.store().ok()?;
         let manifest = store.manifest(STATES, store.states(STATES).last()?.ckpt).ok()?;
-        let file = manifest.file(&RelPath::new(hosted::VERSION).ok()?)?;
-        let chunk = file.chunks(manifest.chunk_bytes).next();
-        let chunk = chunk.filter(|_| file.size <= hosted::VERSION_BYTES_MAX)?;
-        hosted::parse_version(&store.chunks(STATES).read_chunk(&chunk.id).ok()?)
+        let file = manifest.file(&RelPath::new(path).ok()?)?;
+
+        let chunk = file.chunks(manifest.chunk_bytes).next().filter(|_| file.size <= bytes_max)?;
+        store.chunks(STATES).read_chunk(&chunk.id).ok()
     }
 
     /// When each complete state was stored, by the wall clock: unix seconds, rounded up. Oldest state first.
@@ -545,8 +543,12 @@ impl StoreWorker {
         lost.is_some() && self.stored_states().unwrap_or_default().pop() < lost
     }
 
+    pub(super) fn board(&self) -> Option<&dyn Board> {
+        self.board.get().map(|board| &**board)
+    }
+
     pub(super) fn is_program_on_trial(&self) -> bool {
-        self.programs.get().is_some_and(|it| it.due().trial.is_some())
+        self.board().is_some_and(Board::is_program_on_trial)
     }
 
     /// The folder for temporary files of transfers.

@@ -9,7 +9,6 @@
 
 mod catalog;
 pub(crate) mod preflight;
-pub(crate) mod tasks;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -28,12 +27,12 @@ use hedgerow_volume::state::{Kind, ROOT, View as _};
 pub(crate) use self::catalog::{Catalog, UNDO_STATES_MAX, UndoState, open};
 use super::WIRE_IN_PLACE;
 use super::aside::walk;
+use super::board::Board;
 use super::capture::{CaptureFailure, capture_at_rest};
 use super::folder::{self, Begun, EpochMarker, FolderError};
 use super::state::State;
 use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
 use super::uploads::{random_id, with_upload_id};
-use crate::board::revisions::RevisionStore;
 
 /// The setting `keep_states.update_days` in a specification: a `u16`, little endian.
 pub(crate) const DAYS_TAG: Tag = Tag::optional(7);
@@ -91,16 +90,12 @@ impl NextVersion {
         let older = versions.find(|it| [present, self.digest].contains(it)).unwrap_or(present);
         // A rollback that is ordered on another board encrypts the old version again, which changes its digest.
         let is_rollback =
-            |all: RevisionStore| all.is_rollback(&worker.instance.service, self.digest);
+            |board: &dyn Board| board.is_rollback(&worker.instance.service, self.digest);
         older != self.digest
             && self.days > 0
             && !self.is_hosted
-            && !revisions(worker).is_some_and(is_rollback)
+            && !worker.board().is_some_and(is_rollback)
     }
-}
-
-fn revisions(worker: &StoreWorker) -> Option<RevisionStore> {
-    worker.service.ancestors().nth(2).map(RevisionStore::of)
 }
 
 /// For how many days the undo states of a service are kept.
@@ -177,7 +172,7 @@ fn keep(
     // A state that cannot be listed would only take space.
     worker.repaired_catalog()?;
     let ((version, epoch), instance) = (writer, worker.instance.clone());
-    let revision = revisions(worker).and_then(|it| it.number_of(&instance.service, version));
+    let revision = worker.board().and_then(|board| board.revision_of(&instance.service, version));
     let state = store(worker, next)?;
     let (id, is_empty) = (state.id(), !has_file(&state)?);
     let kept = UndoState { id, version, revision, epoch, at: unix_now(), age_s: 0, is_empty };

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::chunk::ChunkSink as _;
 use hedgerow_replication::manifest::{Manifest, ManifestError};
@@ -29,7 +30,6 @@ use super::space::Space;
 use super::store_worker::{
     STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
 };
-use crate::board::home::further_instance;
 
 /// The folder in the data folder. Its name hides it from services.
 const FOLDER: &str = ".hedgerow-uploads";
@@ -54,7 +54,6 @@ pub(crate) enum UploadError {
         "{0}. It cannot be moved instead while its files have other hard links, as in its older states. `hedgerow prune SERVICE --states --board BOARD` shows how to export those, and asks before it removes them"
     )]
     Shared(Box<Self>),
-    #[cfg(feature = "containers")]
     #[error("a large import needs an agent that runs as root, on a file system such as ext4")]
     Unsuitable,
     #[error("{}: {source}; check the disk", path.display())]
@@ -185,7 +184,7 @@ impl Uploads {
     /// The size of the uploads for all instances of the service of this one.
     fn bytes_of_service(&self, instance: &str) -> u64 {
         let service = |name: &str| {
-            further_instance(name).map_or_else(|| name.to_owned(), |it| it.service.to_string())
+            Instance::further(name).map_or_else(|| name.to_owned(), |it| it.service.to_string())
         };
         let Ok(all) = Folder::open(&self.0) else { return 0 };
         let own = self.list().into_iter().filter(|it| service(&it.instance) == service(instance));
@@ -321,11 +320,10 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(feature = "containers")]
     fn an_upload_is_not_old_while_it_is_written() {
         let home = hedgerow_testkit::temp_dir();
         let uploads = Uploads::at(home.path());
-        let import = match uploads.begin_import("web", (0, 0), None) {
+        let import = match uploads.begin_import("web", (0, 0), 0, None) {
             Err(UploadError::Unsuitable) => return hedgerow_testkit::skip("an import needs root"),
             import => import.unwrap(),
         };

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use super::confirm::is_before_wire_5;
 use super::trial::writable_local_paths;
 use super::{Error, Orders, Progress, Result, Revision, Run, Started};
-use crate::copies::undo::tasks::{LIST_TIMEOUT, Listing, Question};
 use crate::copies::undo::{UndoState, days_of};
 use crate::remote::pipe::{NO_STATE, Pipe};
 use crate::remote::service_task;
+use crate::remote::undo::{LIST_TIMEOUT, Listing, Question};
 
 /// How long a board may take for a listing on which a rollback depends.
 const REQUIRED_LIST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,6 +9,7 @@ use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::words::plain::clean;
 use hedgerow_sys::frame;
+pub(crate) use hedgerow_sys::tasks::WORK_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
@@ -21,8 +22,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(120);
 /// How long a board waits for a command, which may write to a pager or read other states first.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// How long one step may take, such as a capture or a sync of 16 GB on an SD card.
-pub(crate) const WORK_MAX: Duration = Duration::from_secs(1800);
 /// The interval of keep-alive frames during long work.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest message of JSON, bytes: an image has some thousand parts at most.

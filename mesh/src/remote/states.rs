@@ -12,6 +12,7 @@
 //! | `GetUpload` | sends a [`Head`], and offers the upload that the row of the instance names, or the stored state that is asked for |
 
 pub(crate) mod chunks;
+pub(crate) mod pinned;
 #[cfg_attr(
     not(feature = "orders"),
     allow(dead_code, unreachable_pub, reason = "only `orders` needs all of it")

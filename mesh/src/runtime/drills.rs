@@ -10,12 +10,11 @@ mod sandbox;
 mod schedule;
 
 use std::cell::Cell;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::node::Node;
@@ -23,6 +22,7 @@ use hedgerow_core::service::drill::{Drill, DrillResult};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_sys::clock::unix_now;
+use hedgerow_sys::probe::probe;
 use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::watch;
 
@@ -34,7 +34,6 @@ use self::run::{DrillError, Outcome};
 use self::schedule::{Schedule, commit};
 use super::backend::{Backends, Job};
 use super::workers::locked;
-use crate::board::health::probe;
 use crate::copies::store_worker::Queue;
 
 /// The folder of the drills' shims, among the folders of the other shims.

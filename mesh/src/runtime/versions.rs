@@ -15,7 +15,7 @@ use hedgerow_network::swarm::Swarm;
 use super::Workloads;
 use super::error::StartError;
 use super::workers::locked;
-use crate::copies::store_worker::StoreWorker;
+use crate::hosted::{VERSION, VERSION_BYTES_MAX, parse_version};
 
 /// Within one epoch, the version changes only if the active restarts. So not each state needs a check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,7 +51,8 @@ impl Workloads {
         move || {
             let Some((service, store)) = found else { return Ok(()) };
             // A store that cannot be read is reported by the copies.
-            let version = store.wait(StoreWorker::hosted_version).ok().flatten();
+            let file = store.wait(|worker| worker.read_small_file(VERSION, VERSION_BYTES_MAX));
+            let version = file.ok().flatten().and_then(|bytes| parse_version(&bytes));
             Ok(service.reads(version.unwrap_or(0))?)
         }
     }

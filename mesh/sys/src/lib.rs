@@ -21,10 +21,14 @@ pub mod files;
 #[doc(hidden)]
 pub mod frame;
 #[doc(hidden)]
+pub mod layout;
+#[doc(hidden)]
 pub mod mounts;
 #[doc(hidden)]
 #[cfg_attr(target_os = "macos", path = "os/macos.rs")]
 pub mod os;
+#[doc(hidden)]
+pub mod probe;
 #[cfg(feature = "tasks")]
 #[doc(hidden)]
 pub mod tasks;

@@ -8,6 +8,9 @@ use std::pin::Pin;
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
+/// How long one step may take, such as a capture or a sync of 16 GB on an SD card.
+pub const WORK_MAX: std::time::Duration = std::time::Duration::from_secs(1800);
+
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// As [`tokio::spawn`].

@@ -421,6 +421,13 @@ impl Instance {
         let ordinal = digits.parse::<u16>().ok().filter(|it| it.to_string() == digits)?;
         Some(Self { service: service.try_into().ok()?, ordinal })
     }
+
+    /// The replica or shard that is shown by this name, such as `web.2`. A service may have the same name, but not at the
+    /// same time.
+    #[doc(hidden)]
+    pub fn further(name: &str) -> Option<Self> {
+        Self::with_ordinal(name).filter(|it| (1..super::placement::COUNT_MAX).contains(&it.ordinal))
+    }
 }
 
 impl core::fmt::Display for Instance {

@@ -33,7 +33,9 @@ pub(super) async fn put(name: &Name, import: Import, client: &Client, pipe: Pipe
     let Import { volumes, entries, bytes } = import;
     let (uploads, in_use) = (Uploads::at(&client.home), client.base_of(name).await?);
     let (name, service) = (name.to_string(), client.home.join(SERVICES).join(&**name));
-    let begun = on_thread(move || uploads.begin_import(&name, (entries, bytes), in_use));
+    let begun = on_thread(move || {
+        uploads.begin_import(&name, (entries, bytes), hedgerow_images::RESERVED_BYTES, in_use)
+    });
     let upload = pipe.keep_alive(begun).await??.map_err(failed)?;
     pipe.send_json(&true).await?;
 

@@ -12,6 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use hedgerow_core::service::order::Instance;
 use hedgerow_core::trust::remote::ServiceTask;
 pub use hedgerow_shim::logs::utc;
 use hedgerow_shim::logs::{
@@ -26,7 +27,7 @@ use self::cursor::{Cursor, Mark};
 use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, send_all};
-use crate::board::home::{RUN, further_instance};
+use crate::board::home::RUN;
 use crate::remote::{Channel, Frame};
 use crate::runtime::everywhere::Ordinal;
 
@@ -276,7 +277,7 @@ pub fn log_files(home: &Path, service: &str) -> Vec<PathBuf> {
 /// The folders that may have logs of a service. A service that runs everywhere alternates between two instances.
 fn folders(home: &Path, service: &str) -> Vec<PathBuf> {
     let ordinals = Ordinal::ALL.map(Ordinal::number).into_iter().chain([0]);
-    let further = further_instance(service).map(|_| service.to_owned());
+    let further = Instance::further(service).map(|_| service.to_owned());
     let names = further.into_iter().chain(ordinals.map(|ordinal| format!("{service}.{ordinal}")));
     names.map(|name| home.join(RUN).join(name)).collect()
 }

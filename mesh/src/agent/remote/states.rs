@@ -12,7 +12,7 @@ use crate::copies::store_worker::STATES;
 use crate::copies::uploads::{self, Uploads};
 use crate::remote::pipe::{NO_STATE, Pipe, error, failed};
 use crate::remote::states::chunks::{self, Arriving, blocking, distinct, offer, pack};
-use crate::remote::states::{BY_BULK, Head, Which, on_thread, source};
+use crate::remote::states::{BY_BULK, Head, Which, on_thread, pinned, source};
 
 pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> Ended {
     let which: Which = details(task)?;
@@ -22,7 +22,7 @@ pub(super) async fn get(task: &ServiceTask, client: &Client, pipe: Pipe<'_>) -> 
         pipe.send_json(&None::<Head>).await?;
         return Ok(0);
     };
-    pinned.offer(pipe, &task.service, which, warning).await?;
+    pinned::offer(&pinned, pipe, &task.service, which, warning).await?;
     Ok(0)
 }
 

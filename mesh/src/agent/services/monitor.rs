@@ -20,7 +20,7 @@ use self::changes::{Changes, Placed};
 use crate::agent::problems::{Examined, Record, awaits_lease, is_in_transition};
 use crate::agent::{AskError, Client};
 use crate::board::home::HomeLock;
-use crate::copies::undo::tasks::{Advice, Question};
+use crate::remote::undo::{Advice, Question};
 use crate::updates::Request;
 
 /// The least time between two checks. A takeover changes the placement table many times in a row.

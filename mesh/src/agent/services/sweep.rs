@@ -19,7 +19,7 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
 
-use crate::board::home::{COPIES, SERVICES, further_instance};
+use crate::board::home::{COPIES, SERVICES};
 use crate::copies::aside::Aside;
 use crate::copies::folder::preserve::{Superseded, adopt_earlier};
 use crate::copies::folder::{EpochMarker, FolderError};
@@ -327,7 +327,7 @@ impl Sweep {
 /// The instances that are shown by this name. The service with that name comes last.
 fn shown_as(name: &str) -> impl Iterator<Item = Instance> + use<> {
     let service = Name::try_from(name).ok().filter(|name| is_service_name(name));
-    let further = further_instance(name).filter(|_| service.is_some());
+    let further = Instance::further(name).filter(|_| service.is_some());
     further.into_iter().chain(service.map(|service| Instance { service, ordinal: 0 }))
 }
 

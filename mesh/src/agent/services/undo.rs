@@ -21,12 +21,12 @@ use crate::board::revisions::{Head, RevisionStore};
 use crate::copies::in_place::stored_bytes;
 use crate::copies::progress::{Meter, Phase, unless_stalled};
 use crate::copies::store_worker::{Queue, STATES};
-use crate::copies::undo::tasks::{Advice, LIST_TIMEOUT, Listing, Question};
 use crate::copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
 use crate::copies::uploads::Opened;
 use crate::remote::pipe::{NO_STATE, error, failed};
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::on_thread;
+use crate::remote::undo::{Advice, LIST_TIMEOUT, Listing, Question};
 use crate::remote::{Asker, Channel, service_task};
 
 type Result<T> = std::result::Result<T, ReplyError>;

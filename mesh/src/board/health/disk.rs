@@ -11,7 +11,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::health::DiskSample;
-use hedgerow_sys::os;
+use hedgerow_sys::probe::{is_disk_fault, is_full, probe};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use rustix::io::Errno;
 
@@ -23,8 +23,6 @@ use super::{SAMPLE_INTERVAL, STALL_MIN, locked, repeat};
 const SUSPICION_INTERVAL: Duration = Duration::from_secs(10);
 /// The time between two probes of a disk with states, if it has no block device.
 const BLIND_INTERVAL: Duration = Duration::from_secs(30);
-/// The name of the probe on a file system that has no files without names.
-const PROBE: &str = ".hedgerow-probe";
 
 /// A file system that the board uses.
 #[derive(Debug, Default)]
@@ -166,38 +164,6 @@ impl State {
         }
         is_due
     }
-}
-
-/// Writes and syncs one block, and leaves no file. An error that says nothing about the disk counts as success.
-pub(crate) fn probe(folder: &Path) -> io::Result<()> {
-    let written = unnamed_file(folder).and_then(|mut file| {
-        file.write_all(&[0xa5; 4096])?;
-        file.sync_all()
-    });
-    written.or_else(|error| if is_disk_fault(&error) { Err(error) } else { Ok(()) })
-}
-
-fn unnamed_file(folder: &Path) -> io::Result<File> {
-    match os::open_unnamed(folder) {
-        Err(Errno::OPNOTSUPP) => {
-            let path = folder.join(PROBE);
-            let file = File::create_new(&path);
-            // This also removes the file that a crash has left.
-            let _ = fs::remove_file(&path);
-            file
-        }
-        opened => Ok(opened?.into()),
-    }
-}
-
-/// Whether an error is about the disk, and not about one file or this process.
-pub(crate) fn is_disk_fault(error: &io::Error) -> bool {
-    let faults = [Errno::IO, Errno::ROFS, os::DAMAGED, Errno::NODEV, Errno::NOTCONN];
-    is_full(error.kind()) || Errno::from_io_error(error).is_some_and(|it| faults.contains(&it))
-}
-
-fn is_full(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

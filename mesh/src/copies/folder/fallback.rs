@@ -6,7 +6,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use hedgerow_containers::LAYERS;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::path::RelPath;
 use hedgerow_sys::beneath::{Folder, Status};
@@ -37,15 +36,17 @@ pub(crate) fn recent(worker: &mut StoreWorker, since: SystemTime) -> Option<Chec
 }
 
 /// Sets aside a copy of each file that the service has changed since the state `id`. The service must not run.
+/// `layers` is the one reserved name in the folder that has files of the service.
 pub(crate) fn set_newer_files_aside(
     worker: &mut StoreWorker,
     state: &str,
+    layers: &str,
     id: CheckpointId,
 ) -> Result<(), FolderError> {
     let saved = worker.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
     let is_newer = |path: &Path, status: &Status| {
         let (name, (seconds, nanos)) = (path.as_os_str().as_bytes(), status.modified);
-        let is_internal = name.starts_with(RESERVED.as_bytes()) && !path.starts_with(LAYERS);
+        let is_internal = name.starts_with(RESERVED.as_bytes()) && !path.starts_with(layers);
         let mtime_ns = seconds.saturating_mul(1_000_000_000).saturating_add(nanos.into());
         let entry = RelPath::new(name).ok().and_then(|path| saved.entry(&path));
         let is_data = status.is_file() && !is_internal && !path.starts_with(LOST_AND_FOUND);

@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_sys::beneath::{Folder, Link, Resolution, Status};
 use hedgerow_sys::files::READ_ONLY;
+use hedgerow_sys::layout::FOLDERS;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 use super::{EpochMarker, FolderError, notes};
-use crate::board::home::FOLDERS;
 use crate::copies::legacy::live_in;
 
 /// The folder of the marks, beside the folders of the services. No service has a name that begins with a dot.

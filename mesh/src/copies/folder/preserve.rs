@@ -24,11 +24,11 @@ use hedgerow_replication::log::segments;
 use hedgerow_replication::manifest::Meta;
 use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::layout::COPIES;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
 use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options};
-use crate::board::home::COPIES;
 use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 use crate::copies::in_place::Selection;
 use crate::copies::legacy::{self, is_own_link};
@@ -71,7 +71,6 @@ pub(crate) enum Superseded {
 }
 
 /// A state folder, from which parts can be set aside.
-#[cfg(feature = "containers")]
 #[derive(Debug)]
 pub(crate) struct OpenState {
     pub(crate) folder: Folder,
@@ -134,7 +133,6 @@ impl Superseded {
     }
 }
 
-#[cfg(feature = "containers")]
 impl OpenState {
     pub(crate) fn open(service: &Path, state: &str) -> Result<Self, FolderError> {
         let found = StateFolder::find(service, state)?;

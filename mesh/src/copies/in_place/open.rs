@@ -9,6 +9,7 @@ use hedgerow_replication::vfs::OsVfs;
 use hedgerow_sys::beneath::{Folder, Status};
 use hedgerow_sys::clock::{boot_id, unix_now};
 use hedgerow_sys::files::write_durably;
+use hedgerow_sys::probe::probe;
 use hedgerow_volume::Error;
 use hedgerow_volume::fs::OsFs;
 use hedgerow_volume::scan::Scan;
@@ -17,7 +18,6 @@ use hedgerow_volume::volume::{Offline, Volume};
 use rustix::io::Errno;
 
 use super::{CHECKED, FOLDER, GUARD, INDEX, LIMBO, LIVE, NAME, home, remove_checked};
-use crate::board::health::probe;
 use crate::copies::folder::{FolderError, links, restore_options};
 use crate::copies::log::LogFolder;
 use crate::copies::store_worker::{StoreWorker, StoreWorkerError, lacks_space};

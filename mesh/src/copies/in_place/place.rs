@@ -171,7 +171,6 @@ impl StoreWorker {
     }
 
     /// Call it before files at or below `path` in the state folder are changed or moved without the file server.
-    #[cfg_attr(not(feature = "containers"), allow(dead_code, reason = "only they change files"))]
     pub(crate) fn before_change(&mut self, path: &Path) -> Result<(), StoreWorkerError> {
         self.catch_up()?;
         self.before_own_change(path)

@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use hedgerow_replication::{CkptId, log};
+use hedgerow_sys::layout::{COPIES, SERVICES};
 use hedgerow_volume::guard::may_have_lost_states;
 use hedgerow_volume::guard::neighbours::{Neighbours, Offer};
 
 use super::{GUARD, home};
-use crate::board::home::{COPIES, SERVICES};
 use crate::copies::folder::{EpochMarker, links};
 use crate::copies::space::{Disk, FOLD_RESERVE_BYTES};
 use crate::copies::store_worker::{

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use hedgerow_network::pace::Pace;
 use hedgerow_replication::store::StoreError;
+use hedgerow_sys::tasks::WORK_MAX;
 use hedgerow_volume::tree::{Keys, Root};
 use hedgerow_volume::volume::Slot;
 use tokio::sync::{Notify, mpsc};
@@ -24,7 +25,6 @@ use super::{
     KEEPALIVE_INTERVAL, PackError, Refusal, Sending, locked, on_credit, paced, refuse,
     while_waiting,
 };
-use crate::remote::pipe::WORK_MAX;
 
 /// Changed rows up to this size are sent at once. That saves a round trip for each level of the index.
 const ROWS_BYTES_MAX: usize = 256 << 10;

@@ -84,13 +84,12 @@ async fn a_doubtful_copy_counts_as_preserved_only_when_it_is_set_aside() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
     let what = hedgerow_core::interface::lineage::Preserve::DoubtfulCopy(id(3, 1));
-    let obstacle = home.0.join(crate::board::home::SET_ASIDE);
+    let obstacle = home.0.join(hedgerow_sys::layout::SET_ASIDE);
     fs::write(&obstacle, "").unwrap();
     assert!(on(&queue, move |worker| worker.preserve(what)).await.is_err());
     fs::remove_file(obstacle).unwrap();
     on(&queue, move |worker| worker.preserve(what)).await.unwrap();
     assert_eq!(set_aside(&home, "unproven"), ["old"]);
-    assert!(crate::board::home::Home::at(&home.0).set_aside(None) > 0, "the status notes it");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use hedgerow_core::base::bounded::List;
 use hedgerow_replication::CkptId;
 use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_volume::parts::{Kept, Parts};
 
 use super::bulk::{TCP, fetch, pair};
@@ -13,9 +14,6 @@ use super::*;
 use crate::copies::aside::{Aside, Why, entries};
 use crate::copies::undo::{self, DAY_S, preflight};
 use crate::copies::uploads::{UploadError, Uploads};
-use crate::remote::Channel;
-use crate::remote::pipe::Pipe;
-use crate::remote::states::{chunks, on_thread, source};
 
 const PHOTO_BYTES: usize = 2 << 20;
 
@@ -41,14 +39,14 @@ async fn update(home: &Home, queue: &Queue) -> CheckpointId {
     }
     on(queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
     let all = [(queue.clone(), true)];
-    on_thread(move || preflight::check(&all, version(2))).await.unwrap().unwrap();
+    spawn_blocking(move || preflight::check(&all, version(2))).await.unwrap().unwrap();
     run(queue, 2, (1, RESUME), "new").await;
     on(queue, |worker| worker.catalog().states[0].id).await
 }
 
 async fn is_whole(queue: &Queue, id: CheckpointId) -> bool {
     let queue = queue.clone();
-    on_thread(move || queue.read_root(id)).await.unwrap().unwrap()
+    spawn_blocking(move || queue.read_root(id)).await.unwrap().unwrap()
 }
 
 fn inode(folder: &Path) -> u64 {
@@ -112,22 +110,13 @@ async fn an_upload_in_parts_replaces_live_data_or_becomes_the_first_volume() {
     let root = on(&queue, move |worker| worker.kept_root(old).unwrap().unwrap()).await;
     let (parts, of) =
         (Parts::new(&root, CkptId::default(), b"").unwrap().with_memory(5000), queue.clone());
-    let parts = Kept::new(parts, move |slot| {
+    let mut parts = Kept::new(parts, move |slot| {
         let root = root.clone();
         Ok(of.wait(move |worker| worker.read_slots(&root, &[slot])).unwrap().unwrap().concat())
     });
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let (near, far) = (Channel::new(near), Channel::new(far));
-    let receive = async {
-        let (pipe, home) = (Pipe::of_target(&far), second.0.clone());
-        let stored = source::feed(pipe, chunks::part(pipe).await.unwrap(), |mut it| {
-            on_thread(move || Uploads::at(&home).receive(("shop", &home), &mut it, None))
-        });
-        let id = stored.await.unwrap().unwrap().unwrap();
-        pipe.send(&[]).await.map(|()| id)
-    };
-    let offer = source::offer(Pipe::of_asker(&near), Box::new(parts), |_| ());
-    let ((), given) = tokio::try_join!(offer, receive).unwrap();
+    let home = second.0.clone();
+    let receive = move || Uploads::at(&home).receive(("shop", &home), &mut parts, None);
+    let given = spawn_blocking(receive).await.unwrap().unwrap();
 
     let mut parts = Uploads::at(&second.0).open_parts("shop", given).unwrap().unwrap();
     on(&queue, move |worker| worker.receive_upload(given, &mut *parts).unwrap()).await;
@@ -183,11 +172,10 @@ async fn data_whose_copy_does_not_fit_is_moved_only_by_the_start() {
     }
 }
 
-#[cfg(feature = "containers")]
 #[test]
 fn a_second_import_leaves_one_in_progress_alone() {
     let home = hedgerow_testkit::temp_dir();
-    let begin = || Uploads::at(home.path()).begin_import("photos", (1, 1), None);
+    let begin = || Uploads::at(home.path()).begin_import("photos", (1, 1), 0, None);
     let first = match begin() {
         Err(UploadError::Unsuitable) => return hedgerow_testkit::skip("an import needs root"),
         first => first.unwrap(),

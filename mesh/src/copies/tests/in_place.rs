@@ -6,11 +6,7 @@ use hedgerow_volume::volume::Slot;
 
 use super::*;
 use crate::copies::in_place::{self, INDEX};
-use crate::copies::previous;
 use crate::copies::store_worker::STATES;
-use crate::remote::Channel;
-use crate::remote::pipe::Pipe;
-use crate::remote::states::{StateReader, Which};
 
 /// A board with the manifest 1.1, and with 1.2 in place.
 async fn migrated(home: &Home) -> (StoreWorkers, Queue) {
@@ -164,39 +160,4 @@ async fn states_outlive_a_move_of_the_folder_to_another_disk() {
     on(&queue, |worker| worker.before_run("state", false)).await;
     fs::remove_dir_all(disk).unwrap();
     assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
-}
-
-#[tokio::test]
-async fn a_large_state_comes_in_parts_only_to_a_reader_that_asks_for_them() {
-    let home = Home::new();
-    let (_all, queue) = migrated(&home).await;
-    // Long links fill a part with few entries. They lie between the two files.
-    for number in 0..2000 {
-        let link = home.state().join(format!("p{number}"));
-        std::os::unix::fs::symlink("x".repeat(4000), link).unwrap();
-    }
-    fs::write(home.state().join("z"), "last").unwrap();
-    captured(&queue, &home.service(), id(1, 3)).await.unwrap();
-    let (own, copy) = (queue.clone(), home.0.join("copy"));
-    let pinned = on(&queue, |worker| worker.pin_state(None, own).unwrap().unwrap()).await;
-    fs::create_dir(&copy).unwrap();
-    fs::write(copy.join("orders"), "one").unwrap();
-    fs::write(copy.join("z"), "old!").unwrap();
-    // The reader has this file, and must not ask for it.
-    fs::write(home.state().join("orders"), "two").unwrap();
-    for in_parts in [true, false] {
-        let (near, far) = tokio::io::duplex(1 << 16);
-        let (far, which) = (Channel::new(far), Which { in_parts, ..Which::default() });
-        let read = async {
-            let reader = StateReader::open(Channel::new(near), "a", &which).await.unwrap().unwrap();
-            assert_eq!(reader.part().is_whole(), !in_parts);
-            let into = copy.clone();
-            reader.read_parts(move |it| previous::replace(&into, it)).await.unwrap().unwrap();
-        };
-        let _ =
-            tokio::join!(pinned.offer(Pipe::of_target(&far), "shop", which.clone(), None), read);
-        let files = ["orders", "z"].map(|name| fs::read_to_string(copy.join(name)).unwrap());
-        assert_eq!(files, ["one", "last"]);
-        assert_eq!(fs::read_dir(&copy).unwrap().count(), 2002);
-    }
 }

@@ -1,6 +1,10 @@
 //! States in place between two boards.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::Digest16;
 use hedgerow_replication::delta::{DeltaReceiver, Head};
 use hedgerow_volume::scan::Scan;
 
@@ -161,21 +165,36 @@ fn an_unknown_file_system_holds_no_volume() {
     assert!(!crate::copies::in_place::can_hold_volume(Path::new("/proc")));
 }
 
+/// A board without revisions. The flag says whether its program is on trial.
+#[derive(Debug)]
+struct ProgramTrial(Arc<AtomicBool>);
+
+impl crate::copies::board::Board for ProgramTrial {
+    fn is_program_on_trial(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    fn revision_of(&self, _: &str, _: Digest16) -> Option<u32> {
+        None
+    }
+
+    fn is_rollback(&self, _: &str, _: Digest16) -> bool {
+        false
+    }
+}
+
 #[tokio::test]
 async fn a_board_keeps_its_format_until_a_new_program_is_committed() {
     let home = Home::new();
     let (workers, queue) = stores(&home);
     on(&queue, StoreWorker::make).await.unwrap();
-    let programs = hedgerow_updates::steps::Programs::new(&home.0, home.0.join("installed"));
-    workers.watch_trials(programs.clone());
-    fs::create_dir_all(home.0.join("program/hedgerow.slots")).unwrap();
-    fs::write(home.0.join("program/hedgerow.slots/a"), "").unwrap();
-    programs.try_out('a', 60_000).unwrap();
+    let is_on_trial = Arc::new(AtomicBool::new(true));
+    workers.set_board(ProgramTrial(is_on_trial.clone()));
     assert!(!on(&queue, |worker| worker.accepts_in_place()).await);
-    programs.commit('a').unwrap();
+    is_on_trial.store(false, Ordering::Release);
     assert!(on(&queue, |worker| worker.accepts_in_place()).await);
     // A later trial goes back to a release that knows the volume.
     on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
-    programs.try_out('a', 60_000).unwrap();
+    is_on_trial.store(true, Ordering::Release);
     assert!(on(&queue, |worker| worker.accepts_in_place()).await);
 }

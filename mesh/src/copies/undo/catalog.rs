@@ -15,7 +15,7 @@ use hedgerow_sys::files::write_durably;
 use serde::{Deserialize, Serialize};
 
 use super::DAY_S;
-use crate::board::revisions::REVISIONS_MAX;
+use crate::copies::board::REVISIONS_MAX;
 use crate::copies::in_place::store_root;
 use crate::copies::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full};
 use crate::copies::uploads::Opened;

@@ -69,7 +69,6 @@ fn space_for(entries: u64, bytes: u64) -> u64 {
 }
 
 /// An upload whose files the caller writes. Dropping it removes them.
-#[cfg(feature = "containers")]
 pub(crate) struct NewImport {
     uploads: Uploads,
     instance: String,
@@ -77,13 +76,13 @@ pub(crate) struct NewImport {
     _mark: InProgress,
 }
 
-#[cfg(feature = "containers")]
 impl Uploads {
-    /// Begins an upload of so many entries and bytes. `in_use` is as for [`Uploads::begin`].
+    /// Begins an upload of so many entries and bytes, if `reserve` bytes stay free. `in_use` is as for [`Uploads::begin`].
     pub(crate) fn begin_import(
         &self,
         instance: &str,
         (entries, bytes): (u64, u64),
+        reserve: u64,
         in_use: Option<CheckpointId>,
     ) -> Result<NewImport, UploadError> {
         let new = self.make(instance, random_id(), in_use)?;
@@ -93,7 +92,6 @@ impl Uploads {
         {
             return Err(UploadError::Unsuitable);
         }
-        let reserve = hedgerow_images::RESERVED_BYTES;
         require_space(&self.0, space_for(entries, bytes).saturating_add(reserve))?;
         let begin = || {
             let top = Folder::open(new.path())?;
@@ -107,7 +105,6 @@ impl Uploads {
     }
 }
 
-#[cfg(feature = "containers")]
 impl NewImport {
     /// The folder that becomes the state folder.
     pub(crate) fn folder(&self) -> PathBuf {

@@ -82,7 +82,9 @@ impl<'a> Fallback<'a> {
         if id.epoch != run.epoch {
             return None;
         }
-        let saved = queue.wait(move |worker| fallback::set_newer_files_aside(worker, VOLUMES, id));
+        let saved = queue.wait(move |worker| {
+            fallback::set_newer_files_aside(worker, VOLUMES, hedgerow_containers::LAYERS, id)
+        });
         if let Err(error) = saved.ok()? {
             tracing::warn!(%error, "a service continues with its files and without its memory");
             return None;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use hedgerow_containers::memory::freeze::Frozen;
+use hedgerow_containers::memory::freeze::{self, Frozen};
 
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
@@ -37,8 +37,11 @@ impl Pause for WithMemory {
     ) -> Result<Option<Box<dyn capture::Frozen>>, FreezeError> {
         if !locked(&self.paused).as_ref().is_some_and(Frozen::lasts) {
             self.is_frozen.store(true, Ordering::Release);
-            let paused = Frozen::new(&self.folder).inspect_err(|_| self.release())?;
-            *locked(&self.paused) = Some(paused);
+            let paused = Frozen::new(&self.folder).inspect_err(|_| self.release());
+            *locked(&self.paused) = Some(paused.map_err(|error| match error {
+                freeze::FreezeError::BeingStarted => FreezeError::BeingStarted,
+                error => FreezeError::Containers(error.into()),
+            })?);
         }
         Ok(Some(Box::new(Held { pause: self, stays })))
     }

@@ -18,6 +18,7 @@ use hedgerow_core::service::networks::OWN;
 use hedgerow_core::service::spec::OnIsolation;
 use hedgerow_shim::client::after;
 use hedgerow_shim::judge::Judge;
+use hedgerow_sys::probe::probe;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -28,7 +29,6 @@ use super::ONLY_NEEDS_NETWORK;
 use super::in_place::fork_reserve;
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
-use crate::board::health::probe;
 use crate::copies::store_worker::Queue;
 use crate::runtime::backend::{Backend, Backends, Job, Run, observe};
 use crate::runtime::error::StartError;

@@ -18,11 +18,11 @@ use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::copies::in_place::History;
 use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
-use crate::copies::undo::tasks::Question;
 use crate::copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use crate::remote::pipe::failed;
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::{BY_BULK, StateReader, Which};
+use crate::remote::undo::Question;
 
 /// The least time between two looks at the placement table.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::super::states::{row_of, with_names};
 use crate::agent::{AskError, Client};
 use crate::copies::store_worker::ckpt;
-use crate::copies::undo::tasks::Question;
+use crate::remote::undo::Question;
 
 /// The stored states of a service, with the fields that `StatesView` lacks. In JSON, both are one flat object.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{UNDO_STATES_MAX, UndoState};
+use crate::copies::undo::{UNDO_STATES_MAX, UndoState};
 use crate::remote::Channel;
 
 /// How long a board may take for its listing.

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use hedgerow_sys::beneath::Folder;
 
-use super::aside::{Aside, LOST_AND_FOUND, Why};
 use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, LINEAGE, SERVICES};
+use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 
 impl Home {
     /// Sets the data and the identity of a [clone](Home::is_clone) aside, so that the folder can join as a new board. Does
