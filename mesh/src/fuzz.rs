@@ -4,9 +4,9 @@ use std::fmt::Debug;
 use std::io;
 use std::path::PathBuf;
 
+use hedgerow_copies::messages::{Request, Response};
 use serde::Serialize;
 
-use crate::copies::messages::{Request, Response};
 use crate::mesh::queue::outbox::Outbox;
 use crate::remote::edits::{Change, read_lines};
 use crate::remote::pipe::Pipe;

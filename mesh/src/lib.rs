@@ -96,8 +96,6 @@ mod board;
 #[doc(hidden)]
 pub mod client;
 mod compat;
-#[cfg(feature = "net")]
-mod copies;
 #[cfg(feature = "control")]
 #[doc(hidden)]
 pub mod federation;

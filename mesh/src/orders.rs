@@ -60,19 +60,24 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+pub use hedgerow_compose::Files as ComposeFiles;
+pub use hedgerow_copies::scrub::Scrubbed;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::interface::views::ExtendedNodeView;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
+pub use hedgerow_core::service::order::Pace;
 use hedgerow_core::service::order::SignedOrder;
+pub use hedgerow_core::service::routing::{Policy, Steering};
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::{DataTask, Task};
 use hedgerow_core::trust::secrets::SecretsKey;
 use hedgerow_core::wire::WIRE_VERSION_MIN;
+pub use hedgerow_images::Registries;
 use tokio::time::sleep;
 
-use crate::remote::{Asker, Channel};
-
+#[doc(hidden)]
+pub use self::InitialState as GivenState;
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
 pub use self::choices::{Choices, UpdateBy};
 pub use self::error::Error;
@@ -101,16 +106,9 @@ pub use crate::board::operator::Operator;
 #[doc(hidden)]
 pub use crate::board::statements::Statement;
 pub use crate::board::tickets::TicketEntry;
-pub use crate::copies::scrub::Scrubbed;
 pub use crate::remote::confirm::Confirmed;
+use crate::remote::{Asker, Channel};
 pub use crate::runtime::data::Leftover;
-pub use hedgerow_compose::Files as ComposeFiles;
-pub use hedgerow_core::service::order::Pace;
-pub use hedgerow_core::service::routing::{Policy, Steering};
-pub use hedgerow_images::Registries;
-
-#[doc(hidden)]
-pub use self::InitialState as GivenState;
 
 /// The polling interval for the state of an instance.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -47,6 +47,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hedgerow_copies::folder::links;
+use hedgerow_copies::store_worker::StoreWorkers;
+use hedgerow_copies::undo::NextVersion;
+use hedgerow_copies::undo::preflight::{self, PlannedUpdate};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
@@ -59,9 +63,9 @@ use hedgerow_core::service::spec::{ServiceSpec, is_service_name};
 use hedgerow_core::state::specs::SpecHash;
 use hedgerow_core::trust::record::Name;
 use hedgerow_network::swarm::Swarm;
-use hedgerow_shim::instance::DataFolder;
-use hedgerow_shim::process::{ProcessRuntime, Runtime as _, RuntimeError};
-use hedgerow_shim::{instance, process, run_folder};
+use hedgerow_shim::instance::{self, DataFolder};
+use hedgerow_shim::process::{self, ProcessRuntime, Runtime as _, RuntimeError};
+use hedgerow_shim::run_folder;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
@@ -74,9 +78,6 @@ pub(crate) use self::containers::images::Images;
 #[cfg(feature = "containers")]
 pub(crate) use self::containers::preserve::edits::{Editable, record_listing};
 use self::drills::Drills;
-#[cfg(test)]
-pub(crate) use self::drills::Origin as DrillOrigin;
-pub(crate) use self::drills::fork;
 use self::error::StartError;
 use self::everywhere::Everywhere;
 use self::hosts::Hosts;
@@ -92,10 +93,6 @@ use self::versions::Versions;
 use self::workers::Order;
 pub(crate) use self::workers::Workers;
 use crate::board::home::{FOLDERS, LIVE, RUN, SERVICES};
-use crate::copies::folder::links;
-use crate::copies::store_worker::StoreWorkers;
-use crate::copies::undo::NextVersion;
-use crate::copies::undo::preflight::{self, PlannedUpdate};
 
 pub(crate) const NO_CONTAINERS: &str = "the program on this board runs no containers";
 /// Reports that wait for the driver.

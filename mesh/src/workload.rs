@@ -35,8 +35,8 @@ pub fn dispatch(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         return Some(crate::runtime::inside::helper::main());
     }
     #[cfg(feature = "net")]
-    if args.first().is_some_and(|it| it == crate::runtime::fork::SERVES_FORK) {
-        return Some(crate::runtime::fork::helper::main());
+    if args.first().is_some_and(|it| it == hedgerow_copies::drill::fork::SERVES_FORK) {
+        return Some(hedgerow_copies::drill::fork::helper::main());
     }
     hedgerow_shim::dispatch(args.into_iter())
 }

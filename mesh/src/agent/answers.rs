@@ -5,6 +5,8 @@ mod paths;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+#[cfg(feature = "net")]
+use hedgerow_copies::compression::DeltaView;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
 #[cfg(feature = "net")]
@@ -25,8 +27,6 @@ use super::MeshProblem;
 use crate::agent::error::Gone;
 use crate::board::commit::build_commit;
 use crate::board::faults;
-#[cfg(feature = "net")]
-use crate::copies::compression::DeltaView;
 
 /// `GET /v1/status`, `hedgerow status`: the mesh as seen from one board, and what runs in it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

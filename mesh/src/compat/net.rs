@@ -1,5 +1,7 @@
 //! The agent and its data folder.
 
+#[cfg(feature = "net")]
+pub use hedgerow_copies::compression::DeltaView;
 pub use hedgerow_network::swarm::NatSettings;
 pub use hedgerow_sys::files::write_durably;
 pub use hedgerow_sys::random_seed;
@@ -16,8 +18,6 @@ pub use crate::board::commit::set_build_commit;
 pub use crate::board::facts::{Hardware, outlives_power_cut, temp_dir_on_disk};
 pub use crate::board::home::{Home, HomeError, HomeLock, KeyFile};
 pub use crate::board::journal::JournalError;
-#[cfg(feature = "net")]
-pub use crate::copies::compression::DeltaView;
 
 /// Faults of this board's disk, clock and firewall.
 pub mod faults {

@@ -18,6 +18,7 @@ use std::num::NonZeroU16;
 use std::ops::Range;
 use std::path::Path;
 
+use hedgerow_copies::undo;
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::extensions::Extensions;
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
@@ -40,7 +41,6 @@ use super::amount::{Bytes, DrillEvery, Millis};
 use super::choices::UpdateBy;
 use super::secrets::Secrets;
 use super::syntax::{Mistake, nearest, read_text};
-use crate::copies::undo;
 
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use hedgerow_compose::not_pasted;
+use hedgerow_copies::last_images::Digests;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::service::containers::{Containers, Image, Logins};
@@ -25,7 +26,6 @@ use super::preview::UNREAD;
 use super::revisions::History;
 use super::{Error, Orders, Progress, Result, Revision};
 use crate::board::registries;
-use crate::copies::last_images::Digests;
 
 /// The programs that may have images on this board. Both understand `save`.
 pub(super) const ENGINES: [&str; 2] = ["docker", "podman"];

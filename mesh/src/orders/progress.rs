@@ -1,7 +1,8 @@
-//! Asks a board for the [progress](crate::copies::progress) of its work on the data of an instance, and shows it.
+//! Asks a board for the [progress](hedgerow_copies::progress) of its work on the data of an instance, and shows it.
 
 use std::time::{Duration, Instant};
 
+use hedgerow_copies::progress::{Phase, Report, Watchdog};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::trust::remote::Verb;
@@ -9,7 +10,6 @@ use hedgerow_core::words::plain::clean;
 use tokio::time::{sleep, timeout};
 
 use super::{Orders, Progress};
-use crate::copies::progress::{Phase, Report, Watchdog};
 use crate::remote::pipe::Pipe;
 
 /// The board logs each question, and each answer is a line of output.

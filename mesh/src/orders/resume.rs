@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
+use hedgerow_copies::removed::{Origin, Removed};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::NodeView;
 use hedgerow_core::interface::views::{BoardState, ServiceState};
@@ -26,7 +27,6 @@ use tokio::time::timeout;
 
 use super::left_behind::volumes_of;
 use super::{Error, Orders, Progress, Result, Run, Source, images};
-use crate::copies::removed::{Origin, Removed};
 use crate::remote::pipe::Pipe;
 use crate::remote::service_task;
 

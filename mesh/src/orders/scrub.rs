@@ -1,11 +1,11 @@
-//! Asks a board for a [scrub](crate::copies::scrub).
+//! Asks a board for a [scrub](hedgerow_copies::scrub).
 
+use hedgerow_copies::scrub::{Message, Scrubbed};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::Verb;
 
 use super::{Orders, Result};
-use crate::copies::scrub::{Message, Scrubbed};
 use crate::remote::pipe::Pipe;
 
 impl Orders {

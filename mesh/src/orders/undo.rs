@@ -1,8 +1,9 @@
-//! `rollback --with-data`, and what other orders say about the [states from before updates](crate::copies::undo).
+//! `rollback --with-data`, and what other orders say about the [states from before updates](hedgerow_copies::undo).
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use hedgerow_copies::undo::{UndoState, days_of};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::{BoardState, ServiceState};
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use super::confirm::is_before_wire_5;
 use super::trial::writable_local_paths;
 use super::{Error, Orders, Progress, Result, Revision, Run, Started};
-use crate::copies::undo::{UndoState, days_of};
 use crate::remote::pipe::{NO_STATE, Pipe};
 use crate::remote::service_task;
 use crate::remote::undo::{LIST_TIMEOUT, Listing, Question};

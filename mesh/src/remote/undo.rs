@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
+use hedgerow_copies::undo::{UNDO_STATES_MAX, UndoState};
 use serde::{Deserialize, Serialize};
 
-use crate::copies::undo::{UNDO_STATES_MAX, UndoState};
 use crate::remote::Channel;
 
 /// How long a board may take for its listing.

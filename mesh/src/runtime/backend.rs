@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_copies::log::LogFolder;
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::Exit;
@@ -29,7 +30,6 @@ use super::shims::Shims;
 use super::state::State;
 use super::worker::Thread;
 use super::workers::Shared;
-use crate::copies::log::LogFolder;
 use crate::runtime::hosts::Hosts;
 
 /// Runs one kind of service. Each call has a dedicated thread, and may block.

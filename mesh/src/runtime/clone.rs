@@ -3,10 +3,10 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use hedgerow_copies::aside::{Aside, LOST_AND_FOUND, Why};
 use hedgerow_sys::beneath::Folder;
 
 use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, LINEAGE, SERVICES};
-use crate::copies::aside::{Aside, LOST_AND_FOUND, Why};
 
 impl Home {
     /// Sets the data and the identity of a [clone](Home::is_clone) aside, so that the folder can join as a new board. Does

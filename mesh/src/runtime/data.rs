@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use hedgerow_copies::aside::{self, Aside, Entry};
+use hedgerow_copies::folder::{self, EpochMarker};
 use hedgerow_core::base::id::Epoch;
 #[cfg(feature = "containers")]
 use hedgerow_core::service::containers::Container;
@@ -14,8 +16,6 @@ use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
 
 use crate::board::home::{Home, SERVICES};
-use crate::copies::aside::{self, Aside, Entry};
-use crate::copies::folder::{self, EpochMarker};
 
 /// Something on a board that no service needs, and that only an operator removes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -2,8 +2,6 @@
 //! real service starts.
 
 mod failure;
-pub(crate) mod fork;
-mod in_place;
 mod results;
 mod run;
 mod sandbox;
@@ -16,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::drill::{Drill, DrillResult};
@@ -27,14 +26,11 @@ use hedgerow_sys::threads::SpawnThread as _;
 use tokio::sync::watch;
 
 use self::failure::{CopyKey, ResultFile};
-#[cfg(test)]
-pub(crate) use self::in_place::Origin;
 use self::results::pause_for_wear;
 use self::run::{DrillError, Outcome};
 use self::schedule::{Schedule, commit};
 use super::backend::{Backends, Job};
 use super::workers::locked;
-use crate::copies::store_worker::Queue;
 
 /// The folder of the drills' shims, among the folders of the other shims.
 const SHIMS: &str = "drill";

@@ -5,6 +5,9 @@ use std::path::PathBuf;
 
 #[cfg(feature = "containers")]
 use hedgerow_containers::memory::probe::ProbeError;
+use hedgerow_copies::folder::FolderError;
+use hedgerow_copies::store_worker::StoreWorkerError;
+use hedgerow_copies::undo::preflight::Refusal;
 use hedgerow_core::interface::io::ReplyError;
 #[cfg(feature = "containers")]
 use hedgerow_core::service::containers::ContainersError;
@@ -17,9 +20,6 @@ use hedgerow_shim::process::RuntimeError;
 use super::NO_CONTAINERS;
 use super::calendar::CalendarError;
 use super::hosts::HostError;
-use crate::copies::folder::FolderError;
-use crate::copies::store_worker::StoreWorkerError;
-use crate::copies::undo::preflight::Refusal;
 
 /// Why a check or a start of a service has failed.
 #[derive(Debug, thiserror::Error)]

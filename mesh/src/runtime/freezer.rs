@@ -5,13 +5,13 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as sync};
 
+use hedgerow_copies::capture::{FreezeError, Freezer, Frozen};
 use hedgerow_core::service::order::Instance;
 use hedgerow_replication::capture::{OpenFiles, shared_mappings};
 use hedgerow_shim::handle::START_WAIT;
 use hedgerow_shim::tree;
 
 use super::workers::{Order, Worker, Workers};
-use crate::copies::capture::{FreezeError, Freezer, Frozen};
 
 /// A backend's own method to freeze a service. Without one, the shim freezes the service.
 pub(super) trait Pause: Debug + Send + Sync {

@@ -12,6 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hedgerow_copies::folder::preserve::Superseded;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::node::Node;
@@ -25,7 +26,6 @@ use super::backend::{Backend, Job, NotRun, observe};
 use super::error::StartError;
 use super::worker::Thread;
 use super::workers::{Order, Shared, Workers};
-use crate::copies::folder::preserve::Superseded;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

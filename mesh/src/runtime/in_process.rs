@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use hedgerow_copies::capture::{FreezeError, Frozen};
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
@@ -27,8 +29,6 @@ use super::freezer::Pause;
 use super::state::State;
 use super::worker::{Thread, report_address};
 use super::workers::Order;
-use crate::copies::capture::{FreezeError, Frozen};
-use crate::copies::store_worker::Queue;
 use crate::runtime::hosts::{self, End, HostError, Hosts, Live, Overrun};
 
 /// How long a service may take to end by itself when it is stopped and its lease holds.

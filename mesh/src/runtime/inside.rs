@@ -25,6 +25,9 @@ use std::process::Stdio;
 
 use hedgerow_containers::NAME_LABEL;
 use hedgerow_containers::plan::Plan;
+use hedgerow_copies::aside::Aside;
+use hedgerow_copies::folder::links;
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_core::service::containers::{Container, Source, VOLUMES};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -41,9 +44,6 @@ use tokio::process::{Child, Command};
 pub use self::details::{CopyDetails, DataEntry, DataListing, ExecDetails};
 use super::Workloads;
 use super::everywhere::Ordinal;
-use crate::copies::aside::Aside;
-use crate::copies::folder::links;
-use crate::copies::store_worker::Queue;
 
 /// A service on this board.
 #[derive(Debug)]

@@ -2,43 +2,40 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use hedgerow_copies::log::LogFolder;
+use hedgerow_copies::offline::{self, Stored, Unreadable};
+use hedgerow_copies::{emptied, folder, legacy};
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::segments;
 use hedgerow_shim::run_folder;
 use hedgerow_volume::volume::Offline;
 
 use crate::board::home::{Home, LIVE, RUN, SERVICES};
-use crate::copies::log::LogFolder;
-use crate::copies::store_worker::STATES;
-use crate::copies::{emptied, folder, in_place, legacy};
 
 impl Home {
     /// When the newest state of a service came into this board's store.
     pub fn newest_state(&self, service: &str) -> Option<SystemTime> {
-        let store = self.manifests_of(service).join(STATES);
-        let index = in_place::home(&self.store_of(service)).join(in_place::INDEX);
-        // That time was rounded up, and this one must not be in the future.
-        let kept = Offline::last_kept_at(&index)
-            .ok()
-            .flatten()
-            .and_then(|at| UNIX_EPOCH.checked_add(Duration::from_secs(at.checked_sub(1)?)));
-        let files = fs::read_dir(store).into_iter().flatten().flatten();
-        let states = files.filter(|file| file.path().extension().is_some_and(|end| end == "pack"));
-        states.filter_map(|file| file.metadata().ok()?.modified().ok()).chain(kept).max()
+        offline::newest_at(&self.store_of(service))
+    }
+
+    /// The states that this board has of a service. None: it has no store for it.
+    #[doc(hidden)]
+    pub fn stored_states(&self, service: &str) -> Result<Option<Stored>, Unreadable> {
+        Stored::open(&self.store_of(service), &self.path().join(SERVICES).join(service))
     }
 
     /// The folder with the states of a service that have manifests.
     #[doc(hidden)]
     pub fn manifests_of(&self, service: &str) -> PathBuf {
-        in_place::store_root(&self.store_of(service))
+        offline::manifests_folder(&self.store_of(service))
     }
 
     /// The states in place that this board has of a service.
     #[doc(hidden)]
     pub fn volume_of(&self, service: &str) -> hedgerow_volume::Result<Option<Offline>> {
-        in_place::open_offline(&self.store_of(service), &self.path().join(SERVICES).join(service))
+        offline::open_volume(&self.store_of(service), &self.path().join(SERVICES).join(service))
     }
 
     /// Whether this board has written the log of a service since it last received one.

@@ -7,12 +7,11 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use hedgerow_copies::folder::{EpochMarker, links};
 use hedgerow_core::words::shell;
 use hedgerow_shim::{owner, tree};
 use rustix::fs::lgetxattr;
 use rustix::process::{Pid, geteuid};
-
-use crate::copies::folder::{EpochMarker, links};
 
 const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;

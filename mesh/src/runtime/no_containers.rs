@@ -4,11 +4,10 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
+use hedgerow_copies::messages::WireError;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_network::swarm::{BulkStream, Swarm};
-
-use crate::copies::messages::WireError;
 
 /// There are none.
 #[derive(Clone, Copy, Debug)]

@@ -11,14 +11,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use hedgerow_copies::aside::LOST_AND_FOUND;
+use hedgerow_copies::folder::{FolderError, links};
 use hedgerow_shim::owner::Owner;
 use hedgerow_sys::beneath::{Access, Folder, Status};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use rustix::process::geteuid;
 
 use super::error::StartError;
-use crate::copies::aside::LOST_AND_FOUND;
-use crate::copies::folder::{FolderError, links};
 
 /// Lets all users enter and read the folder. Only the service sees it, since the data folder is closed.
 const OPEN: u32 = 0o755;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use hedgerow_copies::folder;
 use hedgerow_core::interface::io::Exit;
 use hedgerow_shim::handle::Handle;
 use hedgerow_shim::instance::Instance;
@@ -22,7 +23,6 @@ use super::shims::{Shims, ports_of};
 use super::state::State;
 use super::worker::{Thread, Watched};
 use super::workers::Shared;
-use crate::copies::folder;
 
 #[derive(Debug)]
 pub(super) struct Processes(pub(super) Shims);

@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use hedgerow_copies::space::{Disk, FOLD_RESERVE_BYTES, Space};
+use hedgerow_copies::store_worker::{Queue, StoreWorker};
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -12,8 +14,6 @@ use hedgerow_core::service::order::Instance;
 use super::Workloads;
 use super::backend::Job;
 use super::workers::locked;
-use crate::copies::space::{Disk, FOLD_RESERVE_BYTES, Space};
-use crate::copies::store_worker::{Queue, StoreWorker};
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]

@@ -1,5 +1,9 @@
 //! Puts the state of a service into its folder, before the service starts.
 
+use hedgerow_copies::folder::{Begun, links};
+use hedgerow_copies::progress::Phase;
+use hedgerow_copies::store_worker::{Queue, StoreWorker, StoreWorkers};
+use hedgerow_copies::undo::{self, NextVersion};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Begin, Report};
 use hedgerow_shim::owner::Owner;
@@ -8,10 +12,6 @@ use super::backend::{Job, NotRun};
 use super::error::StartError;
 use super::ownership;
 use super::worker::Thread;
-use crate::copies::folder::{Begun, links};
-use crate::copies::progress::Phase;
-use crate::copies::store_worker::{Queue, StoreWorker, StoreWorkers};
-use crate::copies::undo::{self, NextVersion};
 
 /// The state with which a run begins.
 pub(super) enum State {

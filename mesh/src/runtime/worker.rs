@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as sync};
 use std::time::Duration;
 
+use hedgerow_copies::capture::FreezeError;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;
@@ -25,7 +26,6 @@ use super::health::{Checks, Target, Verdict};
 use super::pauses::{self, PauseReport, Reminder};
 use super::shims::Ports;
 use super::workers::{FreezeResult, Order, Shared};
-use crate::copies::capture::FreezeError;
 
 /// How long a service may take to end by itself after `SIGTERM`.
 const STOP_GRACE: Duration = Duration::from_secs(5);

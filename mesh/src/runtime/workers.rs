@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc as sync};
 use std::time::Duration;
 
+use hedgerow_copies::capture::{FreezeError, Freezer};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
@@ -27,7 +28,6 @@ use super::start_locks::StartLocks;
 use super::worker::Thread;
 use super::{PauseReport, Reported, locked_out};
 use crate::board::home::SERVICES;
-use crate::copies::capture::{FreezeError, Freezer};
 
 /// Orders that may wait for one instance: every commit that may wait, and a few more.
 const ORDERS_MAX: usize = 64;

@@ -1,11 +1,11 @@
 //! Decides whether a start gets a file server for the write log.
 
+use hedgerow_copies::folder::{is_own_folder, links};
 use hedgerow_core::service::spec::{Engine, Fsync, ServiceSpec};
 use hedgerow_shim::file_server::WriteLog;
 
 use super::backend::{Job, Run};
 use super::error::StartError;
-use crate::copies::folder::{is_own_folder, links};
 
 const ON_OWN_DISK: &str =
     "its state folder is a link or has a mounted disk: set `replicate.engine` to \"log\"";

@@ -7,8 +7,6 @@ pub(crate) mod export;
 pub(crate) mod output;
 mod restore;
 pub(crate) mod selection;
-mod stored;
-mod tail;
 
 use hedgerow::control::schema::ExtendedStatesView;
 

@@ -3,6 +3,8 @@
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 
+use hedgerow_copies::progress::{Meter, Phase, unless_stalled};
+use hedgerow_copies::uploads::Uploads;
 use hedgerow_core::trust::record::Name;
 use hedgerow_images::VolumeFiles;
 use hedgerow_sys::beneath::Folder;
@@ -12,8 +14,6 @@ use tokio::sync::mpsc;
 use super::service::Ended;
 use crate::agent::Client;
 use crate::board::home::SERVICES;
-use crate::copies::progress::{Meter, Phase, unless_stalled};
-use crate::copies::uploads::Uploads;
 use crate::remote::blobs::PIECE_BYTES;
 use crate::remote::imports::{Import, PACKED_BYTES_MAX};
 use crate::remote::pipe::{Pipe, failed};

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
+use hedgerow_copies::aside::Why;
 use hedgerow_core::base::bounded::Blob;
 use hedgerow_core::trust::remote::{ServiceTask, Verb};
 use hedgerow_network::publish::supervisor_socket::SupervisorSocket;
@@ -20,7 +21,6 @@ use super::service::details;
 use super::session::Failure;
 use super::tasks::{failed, inherited, send_all};
 use crate::agent::Client;
-use crate::copies::aside::Why;
 use crate::remote::states::on_thread;
 use crate::remote::{CHUNK_BYTES_MAX, Channel, Frame};
 use crate::runtime::inside::{CopyDetails, ExecDetails, HelperMessage, Refusal, Work};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use hedgerow_copies::store_worker::STATES;
+use hedgerow_copies::uploads::{self, Uploads};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
 
 use super::service::{Ended, details};
 use crate::agent::Client;
-use crate::copies::store_worker::STATES;
-use crate::copies::uploads::{self, Uploads};
 use crate::remote::pipe::{NO_STATE, Pipe, error, failed};
 use crate::remote::states::chunks::{self, Arriving, blocking, distinct, offer, pack};
 use crate::remote::states::{BY_BULK, Head, Which, on_thread, pinned, source};

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use hedgerow_copies::compression::Compression;
 use hedgerow_core::interface::io::{Command, Reply};
 use hedgerow_core::service::containers::{Image, Logins, Seed};
 use hedgerow_sys::threads::SpawnThread as _;
@@ -13,7 +14,6 @@ use tokio::sync::oneshot;
 
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::copies::compression::Compression;
 use crate::runtime::{Images, NO_CONTAINERS, Workers};
 
 /// Connects a [`Client`] to the services.

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use hedgerow_copies::capture::open_present;
+use hedgerow_copies::progress::unless_stalled;
+use hedgerow_copies::store_worker::{Queue, ckpt};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::node::confirmation::{CopyTarget, LocalData};
@@ -13,9 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::states::survives_reboot;
 use crate::agent::Client;
-use crate::copies::capture::open_present;
-use crate::copies::progress::unless_stalled;
-use crate::copies::store_worker::{Queue, ckpt};
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, Result, WORK_MAX, error, failed};
 use crate::remote::states::on_thread;

@@ -3,6 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use hedgerow_copies::aside::{self, Entry};
+use hedgerow_copies::folder::EpochMarker;
+use hedgerow_copies::legacy;
+use hedgerow_copies::store_worker::StoreWorker;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::InstanceView;
@@ -23,10 +27,6 @@ use super::sweep::Sweep;
 use crate::agent::Client;
 use crate::agent::error::Gone;
 use crate::board::home::{IMAGES, SERVICES};
-use crate::copies::aside::{self, Entry};
-use crate::copies::folder::EpochMarker;
-use crate::copies::legacy;
-use crate::copies::store_worker::StoreWorker;
 use crate::runtime::data::{Leftover, NotPruned, ServiceData};
 
 /// How long a list waits for data that is being set aside.

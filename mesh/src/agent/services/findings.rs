@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use hedgerow_copies::compression::DeltaView;
+use hedgerow_copies::{in_place, limit, scrub};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
 use hedgerow_core::interface::reason::{BoardReason, Reason};
@@ -22,10 +24,7 @@ use super::memory_limits::Unlimited;
 use crate::agent::problems::{Diagnosis, Examined, Facts, MeshProblem, Remark, UNDO};
 use crate::agent::{AskError, Client};
 use crate::board::faults;
-use crate::board::home::Home;
-use crate::board::home::{FEDERATION, GATEWAY_FAULT};
-use crate::copies::compression::DeltaView;
-use crate::copies::{in_place, limit, scrub};
+use crate::board::home::{FEDERATION, GATEWAY_FAULT, Home};
 use crate::runtime::drills::ONLY_NEEDS_NETWORK;
 use crate::runtime::write_log;
 

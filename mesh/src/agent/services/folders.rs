@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hedgerow_copies::folder::{adopt_after_reboot, links};
+use hedgerow_copies::legacy::is_in_image;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
@@ -16,8 +18,6 @@ use super::local_paths::Proofs;
 use super::states::survives_reboot;
 use crate::agent::Client;
 use crate::board::home::{COPIES, Home, SERVICES};
-use crate::copies::folder::{adopt_after_reboot, links};
-use crate::copies::legacy::is_in_image;
 
 /// The time between two inspections. A fault counts when both have seen it: a service that starts may write other
 /// files before its data.

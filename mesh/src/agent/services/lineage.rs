@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use hedgerow_copies::Copies;
+use hedgerow_copies::store_worker::{StoreWorker, StoreWorkers};
 use hedgerow_core::base::codec::DECODE_BYTES_MAX;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::lineage::{LineageReport, Preserve};
@@ -19,8 +21,6 @@ use hedgerow_sys::tasks::spawn_blocking;
 use tokio::task::JoinHandle;
 
 use crate::board::home::LINEAGE;
-use crate::copies::Copies;
-use crate::copies::store_worker::{StoreWorker, StoreWorkers};
 
 /// The file has two equal halves. Each has a length (`u64`, little endian), the notes, and zeros up to a whole block.
 const NOTES: &str = "notes";

@@ -1,8 +1,11 @@
-//! Answers `run` about the [data of a removed service](crate::copies::removed) on this board.
+//! Answers `run` about the [data of a removed service](hedgerow_copies::removed) on this board.
 
 use std::path::Path;
 use std::time::Duration;
 
+use hedgerow_copies::folder::EpochMarker;
+use hedgerow_copies::progress::unless_stalled;
+use hedgerow_copies::removed::{self, Removed};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::placement::COUNT_MAX;
 use hedgerow_core::state::table::CheckpointId;
@@ -11,9 +14,6 @@ use tokio::time::{Instant, sleep};
 
 use super::sweep::Sweep;
 use crate::agent::Client;
-use crate::copies::folder::EpochMarker;
-use crate::copies::progress::unless_stalled;
-use crate::copies::removed::{self, Removed};
 use crate::remote::pipe::{Result, failed};
 use crate::remote::states::on_thread;
 

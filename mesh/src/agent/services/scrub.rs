@@ -1,9 +1,13 @@
-//! Runs [scrubs](crate::copies::scrub), monthly and by command, and fetches damaged chunks from the other board.
+//! Runs [scrubs](hedgerow_copies::scrub), monthly and by command, and fetches damaged chunks from the other board.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hedgerow_copies::in_place::{reclaim_space_for_plain_services, wanted_after_takeover};
+use hedgerow_copies::log::Repair;
+use hedgerow_copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
+use hedgerow_copies::store_worker::{StoreWorker, StoreWorkerError};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
@@ -20,10 +24,6 @@ use tokio::time::{Instant, timeout};
 use super::states::{row_of, with_names};
 use crate::agent::Client;
 use crate::board::home::Home;
-use crate::copies::in_place::{reclaim_space_for_plain_services, wanted_after_takeover};
-use crate::copies::log::Repair;
-use crate::copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
-use crate::copies::store_worker::{StoreWorker, StoreWorkerError};
 use crate::remote::pipe::{NO_STATE, Pipe, Result, failed, garbled};
 use crate::remote::states::Which;
 use crate::remote::states::chunks::Batch;

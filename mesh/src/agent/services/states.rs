@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hedgerow_copies::pinned::PinnedState;
+use hedgerow_copies::previous;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, ReplyError};
 use hedgerow_core::node::Node;
@@ -16,8 +18,6 @@ use tokio::time::sleep;
 
 use crate::agent::error::Gone;
 use crate::agent::{AskError, Client};
-use crate::copies::pinned::PinnedState;
-use crate::copies::previous;
 use crate::remote::pipe::{NO_STATE, NO_VOLUME, error, failed};
 use crate::remote::states::{StateReader, Which};
 use crate::remote::{Asker, Channel, service_task};

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use hedgerow_copies::board::{Board, REVISIONS_MAX};
 use hedgerow_core::base::id::Digest16;
 use hedgerow_updates::steps::Programs;
 
 use crate::board::revisions::{self, RevisionStore};
-use crate::copies::board::{Board, REVISIONS_MAX};
 
 // A state from before an update needs its revision to run.
 const _: () = assert!(REVISIONS_MAX == revisions::REVISIONS_MAX);

@@ -8,6 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use hedgerow_copies::aside::Aside;
+use hedgerow_copies::folder::preserve::{Superseded, adopt_earlier};
+use hedgerow_copies::folder::{EpochMarker, FolderError};
+use hedgerow_copies::store_worker::{StoreWorker, StoreWorkers};
+use hedgerow_copies::trial;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Effect;
 use hedgerow_core::interface::lineage::Preserve;
@@ -20,11 +25,6 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
 
 use crate::board::home::{COPIES, SERVICES};
-use crate::copies::aside::Aside;
-use crate::copies::folder::preserve::{Superseded, adopt_earlier};
-use crate::copies::folder::{EpochMarker, FolderError};
-use crate::copies::store_worker::{StoreWorker, StoreWorkers};
-use crate::copies::trial;
 use crate::runtime::Workers;
 
 /// Decides when a sweep is due.

@@ -1,4 +1,4 @@
-//! Lists the [states from before updates](crate::copies::undo), and finds the command that undoes the last update.
+//! Lists the [states from before updates](hedgerow_copies::undo), and finds the command that undoes the last update.
 
 mod replicate;
 #[cfg(feature = "control")]
@@ -6,6 +6,11 @@ pub(crate) mod view;
 
 use std::path::PathBuf;
 
+use hedgerow_copies::in_place::stored_bytes;
+use hedgerow_copies::progress::{Meter, Phase, unless_stalled};
+use hedgerow_copies::store_worker::{Queue, STATES};
+use hedgerow_copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
+use hedgerow_copies::uploads::Opened;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::state::table::CheckpointId;
@@ -18,11 +23,6 @@ use tokio::time::timeout;
 use crate::agent::Client;
 use crate::board::home::Home;
 use crate::board::revisions::{Head, RevisionStore};
-use crate::copies::in_place::stored_bytes;
-use crate::copies::progress::{Meter, Phase, unless_stalled};
-use crate::copies::store_worker::{Queue, STATES};
-use crate::copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
-use crate::copies::uploads::Opened;
 use crate::remote::pipe::{NO_STATE, error, failed};
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::on_thread;

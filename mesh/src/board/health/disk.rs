@@ -3,17 +3,15 @@
 //! Only a write proves that: after an error, ext4 refuses writes although `statvfs` calls it writable. But writes wear a
 //! card out. So a *probe* writes one block only after a sign of trouble, and then until the disk works again.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::health::DiskSample;
-use hedgerow_sys::probe::{is_disk_fault, is_full, probe};
+use hedgerow_sys::probe::{is_full, probe};
 use rustix::fs::{StatVfsMountFlags, statvfs};
-use rustix::io::Errno;
 
 use super::device::Device;
 use super::stall::{Progress, Requests};

@@ -11,6 +11,7 @@ use std::io::{self, BufWriter, Read as _};
 use std::path::PathBuf;
 
 use hedgerow_compose::Import;
+use hedgerow_copies::WIRE_IN_PLACE;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::views::ServiceState;
@@ -24,7 +25,6 @@ use hedgerow_volume::state::{CHUNK, CHUNKS_MAX, ENTRIES_MAX};
 use super::super::resume::Resumed;
 use super::super::states::{Failures, of_board};
 use super::super::{Error, Orders, Progress, Result, Revision};
-use crate::copies::WIRE_IN_PLACE;
 use crate::remote::blobs::PIECE_BYTES;
 use crate::remote::imports::{self, is_streamed};
 use crate::remote::pipe::Pipe;

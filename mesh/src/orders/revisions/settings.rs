@@ -1,10 +1,10 @@
 //! A specification as lines for people: what the boards run, after all variables and options.
 
+use hedgerow_copies::undo;
 use serde_json::{Value, json};
 
 use super::redact::HIDDEN;
 use super::{Hider, Revision};
-use crate::copies::undo;
 
 /// The settings in which people write passwords.
 const PRIVATE: [&str; 7] = ["env", "command", "entrypoint", "labels", "health", "files", "logins"];

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use hedgerow_copies::WIRE_IN_PLACE;
+use hedgerow_copies::store_worker::to_checkpoint_id;
+use hedgerow_copies::uploads::with_upload_id;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::service::spec::ServiceSpec;
@@ -15,9 +18,6 @@ use super::super::{Channel, Error, Orders, Progress, Result};
 use super::{
     Boards, Failures, InitialState, OpenPart, Part, StateReader, is_active_of, of_board, refused,
 };
-use crate::copies::WIRE_IN_PLACE;
-use crate::copies::store_worker::to_checkpoint_id;
-use crate::copies::uploads::with_upload_id;
 use crate::remote::blobs;
 use crate::remote::pipe::{self, Pipe, failed};
 use crate::remote::states::chunks::{Wanted, blocking, distinct, offer_part, pack};

@@ -1,10 +1,10 @@
 //! Offers a state of a store to the other side of a task.
 
+use hedgerow_copies::pinned::{NotOffered, PinnedState};
 use hedgerow_core::interface::io::ReplyError;
 
 use super::chunks::{compress, offer_part};
 use super::{Head, Which};
-use crate::copies::pinned::{NotOffered, PinnedState};
 use crate::remote::pipe::{NO_VOLUME, Pipe, Result, TOO_LARGE, error, failed};
 
 /// Answers a task that asks for this state of `service`, until the other side has enough.
@@ -60,11 +60,11 @@ mod tests {
     use hedgerow_volume::parts::Whole;
 
     use super::*;
-    use crate::copies::previous;
-    use crate::copies::store_worker::StoreWorkers;
-    use crate::copies::uploads::Uploads;
     use crate::remote::Channel;
     use crate::remote::states::{StateReader, chunks, on_thread, source};
+    use hedgerow_copies::previous;
+    use hedgerow_copies::store_worker::StoreWorkers;
+    use hedgerow_copies::uploads::Uploads;
 
     /// Makes an upload of two files. Long links between them fill a part with few entries.
     fn upload_two_parts(home: &Path) -> CheckpointId {

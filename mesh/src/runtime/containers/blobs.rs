@@ -22,6 +22,8 @@ use std::fs::File;
 use std::io;
 use std::sync::Mutex;
 
+use hedgerow_copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
+use hedgerow_copies::serve::{credited, paced};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_network::pace::Pace;
 use hedgerow_network::swarm::BulkStream;
@@ -29,9 +31,6 @@ use hedgerow_sys::tasks::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, Semaphore};
-
-use crate::copies::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
-use crate::copies::serve::{credited, paced};
 
 /// Blobs that are sent to other boards at the same time. The next board must ask again later.
 pub(super) const SENT_MAX: usize = 4;

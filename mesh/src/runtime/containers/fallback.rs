@@ -12,6 +12,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use hedgerow_containers::memory;
 use hedgerow_containers::plan::FOLDER;
 use hedgerow_containers::reports::Reports;
+use hedgerow_copies::folder::{EpochMarker, fallback};
+use hedgerow_copies::store_worker::{Queue, ckpt};
 use hedgerow_core::interface::io::{Begin, Exit};
 use hedgerow_core::service::containers::VOLUMES;
 use hedgerow_core::service::spec::Commit;
@@ -20,8 +22,6 @@ use hedgerow_sys::beneath::Folder;
 
 use super::super::state::State;
 use super::super::worker::Thread;
-use crate::copies::folder::{EpochMarker, fallback};
-use crate::copies::store_worker::{Queue, ckpt};
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::{OciError, StartError};
 

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use hedgerow_containers::check;
 use hedgerow_containers::memory::probe::installed;
 use hedgerow_containers::plan::{Defaults, FOLDER, Plan, Planned};
+use hedgerow_copies::messages::WireError;
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::{
     self, ContainerHealth, Containers, Logins, Seed, VOLUMES,
@@ -33,8 +35,6 @@ use super::blobs::{self, Found};
 use super::preserve::Volumes;
 use crate::board::home::IMAGES;
 use crate::board::registries;
-use crate::copies::messages::WireError;
-use crate::copies::store_worker::Queue;
 use crate::remote::imports::is_streamed;
 use crate::runtime::backend::{Job, Run};
 use crate::runtime::error::OciError;

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use hedgerow_containers::memory::freeze::{self, Frozen};
+use hedgerow_copies::capture::{self, FreezeError, Frozen as _};
 
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
 use super::super::workers::locked;
-use crate::copies::capture::{self, FreezeError, Frozen as _};
 
 #[derive(Debug)]
 pub(super) struct WithMemory {

@@ -21,13 +21,13 @@ use hedgerow_sys::beneath::{Access, Folder};
 use serde::{Deserialize, Serialize};
 
 use super::images::seeds::{MARKERS, WRITABLE};
-use crate::copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
-use crate::copies::folder::preserve::OpenState;
-use crate::copies::folder::{EpochMarker, FolderError};
-use crate::copies::last_images;
-use crate::copies::store_worker::{Queue, StoreWorker};
 use crate::remote::imports::is_streamed;
 use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
+use hedgerow_copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
+use hedgerow_copies::folder::preserve::OpenState;
+use hedgerow_copies::folder::{EpochMarker, FolderError};
+use hedgerow_copies::last_images;
+use hedgerow_copies::store_worker::{Queue, StoreWorker};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;

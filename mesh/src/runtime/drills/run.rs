@@ -9,6 +9,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use hedgerow_copies::drill::fork_reserve;
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
@@ -26,10 +28,8 @@ use super::super::state::State;
 use super::super::workers::{Order, Workers};
 use super::super::{REPORTS_MAX, Reported};
 use super::ONLY_NEEDS_NETWORK;
-use super::in_place::fork_reserve;
 use super::sandbox::Sandbox;
 use crate::board::facts::memory_bytes;
-use crate::copies::store_worker::Queue;
 use crate::runtime::backend::{Backend, Backends, Job, Run, observe};
 use crate::runtime::error::StartError;
 

@@ -8,28 +8,21 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use hedgerow_replication::Store;
-use hedgerow_replication::log::replay;
-use hedgerow_replication::restore::{RestoreOptions, restore};
+use hedgerow_copies::drill::Origin;
+use hedgerow_copies::drill::fork::Fork;
+use hedgerow_copies::store_worker::Queue;
 use hedgerow_shim::contain::unshare;
 use hedgerow_shim::{netlink, overlay};
 use hedgerow_sys::beneath::Folder;
-use rustix::fs::{XattrFlags, fsetxattr, fstatvfs};
+use rustix::fs::{XattrFlags, fsetxattr};
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_change};
 use rustix::thread::UnshareFlags;
 
-use super::fork::Fork;
-use super::in_place::Origin;
 use crate::board::home::{Home, RUN};
-use crate::copies::in_place::store_root;
-use crate::copies::log::LogFolder;
-use crate::copies::store_worker::{Queue, STATES};
 use crate::runtime::backend::Job;
 use crate::runtime::ownership;
 
 const SCRATCH: &str = "drill-state";
-/// A drill leaves this much free space on the disk for the real copies, bytes.
-pub(super) const RESERVE_BYTES: u64 = 256 << 20;
 
 /// Everything that the service has written is removed when this is dropped.
 pub(super) struct Sandbox {
@@ -61,25 +54,18 @@ impl Sandbox {
         [&upper, &work, &job.folder].into_iter().try_for_each(|it| ownership::make(it, None))?;
         if let Some(state) = &job.spec.state {
             let (store, top) = (Home::at(home).store(&job.instance), Folder::open(&upper)?);
-            let (folder, to) = (top.make_folders(&**state, 0o755)?, upper.join(&**state));
-            let origin = queue.map(|queue| Origin {
-                queue,
-                store: &store,
-                service: &job.folder,
-                cancelled,
-                written,
-            });
+            top.make_folders(&**state, 0o755)?;
+            let origin = Origin { queue, store: &store, service: &job.folder, cancelled, written };
+
             // The writable layer of a container cannot be on a fork. A service that keeps it has no write log.
-            let fork = origin
-                .as_ref()
-                .filter(|_| job.spec.later.log.is_some())
-                .map(|it| it.fork_newest(&sandbox.scratch, program));
-            sandbox.fork = fork.transpose()?.flatten();
-            let is_in_place = sandbox.fork.is_some()
-                || origin.map_or(Ok(false), |it| it.copy_newest(&sandbox.scratch, &to))?;
-            if !is_in_place && !copy_newest(&store, &folder, &to)? {
+            if job.spec.later.log.is_some() {
+                sandbox.fork = origin.fork_newest(&sandbox.scratch, program)?;
+            }
+            let to = upper.join(&**state);
+            if sandbox.fork.is_none() && !origin.copy_newest(&sandbox.scratch, &to)? {
                 return Ok(None);
             }
+
             // The service may have run on this board. The files of that run must not show through.
             let state = top.folder(&**state)?.open_itself()?;
             fsetxattr(state, hedgerow_shim::overlay::opaque_attribute(), b"y", XattrFlags::empty())
@@ -121,31 +107,4 @@ pub(super) fn remove(scratch: &Path) {
     {
         tracing::warn!(%error, "cannot remove {}", scratch.display());
     }
-}
-
-pub(super) fn check_space(folder: &Folder, needed: u64) -> Result<(), Box<dyn Error>> {
-    let disk = fstatvfs(folder)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
-        return Err(format!("a drill needs {} MiB of free disk", needed >> 20).into());
-    }
-    Ok(())
-}
-
-/// Writes the newest state of a store and the log after it to a folder, and checks each chunk. The store and the log grow
-/// meanwhile.
-fn copy_newest(store: &Path, folder: &Folder, to: &Path) -> Result<bool, Box<dyn Error>> {
-    if Folder::open(store).is_err() {
-        return Ok(false);
-    }
-    let (inbox, store) =
-        (LogFolder::in_store(store).inbox(), Store::open_to_read(&store_root(store))?);
-    let Some(newest) = store.states(STATES).pop() else { return Ok(false) };
-    let state = store.manifest(STATES, newest.ckpt)?;
-    let bytes = state.files().map(|(_, body)| body.size);
-    // A takeover during the drill needs space for the state, too.
-    let needed = bytes.map(|size| size.saturating_mul(2)).fold(RESERVE_BYTES, u64::saturating_add);
-    check_space(folder, needed)?;
-    restore(&state, &store.chunks(STATES), to, RestoreOptions::default())?;
-    replay(&inbox, newest.ckpt, to, RestoreOptions::default())?;
-    Ok(true)
 }

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use hedgerow_copies::capture::{FreezeError, Frozen};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{CommitOutcome, Report};
 use hedgerow_core::service::order::Instance;
@@ -28,7 +29,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{HostError, locked};
-use crate::copies::capture::{FreezeError, Frozen};
 use crate::hosted::{BoxFuture, Checkpoint, CommitError, Fault, Hosted, Right, perform};
 
 /// The low bits of a commit's id (`ticket`) are the number of the commit within one run.

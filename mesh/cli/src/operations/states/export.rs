@@ -10,15 +10,16 @@ use std::path::Path;
 use hedgerow::control::schema::{BoardRole, Status};
 use hedgerow::net::Home;
 use hedgerow::orders::{Error, StateAt, StateReader};
+use hedgerow_copies::offline::Unreadable;
 use hedgerow_core::interface::io::StateView;
 use hedgerow_replication::CkptId;
+use hedgerow_volume::parts::Source;
 
 use super::at::At;
 use super::output::write;
-use super::stored::Stored;
 use super::{ask, by_time};
 use crate::base::context::Context;
-use crate::base::exit::{Exit, Failure, Outcome};
+use crate::base::exit::{self, Exit, Failure, Outcome};
 use crate::base::names::ShortName;
 
 /// The state in an archive.
@@ -101,7 +102,7 @@ async fn from_store(
     file: &Path,
 ) -> Outcome<Archived> {
     let (home, mut log) = (Home::at(&context.home), None);
-    let Some(stored) = Stored::open(&home, &name.to_string())? else {
+    let Some(stored) = home.stored_states(&name.to_string()).map_err(unreadable)? else {
         return Err(elsewhere(context, name, wanted).await);
     };
     let Some((ckpt, at)) = choose(&stored, wanted) else {
@@ -121,7 +122,8 @@ async fn from_store(
         archived.doubt = Some(doubt.to_owned());
         log = home.write_log_behind(&name, ckpt);
     }
-    if let Some(error) = stored.read(ckpt, log.as_deref(), |it| write(it, file, &context.home))? {
+    let archive = |state: &mut dyn Source| write(state, file, &context.home);
+    if let Some(error) = stored.read(ckpt, log.as_deref(), archive, unreadable)? {
         archived.doubt = Some(format!("its write log cannot be applied: {error}"));
         archived.is_incomplete = true;
     }
@@ -199,4 +201,11 @@ async fn elsewhere(context: &Context, name: &ShortName, wanted: Option<At>) -> F
         (Err(error), _) => message = error.message,
     }
     Failure::new(Exit::NotFound, "no-such-state", message)
+}
+
+fn unreadable(error: Unreadable) -> Failure {
+    match error {
+        Unreadable::Folder { path, source } => exit::fault("read", &path, &source),
+        _ => Failure::new(Exit::Folder, "unreadable", format!("the state cannot be read: {error}")),
+    }
 }

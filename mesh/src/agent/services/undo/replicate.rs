@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hedgerow_copies::in_place::History;
+use hedgerow_copies::store_worker::{Queue, is_nearly_full, lacks_space};
+use hedgerow_copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -16,9 +19,6 @@ use super::super::uploads::download;
 use super::Result;
 use crate::agent::Client;
 use crate::agent::error::Gone;
-use crate::copies::in_place::History;
-use crate::copies::store_worker::{Queue, is_nearly_full, lacks_space};
-use crate::copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
 use crate::remote::pipe::failed;
 use crate::remote::states::chunks::distinct;
 use crate::remote::states::{BY_BULK, StateReader, Which};

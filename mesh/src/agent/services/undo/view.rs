@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use futures::future::join_all;
+use hedgerow_copies::store_worker::ckpt;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::record::Name;
@@ -10,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::super::states::{row_of, with_names};
 use crate::agent::{AskError, Client};
-use crate::copies::store_worker::ckpt;
 use crate::remote::undo::Question;
 
 /// The stored states of a service, with the fields that `StatesView` lacks. In JSON, both are one flat object.

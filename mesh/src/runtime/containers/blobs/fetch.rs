@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use futures::{StreamExt, stream};
+use hedgerow_copies::fetch::Channel;
+use hedgerow_copies::messages::{WireError, halves};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_network::swarm::{BulkError, Swarm};
 use hedgerow_sys::write_behind::WriteBehind;
@@ -23,8 +25,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::promise::Promise;
 use super::{Answer, BUSY, BlobRequest, Digest, Found, READ_BYTES};
-use crate::copies::fetch::Channel;
-use crate::copies::messages::{WireError, halves};
 
 /// The longest time for an answer. A board that needs more is not asked again for this blob.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use hedgerow_copies::messages::{Incoming, Outgoing, Request, WireError, halves};
 use hedgerow_core::base::id::{Keypair, NodeId};
 use hedgerow_network::swarm::{self, Contact, Plan, Swarm, SwarmConfig, SwarmEvent};
 use sha2::{Digest as _, Sha256};
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use super::fetch::{BlobFetcher, Wanted};
 use super::*;
-use crate::copies::messages::{Incoming, Outgoing, Request, WireError, halves};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// More than the largest window of a transfer.

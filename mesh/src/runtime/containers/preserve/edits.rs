@@ -11,6 +11,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use hedgerow_copies::aside::Why;
+use hedgerow_copies::folder::EpochMarker;
 use hedgerow_core::service::containers::{Containers, VOLUMES};
 use hedgerow_images::ImageError;
 use hedgerow_sys::beneath::{Folder, Status};
@@ -18,8 +20,6 @@ use hedgerow_sys::database::{may_have_sidecars, sidecars};
 use serde::{Deserialize, Serialize};
 
 use super::{MARKERS, Volumes, is_empty};
-use crate::copies::aside::Why;
-use crate::copies::folder::EpochMarker;
 use crate::remote::edits::{
     self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, Gaps, HEADER, Header, LISTING, Lines,
     Live, NewRights, RIGHTS, Walk, merge_listing, read_lines,

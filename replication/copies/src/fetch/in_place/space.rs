@@ -1,0 +1,128 @@
+//! Frees space for a state on a standby whose disk cannot hold both the old and the new content.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::segments;
+use hedgerow_volume::Demand;
+use hedgerow_volume::state::{CHUNK, View as _};
+use hedgerow_volume::tree::Root;
+
+use crate::fetch::FetchError;
+use crate::space::Space;
+use crate::store_worker::{StoreWorker, lacks_space};
+
+/// So long, the node may drop older states, and the mesh may find a standby with more space. A row that has just
+/// become ready is known by then, too.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 20 });
+/// An earlier failure belongs to another copy. One attempt can take this long on a slow link.
+const FORGET_AFTER: Duration = Duration::from_secs(6 * 3600);
+/// For the index and the log.
+const RESERVE_BYTES: u64 = 32 << 20;
+
+/// A fetch has failed for lack of space.
+pub(super) fn note_lack(worker: &mut StoreWorker) {
+    let since = lacks_since(worker).unwrap_or_else(Instant::now);
+    worker.in_place.lacks_space = Some((since, Instant::now()));
+}
+
+fn lacks_since(worker: &StoreWorker) -> Option<Instant> {
+    let (since, last) = worker.in_place.lacks_space?;
+    (last.elapsed() < FORGET_AFTER).then_some(since)
+}
+
+/// Folds and keeps a state whose undo does not fit. The default history goes first, because checkpoints may then stay.
+pub(super) fn fold_without_undo(
+    worker: &mut StoreWorker,
+    target: &Root,
+    id: CkptId,
+) -> Result<(), FetchError> {
+    if lacks_since(worker).is_none() && worker.drop_default_history()? {
+        note_lack(worker);
+        return Err(FetchError::Repaired("older states here give up their space".to_owned()));
+    }
+    let mut older = worker.kept_ids()?;
+    let folded = worker.volume()?.fold_and_keep_only(target, id);
+    // An error may come after the commit.
+    let left = worker.kept_ids()?;
+    older.retain(|it| !left.contains(it));
+    worker.in_place.replaced.extend(older);
+    Ok(folded?)
+}
+
+/// Whether the outdated copy here must go, because `target` fits only in its place.
+pub(super) fn must_give_up(
+    worker: &mut StoreWorker,
+    id: CkptId,
+    target: &Root,
+    demand: Demand,
+) -> Result<bool, FetchError> {
+    let has_waited = lacks_since(worker).is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
+    if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
+        return Ok(false);
+    }
+    let log = segments(&worker.log_folder().inbox()).unwrap_or_default();
+    let log_bytes: u64 = log.iter().filter(|(base, _)| *base < id).map(|(_, len)| len).sum();
+    let volume = worker.volume()?;
+    let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
+    let available =
+        space.free_bytes + space.limbo_bytes + space.pack_bytes + head.bytes + log_bytes;
+    Ok(Space::of_totals(&target.totals()?).bytes + RESERVE_BYTES <= available)
+}
+
+/// Drops all states and their log, and removes the content that `target` does not have. The folder must be private.
+pub(super) fn give_up(
+    worker: &mut StoreWorker,
+    id: CkptId,
+    target: &Root,
+) -> Result<(), FetchError> {
+    let all = worker.kept_ids()?;
+    worker.report_given_up(all);
+    worker.volume()?.free_space_for(target, false)?;
+    remove_log(&worker.log_folder().inbox(), id);
+    let demand = Demand::between(worker.volume()?.head(), target)?;
+    if !fits(worker, demand) {
+        worker.volume()?.free_space_for(target, true)?;
+    }
+    worker.in_place.lacks_space = None;
+    Ok(())
+}
+
+/// Removes the log before the state `target`. The later segments stay, because their session may go on confirming writes.
+///
+/// A session that still appends to a removed segment ends. After an error, the next fetch lacks the space again.
+fn remove_log(inbox: &Path, target: CkptId) {
+    let all = segments(inbox).unwrap_or_default();
+    for (base, _) in all.into_iter().filter(|(base, _)| *base < target) {
+        let path = inbox.join(base.to_string());
+        // The session has the last segment open, so its removal alone would free nothing.
+        let opened = File::options().write(true).open(&path);
+        let _ = fs::remove_file(&path).and(opened).and_then(|segment| segment.set_len(0));
+    }
+}
+
+/// Lets older states give way after a fetch has failed for lack of space. Fails with the reason if the next one can succeed.
+pub(super) fn reclaim_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
+    // Whether the fold needs further space depends on the file system and on the files.
+    let (least, most) = (staged_bytes(demand) + RESERVE_BYTES / 2, needed_bytes(demand));
+    if worker.reclaim_space(least)? || worker.reclaim_space(most)? {
+        return Err(FetchError::Repaired("older states have given up their space".to_owned()));
+    }
+    Ok(())
+}
+
+fn fits(worker: &StoreWorker, demand: Demand) -> bool {
+    !lacks_space(worker.folder(), needed_bytes(demand))
+}
+
+/// An overwritten chunk needs space in the packs, and the fold may ask for as much again.
+fn needed_bytes(demand: Demand) -> u64 {
+    staged_bytes(demand) + demand.overwritten_chunks * CHUNK + RESERVE_BYTES
+}
+
+fn staged_bytes(demand: Demand) -> u64 {
+    let in_place = demand.added_bytes + demand.appended_bytes.min(demand.chunks * CHUNK);
+    in_place + demand.overwritten_chunks * CHUNK
+}

@@ -1,0 +1,744 @@
+//! Decides which content of a state folder is [set aside](crate::aside), and when.
+//!
+//! A start may replace a folder only if that is an older version of the state with which the service continues.
+//!
+//! | the folder is not an older version, because | this board knows it from |
+//! |---|---|
+//! | its service was removed | the table, see [`StoreWorker::retire`] |
+//! | an operator has chosen an older state, it was written in isolation, or a board went back in time | a note beside the folder, see [`Superseded`] |
+//! | the service file names another folder, or no service has begun in it | the marker |
+//! | one of these happened while the board was off | the table during the epoch of a recovery, or the attribute [`SINCE`] of the state |
+
+#![warn(clippy::disallowed_methods)]
+
+mod volume;
+
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path};
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::interface::io::{Begin, STATES_KEPT_MAX};
+use hedgerow_core::interface::lineage::Preserve;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::log::segments;
+use hedgerow_replication::manifest::Meta;
+use hedgerow_replication::place;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_sys::layout::COPIES;
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+
+use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
+use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options};
+use crate::aside::{Aside, LOST_AND_FOUND, Why};
+use crate::in_place::Selection;
+use crate::legacy::{self, is_own_link};
+use crate::log;
+use crate::progress::Phase;
+use crate::removed::{Origin, STORE_REASON};
+use crate::state::State;
+use crate::store_worker::{StoreWorker, ckpt, lacks_space};
+use crate::trial::is_unpassed;
+
+/// An extended attribute of the state folder, which is replicated with its states: the epoch in which the service began
+/// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
+/// of such a state.
+const SINCE: &str = "user.hedgerow.since";
+/// Describes a folder of an epoch before [`SINCE`].
+const BEFORE_SINCE: &str =
+    "the files that the service had here before it was taken over, removed or recovered";
+/// A state that is this much older than the newest one counts as history.
+const HISTORY_SECONDS_MIN: u64 = 3600;
+/// A state is unpacked only if the disk has this much extra free space, bytes.
+pub(crate) const RESERVE_BYTES: u64 = 128 << 20;
+
+/// Why the writes of an epoch are in no later state.
+#[derive(Clone, Copy, Debug)]
+pub enum Superseded {
+    /// They were made without a lease.
+    Split,
+    /// An operator has chosen an older state.
+    Restored,
+    /// They were made in a trial that clients could reach. The folder is set aside only if a start replaces it.
+    Trial,
+    /// They were made in a trial that has not passed, see [`trial`](crate::trial).
+    Unpassed,
+    /// This board went back in time, and its standby continues.
+    Older,
+    /// The standby went back in time, and has taken over.
+    Newer,
+    /// They may be edits by hand, while the service was stopped. No log has those.
+    Edited,
+}
+
+/// A state folder, from which parts can be set aside.
+#[derive(Debug)]
+pub struct OpenState {
+    pub folder: Folder,
+    pub aside: Aside,
+    found: StateFolder,
+    is_subvolume: bool,
+}
+
+impl Superseded {
+    const ALL: [Self; 4] = [Self::Split, Self::Restored, Self::Older, Self::Newer];
+
+    /// Records that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
+    pub fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
+        Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)
+    }
+
+    /// Removes the note. If that fails, a folder may be kept needlessly.
+    pub fn withdraw(self, service: &Path) {
+        let _ = forget(service, self.file());
+    }
+
+    /// The epoch in the note, if there is one.
+    pub fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
+        let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
+        Some(Epoch(text.trim().parse().unwrap_or(0)))
+    }
+
+    /// Whether the folder of a service waits to be set aside, now that the service has this epoch.
+    pub fn is_due(service: &Path, epoch: Epoch) -> bool {
+        Self::ALL.iter().any(|it| it.recorded_epoch(service).is_some_and(|saved| saved < epoch))
+    }
+
+    fn file(self) -> &'static str {
+        match self {
+            Self::Split => ".hedgerow-split",
+            Self::Restored => ".hedgerow-restored",
+            Self::Trial => ".hedgerow-trial",
+            Self::Unpassed => ".hedgerow-unpassed",
+            Self::Older => ".hedgerow-older",
+            Self::Newer => ".hedgerow-newer",
+            Self::Edited => ".hedgerow-stopped",
+        }
+    }
+
+    fn why(self) -> Why {
+        match self {
+            Self::Split => Why::new("split", "the files that the service had in isolation"),
+            Self::Trial => Why::new(
+                "trial",
+                "the files of a version that failed its trial, which clients may have reached",
+            ),
+            Self::Unpassed => {
+                Why::new("trial", "the files of a version that has not passed its trial")
+            }
+            Self::Restored => Why::new("restored", "the files that an older state has replaced"),
+            Self::Older => Why::new("older", "the files of a board that came back with old data"),
+            Self::Newer => Why::new("newer", "files with confirmed writes that the service lacks"),
+            Self::Edited => Why::new("unsent", "they were edited while the service was stopped"),
+        }
+    }
+}
+
+impl OpenState {
+    pub fn open(service: &Path, state: &str) -> Result<Self, FolderError> {
+        let found = StateFolder::find(service, state)?;
+        let folder = Folder::open(found.path()).map_err(failed(found.path()))?;
+        let is_subvolume = is_own_link(&service.join(state));
+        Ok(Self { folder, aside: Aside::of(service), found, is_subvolume })
+    }
+
+    /// Sets a file or folder of the state aside.
+    pub fn take(&self, path: &Path, why: Why) -> io::Result<()> {
+        let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
+            true => self.folder.folder(crate::aside::LOST_AND_FOUND),
+            false => open_parent(self.found.path()),
+        };
+        self.aside.take((&self.folder, path), holder, why)
+    }
+}
+
+impl StoreWorker {
+    /// Keeps data that the service does not continue from, because a board went back in time.
+    pub fn preserve(&mut self, what: Preserve) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let note = |kind: Superseded, epoch: Epoch| match EpochMarker::read(&service)? {
+            Some(mark) if mark.epoch <= epoch => {
+                kind.note(&service, epoch).map_err(failed(&service))
+            }
+            _ => Ok(()),
+        };
+        let (id, why) = match what {
+            Preserve::OlderFolder(epoch) => return note(Superseded::Older, epoch),
+            Preserve::NewerFolder(epoch) => return note(Superseded::Newer, epoch),
+            Preserve::NewerCopy(id) => (id, Superseded::Newer.why()),
+            Preserve::DoubtfulCopy(id) => {
+                let about = "a copy from before a power cut, needed only if the active got an old image then";
+                (id, Why::new("unproven", about))
+            }
+            _ => return Ok(()),
+        };
+        if !self.stored_states()?.contains(&id) {
+            return Ok(());
+        }
+        self.unpack(id, why, false, None)
+    }
+
+    /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
+    /// newer than `base`.
+    pub fn before_restore(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let last_run = EpochMarker::read(&service)?.map(|mark| mark.epoch);
+        if last_run >= Some(epoch) {
+            return Ok(());
+        }
+        if last_run.is_none_or(|last_run| last_run.0 + 1 != epoch.0) {
+            self.since = Some(epoch);
+        }
+        if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch) {
+            Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
+        }
+        let newest = self.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
+        match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
+            Some(id) => {
+                let next = self.state(base).ok();
+                self.unpack(id, Superseded::Restored.why(), false, next.as_ref())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Sets the folder aside if it has superseded writes of an epoch before this one. The service must not run.
+    pub fn set_superseded_aside(&mut self, epoch: Epoch) -> Result<(), FolderError> {
+        match self.waits_for_next_state()? {
+            true => Ok(()),
+            false => self.set_superseded_aside_for(epoch, None),
+        }
+    }
+
+    /// `next` is as for [`set_aside`].
+    fn set_superseded_aside_for(
+        &mut self,
+        epoch: Epoch,
+        next: Option<&State>,
+    ) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        for kind in Superseded::ALL {
+            if kind.recorded_epoch(&service).is_none_or(|saved| saved >= epoch) {
+                continue;
+            }
+            if let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch < epoch) {
+                set_aside(self, (&service, &mark.state), kind.why(), next)?;
+            }
+            forget(&service, kind.file())?;
+        }
+        Ok(())
+    }
+
+    /// Sets the folder aside if it was replaced while this board was off: it is of the epoch `abandoned`, or the newest
+    /// stored state does not continue it. The service must not run.
+    pub fn set_replaced_aside(&mut self, abandoned: Option<Epoch>) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
+        if abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)? {
+            if self.waits_for_next_state()? {
+                return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
+            }
+            // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
+            let _ = self.mount_image();
+            set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the folder `state` is only an older version of the newest stored state, which has this epoch and root.
+    /// That needs a state of a later epoch: until then, only the folder has the last fsyncs on this board.
+    pub(crate) fn is_folder_outdated(&self, state: &str, (epoch, root): (Epoch, &Meta)) -> bool {
+        let service = &self.service;
+        let Ok(Some(mark)) = EpochMarker::read(service) else { return false };
+        let mut notes =
+            Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
+        let Ok(folder) = Folder::open(service) else { return false };
+        self.has_all_fsyncs(epoch, &mark)
+            && mark.state == state
+            && !self.is_live()
+            && (read_since(root)..epoch).contains(&mark.epoch)
+            && !notes.any(|it| folder.has(it.file()))
+            && self.full_state().is_none()
+            && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
+            && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)
+    }
+
+    /// Whether the epoch `successor` has all fsyncs of the last run here. After a run without the log, it may lack some.
+    fn has_all_fsyncs(&self, successor: Epoch, mark: &EpochMarker) -> bool {
+        // The upper half of an epoch is its generation. Only the first epoch after a forced recovery tells what it continues.
+        let is_traceable =
+            (successor.0 >> 32) == (mark.epoch.0 >> 32) || successor.0.trailing_zeros() >= 32;
+        is_traceable
+            && self.continued_by == Some(successor)
+            && self.log_folder().last_off() < Some(mark.epoch)
+    }
+
+    fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
+        // Reading a missing store would create it.
+        if Folder::open(self.folder()).is_err() {
+            return Ok(false);
+        }
+        let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
+            return Ok(false);
+        };
+        Ok(epoch < read_since(&self.state(id)?.root_meta()?))
+    }
+
+    /// Sets the folder of a removed service aside. `last` is the highest epoch that the service can have had: a later one
+    /// belongs to a new service of that name. The service must not run.
+    pub fn retire(&mut self, last: Epoch) -> Result<(), FolderError> {
+        let service = self.service.clone();
+        let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch <= last) else {
+            return Ok(());
+        };
+        if self.mount_image().is_err() {
+            self.abandon_image(&service.join(&mark.state))?;
+        }
+        let about = format!(
+            "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
+            mark.epoch.0
+        );
+        let why = why_removed(&service, &mark, &about);
+        let is_old = |id: &CheckpointId| id.epoch <= last;
+        let had_files = match self.has_live_files(&mark) && self.stored_states()?.iter().all(is_old)
+        {
+            true => self.retire_live(&mark.state, why)?,
+            false => set_aside(self, (&service, &mark.state), why, None)?,
+        };
+        if had_files {
+            let is_complete = !mark.lost_power() && !is_unpassed(&service, mark.epoch);
+            self.retired = is_complete.then_some(mark.epoch);
+        }
+        // The node retires a store only if it knows a state in it.
+        if Folder::open(self.folder()).is_ok() && self.stored_states()?.is_empty() {
+            match self.has_undo_states() {
+                true => self.set_store_aside(None)?,
+                false => self.remove_catalog(),
+            }
+        }
+        // While the marker exists, a listing waits until the data has reached its final path.
+        self.empty_image();
+        for file in Superseded::ALL.map(Superseded::file).into_iter().chain([
+            MARK,
+            Superseded::Unpassed.file(),
+            Superseded::Edited.file(),
+        ]) {
+            forget(&service, file)?;
+        }
+        self.retire_image();
+        Ok(())
+    }
+
+    /// The store of a removed service is about to be deleted. Sets aside what only the store has. If that fails, the store
+    /// stays.
+    pub fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
+        self.has_checkpoints = has_checkpoints;
+        let mark = EpochMarker::read(&self.service).ok().flatten();
+        if mark.is_some_and(|mark| self.has_live_files(&mark)) {
+            // The states need the folder, in which the service may still run. `retire` takes both.
+            self.must_stay = true;
+            return Ok(());
+        }
+        if Folder::open(self.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
+            return Ok(());
+        }
+        self.cancel_move().inspect_err(|_| self.must_stay = true)?;
+        let mut packed = None;
+        let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
+            tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
+        });
+        if unpacked.is_ok_and(|is_gone| is_gone || !self.has_older_states()) {
+            return Ok(());
+        }
+        self.set_store_aside(packed).inspect_err(|_| self.must_stay = true)
+    }
+
+    /// Whether the store has states that are kept for an operator: checkpoints, from before an update, or of earlier hours.
+    fn has_older_states(&mut self) -> bool {
+        let dates = self.dates();
+        let newest = dates.iter().map(|(_, at)| *at).max().unwrap_or(0);
+        self.has_checkpoints
+            || self.has_undo_states()
+            || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
+    }
+
+    /// The entry has the layout of a data folder, so `export` reads it. `packed` is the newest data of this board, if
+    /// only the store has it.
+    fn set_store_aside(&mut self, packed: Option<CheckpointId>) -> Result<(), FolderError> {
+        if self.is_live() {
+            self.leave_live_folder()?;
+        }
+        let why = self.why_store(packed);
+        self.move_store_aside(why)
+    }
+
+    fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
+        let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
+        let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
+        let why = self.why_states(states, "of the removed service");
+        Why { origin: packed.map(Origin::of_copy), ..why }
+    }
+
+    /// Describes a store with these states.
+    pub(crate) fn why_states(
+        &self,
+        states: impl Iterator<Item = CheckpointId>,
+        whose: &str,
+    ) -> Why {
+        let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
+        let about = format!(
+            "the states {} {whose}: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
+            states.join(", "),
+            self.instance
+        );
+        Why::new(STORE_REASON, about)
+    }
+
+    fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
+        let store = self.folder().to_owned();
+        self.close_volume();
+        (self.store, self.deletion) = (None, None);
+        self.take_store(&store, why).map_err(failed(&store))
+    }
+
+    /// Sets a store of this instance aside, in the layout of a data folder.
+    pub(crate) fn take_store(&self, store: &Path, why: Why) -> io::Result<()> {
+        let aside = Aside::of(&self.service);
+        let [old, new] = [store, self.folder()].map(|it| it.file_name().unwrap_or_default());
+        let moved = aside.write(COPIES, why.clone(), |to| {
+            let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
+            open_parent(store)?.rename(old, &into, new)?;
+            // An error would remove the entry, and with it the store.
+            let _ = into.sync();
+            io::Result::Ok(())
+        });
+        moved.or_else(|_| take(&aside, store, why))
+    }
+
+    /// As [`Self::unpack_last_copies`], but a state in place is not copied. Returns whether the store is gone.
+    fn retire_last_copies(
+        &mut self,
+        packed: &mut Option<CheckpointId>,
+    ) -> Result<bool, FolderError> {
+        if let Some(id) = self.last_copy()?.filter(|_| !self.is_live())
+            && let Some(root) = self.kept_root(id)?
+        {
+            return self
+                .retire_private(id, &root)
+                .map(|()| true)
+                .inspect_err(|_| *packed = Some(id));
+        }
+        self.unpack_last_copies(packed).map(|()| false)
+    }
+
+    /// Keeps the states that no folder here has. They may be the only ones: a board that has just died still counts as up.
+    /// If that fails for the newest state, `packed` names it.
+    fn unpack_last_copies(&mut self, packed: &mut Option<CheckpointId>) -> Result<(), FolderError> {
+        if let Some(id) = self.last_copy()? {
+            self.unpack(id, why_last_copy(), true, None).inspect_err(|_| *packed = Some(id))?;
+        }
+        self.unpack_full_state()
+    }
+
+    fn unpack_full_state(&mut self) -> Result<(), FolderError> {
+        let all = self.stored_states()?;
+        let full = self.full_state().filter(|id| all.contains(id));
+        full.map_or(Ok(()), |id| self.unpack(id, why_last_copy(), true, None))
+    }
+
+    /// The newest state, if it is newer than the folder here.
+    fn last_copy(&mut self) -> Result<Option<CheckpointId>, FolderError> {
+        let has_state = |mark: &EpochMarker| {
+            !is_unpassed(&self.service, mark.epoch)
+                && has_files(&self.service.join(&mark.state)).unwrap_or(false)
+        };
+        let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
+        Ok(self.stored_states()?.pop().filter(|id| Some(id.epoch) > last_run.max(self.retired)))
+    }
+
+    /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
+    /// that this board has received after it: those writes were acknowledged. With `needs_log`, a log that cannot be
+    /// applied is an error, so that the caller can keep the store with the log in it. Otherwise such a log is set
+    /// aside too. `next` is as for [`set_aside`].
+    fn unpack(
+        &mut self,
+        id: CheckpointId,
+        why: Why,
+        needs_log: bool,
+        next: Option<&State>,
+    ) -> Result<(), FolderError> {
+        let (mut why, state) = (of_copy(id, why), self.state(id)?);
+        let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
+        let is_newest = self.stored_states()?.last() == Some(&id);
+        let has_log = is_newest && !is_empty(&self.log_folder().inbox());
+        let is_same = |it: &Why| it.origin == why.origin && it.about.starts_with(&why.about);
+        if state.is_empty() && !has_log || aside.entries().iter().any(|it| is_same(&it.note.why)) {
+            return Ok(());
+        }
+        if let State::InPlace { root, .. } = &state
+            && !self.is_live()
+            && let without @ Some(_) = self.select(root, next, &mut why)?.without
+        {
+            // Only a fold shows which files the log changes.
+            if self.fold_to((id, root), has_log).is_err() {
+                self.copy_aside(Selection { root, without }, "", why)?;
+                return if has_log {
+                    self.set_log_aside(id).map_err(failed(&place))
+                } else {
+                    Ok(())
+                };
+            }
+            let root = &self.volume()?.head().clone();
+            return self.copy_aside(Selection { root, without }, "", why);
+        }
+        if lacks_space(&place, state.bytes() + RESERVE_BYTES) {
+            return Err(failed(&place)(ErrorKind::StorageFull.into()));
+        }
+        let _meter = self.meter(Phase::SetAside);
+        let mut lacks_log = false;
+        let write = |to: &Path| {
+            self.write_state(id, to).map_err(io::Error::other)?;
+            if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
+                if needs_log {
+                    return Err(io::Error::other(format!(
+                        "its write log cannot be applied: {error}"
+                    )));
+                }
+                tracing::warn!(instance = %self.instance, %error, "its last copy lacks the newest writes");
+                lacks_log = true;
+            }
+            io::Result::Ok(())
+        };
+        aside.write("", why, write).map_err(failed(&place))?;
+        if lacks_log {
+            self.set_log_aside(id).map_err(failed(&place))?;
+        }
+        Ok(())
+    }
+
+    /// Sets aside what can be read of the write log after the state `id`. It is copied, because the next epoch may
+    /// already use its folder.
+    fn set_log_aside(&self, id: CheckpointId) -> io::Result<()> {
+        let (inbox, first) = (self.log_folder().inbox(), ckpt(id));
+        let (from, all) = (Folder::open(&inbox)?, segments(&inbox)?);
+        let about = format!("the write log after state {first}, which could not be applied to it");
+        Aside::of(&self.service).write("log", Why::new("write-log", about), |to| {
+            let into = open_parent(to)?.make_folders("log", 0o700)?;
+            for name in all.iter().filter(|it| it.0 >= first).map(|it| it.0.to_string()) {
+                let mut copy = into.create(name.as_str(), 0o600)?;
+                let copied = from.file(name.as_str()).and_then(|mut it| io::copy(&mut it, &mut copy));
+                if let Err(error) = copied {
+                    tracing::warn!(instance = %self.instance, %error, "a part of its write log cannot be set aside");
+                }
+                copy.sync_all()?;
+            }
+            into.sync()
+        })
+    }
+}
+
+/// Sets aside the superseded writes that a start of `epoch` would replace.
+pub(super) fn before_begin(
+    worker: &mut StoreWorker,
+    epoch: Epoch,
+    begin: Begin,
+) -> Result<(), FolderError> {
+    let next = match begin {
+        Begin::From(id) if worker.is_live() => match worker.state(id) {
+            // The start fails and replaces nothing.
+            Err(error) if error.is_loss() => return Ok(()),
+            next => Some(next?),
+        },
+        _ => None,
+    };
+    worker.set_superseded_aside_for(epoch, next.as_ref())
+}
+
+/// Sets aside what a start of `epoch` from the state `id` would replace, unless that is an older version of the state.
+pub(super) fn before_replacing(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    (mark, epoch): (Option<&EpochMarker>, Epoch),
+    id: CheckpointId,
+) -> Result<(), FolderError> {
+    // If the state cannot be read, the start fails and replaces nothing.
+    let next = match worker.state(id) {
+        Err(error) if error.is_loss() => return Ok(()),
+        next => next?,
+    };
+    set_aside_unless_older(worker, (service, state), (mark, epoch), &next)
+}
+
+fn set_aside_unless_older(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    (mark, epoch): (Option<&EpochMarker>, Epoch),
+    next: &State,
+) -> Result<(), FolderError> {
+    // No folder of this mesh is an older version of a state that an operator has uploaded.
+    let since = if next.id().is_given() { epoch } else { read_since(&next.root_meta()?) };
+    if mark.is_some_and(|mark| Superseded::Trial.recorded_epoch(service) == Some(mark.epoch)) {
+        set_aside(worker, (service, state), Superseded::Trial.why(), Some(next))?;
+        Superseded::Trial.withdraw(service);
+        return Ok(());
+    }
+    let why = match mark.filter(|mark| mark.state == state) {
+        Some(mark) if (since..=epoch).contains(&mark.epoch) => return Ok(()),
+        Some(_) => BEFORE_SINCE,
+        None => "the files that were in the state folder when the service moved here",
+    };
+    set_aside(worker, (service, state), Why::new("replaced", why), Some(next)).map(drop)
+}
+
+fn why_last_copy() -> Why {
+    Why::new("removed", "a copy of the removed service, which may lack the last writes")
+}
+
+/// Adds that the data is the state `id`.
+fn of_copy(id: CheckpointId, why: Why) -> Why {
+    Why {
+        about: format!("{}, state {}", why.about, ckpt(id)),
+        origin: Some(Origin::of_copy(id)),
+        ..why
+    }
+}
+
+/// Why the folder of a removed service is set aside. No later service continues with the writes of a trial.
+pub(super) fn why_removed(service: &Path, mark: &EpochMarker, about: &str) -> Why {
+    match is_unpassed(service, mark.epoch) {
+        true => Superseded::Unpassed.why(),
+        false => Why::removed_folder(mark, about),
+    }
+}
+
+/// Sets the folder `old` aside, because the service file names another one.
+pub(super) fn change_folder(
+    worker: &mut StoreWorker,
+    service: &Path,
+    old: &str,
+) -> Result<(), FolderError> {
+    let about = format!("the state folder `{old}`, which the service file does not name");
+    set_aside(worker, (service, old), Why::new("state-folder", about), None)?;
+    forget_disk(service).map_err(failed(service))
+}
+
+/// The attribute [`SINCE`] of a state, or epoch 0 if it has none.
+fn read_since(root: &Meta) -> Epoch {
+    let since = root.xattrs.iter().find(|it| it.name.0 == SINCE.as_bytes());
+    Epoch(since.and_then(|it| std::str::from_utf8(&it.value.0).ok()?.parse().ok()).unwrap_or(0))
+}
+
+/// Records in the state that folders of earlier epochs are not older versions of it.
+pub(crate) fn store_since(state: &Path, epoch: Epoch) {
+    let Ok(folder) = Folder::open(state).and_then(|folder| folder.open_itself()) else { return };
+    // Some file systems have no attributes. Then a board must have seen the removal.
+    let _ = fsetxattr(folder, SINCE, epoch.0.to_string().as_bytes(), XattrFlags::empty());
+}
+
+/// Sets the content of a state folder aside, and returns whether it had any. `next` is the state that replaces it.
+pub(super) fn set_aside(
+    worker: &mut StoreWorker,
+    (service, state): (&Path, &str),
+    why: Why,
+    next: Option<&State>,
+) -> Result<bool, FolderError> {
+    match worker.is_live_in(state) {
+        true => worker.set_live_aside(state, why, next),
+        false => move_aside(worker, service, state, why),
+    }
+}
+
+/// As [`set_aside`], for files that no state needs. An operator's link or mount point stays, with an empty folder.
+fn move_aside(
+    worker: &mut StoreWorker,
+    service: &Path,
+    state: &str,
+    why: Why,
+) -> Result<bool, FolderError> {
+    if !Path::new(state).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Ok(false);
+    }
+    let (link, found) = (service.join(state), StateFolder::find(service, state)?);
+    if let FolderMatch::Missing(why) = found.identify() {
+        return Err(FolderError::Missing(why));
+    }
+    let (aside, folder) = (Aside::of(service), found.path());
+    if is_empty(folder) {
+        return Ok(false);
+    }
+    if let Some(disk) = place::mount_below(folder) {
+        // The mount would move along with the folder.
+        let source =
+            io::Error::other("a disk is mounted there, inside the state folder: unmount it");
+        return Err(FolderError::SetAside { path: disk, source });
+    }
+    worker.previous = None;
+    let done = if is_own_link(&link) {
+        forget_disk(service)
+            .and_then(|()| take(&aside, folder, why))
+            .and_then(|()| Folder::open(service)?.remove_file(state))
+    } else if found.place.is_fixed() {
+        Folder::open(folder).and_then(|folder| aside.take_content(&folder, why))
+    } else if folder == link {
+        take(&aside, folder, why)
+    } else {
+        take_and_recreate(&aside, folder, why)
+    };
+    done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
+}
+
+/// Sets a folder aside. A folder on another disk is only renamed within its parent.
+fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
+    aside.take((&parent, Path::new(name)), || parent.try_clone(), why)
+}
+
+/// Sets a folder aside, and creates an empty one with the same disk mark. Without the marker, the disk would not be
+/// recognized.
+fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
+    let (old, status) = (parent.folder(name)?.open_itself()?, parent.status(name)?);
+    let mut mark = [0; 256];
+    let length = fgetxattr(old, place::MARK, mark.as_mut_slice());
+    take(aside, folder, why)?;
+    let new = parent.make_folders(name, status.mode)?;
+    // Some disks have no owners.
+    let _ = new.set_owner("", Some(status.uid), Some(status.gid));
+    if let Ok(length) = length {
+        fsetxattr(new.open_itself()?, place::MARK, &mark[..length], XattrFlags::empty())?;
+    }
+    new.sync().and_then(|()| parent.sync())
+}
+
+/// Lists what earlier releases have set aside for the service in this folder.
+pub fn adopt_earlier(service: &Path) {
+    let aside = Aside::of(service);
+    let state = EpochMarker::read(service).ok().flatten();
+    let found = state.and_then(|mark| StateFolder::find(service, &mark.state).ok());
+    let beside = found.map(|found| {
+        let name = found.path().file_name().unwrap_or_default();
+        (open_parent(found.path()), format!("{}~", name.display()))
+    });
+    let image = legacy::open_image(service).map(|image| (Ok(image), String::new()));
+    let all = [Some((Folder::open(service), String::new())), beside, image];
+    for (holder, start) in all.into_iter().flatten() {
+        if let Ok(Err(error)) = holder.map(|holder| aside.adopt(&holder, &start)) {
+            tracing::warn!(%error, "data in {} cannot be listed", service.display());
+        }
+    }
+}
+
+fn open_parent(folder: &Path) -> io::Result<Folder> {
+    Folder::open(folder.parent().unwrap_or(folder))
+}
+
+pub(super) fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
+    let folder = Folder::open(service).map_err(failed(service))?;
+    if !folder.has(file) {
+        return Ok(());
+    }
+    folder.remove_tree(file).and_then(|()| folder.sync()).map_err(failed(&service.join(file)))
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+    move |source| FolderError::Io { path: path.to_owned(), source }
+}

@@ -1,0 +1,301 @@
+//! Sets data aside that is [in place](crate::in_place). The kept states need the files of that folder, so it
+//! cannot simply be renamed.
+//!
+//! | case | what is set aside | the kept states |
+//! |---|---|---|
+//! | the data is small | a copy | keep the folder |
+//! | another state in place follows | a copy, see [`StoreWorker::select`] | keep the folder |
+//! | anything else follows | the folder | get a copy if that fits |
+//! | the service was removed | the folder | get hard links if they are wanted |
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::beneath::Folder;
+use hedgerow_volume::tree::Root;
+
+use super::{
+    EpochMarker, FolderError, RESERVE_BYTES, Superseded, failed, is_empty, move_aside, of_copy,
+    set_aside_unless_older, take, why_last_copy,
+};
+use crate::aside::{Aside, Why, link_tree};
+use crate::folder::links;
+use crate::in_place::{FOLDER, Selection, home};
+use crate::progress::Phase;
+use crate::state::State;
+use crate::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id};
+use crate::trial::is_unpassed;
+
+/// A larger copy would keep a service down for too long.
+const QUICK_COPY_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 1 << 30 };
+/// Hard links to files that are set aside. They become the folder only in a store that is set aside too, because a fold
+/// would write through them.
+const LINKED: &str = "linked";
+
+impl StoreWorker {
+    /// Whether the folder may be folded to a state of another board. A state folder must be unused, and older.
+    pub fn may_fold(&self, id: CheckpointId) -> bool {
+        if !self.is_live() {
+            return true;
+        }
+        let service = &self.service;
+        let is_undecided = |it: &Superseded| it.recorded_epoch(service) >= Some(id.epoch);
+        EpochMarker::read(service).is_ok_and(|mark| mark.is_none_or(|it| it.epoch < id.epoch))
+            && !links::may_run(service)
+            && !Superseded::ALL.iter().any(is_undecided)
+    }
+
+    /// Call it before chunks of a state from another board are staged. Returns whether the folder is folded.
+    ///
+    /// A state folder stays in its place until that state is complete: only it has the last fsyncs on this board.
+    pub fn prepare_to_receive(
+        &mut self,
+        id: CheckpointId,
+        root: &Root,
+    ) -> Result<bool, FolderError> {
+        if !self.may_fold(id) {
+            return Ok(false);
+        }
+        if self.cancel_move()? {
+            return Err(FolderError::Unreachable("that had files that are set aside".to_owned()));
+        }
+        self.set_aside_before_fold(id, root)?;
+        // Catching up discards what an interrupted transfer has staged.
+        let resumes = self.is_live() && self.receiving.is_some();
+        if !(resumes && self.volume()?.is_unchanged().unwrap_or(false)) {
+            self.catch_up()?;
+        }
+        if self.live_state().is_some_and(|state| !self.can_take_folder_back(&state)) {
+            self.leave_live_folder()?;
+        }
+        let folds = self.set_unsent_aside(id, root)?;
+        self.receiving = folds.then_some(id);
+        Ok(folds)
+    }
+
+    /// Records that the service is stopped, so that an operator may edit its files. The next start here withdraws that.
+    pub(crate) fn note_stop(&self) {
+        if let Ok(Some(mark)) = EpochMarker::read(&self.service)
+            && let Err(error) = Superseded::Edited.note(&self.service, mark.epoch)
+        {
+            tracing::warn!(instance = %self.instance, %error, "an edit of its files may get lost");
+        }
+    }
+
+    /// Copies the files that the state `id` may lack, once: those with unsent fsyncs, or with edits by hand. False: the
+    /// copy does not fit. The folder then stays until the next start, and states are kept beside it.
+    fn set_unsent_aside(&mut self, id: CheckpointId, next: &Root) -> Result<bool, FolderError> {
+        if !self.is_live() {
+            return Ok(true);
+        }
+        let Some(mark) = EpochMarker::read(&self.service)? else { return Ok(true) };
+        let about = format!("files of epoch {} that may have unsent writes", mark.epoch.0);
+        let has_all_fsyncs = self.has_all_fsyncs(id.epoch, &mark);
+        let was_stopped = Superseded::Edited.recorded_epoch(&self.service) == Some(mark.epoch);
+        if has_all_fsyncs && !was_stopped
+            || is_unpassed(&self.service, mark.epoch)
+            || Aside::of(&self.service)
+                .entries()
+                .iter()
+                .any(|it| it.note.why.about.starts_with(&about) && it.open().is_ok())
+        {
+            return Ok(true);
+        }
+
+        // The service has changed further files on the other board. Only its last state here tells them from edits.
+        let volume = self.volume()?;
+        let (head, last) = (volume.head().clone(), volume.kept().last_key_value());
+        let last = last.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
+        let (base, why) = match last.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch) {
+            Some((_, root)) => (root, format!("{about}: {}", Superseded::Edited.why().about)),
+            None => (next.clone(), format!("{about}{}", only_differing(id))),
+        };
+        let unsent = Selection { root: &head, without: Some(&base) };
+        match self.copy_aside(unsent, "", Why::new("unsent", why)) {
+            Err(FolderError::SetAside { .. }) => Ok(false),
+            Err(error) if error.is_loss() => {
+                // The next attempt then copies the files as they are.
+                self.doubt_head()?;
+                self.receiving = None;
+                Err(error)
+            }
+            copied => copied.map(|()| true),
+        }
+    }
+
+    /// Call it when all chunks are staged, in the same job as the fold.
+    pub fn make_private(&mut self, id: CheckpointId, root: &Root) -> Result<(), FolderError> {
+        if self.is_live() && (self.receiving != Some(id) || !self.may_fold(id)) {
+            return Err(FolderError::Unreachable("the service has used that meanwhile".to_owned()));
+        }
+        // A note may have come during the transfer.
+        self.set_aside_before_fold(id, root)?;
+        Ok(self.take_folder_back()?)
+    }
+
+    /// A fold replaces the folder as a start does, so the same rules apply.
+    fn set_aside_before_fold(&mut self, id: CheckpointId, root: &Root) -> Result<(), FolderError> {
+        let Some(state) = self.live_state() else { return Ok(()) };
+        let (service, next) = (self.service.clone(), State::InPlace { id, root: root.clone() });
+        self.set_superseded_aside_for(id.epoch, Some(&next))?;
+        let mark = EpochMarker::read(&service)?;
+        set_aside_unless_older(self, (&service, &state), (mark.as_ref(), id.epoch), &next)
+    }
+
+    /// Whether the state folder is so large that it is set aside only when the next state is known.
+    pub(super) fn waits_for_next_state(&mut self) -> Result<bool, StoreWorkerError> {
+        if !self.is_live() {
+            return Ok(false);
+        }
+        let root = &self.volume()?.head().clone();
+        let bytes = Selection { root, without: None }.bytes(self.volume()?.trees())?;
+        Ok(!self.is_quick(bytes))
+    }
+
+    fn is_quick(&self, bytes: u64) -> bool {
+        bytes <= QUICK_COPY_BYTES_MAX && self.fits(bytes)
+    }
+
+    fn fits(&self, bytes: u64) -> bool {
+        !lacks_space(self.folder(), bytes + bytes.min(RESERVE_BYTES))
+    }
+
+    /// Selects only the files that differ from `next`, if all files do not fit or a service would wait long for them.
+    /// `why` then says so.
+    pub(super) fn select<'a>(
+        &mut self,
+        root: &'a Root,
+        next: Option<&'a State>,
+        why: &mut Why,
+    ) -> Result<Selection<'a>, FolderError> {
+        let all = Selection { root, without: None };
+        let Some(State::InPlace { id, root: next }) = next else { return Ok(all) };
+        let goes_back = [Superseded::Restored, Superseded::Trial].map(|it| it.why().reason);
+        // Without a marker, a start was interrupted.
+        let is_urgent =
+            goes_back.contains(&why.reason) || EpochMarker::read(&self.service)?.is_none();
+        let bytes = all.bytes(self.volume()?.trees())?;
+        if self.is_quick(bytes) || !is_urgent && self.fits(bytes) {
+            return Ok(all);
+        }
+        why.about += &only_differing(*id);
+        Ok(Selection { root, without: Some(next) })
+    }
+
+    /// Sets the content of the live folder aside, which is named `state`. The service must not run.
+    pub(super) fn set_live_aside(
+        &mut self,
+        state: &str,
+        why: Why,
+        next: Option<&State>,
+    ) -> Result<bool, FolderError> {
+        let service = self.service.clone();
+        if is_empty(&service.join(state)) {
+            return Ok(false);
+        }
+        let has_next = matches!(next, Some(State::InPlace { .. }));
+        if self.can_take_folder_back(state) && (has_next || !self.waits_for_next_state()?) {
+            self.catch_up()?;
+            let (head, mut why) = (self.volume()?.head().clone(), why.clone());
+            let what = self.select(&head, next, &mut why)?;
+            let name = state.rsplit('/').next().unwrap_or(state);
+            match self.copy_aside(what, name, why) {
+                Ok(()) => return Ok(self.take_folder_back().map(|()| true)?),
+                // A rename also keeps what cannot be read.
+                Err(error) if error.is_loss() || !has_next => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.leave_live_folder()?;
+        move_aside(self, &service, state, why)
+    }
+
+    pub(super) fn copy_aside(
+        &mut self,
+        what: Selection<'_>,
+        name: &str,
+        why: Why,
+    ) -> Result<(), FolderError> {
+        let (bytes, path) = (what.bytes(self.volume()?.trees())?, self.service.clone());
+        if bytes == 0 {
+            return Ok(());
+        }
+        if !self.fits(bytes) {
+            let why = format!("their copy needs {} MiB; free some space", bytes.div_ceil(1 << 20));
+            let source = io::Error::new(ErrorKind::StorageFull, why);
+            return Err(FolderError::SetAside { path, source });
+        }
+        let _meter = self.meter(Phase::SetAside);
+        let write = |to: &Path| self.write_copy(what, to).map_err(io::Error::other);
+        Aside::of(&path).write(name, why, write).map_err(|error| match error.downcast() {
+            Ok(error) => FolderError::StoreWorker(error),
+            Err(source) => FolderError::SetAside { path, source },
+        })
+    }
+
+    /// Whether the service ran in the folder of the volume, and has left files there.
+    pub(super) fn has_live_files(&self, mark: &EpochMarker) -> bool {
+        self.is_live_in(&mark.state)
+            && (links::is_served(&self.service) || !is_empty(&self.service.join(&mark.state)))
+    }
+
+    /// Sets the live folder of a removed service aside. Its store goes at the same time.
+    pub(super) fn retire_live(&mut self, state: &str, why: Why) -> Result<bool, FolderError> {
+        let (service, mut packed) = (self.service.clone(), None);
+        let is_wanted = self.unpack_last_copies(&mut packed).is_err() || self.has_older_states();
+        if is_wanted && let Err(error) = self.catch_up() {
+            tracing::warn!(instance = %self.instance, %error, "its older states may be incomplete");
+        }
+        let store = is_wanted.then(|| self.why_store(packed));
+        self.retire_volume(&service.join(state), store, |worker| {
+            move_aside(worker, &service, state, why).map(drop)
+        })?;
+        Ok(true)
+    }
+
+    /// Sets the private folder of a removed service aside, as the state `id` with the log after it. Its store goes at
+    /// the same time.
+    pub(super) fn retire_private(
+        &mut self,
+        id: CheckpointId,
+        root: &Root,
+    ) -> Result<(), FolderError> {
+        self.fold_to((id, root), true)?;
+        let is_wanted = self.unpack_full_state().is_err() || self.has_older_states();
+        let store = is_wanted.then(|| self.why_store(None));
+        let (aside, folder) = (Aside::of(&self.service), home(self.folder()).join(FOLDER));
+        self.retire_volume(&folder, store, |_| match is_empty(&folder) {
+            true => Ok(()),
+            false => take(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder)),
+        })
+    }
+
+    /// `take` moves the folder away. The store is set aside for the reason `store`, and deleted without one.
+    fn retire_volume(
+        &mut self,
+        folder: &Path,
+        store: Option<Why>,
+        take: impl FnOnce(&mut Self) -> Result<(), FolderError>,
+    ) -> Result<(), FolderError> {
+        let (_meter, path) = (self.meter(Phase::SetAside), home(self.folder()));
+        let home = Folder::open(&path).map_err(failed(&path))?;
+        if store.is_some() {
+            let linked = Folder::open(folder).and_then(|from| link_tree(&from, &home, LINKED));
+            linked.map_err(failed(folder))?;
+        }
+        self.close_volume();
+        take(self)?;
+        if let Some(mut why) = store {
+            why.about += ". They share files with the entry of its last data, so change only copies of those";
+            self.move_store_aside(why)?;
+            home.rename(LINKED, &home, FOLDER).and_then(|()| home.sync()).map_err(failed(&path))?;
+        }
+        self.must_stay = false;
+        Ok(self.keep(&[])?)
+    }
+}
+
+fn only_differing(from: CheckpointId) -> String {
+    format!(" (only the files that differ from state {})", ckpt(from))
+}

@@ -1,0 +1,315 @@
+//! Brings the head of the volume up to the live folder. A capture then keeps the head, and copies no file.
+//!
+//! The label of the head is its position in the write log, so a restart of the agent costs no scan.
+
+use std::cell::LazyCell;
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::io::Capture;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_files::wire::Control;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{Position, Touched};
+use hedgerow_volume::Error;
+use hedgerow_volume::fs::Status;
+use hedgerow_volume::guard::{IDLE_AFTER, may_have_lost_states};
+use hedgerow_volume::scan::Scan;
+use hedgerow_volume::state::{CHUNK, Number, View as _};
+use hedgerow_volume::tree::Root;
+use hedgerow_volume::volume::{HotList, Verifier, Volume};
+
+use super::open::Doubt;
+use super::{GUARD, home};
+use crate::capture::logged::{self, Scans};
+use crate::capture::{CaptureFailure, FreezeError, Freezer};
+use crate::state::State;
+use crate::store_worker::{StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
+
+/// Less than this in limbo and the packs is not worth a capture.
+const IDLE_BYTES_MIN: u64 = 32 << 20;
+/// The space of a removal of at least this fraction of the data is freed at once.
+const SHRUNK_DIVISOR: u64 = 16;
+/// A gap lasts until the next cut. So the pause after a check of it is this many times as long as the check.
+const GAP_PAUSE_FACTOR: u32 = 50;
+
+/// Runs after the last scan, when the tracked state is what the folder holds. The flag says that a file server holds
+/// changes back; otherwise none runs.
+type OnExact<'a> = &'a mut dyn FnMut(&mut Volume, bool);
+
+/// The scans up to one commit.
+struct Tracker {
+    guard: PathBuf,
+    /// It knows the changes that no log covers. None: the last server may have left them in the folder of the guard.
+    server: Option<Control>,
+    /// What the next scan reads whatever the times say. None: everything.
+    doubted: Option<HotList>,
+}
+
+impl StoreWorker {
+    /// As [`capture_as`](crate::capture::capture_as), for a live volume. Without a `server`, the service does not
+    /// run. With a `freezer`, this is its last capture.
+    pub(crate) fn capture_in_place(
+        &mut self,
+        server: Option<Control>,
+        (id, skip_if): (CheckpointId, Option<CheckpointId>),
+        freezer: Option<&dyn Freezer>,
+    ) -> Result<Capture, CaptureFailure> {
+        let began = Instant::now();
+        self.before_keep()?;
+        let known = match skip_if {
+            Some(id) => self.kept_root(id)?.map(|root| State::InPlace { id, root }),
+            None => None,
+        };
+        let unchanged = |it: State| Capture { bytes: it.bytes(), stood_ms: 0, unchanged: true };
+        let paused_for = if let Some(server) = server {
+            let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
+            // A repair can change the head without a record in the log.
+            let head = self.volume_index()?.head().hash();
+            let is_current =
+                |it: &State| end == Some(Position::of(ckpt(it.id()))) && it.hash().0 == head;
+            if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it))
+                && !self.holds_idle_space(known.id())?
+            {
+                return Ok(unchanged(known));
+            }
+            self.follow_log(server, end, Some(ckpt(id)), freezer, (&[], &mut |_, _| {}))?
+        } else {
+            let root = self.track_at_rest()?;
+            let known = known.filter(|it| it.hash().0 == root.hash());
+            self.settle_at_rest(known.is_none().then_some(ckpt(id)))?;
+            if let Some(known) = known {
+                return Ok(unchanged(known));
+            }
+            Duration::ZERO
+        };
+        let state = self.state(id)?;
+        logged::finish(self, &state, began, paused_for)
+    }
+
+    /// Whether an idle service needs one more state, equal to `newest`. Its cut ends the hot extents, and it replaces
+    /// the second newest state, which holds the files that were removed last.
+    fn holds_idle_space(&mut self, newest: CheckpointId) -> Result<bool, StoreWorkerError> {
+        if self.has_shrunk() {
+            return Ok(true);
+        }
+        let age = self.kept_at(newest).and_then(|at| at.elapsed().ok());
+        let volume = self.volume_index()?;
+        let mut roots = volume.kept().range(..=ckpt(newest)).map(|(_, root)| root);
+        let (last, before) = (roots.next_back(), roots.next_back());
+        Ok(age >= Some(IDLE_AFTER)
+            && last != before
+            && volume.space().is_ok_and(|it| it.limbo_bytes + it.pack_bytes >= IDLE_BYTES_MIN))
+    }
+
+    /// Whether the second newest state holds much data that the service has removed.
+    pub(crate) fn has_shrunk(&mut self) -> bool {
+        let mut sizes = || {
+            let volume = self.has_volume().then(|| self.volume_index().ok())??;
+            let kept = volume.kept().iter().rev();
+            let mut roots = kept.filter(|(id, _)| !to_checkpoint_id(**id).is_given());
+            let mut next = || Some(roots.next()?.1.totals().ok()?.chunks * CHUNK);
+            Some((next()?, next()?))
+        };
+        sizes().is_some_and(|(now, before)| {
+            before.saturating_sub(now) >= IDLE_BYTES_MIN.max(before / SHRUNK_DIVISOR)
+        })
+    }
+
+    /// Keeps the live folder of a service that does not run. The node gets no such state.
+    pub(crate) fn keep_at_rest(&mut self, id: CheckpointId) -> Result<(), CaptureFailure> {
+        self.before_keep()?;
+        let kept = self.track_at_rest().and_then(|_| Ok(self.settle_at_rest(Some(ckpt(id)))?));
+        kept.map_err(|failure| self.on_capture_failure(failure))
+    }
+
+    /// Whether the state folder `state` is the folder of the volume.
+    pub(super) fn is_live_at(&mut self, state: &str) -> Result<bool, StoreWorkerError> {
+        let is_marked = self.is_live_in(state);
+        // A volume whose index turns out to be damaged becomes private.
+        Ok(is_marked && !self.lacks_folder()? && self.is_live())
+    }
+
+    /// Makes the head what the live folder holds, if the volume is live. If that folder is missing, the volume becomes
+    /// private.
+    pub fn catch_up(&mut self) -> Result<(), StoreWorkerError> {
+        self.catch_up_with(&[], &mut |_, _| {})
+    }
+
+    /// Drops and reports the states that the guard has given up. Without a standby, no capture may come to do that.
+    pub fn check_guard(&mut self) -> Result<(), StoreWorkerError> {
+        let (began, guard) = (Instant::now(), home(self.folder()).join(GUARD));
+        // A scan would discard what a transfer has staged.
+        if self.receiving.is_some()
+            || self.in_place.next_guard_check > Some(began)
+            || !may_have_lost_states(&guard).map_err(Error::from)?
+            || self.kept_ids()?.is_empty()
+        {
+            return Ok(());
+        }
+        let checked = self.catch_up();
+        self.in_place.next_guard_check = Some(began + began.elapsed() * GAP_PAUSE_FACTOR);
+        checked
+    }
+
+    /// As [`Self::catch_up`]. It reads the `doubted` ranges in any case.
+    pub(super) fn catch_up_with(
+        &mut self,
+        doubted: &[(Number, Range<u64>)],
+        on_exact: OnExact<'_>,
+    ) -> Result<(), StoreWorkerError> {
+        let is_missing = self.is_live() && self.lacks_folder()?;
+        if !self.is_live() {
+            return Ok(());
+        }
+        if is_missing {
+            self.secure_moved_folder()?;
+        }
+        let scanned = match self.log_folder().control().map_err(Error::from)? {
+            Some(server) if !is_missing => {
+                let end = server.flush().map_err(Error::from)?.end;
+                self.follow_log(server, end, None, None, (doubted, on_exact)).map(drop)
+            }
+            _ => {
+                self.tracker(doubted)?.track(self.volume()?, None, true)?;
+                on_exact(self.volume()?, false);
+                Ok(self.settle(None, None)?)
+            }
+        };
+        match scanned {
+            Ok(()) if is_missing => self.replace_live_folder(),
+            Ok(()) => Ok(()),
+            Err(CaptureFailure::StoreWorker(error)) => Err(error),
+            Err(other) => Err(Error::Io(io::Error::other(other.to_string())).into()),
+        }
+    }
+
+    /// Scans while the service runs. Returns how long its changes were held back.
+    fn follow_log(
+        &mut self,
+        server: Control,
+        end: Option<Position>,
+        keep: Option<CkptId>,
+        freezer: Option<&dyn Freezer>,
+        (doubted, on_exact): (&[(Number, Range<u64>)], OnExact<'_>),
+    ) -> Result<Duration, CaptureFailure> {
+        self.attach(Some(server.backing().map_err(CaptureFailure::FileServer)?))?;
+        let (mut tracker, log) = (self.tracker(doubted)?, self.log_folder());
+        let is_sure = self.doubt()? == Doubt::Nothing;
+        let volume = self.volume()?;
+        let mut scanned =
+            serde_json::from_slice::<Position>(volume.label()).ok().filter(|_| is_sure);
+        let mut read = |touched: Option<&Touched>, is_held| {
+            tracker.track(volume, touched, is_held)?;
+            if is_held {
+                on_exact(volume, true);
+            }
+            Ok::<_, CaptureFailure>(())
+        };
+        let cut =
+            Scans { server, log, scanned: &mut scanned, read: &mut read }.run(keep, end, freezer);
+        let stored = cut.store(|| Ok(self.settle(scanned, keep)?));
+        if matches!(stored, Err(CaptureFailure::FileServer(_))) {
+            // The hold may have ended during the last scan. This forgets what that scan has seen.
+            self.close_volume();
+        }
+        let ((), paused_for) = stored?;
+        // After an error, the changed chunks stay unverified until the next scan.
+        let _ = tracker.server.map(|it| it.committed());
+        Ok(paused_for)
+    }
+
+    fn track_at_rest(&mut self) -> Result<Root, CaptureFailure> {
+        self.tracker(&[])?.track(self.volume()?, None, true)?;
+        if self.log_folder().control().map_err(CaptureFailure::FileServer)?.is_some() {
+            self.close_volume();
+            return Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted));
+        }
+        Ok(self.volume()?.tracked().clone())
+    }
+
+    /// Commits the scan of [`Self::track_at_rest`].
+    fn settle_at_rest(&mut self, keep: Option<CkptId>) -> Result<(), StoreWorkerError> {
+        let scanned = self.volume()?.ingested();
+        self.settle(None, keep)?;
+        let guard = home(self.folder()).join(GUARD);
+        // After an error, as on a full disk, the next boot reads these extents.
+        let _ = self.volume()?.end_hot_extents(&guard, scanned);
+        Ok(())
+    }
+
+    fn tracker(&mut self, also: &[(Number, Range<u64>)]) -> Result<Tracker, StoreWorkerError> {
+        let guard = home(self.folder()).join(GUARD);
+        let doubted = match self.doubt()? {
+            Doubt::Nothing => Some(Vec::new()),
+            Doubt::Hot => self.volume()?.hot_list(&guard)?,
+            Doubt::Everything => None,
+        };
+        let server = self.log_folder().control().map_err(Error::from)?;
+        Ok(Tracker { guard, server, doubted: doubted.map(|it| [&it[..], also].concat()) })
+    }
+
+    /// Commits the last scan, which has seen the log up to `end`.
+    fn settle(
+        &mut self,
+        end: Option<Position>,
+        keep: Option<CkptId>,
+    ) -> Result<(), StoreWorkerError> {
+        // The name of a scratch segment may be used again.
+        let label =
+            end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
+        let guard = home(self.folder()).join(GUARD);
+        let was_full = may_have_lost_states(&guard).unwrap_or(false);
+        if !was_full {
+            self.report_foreign_change(end)?;
+        }
+        if self.doubt()? == Doubt::Everything {
+            self.report_silent_change()?;
+        }
+        let lost = self.volume()?.settle(&label.unwrap_or_default(), keep)?;
+        Verifier::on_settled(&guard);
+        self.report_dropped_for(lost, was_full);
+        self.end_doubt()
+    }
+
+    /// Words a failure of the volume as the node knows it, and replaces a damaged index for the next capture.
+    pub(crate) fn on_capture_failure(&mut self, failure: CaptureFailure) -> CaptureFailure {
+        let CaptureFailure::StoreWorker(StoreWorkerError::Volume(error)) = failure else {
+            return failure;
+        };
+        match error {
+            Error::Invalid(why) => CaptureFailure::BeyondLimit(why),
+            Error::Full(_) => CaptureFailure::DiskFull,
+            Error::Damaged(_) => self.check_index().err().unwrap_or_else(|| error.into()).into(),
+            _ => StoreWorkerError::Volume(error).into(),
+        }
+    }
+}
+
+impl Tracker {
+    fn track(
+        &mut self,
+        volume: &mut Volume,
+        touched: Option<&Touched>,
+        is_held: bool,
+    ) -> Result<(), StoreWorkerError> {
+        let doubted = self.doubted.replace(Vec::new());
+        let ended = LazyCell::new(|| Verifier::of_ended(&self.guard));
+        let next_change = |inode, ctime_ns, from| match &self.server {
+            Some(server) => server.next_change(inode, ctime_ns, from),
+            None => ended.next_change(inode, ctime_ns, from),
+        };
+        let is_edited = |it: &Status| {
+            let server = self.server.as_ref();
+            server.is_some_and(|server| server.is_edited(it.inode, it.mtime_ns, it.ctime_ns))
+        };
+        let mut scan = Scan::default();
+        (scan.next_change, scan.is_edited) = (&next_change, &is_edited);
+        (scan.touched, scan.is_open) = (touched, !is_held);
+        (scan.hot, scan.full) = (doubted.as_deref().unwrap_or_default(), doubted.is_none());
+        volume.track(&scan, Some(&self.guard))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,377 @@
+//! Replication: the states of instances on this board's disk, and their transfer between boards.
+//!
+//! The node says what to capture, serve, fetch and keep, and receives the results. This module does the work between the
+//! node and the disk.
+//!
+//! ```text
+//! Capture ─▶ capture ─┐                                         ┌─▶ Captured
+//! Keep ───────────────┼─▶ worker: one thread and store each ─────┤
+//! Fetch ──▶ fetch ────┘        ▲                                └─▶ Fetched
+//! Serve ──▶ serve ── efforts ──┘      messages, pace: what a stream carries, and how fast
+//! ```
+//!
+//! This module does not decide which state a start uses, which boards must hold it before a commit is answered, or when it
+//! is deleted. See [`hedgerow_core::parts::copies`].
+
+// All items serve only the crate `hedgerow`, and may change in any release.
+#![doc(hidden)]
+
+pub mod aside;
+pub mod board;
+pub mod capture;
+pub mod compression;
+pub mod drill;
+pub mod emptied;
+pub mod folder;
+pub mod in_place;
+pub mod last_images;
+pub mod legacy;
+pub mod limit;
+pub mod log;
+pub mod offline;
+pub mod pinned;
+pub mod previous;
+pub mod progress;
+pub mod removed;
+pub mod scrub;
+pub mod space;
+pub mod state;
+pub mod store_worker;
+pub mod trial;
+pub mod undo;
+pub mod uploads;
+
+pub mod fetch;
+pub mod messages;
+mod outdated;
+pub mod serve;
+mod spool;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use hedgerow_core::base::bounded::List;
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::interface::io::{COPIES_MAX, Input, NotFetched, STATES_KEPT_MAX, Transferred};
+use hedgerow_core::node::Node;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::state::members::Members;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_network::swarm::{BulkStream, Swarm};
+use hedgerow_sys::tasks::SpawnTask as _;
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+
+use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
+use self::compression::Compression;
+use self::fetch::{FetchError, Fetcher, Job};
+use self::folder::preserve::Superseded;
+use self::log::{Feeds, Inboxes};
+use self::messages::WireError;
+use self::serve::Server;
+use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
+
+/// Results that wait for the driver.
+const INPUTS_MAX: usize = 256;
+/// The first wire version whose boards can hold states in place.
+pub const WIRE_IN_PLACE: u16 = 5;
+
+/// The driver's handle.
+#[derive(Debug)]
+pub struct Copies {
+    /// The write logs that this board sends.
+    pub feeds: Feeds,
+    /// The write logs that this board receives.
+    pub inboxes: Inboxes,
+    /// How often a store has lost states with given ids, such as undo states.
+    pub given_losses: u64,
+    store_workers: StoreWorkers,
+    server: Arc<Server>,
+    fetcher: Arc<Fetcher>,
+    fetching: BTreeMap<Instance, AbortHandle>,
+    /// Transfers. They are aborted when the driver drops this.
+    tasks: JoinSet<()>,
+    inputs: mpsc::Sender<Input>,
+    /// The results in the queue for which [`Copies::take_too_early`] is true.
+    too_early: Arc<Mutex<BTreeSet<(Instance, CheckpointId)>>>,
+}
+
+impl Copies {
+    /// Returns the handle, and the queue that delivers the results.
+    pub fn new(store_workers: StoreWorkers) -> (Self, mpsc::Receiver<Input>) {
+        let (inputs, outcomes) = mpsc::channel(INPUTS_MAX);
+        store_workers.report_to(&inputs);
+        let copies = Self {
+            feeds: Feeds::new(store_workers.clone(), inputs.clone()),
+            inboxes: Inboxes::new(store_workers.clone()),
+            server: Arc::new(Server::new(store_workers.clone(), inputs.clone())),
+            fetcher: Arc::new(Fetcher::new(store_workers.clone())),
+            store_workers,
+            given_losses: 0,
+            fetching: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            inputs,
+            too_early: Arc::default(),
+        };
+        (copies, outcomes)
+    }
+
+    /// Captures the state of the service in `folder`, unless it is still the state `skip_if`.
+    ///
+    /// # Errors
+    /// Why the capture cannot even be tried, for users. Then there is no result in the queue.
+    pub fn capture(
+        &self,
+        instance: &Instance,
+        (id, skip_if): (CheckpointId, Option<CheckpointId>),
+        folder: PathBuf,
+        last: bool,
+        freezer: impl Freezer + Send + 'static,
+        members: &Members,
+    ) -> Result<(), CaptureFailure> {
+        let (inputs, of) = (self.inputs.clone(), instance.clone());
+        let too_early = self.too_early.clone();
+        let is_known_to_all = members.below(WIRE_IN_PLACE).next().is_none();
+        let job = move |worker: &mut StoreWorker| {
+            worker.in_place.is_known_to_all = is_known_to_all;
+            // The node waits for a result, also after a panic. The store's thread survives the panic.
+            let captured =
+                AssertUnwindSafe(|| capture_as(worker, &folder, (id, skip_if), last, &freezer));
+            let (result, panic) = match catch_unwind(captured) {
+                Ok(result) => (result, None),
+                Err(panic) => (Err(CaptureFailure::Panicked), Some(panic)),
+            };
+            if matches!(result, Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted))) {
+                too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
+            }
+            let result = result.map_err(|error| error.to_string());
+            let has_shrunk = result.is_ok() && worker.has_shrunk();
+            worker.check_free_space();
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(Input::Captured { instance: of.clone(), id, result });
+            if has_shrunk {
+                worker.report(Input::Shrunk(of));
+            }
+            if let Some(panic) = panic {
+                resume_unwind(panic);
+            }
+        };
+        self.store_workers.of(instance)?.put(job).then_some(()).ok_or(CaptureFailure::Behind)
+    }
+
+    /// Whether a capture has failed only because its service was being started. Call it once for each
+    /// [`Input::Captured`], which has a text and no code.
+    pub fn take_too_early(&self, instance: &Instance, id: CheckpointId) -> bool {
+        self.too_early
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&(instance.clone(), id))
+    }
+
+    /// Tells the node whether an instance has its data outside of its state folder. False if the queue is full.
+    pub fn report_data_elsewhere(&self, instance: Instance, is_elsewhere: bool) -> bool {
+        self.inputs.try_send(Input::DataElsewhere { instance, is_elsewhere }).is_ok()
+    }
+
+    /// Call it before the node gets this input, so that the write logs see it too.
+    pub fn before(&mut self, input: &mut Input, node: &Node) {
+        match input {
+            Input::Fetched { instance, id, result: Ok(_), .. } => {
+                self.inboxes.on_stored(instance, *id)
+            }
+            // The acknowledgements of the write log may depend on a state that is gone.
+            Input::Spoilt { instance, states } => {
+                self.inboxes.close(instance);
+                self.given_losses += u64::from(states.iter().any(|id| id.is_given()));
+            }
+            Input::Workload { instance, report } => self.feeds.on_report(instance, report),
+            Input::Captured { instance, id, result: Ok(capture) } if !capture.unchanged => {
+                self.feeds.on_captured(instance, ckpt(*id))
+            }
+            Input::Sending(to) => self.feeds.on_sending(*to),
+            Input::Log { instance, report, .. } => self.feeds.adjust_lags(instance, report, node),
+            _ => {}
+        }
+    }
+
+    /// Records that the state in `folder` is to be kept aside.
+    pub fn keep_aside(&self, instance: &Instance, folder: PathBuf, epoch: Epoch) {
+        let of = instance.clone();
+        let job = move |_: &mut StoreWorker| {
+            if let Err(error) = Superseded::Split.note(&folder, epoch) {
+                tracing::error!(instance = %of, %error, "what it wrote in isolation may be lost");
+            }
+        };
+        if !self.store_workers.of(instance).is_ok_and(|queue| queue.put(job)) {
+            tracing::error!(%instance, "the disk does not keep up: what it wrote in isolation may be lost");
+        }
+    }
+
+    /// From now on, exactly these boards may fetch this instance's states here.
+    pub fn serve(&mut self, instance: Instance, to: List<NodeId, COPIES_MAX>) {
+        self.feeds.serve(&instance, &to);
+        self.server.allow(instance, to);
+    }
+
+    /// The queue of an instance's store, if there is one.
+    pub fn store(&self, instance: &Instance) -> Option<Queue> {
+        self.store_workers.known(instance)
+    }
+
+    /// The queue of an instance's store, which is created if necessary. For a state that does not come through
+    /// [`Copies::fetch`].
+    pub fn store_for(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
+        self.store_workers.of(instance)
+    }
+
+    /// The channel that reports such a state to the node.
+    pub fn inputs(&self) -> mpsc::Sender<Input> {
+        self.inputs.clone()
+    }
+
+    /// The number of the transfer of an instance's state to a board, while one is in progress.
+    pub fn transfer(&self, instance: &Instance, to: NodeId) -> Option<u64> {
+        self.server.transfer(instance, to)
+    }
+
+    /// The compression levels for the deltas of this board.
+    pub fn compression(&self) -> Compression {
+        self.server.compression.clone()
+    }
+
+    /// Keeps these states of an instance, and deletes the others.
+    pub fn keep(&mut self, instance: &Instance, states: List<CheckpointId, STATES_KEPT_MAX>) {
+        let Some(queue) = self.store_workers.known(instance) else { return };
+        let of = instance.clone();
+        if states.is_empty() {
+            self.inboxes.close(instance);
+            self.feeds.forget(instance);
+        }
+        let kept = queue.put(move |worker| {
+            if let Err(error) = worker.keep(&states) {
+                tracing::warn!(instance = %of, %error, "old states stay for now");
+            }
+        });
+        if !kept {
+            tracing::warn!(%instance, "the disk does not keep up: old states stay for now");
+        }
+    }
+
+    /// Fetches a state. A transfer that is in progress for the same instance is aborted. With `spec`, the state also gets
+    /// ready for a start.
+    pub fn fetch(
+        &mut self,
+        swarm: &Swarm,
+        instance: Instance,
+        id: CheckpointId,
+        from: NodeId,
+        spec: Option<Box<ServiceSpec>>,
+    ) {
+        self.reap();
+        let (fetcher, swarm, inputs) = (self.fetcher.clone(), swarm.clone(), self.inputs.clone());
+        let job = Job { instance: instance.clone(), id, from };
+        let (of, store_workers) = (instance.clone(), self.store_workers.clone());
+        let task = self.tasks.spawn_boxed(async move {
+            let result = fetcher.fetch(&swarm, job).await;
+            if result.as_ref().is_err_and(FetchError::is_own_disk)
+                && let Some(queue) = store_workers.known(&of)
+            {
+                // An error means that the store's thread is gone.
+                let _ = queue.run(StoreWorker::check_free_space).await;
+            }
+            if let Err(FetchError::Wire(WireError::Garbled(what))) = &result {
+                let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
+            }
+            let arrived = result.is_ok();
+            let result = result
+                .map_err(|error| NotFetched { own_disk: error.is_own_disk(), why: error.why() });
+            let queue = store_workers.known(&of);
+            if let Some(queue) = queue.as_ref().filter(|_| arrived) {
+                // An update may start here from this state, so the job comes before the node learns of the state.
+                let writer = spec.as_ref().map(|spec| (spec.digest(), id.epoch));
+                queue.put(move |worker| worker.record_writer(writer));
+            }
+            let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
+            if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
+                // If the queue is full, the next state triggers this again.
+                let _ = queue.put(move |worker| worker.prepare_takeover(&spec));
+            }
+        });
+        if let Some(older) = self.fetching.insert(instance, task) {
+            older.abort();
+        }
+    }
+
+    /// These boards may fetch a state with a given id, until the next offer for this instance.
+    pub fn offer_given(&self, instance: Instance, id: CheckpointId, to: Vec<NodeId>) {
+        self.server.offer(instance, id, to);
+    }
+
+    /// Fetches a state that `from` has [offered](Self::offer_given). The node does not learn of it, so pin it first.
+    pub fn fetch_given(
+        &self,
+        swarm: Swarm,
+        instance: Instance,
+        id: CheckpointId,
+        from: NodeId,
+    ) -> impl Future<Output = Result<Transferred, String>> + use<> {
+        let fetcher = self.fetcher.clone();
+        let queue = self.store_workers.of(&instance);
+        Box::pin(async move {
+            // Such a state may be in place, and a rollback may start a release that knows no volumes.
+            let waits = |it: &mut StoreWorker| it.is_program_on_trial() && !it.has_volume();
+            if let Ok(queue) = queue
+                && queue.run(waits).await.is_ok_and(|it| it)
+            {
+                return Err("a new version of the program is on trial here".to_owned());
+            }
+            fetcher.fetch(&swarm, Job { instance, id, from }).await.map_err(|it| it.why())
+        })
+    }
+
+    /// A peer was admitted on a new connection.
+    pub fn on_admitted(&self, peer: &NodeId) {
+        self.feeds.on_admitted(peer);
+        self.fetcher.on_reconnect(peer);
+    }
+
+    /// A peer opened a bulk stream.
+    pub fn on_stream(&mut self, peer: NodeId, stream: BulkStream) {
+        let server = self.server.clone();
+        self.answer(peer, async move { server.serve(peer, stream).await });
+    }
+
+    /// Serves a stream of a peer in a task, and reports a peer that breaks the protocol.
+    pub fn answer(
+        &mut self,
+        peer: NodeId,
+        serve: impl Future<Output = Result<(), WireError>> + Send + 'static,
+    ) {
+        self.reap();
+        let inputs = self.inputs.clone();
+        self.tasks.spawn_boxed(async move {
+            match serve.await {
+                Err(WireError::Garbled(what)) => {
+                    let _ = inputs.send(Input::Garbled { from: peer, what }).await;
+                }
+                Err(error) => tracing::debug!(peer = %peer.short(), %error, "a bulk stream ended"),
+                Ok(()) => {}
+            }
+        });
+    }
+
+    fn reap(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+        self.fetching.retain(|_, task| !task.is_finished());
+    }
+}
+
+/// Locks a mutex, also after a thread has panicked with it.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,480 @@
+//! The active's side: follows the file server of each service, answers its fsyncs, and reports the state of the log to the
+//! node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::base::id::{Epoch, NodeId};
+use hedgerow_core::base::machine::Time;
+use hedgerow_core::interface::io::{FsyncNeed, Input, LogReport, Report};
+use hedgerow_core::interface::lineage::LineageReport;
+use hedgerow_core::node::Node;
+use hedgerow_core::policy::ledger::{self, Ledger, LogEnd, Reported};
+use hedgerow_core::service::order::Instance;
+use hedgerow_files::wire::{self, Progress, Request, Suspect};
+use hedgerow_network::swarm::Swarm;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{self, Position};
+use hedgerow_sys::tasks::{SpawnTask as _, spawn_blocking};
+use rustix::fs::statvfs;
+use rustix::net::{SendFlags, send};
+use tokio::net::UnixDatagram;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::ends::{for_log, for_node};
+use super::push::Push;
+use super::{LogFolder, is_absent};
+use crate::progress::{self, Phase};
+use crate::store_worker::{StoreWorkers, ckpt, to_checkpoint_id};
+
+/// The shortest time between two reports to the node, unless a bypass needs a state.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
+/// A file server that does not take a connection is tried again after this time.
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// Older segments are removed beyond this size, even if a board lacks them. That board then continues from a newer state.
+const KEPT_BYTES_MAX: u64 = log::SEGMENT_BYTES_MAX;
+
+/// The outgoing logs of the instances whose active is this board. Only the driver calls the methods, so each change
+/// applies before the driver's next effect.
+pub struct Feeds {
+    stores: StoreWorkers,
+    inputs: mpsc::Sender<Input>,
+    swarm: watch::Sender<Option<Swarm>>,
+    by_instance: BTreeMap<Instance, Entry>,
+    /// Kept apart from `by_instance`: the node sets targets and reports starts also for instances without a log, and
+    /// before it calls `need`.
+    targets: BTreeMap<Instance, Vec<NodeId>>,
+    running: BTreeSet<Instance>,
+    /// The latest chunk for which a service waits. Its file server repeats a request that was replaced.
+    pub repairs: watch::Sender<Option<Repair>>,
+}
+
+/// A file server asks for the repair of a chunk.
+#[derive(Clone, Debug)]
+pub struct Repair {
+    pub instance: Instance,
+    pub chunk: Suspect,
+    server: Weak<UnixDatagram>,
+}
+
+impl Repair {
+    /// Lets the service continue, with the repaired chunk or with an error.
+    pub fn answer(&self) {
+        if let Some(server) = self.server.upgrade() {
+            let packet = Request::Tried(self.chunk).encode();
+            let _ = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    feed: Arc<Feed>,
+    /// Dropping a set ends its tasks.
+    _tasks: JoinSet<()>,
+    pushes: BTreeMap<NodeId, Push>,
+}
+
+/// The log of one instance under one epoch.
+#[derive(Debug)]
+pub(super) struct Feed {
+    pub(super) instance: Instance,
+    pub(super) epoch: Epoch,
+    pub(super) folder: LogFolder,
+    /// The position up to which the streams may send.
+    pub(super) end: watch::Sender<Option<Position>>,
+    shared: Mutex<Shared>,
+    /// Notified when the report may have changed.
+    changed: Notify,
+    /// Notified when the next report must not wait.
+    urgent: Notify,
+    /// Notified when there may be a file server to connect to.
+    started: Notify,
+    repairs: watch::Sender<Option<Repair>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    ledger: Ledger,
+    server: Option<Arc<UnixDatagram>>,
+    /// An answer that did not fit into the socket's buffer.
+    unsent: Option<u64>,
+    targets: Vec<NodeId>,
+    is_running: bool,
+    /// Whether the service runs, and has no file server.
+    is_off: bool,
+    /// Whether the present run has had a file server, which has ended.
+    has_server_ended: bool,
+}
+
+impl Shared {
+    fn set_running(&mut self, is_running: bool) {
+        self.is_running = is_running;
+        self.is_off &= is_running;
+        self.has_server_ended &= is_running;
+    }
+
+    fn on_server_end(&mut self) {
+        self.ledger.on_server_end();
+        (self.server, self.unsent) = (None, None);
+        self.has_server_ended = self.is_running;
+    }
+
+    /// A run ends with its file server, but a sick disk delays the report of that end. Such a run has answered no
+    /// fsync without the log.
+    fn on_server_absent(&mut self, was_running: bool) {
+        self.is_off = was_running && self.is_running && !self.has_server_ended;
+    }
+}
+
+impl std::fmt::Debug for Feeds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.by_instance.fmt(f)
+    }
+}
+
+impl Feeds {
+    pub(crate) fn new(stores: StoreWorkers, inputs: mpsc::Sender<Input>) -> Self {
+        let (swarm, by_instance, targets, running, repairs) = Default::default();
+        Self { stores, inputs, swarm, by_instance, targets, running, repairs }
+    }
+
+    /// From now on the fsyncs of an instance need these boards.
+    pub fn need(&mut self, instance: &Instance, epoch: Epoch, need: FsyncNeed) {
+        if self.by_instance.get(instance).is_none_or(|entry| entry.feed.epoch != epoch) {
+            let entry = self.start(instance, epoch);
+            self.by_instance.insert(instance.clone(), entry);
+            self.push_to_targets(instance);
+        }
+        self.by_instance[instance].feed.update(|shared| shared.ledger.need = need);
+    }
+
+    /// From now on exactly these boards get the log of an instance.
+    pub fn serve(&mut self, instance: &Instance, to: &[NodeId]) {
+        match to.is_empty() {
+            true => self.targets.remove(instance),
+            false => self.targets.insert(instance.clone(), to.to_vec()),
+        };
+        self.push_to_targets(instance);
+    }
+
+    /// Learns from the runtime when there may be a file server.
+    pub fn on_report(&mut self, instance: &Instance, report: &Report) {
+        match report {
+            // A service with a health check runs already while it prepares.
+            Report::Prepares { .. } | Report::Started { .. } | Report::Found(_) => {
+                self.running.insert(instance.clone())
+            }
+            Report::Ended { .. } => self.running.remove(instance),
+            _ => return,
+        };
+        let Some(Entry { feed, .. }) = self.by_instance.get(instance) else { return };
+        let is_running = self.running.contains(instance);
+        feed.update(|it| it.set_running(is_running));
+        feed.started.notify_one();
+    }
+
+    /// A new state can be fetched.
+    pub(crate) fn on_captured(&self, instance: &Instance, id: CkptId) {
+        if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
+            feed.shared().ledger.on_capture(Some(to_checkpoint_id(id)), ledger_time());
+        }
+    }
+
+    /// A transfer to this board has advanced. Those of other instances may wait for it.
+    pub(crate) fn on_sending(&self, to: NodeId) {
+        for Entry { feed, .. } in self.by_instance.values() {
+            feed.shared().ledger.on_sending(to, ledger_time());
+        }
+    }
+
+    /// See [`Ledger::adjust_lags`].
+    pub(crate) fn adjust_lags(&self, instance: &Instance, report: &mut LogReport, node: &Node) {
+        if let Some(Entry { feed, .. }) = self.by_instance.get(instance) {
+            feed.shared().ledger.adjust_lags(instance, report, node, ledger_time());
+        }
+    }
+
+    /// The end of each log, and the receipts of its targets.
+    pub fn positions(&self) -> Vec<LineageReport> {
+        let mut all = Vec::new();
+        for (of, Entry { feed, .. }) in &self.by_instance {
+            let ledger = &feed.shared().ledger;
+            all.extend(ledger.end().map(|end| LineageReport::Written(of.clone(), end)));
+            for (by, at) in &ledger.receipts {
+                all.push(LineageReport::Confirmed(of.clone(), *by, *at));
+            }
+        }
+        all
+    }
+
+    /// New streams are opened with this swarm.
+    pub fn use_swarm(&self, swarm: &Swarm) {
+        self.swarm.send_replace(Some(swarm.clone()));
+    }
+
+    /// A peer has connected again. The streams to it may lead to an earlier process.
+    pub(crate) fn on_admitted(&self, peer: &NodeId) {
+        let pushes = self.by_instance.values().filter_map(|entry| entry.pushes.get(peer));
+        pushes.for_each(|push| push.replace.notify_one());
+    }
+
+    /// The instance was removed.
+    pub(crate) fn forget(&mut self, instance: &Instance) {
+        // A service that is still ending waits for its answers.
+        if !self.running.contains(instance) {
+            self.by_instance.remove(instance);
+        }
+    }
+
+    fn start(&self, instance: &Instance, epoch: Epoch) -> Entry {
+        let is_running = self.running.contains(instance);
+        let feed = Arc::new(Feed {
+            instance: instance.clone(),
+            epoch,
+            folder: self.stores.log_folder(instance),
+            end: watch::Sender::new(None),
+            shared: Mutex::new(Shared { is_running, ..Shared::default() }),
+            changed: Notify::new(),
+            urgent: Notify::new(),
+            started: Notify::new(),
+            repairs: self.repairs.clone(),
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn_boxed(feed.clone().follow_servers());
+        tasks.spawn_boxed(
+            feed.clone().report(self.inputs.clone(), self.stores.service_folder(instance)),
+        );
+        Entry { feed, _tasks: tasks, pushes: BTreeMap::new() }
+    }
+
+    fn push_to_targets(&mut self, instance: &Instance) {
+        let Some(Entry { feed, pushes, .. }) = self.by_instance.get_mut(instance) else { return };
+        let targets = self.targets.get(instance).cloned().unwrap_or_default();
+        pushes.retain(|board, _| targets.contains(board));
+        for board in &targets {
+            pushes
+                .entry(*board)
+                .or_insert_with(|| Push::start(feed.clone(), *board, self.swarm.subscribe()));
+        }
+        feed.update(|shared| shared.targets = targets);
+    }
+}
+
+impl Feed {
+    /// A board has sent a receipt. None: its stream has ended.
+    pub(super) fn on_receipt(&self, from: NodeId, receipt: Option<Position>) {
+        let receipt = receipt.map(for_node);
+        self.update(|shared| shared.ledger.on_receipt(from, receipt, ledger_time()));
+    }
+
+    /// The position at which the log does not continue for a board, so that it needs a newer state.
+    pub(super) fn set_stuck(&self, board: NodeId, at: Option<Position>) {
+        self.update(|shared| shared.ledger.set_stuck(board, at.map(for_node)));
+    }
+
+    /// Makes a change, and answers the fsyncs that it unblocks. One lock covers both, so no answer is based on an
+    /// outdated `FsyncNeed`.
+    fn update(&self, change: impl FnOnce(&mut Shared)) {
+        let mut shared = self.shared();
+        let now = ledger_time();
+        let due = shared.ledger.due_bypass(now);
+        change(&mut shared);
+        let answer = shared.ledger.take_answer().or(shared.unsent.take());
+        if let (Some(ticket), Some(server)) = (answer, &shared.server) {
+            let packet = Request::Answer { ticket }.encode();
+            let sent = send(server, &packet, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+            shared.unsent = (sent == Err(rustix::io::Errno::AGAIN)).then_some(ticket);
+        }
+        if shared.ledger.due_bypass(now) != due {
+            self.urgent.notify_one();
+        }
+        drop(shared);
+        self.changed.notify_one();
+    }
+
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Follows one file server after the other.
+    async fn follow_servers(self: Arc<Self>) {
+        loop {
+            let (folder, was_running) = (self.folder.clone(), self.shared().is_running);
+            let connected = spawn_blocking(move || wire::follow(folder.socket())).await;
+            let connected = connected.unwrap_or_else(|error| Err(error.into()));
+            // The socket preserves message boundaries, like a datagram socket.
+            match connected.and_then(|socket| UnixDatagram::from_std(socket.into())) {
+                Ok(server) => {
+                    let server = Arc::new(server);
+                    self.update(|it| (it.server, it.is_off) = (Some(server.clone()), false));
+                    let Err(error) = self.follow(&server).await;
+                    tracing::debug!(instance = %self.instance, %error, "its file server has ended");
+                    let end = self.shared().ledger.end().map(for_log);
+                    self.update(Shared::on_server_end);
+                    self.end.send_replace(None);
+                    if let Some(end) = end {
+                        let folder = self.folder.clone();
+                        drop(spawn_blocking(move || folder.close_at(end)));
+                    }
+                    // Reconnect: the server may still run, and its fsyncs would wait forever.
+                    tokio::select! {
+                        () = sleep(RECONNECT_DELAY) => {}
+                        () = self.started.notified() => {}
+                    }
+                }
+                Err(error) if is_absent(&error) => {
+                    self.update(|it| it.on_server_absent(was_running));
+                    self.started.notified().await;
+                }
+                Err(error) => {
+                    tracing::debug!(instance = %self.instance, %error, "its file server is busy");
+                    sleep(RECONNECT_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn follow(&self, server: &Arc<UnixDatagram>) -> io::Result<std::convert::Infallible> {
+        let mut packet = [0; wire::PACKET_BYTES_MAX];
+        loop {
+            let length = server.recv(&mut packet).await?;
+            let (progress, mut end) = match Progress::decode(&packet[..length]) {
+                Ok(progress) => (progress, None),
+                Err(error) => {
+                    let chunk = Suspect::decode(&packet[..length]).ok_or(error)?;
+                    let (instance, server) = (self.instance.clone(), Arc::downgrade(server));
+                    self.repairs.send_replace(Some(Repair { instance, chunk, server }));
+                    continue;
+                }
+            };
+            self.update(|shared| {
+                shared.ledger.on_progress(&for_ledger(&progress), ledger_time());
+                end = shared.ledger.sendable_end().map(for_log);
+            });
+            self.end.send_if_modified(|known| std::mem::replace(known, end) != end);
+        }
+    }
+
+    /// Reports each change to the node, and removes the segments that nobody needs.
+    async fn report(self: Arc<Self>, inputs: mpsc::Sender<Input>, service: PathBuf) {
+        let (mut reported, mut cleaned, mut captured_bytes) = (Reported::default(), None, None);
+        loop {
+            let bytes = progress::of(&service).remove(&Phase::Capture);
+            if std::mem::replace(&mut captured_bytes, bytes) < bytes {
+                self.shared().ledger.on_capture(None, ledger_time());
+            }
+            let (reports, segments, has_unsent, has_ages) = {
+                let Shared { ledger, targets, is_off, unsent, .. } = &*self.shared();
+                let (off, now) = (*is_off && !ledger.has_server(), ledger_time());
+                let needed = ledger.oldest_needed(targets).map(ckpt);
+                let segments = ledger.end().map(|end| (needed, for_log(end).state));
+                let (report, due) =
+                    (LogReport { off, ..ledger.report(now) }, ledger.due_bypass(now));
+                let has_ages = report.waits_ms > 0
+                    || report.behind.iter().any(|(_, ms)| *ms > 0)
+                    || ledger.is_bypassed() && due.is_none();
+                (reported.advance(report, due), segments, unsent.is_some(), has_ages)
+            };
+            for report in reports {
+                let input =
+                    Input::Log { instance: self.instance.clone(), epoch: self.epoch, report };
+                // An error means that the driver is gone.
+                let _ = inputs.send(input).await;
+            }
+            if let Some((needed, open)) = segments.filter(|_| segments != cleaned) {
+                cleaned = segments;
+                let feed = self.clone();
+                drop(spawn_blocking(move || {
+                    // After an error, the cleanup for the next state removes the segments.
+                    let _ = remove_old(&feed.folder, needed, open);
+                    let free =
+                        statvfs(feed.folder.path()).map_or(0, |it| it.f_bavail * it.f_frsize);
+                    feed.update(|shared| shared.ledger.free_bytes = free);
+                }));
+            }
+            tokio::select! {
+                () = sleep(REPORT_EVERY) => {}
+                () = self.urgent.notified() => {}
+            }
+            if has_unsent {
+                self.update(|_| ());
+            } else if !has_ages {
+                self.changed.notified().await;
+            }
+        }
+    }
+}
+
+/// The time for the ledgers. Unlike the lease clock it leaves out a suspend, during which no board is late.
+fn ledger_time() -> Time {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Time(0) + ORIGIN.elapsed()
+}
+
+fn for_ledger(progress: &Progress) -> ledger::Progress {
+    let bypassed = progress.bypassed_end();
+    let end = match bypassed.or(progress.end) {
+        None => LogEnd::Broken,
+        Some(end) if !end.is_sendable() => LogEnd::Unsendable(to_checkpoint_id(end.state)),
+        Some(end) if bypassed.is_some() => LogEnd::Bypassed(for_node(end)),
+        Some(end) => LogEnd::Sendable(for_node(end)),
+    };
+    let Progress { ticket, answered, changes, .. } = *progress;
+    ledger::Progress { end, ticket, answered, changes }
+}
+
+/// Removes the segments before `needed`, and the oldest ones if there are too many. The segment `open` always stays.
+fn remove_old(folder: &LogFolder, needed: Option<CkptId>, open: CkptId) -> io::Result<()> {
+    let (mut keep, mut bytes) = (open, 0);
+    let mut segments = log::segments(&folder.segments())?;
+    segments.sort_unstable();
+    for (id, length) in segments.into_iter().rev().filter(|(id, _)| *id < open) {
+        bytes += length;
+        if bytes > KEPT_BYTES_MAX || Some(id) < needed || id.epoch != open.epoch {
+            break;
+        }
+        keep = id;
+    }
+    log::remove_before(&folder.segments(), keep)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ledger_learns_whether_the_end_of_the_log_can_be_sent() {
+        let state = CkptId { epoch: 3, seq: 4 };
+        let at = |state, offset| Progress {
+            end: Some(Position { state, offset }),
+            ..Progress::default()
+        };
+        let end = |progress: Progress| for_ledger(&progress).end;
+        let (logged, bypassed) = (at(state, 300), at(state, 300).with_bypass());
+        assert!(!bypassed.end.unwrap().is_sendable(), "an older agent sees a full segment");
+        assert!(matches!(end(logged), LogEnd::Sendable(it) if Some(for_log(it)) == logged.end));
+        assert!(matches!(end(bypassed), LogEnd::Bypassed(it) if Some(for_log(it)) == logged.end));
+        assert!(matches!(end(at(state, log::SEGMENT_BYTES_MAX)), LogEnd::Unsendable(_)));
+        assert!(matches!(end(at(super::super::scratch_segment(state), 0)), LogEnd::Unsendable(_)));
+        assert!(matches!(end(Progress::default()), LogEnd::Broken));
+    }
+
+    #[test]
+    fn the_log_is_off_only_for_a_run_that_never_had_a_file_server() {
+        let mut shared = Shared::default();
+        shared.set_running(true);
+        shared.on_server_end();
+        shared.on_server_absent(true);
+        assert!(!shared.is_off, "the end of the run is not reported yet");
+        shared.set_running(false);
+        shared.set_running(true);
+        shared.on_server_absent(true);
+        assert!(shared.is_off);
+    }
+}

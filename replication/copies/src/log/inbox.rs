@@ -1,0 +1,398 @@
+//! The target's side: one thread for each instance writes the log that arrives, and syncs it.
+//!
+//! The driver opens and closes a session in the same loop iteration in which the node decides. So a receipt (an
+//! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::mem::take;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::time::{Duration, Instant};
+
+use hedgerow_core::interface::lineage::LineageReport;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::CkptId;
+use hedgerow_replication::log::{self, Inbox, LogError, Position};
+use hedgerow_replication::restore::RestoreOptions;
+use hedgerow_sys::files::sync_folder;
+use hedgerow_sys::threads::SpawnThread as _;
+use rustix::fs::{Access, access};
+use tokio::sync::watch;
+
+use super::LogFolder;
+use super::confirmed::Confirmed;
+use super::ends::for_node;
+use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
+use crate::in_place::reclaim_space_for_log;
+use crate::store_worker::{StoreWorker, StoreWorkers, ckpt};
+
+/// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
+/// window of the connection, and leases would wait for this disk.
+const WAITING_BYTES: usize = 2 << 20;
+/// A sender that respects its window never gets beyond this.
+const WAITING_BYTES_MAX: usize = WAITING_BYTES + (4 << 20) + BATCH_BYTES_MAX;
+/// After this many bytes the sender gets credit, also without a sync.
+const CREDIT_STEP_BYTES: u64 = 16 << 10;
+/// A longer segment is deleted as soon as the next state is here.
+const SPARE_BYTES_MAX: u64 = 64 << 20;
+/// A session reads a part of its log again at this interval.
+const CHECK_EVERY: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+/// One such check reads about 1 MiB for each slice.
+const CHECKED_SLICES_MAX: u32 = 8;
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// The logs that this board receives.
+#[derive(Debug)]
+pub struct Inboxes {
+    stores: StoreWorkers,
+    sessions: Mutex<BTreeMap<Instance, Arc<Session>>>,
+    /// When a failure was logged last. The active opens the next session at once.
+    warned: Arc<Mutex<Option<Instant>>>,
+}
+
+/// One stream from the active. Its receipts are valid until the session is closed.
+#[derive(Debug)]
+pub struct Session {
+    epoch: u64,
+    mailbox: Mutex<Mailbox>,
+    /// Wakes the thread.
+    posted: Condvar,
+    pub(super) receipt: watch::Sender<Receipt>,
+}
+
+/// The work for the thread of a session.
+#[derive(Debug, Default)]
+struct Mailbox {
+    /// The newest state of the active's epoch that the node knows to be here.
+    held: Option<CkptId>,
+    records: Vec<(Records, Vec<u8>)>,
+    waiting_bytes: usize,
+    /// The bytes that were read from the stream.
+    read: u64,
+    /// The value of `read` when the last credit was due.
+    credited: u64,
+    is_closed: bool,
+}
+
+/// Why a session has ended.
+#[derive(Debug, thiserror::Error)]
+enum InboxError {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("records came before the first receipt")]
+    TooEarly,
+    #[error("another program has removed it; it is copied again")]
+    Removed,
+}
+
+impl Inboxes {
+    pub(crate) fn new(stores: StoreWorkers) -> Self {
+        Self { stores, sessions: Mutex::default(), warned: Arc::default() }
+    }
+
+    /// Begins a session, and ends the one before. `newest` is the newest state of the instance here.
+    pub fn open(
+        &self,
+        instance: &Instance,
+        epoch: u64,
+        newest: Option<CheckpointId>,
+    ) -> io::Result<Arc<Session>> {
+        self.close(instance);
+        let held = newest.map(ckpt).filter(|id| id.epoch == epoch);
+        let mailbox = Mutex::new(Mailbox { held, ..Mailbox::default() });
+        let (posted, receipt) = Default::default();
+        let session = Arc::new(Session { epoch, mailbox, posted, receipt });
+        let lock = self.stores.of(instance).map_err(io::Error::other)?.inbox_lock;
+        let folder = self.stores.log_folder(instance);
+        let (own, of, warned) = (session.clone(), instance.clone(), self.warned.clone());
+        let write = move || {
+            let Some(_locked) = own.lock_unless_closed(&lock) else { return };
+            if let Err(error) = own.run(&folder) {
+                let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+                if warned.is_none_or(|at| at.elapsed() > WARN_EVERY) {
+                    *warned = Some(Instant::now());
+                    tracing::warn!(instance = %of, %error, "its write log cannot be stored here");
+                }
+            }
+            own.close();
+        };
+        std::thread::Builder::new().name("hedgerow-inbox".to_owned()).spawn_boxed(write)?;
+        self.sessions().insert(instance.clone(), session.clone());
+        Ok(session)
+    }
+
+    /// The node is about to learn that this state is here.
+    pub fn on_stored(&self, instance: &Instance, id: CheckpointId) {
+        if let Some(session) = self.sessions().get(instance).filter(|it| it.epoch == id.epoch.0) {
+            let mut mailbox = session.mailbox();
+            mailbox.held = mailbox.held.max(Some(ckpt(id)));
+            session.posted.notify_one();
+        }
+    }
+
+    /// The synced end of each log.
+    pub fn positions(&self) -> Vec<LineageReport> {
+        let report = |(of, session): (&Instance, &Arc<Session>)| {
+            let synced = session.receipt.borrow().synced?;
+            Some(LineageReport::Received(of.clone(), for_node(synced)))
+        };
+        self.sessions().iter().filter_map(report).collect()
+    }
+
+    /// Closes the session. No receipt for this instance is sent until the node allows a new session.
+    pub fn close(&self, instance: &Instance) {
+        if let Some(session) = self.sessions().remove(instance) {
+            session.close();
+        }
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, BTreeMap<Instance, Arc<Session>>> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Inboxes {
+    fn drop(&mut self) {
+        self.sessions().values().for_each(|session| session.close());
+    }
+}
+
+impl Session {
+    /// Check this after a receipt was read, and before the receipt is sent.
+    pub(super) fn is_closed(&self) -> bool {
+        self.mailbox().is_closed
+    }
+
+    pub(super) fn close(&self) {
+        self.mailbox().is_closed = true;
+        self.posted.notify_one();
+        self.receipt.send_modify(|_| ());
+    }
+
+    /// This many bytes were read from the stream in all.
+    pub(super) fn on_read(&self, bytes: u64) {
+        let mut mailbox = self.mailbox();
+        mailbox.read = bytes;
+        self.credit(&mut mailbox);
+    }
+
+    /// Gives records to the thread. False if the sender has ignored its window.
+    pub(super) fn post(&self, records: Records, bytes: Vec<u8>) -> bool {
+        let mut mailbox = self.mailbox();
+        mailbox.waiting_bytes += bytes.len();
+        mailbox.records.push((records, bytes));
+        let fits = mailbox.waiting_bytes <= WAITING_BYTES_MAX;
+        drop(mailbox);
+        self.posted.notify_one();
+        fits
+    }
+
+    /// Gives the sender flow-control credit. A small amount waits for the next receipt.
+    fn credit(&self, mailbox: &mut Mailbox) {
+        if mailbox.waiting_bytes <= WAITING_BYTES {
+            let is_due = mailbox.read - mailbox.credited >= CREDIT_STEP_BYTES;
+            mailbox.credited = if is_due { mailbox.read } else { mailbox.credited };
+            self.receipt.send_if_modified(|receipt| {
+                receipt.consumed = mailbox.read;
+                is_due
+            });
+        }
+    }
+
+    /// On a stalled disk, an earlier session keeps the lock. The threads of later sessions must not pile up behind it.
+    fn lock_unless_closed<'a>(&self, lock: &'a Mutex<()>) -> Option<MutexGuard<'a, ()>> {
+        const STEP: Duration = Duration::from_millis(20);
+        while !self.is_closed() {
+            match lock.try_lock() {
+                Ok(guard) => return Some(guard),
+                Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(STEP),
+            }
+        }
+        None
+    }
+
+    fn mailbox(&self) -> MutexGuard<'_, Mailbox> {
+        self.mailbox.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes and checks the log until the session is closed.
+    fn run(&self, folder: &LogFolder) -> Result<(), InboxError> {
+        std::thread::scope(|scope| {
+            let (writing, ended) = sync_channel::<()>(0);
+            // A thread of its own, so that no fsync waits for a read.
+            let checker = std::thread::Builder::new().name("hedgerow-verify".to_owned());
+            let checker = checker.spawn_scoped(scope, move || {
+                self.check_records(&folder.inbox(), &ended).inspect_err(|_| self.close())
+            })?;
+            let written = self.write(folder);
+            drop(writing);
+            written?;
+            Ok(checker.join().unwrap_or(Ok(()))?)
+        })
+    }
+
+    /// Finds damage in the log while the active can send it again. It reads from the newest state to the end, and repeats.
+    fn check_records(&self, inbox: &Path, ended: &Receiver<()>) -> Result<(), LogError> {
+        let mut unchecked = None::<Position>;
+        while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+            let (held, end) = (self.mailbox().held, self.receipt.borrow().synced);
+            let Some((first, end)) = held.map(Position::of).zip(end) else { continue };
+            let mut at = unchecked.map_or(first, |at| at.max(first));
+            for _ in (0..CHECKED_SLICES_MAX).take_while(|_| !self.is_closed()) {
+                match log::check_slice(inbox, at, end) {
+                    Ok(next) => at = next,
+                    // A newer state has replaced that segment.
+                    Err(_) if self.mailbox().held != held => break,
+                    Err(error) => return Err(error),
+                }
+            }
+            unchecked = (at < end).then_some(at);
+        }
+        Ok(())
+    }
+
+    /// Writes records until the session is closed. All queued records share one sync.
+    fn write(&self, folder: &LogFolder) -> Result<(), InboxError> {
+        let (mut inbox, mut known) = (None::<Inbox>, None);
+        let mut confirmed = Confirmed::open(folder);
+        let mut decompressor = zstd::bulk::Decompressor::new()?;
+        loop {
+            let is_idle =
+                |it: &mut Mailbox| !it.is_closed && it.held == known && it.records.is_empty();
+            let (mut mailbox, waited) = self
+                .posted
+                .wait_timeout_while(self.mailbox(), CHECK_EVERY, is_idle)
+                .unwrap_or_else(PoisonError::into_inner);
+            if mailbox.is_closed {
+                return Ok(());
+            }
+            if waited.timed_out() {
+                drop(mailbox);
+                inbox.as_ref().map_or(Ok(()), |inbox| check_exists(folder, inbox))?;
+                continue;
+            }
+            let (held, arrived) =
+                (mailbox.held.ok_or(InboxError::TooEarly)?, take(&mut mailbox.records));
+            mailbox.waiting_bytes = 0;
+            self.credit(&mut mailbox);
+            drop(mailbox);
+            let inbox = match &mut inbox {
+                Some(inbox) => inbox,
+                None => inbox.insert(open_inbox(folder, held)?),
+            };
+            inbox.skip_to(held);
+            // The previous state and its log are kept, in case the newest state cannot be read.
+            if let Some(before) = known.replace(held).filter(|before| *before != held) {
+                let older =
+                    log::segments(&folder.inbox())?.into_iter().filter(|(id, _)| *id < held);
+                let is_long =
+                    older.filter(|(id, _)| *id >= before).any(|it| it.1 > SPARE_BYTES_MAX);
+                inbox.remove_before(if is_long { held } else { before });
+            }
+            reclaim_space_for_log(
+                folder.path(),
+                arrived.iter().map(|(_, bytes)| bytes.len() as u64).sum(),
+            );
+            for (Records { at, is_packed, .. }, bytes) in arrived {
+                match is_packed {
+                    true => inbox.append(at, &decompressor.decompress(&bytes, BATCH_BYTES_MAX)?)?,
+                    false => inbox.append(at, &bytes)?,
+                }
+            }
+            let synced = inbox.sync()?;
+            check_exists(folder, inbox)?;
+            self.receipt.send_modify(|receipt| receipt.synced = Some(synced));
+            confirmed.raise_to(synced);
+        }
+    }
+}
+
+/// Writes to a removed file still succeed, but a takeover would not find them.
+fn check_exists(folder: &LogFolder, inbox: &Inbox) -> Result<(), InboxError> {
+    let end = inbox.end();
+    match access(folder.inbox().join(end.state.to_string()), Access::EXISTS) {
+        Err(rustix::io::Errno::NOENT) if end.offset > 0 => Err(InboxError::Removed),
+        _ => Ok(()),
+    }
+}
+
+/// The folder of the store exists, since it holds a state.
+fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
+    for path in [folder.path(), &folder.inbox()] {
+        match fs::create_dir(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
+            _ => sync_folder(path)?,
+        }
+    }
+    // On a full disk, space must be freed before anything is written.
+    let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
+    older.map_or(Ok(()), |(before, _)| log::remove_before(&folder.inbox(), before))?;
+    Ok(Inbox::open(&folder.inbox(), held)?)
+}
+
+/// Applies the log that this board has received after the state `id` to `root`, which holds that state. The session must be
+/// closed. Blocks.
+pub fn replay(
+    worker: &StoreWorker,
+    id: CheckpointId,
+    root: &Path,
+    options: RestoreOptions,
+) -> Result<(), LogError> {
+    let _locked = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
+    report_replay(worker, &replayed);
+    Ok(())
+}
+
+/// Tells the operator if a replay has ended early.
+pub fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
+    tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
+
+    // A power cut can tear only records that were never confirmed.
+    let (end, confirmed) = (replayed.end, Confirmed::open(&worker.log_folder()).position());
+    let lacks_confirmed = confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
+    if worker.replays_log && lacks_confirmed {
+        worker.record_lost_writes();
+    } else if replayed.dropped_bytes > 0 {
+        tracing::warn!(
+            "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
+             Otherwise synced writes may be lost: check the disk",
+            worker.instance,
+            replayed.dropped_bytes
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hedgerow_replication::log::{Change, Writer};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_ends_when_its_segment_is_removed() {
+        let top = hedgerow_testkit::temp_dir();
+        let (folder, id) = (LogFolder::in_store(top.path()), CkptId { epoch: 1, seq: 1 });
+        let inbox = folder.inbox();
+        fs::create_dir_all(&inbox).unwrap();
+        let mut log = Writer::new(&inbox).unwrap();
+        log.cut(id);
+        log.append(&Change::Write { path: b"a", inode: 9, offset: 0, bytes: b"x", mtime_ns: 1 });
+        log.flush().unwrap();
+        let mailbox = Mutex::new(Mailbox { held: Some(id), ..Mailbox::default() });
+        let (posted, receipt) = Default::default();
+        let session = Session { epoch: 1, mailbox, posted, receipt };
+        let mut receipts = session.receipt.subscribe();
+        let thread = std::thread::spawn(move || session.write(&folder));
+        assert!(receipts.wait_for(|it| it.synced.is_some()).await.is_ok());
+        fs::remove_dir_all(inbox).unwrap();
+        assert!(matches!(thread.join().unwrap(), Err(InboxError::Removed)));
+    }
+}

@@ -1,0 +1,42 @@
+//! The messages on a stream for the write log. They have the frames of [`crate::messages`].
+//!
+//! ```text
+//! active                            target
+//!   Hello{instance, epoch} ──▶                   a target that refuses closes the stream
+//!                          ◀── Receipt           at once, after each sync, and as credit for bytes that it has read
+//!   Records{at, bytes}, the bytes ──▶            from the position of the newest receipt on
+//! ```
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::service::order::Instance;
+use hedgerow_replication::log::{Position, RECORD_BYTES_MAX};
+use serde::{Deserialize, Serialize};
+
+/// This many bytes of records are read for one message. The last record may go beyond that.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
+/// The maximum number of bytes of records in one message, before and after compression.
+pub(super) const BATCH_BYTES_MAX: usize = BATCH_BYTES + RECORD_BYTES_MAX;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub(super) instance: Instance,
+    pub(super) epoch: Epoch,
+}
+
+/// Complete records of one segment follow.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Records {
+    pub(super) at: Position,
+    /// The length of what follows.
+    pub(super) bytes: u32,
+    /// Whether that is compressed with zstd.
+    pub(super) is_packed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    /// The target can reproduce the folder up to here, also after a power cut. None: it has no state of this epoch yet.
+    pub(super) synced: Option<Position>,
+    /// The bytes that the target has read since the hello.
+    pub(super) consumed: u64,
+}

@@ -1,0 +1,166 @@
+//! Sends the log of one instance to one target, and forwards the target's receipts (acknowledgements).
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use hedgerow_core::base::id::NodeId;
+use hedgerow_network::pace::Pace;
+use hedgerow_network::swarm::Swarm;
+use hedgerow_replication::log::Position;
+use hedgerow_sys::clock;
+use hedgerow_sys::tasks::SpawnTask as _;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::feed::Feed;
+use super::messages::{Hello, Receipt};
+use super::reader::Reader;
+use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
+use crate::serve::paced;
+
+/// The first delay of the exponential backoff for opening a stream. The target may not know its role yet.
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(10);
+/// The longest delay of that backoff.
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// Keeps a stream open to one target, until this is dropped.
+#[derive(Debug)]
+pub(super) struct Push {
+    /// Replaces the stream at once.
+    pub(super) replace: Arc<Notify>,
+    _task: JoinSet<()>,
+}
+
+impl Push {
+    pub(super) fn start(
+        feed: Arc<Feed>,
+        to: NodeId,
+        swarms: watch::Receiver<Option<Swarm>>,
+    ) -> Self {
+        let (replace, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        let replaced = replace.clone();
+        task.spawn_boxed(async move {
+            loop {
+                tokio::select! {
+                    () = replaced.notified() => {}
+                    () = push(&feed, to, &swarms) => {}
+                }
+            }
+        });
+        Self { replace, _task: task }
+    }
+}
+
+async fn push(feed: &Feed, to: NodeId, swarms: &watch::Receiver<Option<Swarm>>) {
+    let mut backoff = RETRY_DELAY_MIN;
+    loop {
+        let (began, swarm) = (Instant::now(), swarms.borrow().clone());
+        if let Some(swarm) = swarm {
+            let Err(error) = Stream { feed, to }.run(&swarm).await;
+            tracing::debug!(instance = %feed.instance, to = %to.short(), %error, "a stream of the log ended");
+        }
+        backoff = if began.elapsed() > RETRY_DELAY_MAX {
+            RETRY_DELAY_MIN
+        } else {
+            (backoff * 2).min(RETRY_DELAY_MAX)
+        };
+        sleep(backoff).await;
+    }
+}
+
+/// One stream. Its receipts are valid until it is dropped.
+struct Stream<'a> {
+    feed: &'a Feed,
+    to: NodeId,
+}
+
+/// What the two directions of a stream share.
+struct Flow<'p> {
+    pace: Mutex<&'p mut Pace>,
+    credit: Notify,
+    /// The newest receipt.
+    synced: watch::Sender<Option<Position>>,
+}
+
+impl Stream<'_> {
+    async fn run(&self, swarm: &Swarm) -> Result<Infallible, WireError> {
+        let stream = swarm.open_log(self.to).await.map_err(io::Error::other)?;
+        let (mut incoming, mut outgoing) = halves(stream);
+        let Feed { instance, epoch, .. } = self.feed;
+        outgoing.send(&Hello { instance: instance.clone(), epoch: *epoch }).await?;
+        let mut pace = Pace::new();
+        let (credit, synced) = (Notify::new(), watch::Sender::new(None));
+        let flow = Flow { pace: Mutex::new(&mut pace), credit, synced };
+        tokio::select! {
+            ended = self.read_receipts(&mut incoming, &flow) => ended,
+            ended = self.send_records(&mut outgoing, &flow) => ended,
+        }
+    }
+
+    async fn read_receipts(
+        &self,
+        incoming: &mut Incoming,
+        flow: &Flow<'_>,
+    ) -> Result<Infallible, WireError> {
+        let mut time_limit = SILENCE_TIMEOUT;
+        loop {
+            let receipt = incoming.receive(time_limit).await?;
+            let Receipt { synced, consumed } =
+                receipt.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+            // An idle service sends nothing, and gets nothing.
+            time_limit = Duration::MAX;
+            self.feed.on_receipt(self.to, synced);
+            flow.synced.send_if_modified(|known| std::mem::replace(known, synced) != synced);
+            let mut pace = flow.pace.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = pace.on_consumed(consumed, clock::now_ns());
+            known.map_err(|_| WireError::Garbled("credit for what was never sent".to_owned()))?;
+            flow.credit.notify_one();
+        }
+    }
+
+    async fn send_records(
+        &self,
+        outgoing: &mut Outgoing,
+        flow: &Flow<'_>,
+    ) -> Result<Infallible, WireError> {
+        let (mut ends, mut receipts) = (self.feed.end.subscribe(), flow.synced.subscribe());
+        let (mut sent, mut stuck_at) = (None::<Position>, None);
+        let mut reader = Reader::new(self.feed.folder.segments());
+        loop {
+            let (end, synced) = (*ends.borrow_and_update(), *receipts.borrow_and_update());
+            // A target that has got a newer state needs nothing from before that state.
+            sent = sent.max(synced);
+            if let Some((from, to)) = sent.zip(end).filter(|(from, to)| from < to) {
+                let read = reader.message(from, to).await?;
+                if std::mem::replace(&mut stuck_at, read.is_none().then_some(from)) != stuck_at {
+                    self.feed.set_stuck(self.to, stuck_at);
+                }
+                if let Some((message, next)) = read {
+                    let sending = paced(outgoing, &flow.pace, &flow.credit, &message);
+                    timeout(SILENCE_TIMEOUT * 4, sending)
+                        .await
+                        .map_err(|_| WireError::Silent)??;
+                    sent = Some(next);
+                    continue;
+                }
+            } else if stuck_at.take().is_some() {
+                self.feed.set_stuck(self.to, None);
+            }
+            // Both senders outlive this function.
+            tokio::select! {
+                _ = ends.changed() => {}
+                _ = receipts.changed() => {}
+                () = sleep(SILENCE_TIMEOUT), if synced < sent => return Err(WireError::Silent),
+            }
+        }
+    }
+}
+
+impl Drop for Stream<'_> {
+    fn drop(&mut self) {
+        self.feed.on_receipt(self.to, None);
+    }
+}

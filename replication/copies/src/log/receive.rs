@@ -1,0 +1,77 @@
+//! Serves a stream on which an active sends its log: records go to the inbox, and receipts come back.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hedgerow_core::base::id::Epoch;
+use hedgerow_core::service::order::Instance;
+use hedgerow_network::swarm::BulkStream;
+
+use super::inbox::Session;
+use super::messages::{BATCH_BYTES_MAX, Hello, Records};
+use crate::messages::{Incoming, Outgoing, SILENCE_TIMEOUT, WireError, halves};
+
+/// Serves the stream until it breaks, or until its session is closed. `open` gives a session if the peer may send this log.
+pub async fn receive<F: Future<Output = Option<Arc<Session>>>>(
+    stream: BulkStream,
+    open: impl FnOnce(Instance, Epoch) -> F,
+) -> Result<(), WireError> {
+    let (mut incoming, mut outgoing) = halves(stream);
+    let Some(Hello { instance, epoch }) = incoming.receive(SILENCE_TIMEOUT).await? else {
+        return Ok(());
+    };
+    let Some(session) = open(instance, epoch).await else {
+        outgoing.close().await;
+        return Ok(());
+    };
+    let _guard = CloseOnDrop(&session);
+    tokio::select! {
+        ended = send_receipts(&mut outgoing, &session) => ended,
+        Err(error) = read_records(&mut incoming, &session) => Err(error),
+    }
+}
+
+/// Closes a session with its stream.
+struct CloseOnDrop<'a>(&'a Session);
+
+impl Drop for CloseOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+async fn send_receipts(outgoing: &mut Outgoing, session: &Session) -> Result<(), WireError> {
+    let mut receipts = session.receipt.subscribe();
+    loop {
+        let receipt = *receipts.borrow_and_update();
+        if session.is_closed() {
+            return Ok(());
+        }
+        outgoing.send(&receipt).await?;
+        // This cannot fail: the session owns the sender.
+        let _ = receipts.changed().await;
+    }
+}
+
+async fn read_records(incoming: &mut Incoming, session: &Session) -> Result<Infallible, WireError> {
+    let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
+    incoming.bytes = 0;
+    loop {
+        let records: Records = incoming.receive(Duration::MAX).await?.ok_or_else(gone)?;
+        let length = records.bytes as usize;
+        if length == 0 || length > BATCH_BYTES_MAX {
+            let what = format!("{length} bytes of a log, at most {BATCH_BYTES_MAX} allowed");
+            return Err(WireError::Garbled(what));
+        }
+        let (mut bytes, mut filled) = (vec![0; length], 0);
+        while filled < length {
+            filled += incoming.read_some(&mut bytes[filled..]).await?;
+            session.on_read(incoming.bytes);
+        }
+        if !session.post(records, bytes) {
+            return Err(WireError::Garbled("more of a log than there is credit for".to_owned()));
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Offers a state to a reader, and pins it, so that its store keeps it meanwhile (rule `lent-states-stay`).
+
+use std::sync::{Arc, Weak};
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::chunk::ChunkSource as _;
+use hedgerow_replication::manifest::{Entry, Kind, Manifest};
+use hedgerow_replication::path::RelPath;
+use hedgerow_replication::store::StoreError;
+use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_sys::tasks::spawn_blocking;
+use hedgerow_volume::parts::{Part, Parts, Slots};
+
+use super::state::State;
+use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, ckpt};
+
+/// Keeps a state in its store until it is dropped.
+#[derive(Debug)]
+pub struct Pin(#[expect(dead_code, reason = "the store watches it")] Arc<()>);
+
+/// The states of one store that have a [`Pin`], or had one.
+#[derive(Debug, Default)]
+pub(crate) struct Pins(Vec<(CheckpointId, Weak<()>)>);
+
+/// A pinned state that can be read.
+#[derive(Debug)]
+pub struct PinnedState {
+    state: State,
+    /// When the state was stored here, unix seconds.
+    pub at: Option<u64>,
+    queue: Queue,
+    _pin: Pin,
+}
+
+/// One part of a pinned state.
+pub struct Offer {
+    pub part: Part,
+    /// Where its chunks are in a volume.
+    slots: Slots,
+    rest: Option<Parts>,
+}
+
+/// Why a pinned state is not offered.
+pub enum NotOffered {
+    /// The state lacks the folder that is asked for.
+    NoVolume,
+    /// The reader takes only one part, and the state needs more.
+    TooLarge,
+}
+
+impl Pins {
+    pub(crate) fn add(&mut self, id: CheckpointId) -> Pin {
+        let pin = Arc::new(());
+        self.0.retain(|(_, pin)| pin.strong_count() > 0);
+        self.0.push((id, Arc::downgrade(&pin)));
+        Pin(pin)
+    }
+
+    pub(crate) fn states(&self) -> impl Iterator<Item = CheckpointId> {
+        self.0.iter().filter(|(_, pin)| pin.strong_count() > 0).map(|(id, _)| *id)
+    }
+}
+
+impl StoreWorker {
+    /// Pins the wanted state, or by default the state with the highest id. None: the state is not here. `queue` is the
+    /// queue of this store.
+    pub fn pin_state(
+        &mut self,
+        wanted: Option<CheckpointId>,
+        queue: Queue,
+    ) -> Result<Option<PinnedState>, StoreWorkerError> {
+        let is_wanted = |id: &CheckpointId| wanted.is_none_or(|wanted| wanted == *id);
+        let undo = wanted.and_then(|id| self.catalog().find(id).copied());
+        let stored = self.stored_states()?.into_iter().rfind(is_wanted);
+        let Some(id) = stored.or(undo.map(|it| it.id)) else { return Ok(None) };
+        let at = self.dates().into_iter().find(|(of, _)| *of == id).map(|(_, at)| at);
+        let at = at.or(undo.map(|it| it.at));
+        let state = self.read(id, |worker| worker.state(id))?;
+        Ok(Some(PinnedState { state, at, queue, _pin: self.pins.add(id) }))
+    }
+
+    /// Reads a part of a state. If that is damaged, the store forgets the state (rule `rot-is-told`).
+    fn read<T>(
+        &mut self,
+        id: CheckpointId,
+        read: impl FnOnce(&mut Self) -> Result<T, StoreWorkerError>,
+    ) -> Result<T, StoreWorkerError> {
+        let read = read(self);
+        if read.as_ref().is_err_and(StoreWorkerError::is_loss) {
+            self.discard_damaged(id)?;
+        }
+        read
+    }
+}
+
+impl PinnedState {
+    /// The first part of the state, or of its folder `volume`. Without `in_parts`, that must be the only part.
+    pub async fn first_part(
+        &self,
+        volume: Option<String>,
+        in_parts: bool,
+    ) -> Result<Result<Offer, NotOffered>, StoreWorkerError> {
+        let state = self.state.clone();
+        self.list(move || first_part(&state, volume.as_deref(), in_parts)).await
+    }
+
+    /// The part after `last`. None: a manifest has the whole state.
+    pub async fn next_part(&self, last: Offer) -> Result<Option<Offer>, StoreWorkerError> {
+        let Offer { part, slots, rest } = last;
+        // Only one part is in memory at a time.
+        drop((part, slots));
+        self.list(|| rest.map(next_part).transpose()).await
+    }
+
+    /// Reads chunks of a part, and gives them to `encode` on the store's thread.
+    pub async fn read_chunks(
+        &self,
+        offer: &Offer,
+        ids: Vec<ChunkId>,
+        encode: fn(&[Vec<u8>]) -> Result<Vec<u8>, StoreError>,
+    ) -> Result<Vec<u8>, StoreWorkerError> {
+        let state = self.state.clone();
+        let slots: Vec<_> = ids.iter().filter_map(|id| offer.slots.get(id).copied()).collect();
+
+        let read = move |worker: &mut StoreWorker| {
+            let chunks = match state {
+                State::InPlace { root, .. } => worker.read_to_send(&root, &slots)?,
+                State::Listed(_) => {
+                    let store = worker.store()?.chunks(STATES);
+                    ids.iter().map(|id| store.read_chunk(id)).collect::<Result<_, _>>()?
+                }
+            };
+            Ok(encode(&chunks)?)
+        };
+        self.read(read).await
+    }
+
+    /// Reads the index beside the store's thread, so that no capture waits for it.
+    async fn list<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> hedgerow_volume::Result<T> + Send + 'static,
+    ) -> Result<T, StoreWorkerError> {
+        match spawn_blocking(work).await.map_err(|_| self.queue.stuck())? {
+            Ok(listed) => Ok(listed),
+            Err(error) => self.read(|_| Err(error.into())).await,
+        }
+    }
+
+    /// Reads, as one job of the store.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut StoreWorker) -> Result<T, StoreWorkerError> + Send + 'static,
+    ) -> Result<T, StoreWorkerError> {
+        let id = self.state.id();
+        self.queue.run(move |worker| worker.read(id, read)).await?
+    }
+}
+
+fn first_part(
+    state: &State,
+    volume: Option<&str>,
+    in_parts: bool,
+) -> hedgerow_volume::Result<Result<Offer, NotOffered>> {
+    let whole = match (state, volume) {
+        (State::Listed(manifest), None) => Ok((manifest.clone(), Slots::new())),
+        (State::Listed(manifest), Some(volume)) => {
+            volume_of(manifest, volume).zip(Some(Slots::new())).ok_or(NotOffered::NoVolume)
+        }
+        (State::InPlace { id, root }, _) => {
+            match Parts::new(root, ckpt(*id), volume.unwrap_or_default().as_bytes()) {
+                Err(hedgerow_volume::Error::Invalid(_)) => Err(NotOffered::NoVolume),
+                parts if in_parts => return next_part(parts?).map(Ok),
+                parts => parts?.into_manifest()?.ok_or(NotOffered::TooLarge),
+            }
+        }
+    };
+    Ok(whole.map(|(manifest, slots)| Offer { part: Part::whole(manifest), slots, rest: None }))
+}
+
+fn next_part(mut parts: Parts) -> hedgerow_volume::Result<Offer> {
+    let (part, slots) = parts.next_part()?;
+    Ok(Offer { part, slots, rest: Some(parts) })
+}
+
+impl State {
+    /// The state as one manifest, which is equal on all boards, and where a volume has its chunks. None: it is too large.
+    pub fn to_manifest(&self) -> Result<Option<(SealedManifest, Slots)>, StoreWorkerError> {
+        match self {
+            Self::Listed(manifest) => Ok(Some((manifest.clone(), Slots::new()))),
+            Self::InPlace { id, root } => Ok(Parts::new(root, ckpt(*id), b"")?.into_manifest()?),
+        }
+    }
+}
+
+/// One folder of a state as a state of its own. None: there is no such folder.
+fn volume_of(state: &SealedManifest, volume: &str) -> Option<SealedManifest> {
+    let top = state.entry(&RelPath::new(volume).ok()?).filter(|it| it.kind == Kind::Folder)?;
+    let start = format!("{volume}/");
+    let inside =
+        |path: &RelPath| RelPath::new(path.as_bytes().strip_prefix(start.as_bytes())?).ok();
+    let entries = state.entries.iter().filter_map(|entry| {
+        let path = inside(&entry.path)?;
+        let Kind::HardLink(first) = &entry.kind else {
+            return Some(Entry { path, ..entry.clone() });
+        };
+        Some(match inside(first) {
+            Some(first) => Entry { path, meta: entry.meta.clone(), kind: Kind::HardLink(first) },
+            None => Entry { path, ..state.entry(first)?.clone() },
+        })
+    });
+    let mut part = Manifest::clone(state);
+    (part.root, part.entries) = (top.meta.clone(), entries.collect());
+    part.seal().ok()
+}

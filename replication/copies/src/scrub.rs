@@ -1,0 +1,383 @@
+//! The jobs of a scrub on the thread of a store, and the note that remembers it.
+//!
+//! The schedule and the other board are in `agent::services::scrub`.
+
+use std::fs;
+use std::path::Path;
+
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::store::{Slice, SliceStart};
+use hedgerow_replication::{ChunkId, Store};
+use hedgerow_sys::files::write_durably;
+use hedgerow_volume::volume::{Chunk, ScrubCursor, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::in_place::store_root;
+use super::store_worker::{
+    STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
+};
+
+/// The name of the [`Note`] in the folder of the store.
+const NOTE: &str = ".scrub";
+/// What one job reads. An SD card needs about 50 ms for it.
+pub(crate) const SLICE_BYTES: u64 = 1 << 20;
+/// The time between two passes.
+const PERIOD_S: u64 = 30 * 24 * 3600;
+/// How many damaged chunks a [`Note`] names.
+const UNREPAIRED_MAX: usize = 1024;
+const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
+
+type Result<T> = std::result::Result<T, StoreWorkerError>;
+
+/// What a scrub of one instance has found on one board.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// The verified bytes of stored states.
+    pub stored_bytes: u64,
+    /// The damaged pieces: chunks, manifests and footers.
+    pub damaged: u64,
+    /// Those of them that were replaced, or that no state needs.
+    pub repaired: u64,
+    /// The states that this board no longer has.
+    pub lost_states: u64,
+    /// Whether the service has a file that differs from its checksums: by an edit, or by damage. `status` names the file.
+    pub has_differing_file: bool,
+}
+
+/// A message from the board that scrubs to the command.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Message {
+    Progress { bytes: u64, of: u64 },
+    Done(Scrubbed),
+}
+
+/// The details of a `GetUpload` that asks for chunks of states in place: file number, index and hash. The answer is one
+/// message for each. It is empty if the board has no intact copy.
+#[derive(Serialize, Deserialize)]
+pub struct WantedChunks {
+    pub chunks: Vec<(u64, u64, [u8; 32])>,
+}
+
+/// Where the next job reads.
+#[derive(Clone)]
+pub enum Position {
+    States(SliceStart),
+    Volume(ScrubCursor),
+}
+
+/// The result of one job.
+#[derive(Default)]
+pub struct Step {
+    pub found: Scrubbed,
+    pub left_bytes: u64,
+    /// The size of the data in place.
+    pub volume_bytes: u64,
+    /// Damage for [`StoreWorker::repair_chunks`].
+    pub chunks: Vec<Chunk>,
+    /// Damage for [`StoreWorker::repair_slice`].
+    pub damage: Option<Slice>,
+    /// None: the pass is complete.
+    pub next: Option<Position>,
+}
+
+/// What a board remembers about the scrubs of one store.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Note {
+    /// When the last pass ended, unix seconds.
+    ended_at: Option<u64>,
+    /// Where the pass in the background continues after a restart.
+    resume: Option<SliceStart>,
+    /// The same in the head of the volume, as file number and index. It goes before `resume`.
+    resume_head: Option<(u64, u64)>,
+    /// The chunks of the head whose repair must not wait for a pass.
+    suspects: Vec<(u64, u64)>,
+    /// Says which damaged file the service has got. It lasts as long as `found`.
+    damage_in_use: Option<String>,
+    /// Whether a takeover has found its write log damaged. It lasts as long as `found`.
+    has_lost_writes: bool,
+    /// The damage since the last pass that found none.
+    found: Scrubbed,
+    /// Whether some of it was found after `ended_at`.
+    is_recent: bool,
+    /// The chunks that got no intact copy, latest first. The footers of their packs still list them.
+    unrepaired: Vec<[u8; 32]>,
+}
+
+impl Scrubbed {
+    pub fn include(&mut self, step: Self) {
+        self.stored_bytes += step.stored_bytes;
+        self.damaged += step.damaged;
+        self.repaired += step.repaired;
+        self.lost_states += step.lost_states;
+    }
+}
+
+impl Note {
+    /// A note that cannot be read only causes an early pass.
+    pub fn read(store: &Path) -> Self {
+        serde_json::from_slice(&fs::read(store.join(NOTE)).unwrap_or_default()).unwrap_or_default()
+    }
+
+    /// A date in the future comes from a wrong clock, and must not postpone the pass.
+    pub fn is_due(&self, now: u64) -> bool {
+        let age_s = self.ended_at.and_then(|at| now.checked_sub(at));
+        self.resume.is_some() || age_s.is_none_or(|it| it >= PERIOD_S)
+    }
+
+    pub fn end_pass(&mut self, now: u64) {
+        let found = if self.is_recent { self.found } else { Scrubbed::default() };
+        let unrepaired = std::mem::take(&mut self.unrepaired);
+        *self = Self {
+            ended_at: Some(now),
+            found,
+            unrepaired,
+            suspects: std::mem::take(&mut self.suspects),
+            damage_in_use: self.damage_in_use.take().filter(|_| self.is_recent),
+            has_lost_writes: self.has_lost_writes && self.is_recent,
+            ..Self::default()
+        };
+    }
+
+    /// Where the pass in the background continues.
+    pub fn position(&self) -> Position {
+        self.resume_head.map_or(Position::States(self.resume.unwrap_or_default()), in_head)
+    }
+
+    /// The short parts of a pass are repeated after a restart.
+    pub fn set_position(&mut self, at: &Position) {
+        match at {
+            Position::States(at) => (self.resume, self.resume_head) = (Some(*at), None),
+            Position::Volume(ScrubCursor::Head(at)) => {
+                self.resume_head = Some((at.number, at.index))
+            }
+            Position::Volume(_) => {}
+        }
+    }
+
+    pub fn suspect(&self) -> Option<Position> {
+        self.suspects.first().copied().map(in_head)
+    }
+
+    pub(crate) fn suspects(&self) -> Vec<Slot> {
+        self.suspects.iter().map(|it| Slot::new(it.0, it.1)).collect()
+    }
+
+    /// There may be more damage, so a whole pass becomes due.
+    pub(crate) fn set_suspects(&mut self, slots: &[Slot]) {
+        self.suspects = slots.iter().map(|it| (it.number, it.index)).collect();
+        self.ended_at = None;
+    }
+
+    /// Ends the warning about a file of the service, if it begins with these words.
+    pub(crate) fn end_damage_in_use(&mut self, words: &str) {
+        self.damage_in_use.take_if(|text| text.starts_with(words));
+    }
+
+    /// Removes the chunks that are still damaged from a store that was just opened. It would list lost states again.
+    pub(crate) fn remove_damage(self, store: &mut Store) -> Result<()> {
+        let mut slice = Slice::default();
+        slice.damaged.extend(self.unrepaired.into_iter().map(ChunkId));
+        Ok(store.remove_damage(STATES, &slice)?)
+    }
+
+    /// The sentence for `status`. Repaired damage counts too: the disk may be failing.
+    pub fn warning(&self, program: &str, instance: &str) -> Option<String> {
+        let Scrubbed { damaged, repaired, lost_states, .. } = self.found;
+        let found = (damaged > 0).then(|| {
+            format!(
+                "damage was found in its data on this board (pieces: {damaged}, repaired: {repaired}, states \
+                 lost: {lost_states})"
+            )
+        });
+        let waiting = (!self.suspects.is_empty()).then(|| {
+            "a part of its data on this board cannot be read until the other board repairs it. That board may have the \
+             only intact copy, so do not `forget` it".to_owned()
+        });
+        let what = self
+            .damage_in_use
+            .clone()
+            .into_iter()
+            .chain(self.has_lost_writes.then(|| LOST_WRITES.to_owned()))
+            .chain(found)
+            .chain(waiting)
+            .reduce(|a, b| format!("{a}; {b}"))?;
+        Some(format!(
+            "{what}. Check the disk. This message ends when `{program} scrub {instance}` finds no more damage"
+        ))
+    }
+}
+
+impl StoreWorker {
+    /// Verifies one slice: first of the manifests, then of the volume.
+    pub fn scrub_slice(&mut self, at: Position) -> Result<Step> {
+        let mut step = Step::default();
+        match at {
+            // Opening the store of a removed service would create it again.
+            _ if !self.folder().exists() => {}
+            Position::States(from) => {
+                let slice = self.store()?.check_slice(STATES, from, SLICE_BYTES)?;
+                (step.found.stored_bytes, step.left_bytes) = (slice.read_bytes, slice.left_bytes);
+                step.next = Some(slice.next.map_or(in_head((0, 0)), Position::States));
+                step.damage = (damaged_pieces(&slice) > 0).then_some(slice);
+            }
+            Position::Volume(from) => return self.scrub_volume(&from),
+        }
+        Ok(step)
+    }
+
+    /// See [`Scrubbed::has_differing_file`].
+    pub fn has_differing_file(&self) -> bool {
+        Note::read(self.folder()).damage_in_use.is_some()
+    }
+
+    /// The complete states, oldest first, and the undo states.
+    pub fn scrubbed_states(&self) -> Vec<CheckpointId> {
+        let all = self.store.iter().flat_map(|store| store.states(STATES));
+        all.map(|it| to_checkpoint_id(it.ckpt)).collect()
+    }
+
+    /// Those of `chunks` that a state needs.
+    pub fn needed_by(&self, id: CheckpointId, mut chunks: Vec<ChunkId>) -> Vec<ChunkId> {
+        let state = self.store.as_ref().and_then(|store| store.manifest(STATES, ckpt(id)).ok());
+        let Some(state) = state else { return Vec::new() };
+        chunks.retain(|wanted| state.chunks().any(|(chunk, _)| chunk == *wanted));
+        chunks
+    }
+
+    /// Stores the `copies` of damaged chunks. States that stay damaged are lost (rule `rot-is-told`).
+    pub fn repair_slice(
+        &mut self,
+        slice: &Slice,
+        copies: &[(ChunkId, Vec<u8>)],
+    ) -> Result<Scrubbed> {
+        let (mut lost, folder) = (self.scrubbed_states(), self.folder().to_owned());
+        let Some(store) = &mut self.store else { return Ok(Scrubbed::default()) };
+        let stored = if copies.is_empty() { Ok(()) } else { store.repair(STATES, copies) };
+        let removed = store.remove_damage(STATES, slice);
+        let rewrites = slice.has_bad_footer && !lacks_space(&folder, 2 * store.used_bytes());
+        let rewritten = if rewrites { store.rewrite_pack(STATES, slice) } else { Ok(()) };
+
+        let left = self.scrubbed_states();
+        lost.retain(|id| !left.contains(id));
+        let chunks = match (lost.is_empty() && removed.is_ok(), &stored) {
+            (true, _) => slice.damaged.len(),
+            (false, Ok(())) => copies.len(),
+            (false, Err(_)) => 0,
+        };
+        let found = Scrubbed {
+            damaged: damaged_pieces(slice),
+            repaired: chunks as u64 + u64::from(rewrites && rewritten.is_ok()),
+            lost_states: lost.len() as u64,
+            ..Scrubbed::default()
+        };
+        let mut unrepaired = slice.damaged.clone();
+        unrepaired.retain(|id| stored.is_err() || copies.iter().all(|(copy, _)| copy != id));
+        if let Err(error) = stored.and(rewritten) {
+            tracing::error!(instance = %self.instance, %error, "a repair cannot be written");
+        }
+        if !lost.is_empty() {
+            // Files that are unchanged since the last capture must be read again.
+            self.previous = None;
+            self.report_lost(lost);
+        }
+        self.record_damage(found, &unrepaired);
+        removed?;
+        Ok(found)
+    }
+
+    /// Changes the note. A store that never had a state gets none, so that its folder can be removed.
+    pub fn change_scrub_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
+        if !store_root(self.folder()).join(STATES).exists() && !self.has_volume() {
+            return Ok(());
+        }
+        let (mut note, path) = (Note::read(self.folder()), self.folder().join(NOTE));
+        change(&mut note);
+        let json = serde_json::to_vec(&note).expect("it has no map");
+        write_durably(&path, &json).map_err(|source| StoreWorkerError::Io { path, source })
+    }
+
+    /// Asks for an early scrub from this chunk of the volume on.
+    pub fn suspect(&self, slot: Slot) {
+        let known = Note::read(self.folder()).suspects();
+        if known.len() < UNREPAIRED_MAX
+            && !known.contains(&slot)
+            && let Err(error) =
+                self.change_scrub_note(|it| it.suspects.push((slot.number, slot.index)))
+        {
+            tracing::error!(instance = %self.instance, %error, "damage waits for the next scrub");
+        }
+    }
+
+    /// Tells the operator that the service has a damaged file, which a scrub may be unable to repair.
+    pub(crate) fn record_damage_in_use(&self, what: &str) {
+        let text = format!("{what}: compare that file with a backup");
+        tracing::error!(instance = %self.instance, "{text}");
+        self.note_damage(|note| note.damage_in_use = Some(text));
+    }
+
+    /// Tells the operator that damage in the received log has cost writes which this board had confirmed.
+    pub(crate) fn record_lost_writes(&self) {
+        tracing::error!(instance = %self.instance, "{LOST_WRITES}: check the disk");
+        self.note_damage(|note| note.has_lost_writes = true);
+    }
+
+    pub(crate) fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
+        let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
+        tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
+        self.note_damage(|note| {
+            note.found.include(found);
+            let all = unrepaired.iter().map(|id| id.0).chain(std::mem::take(&mut note.unrepaired));
+            note.unrepaired = all.take(UNREPAIRED_MAX).collect();
+        });
+    }
+
+    /// Adds damage to the note that `status` reads.
+    fn note_damage(&self, add: impl FnOnce(&mut Note)) {
+        let noted = self.change_scrub_note(|note| {
+            add(note);
+            note.is_recent = true;
+        });
+        if let Err(error) = noted {
+            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
+        }
+    }
+}
+
+pub fn in_head((number, index): (u64, u64)) -> Position {
+    Position::Volume(ScrubCursor::Head(Slot::new(number, index)))
+}
+
+fn damaged_pieces(slice: &Slice) -> u64 {
+    slice.damaged.len() as u64 + u64::from(slice.has_bad_manifest) + u64::from(slice.has_bad_footer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_is_due_monthly_and_after_an_interruption_or_a_wrong_clock() {
+        let mut note = Note::default();
+        assert!(note.is_due(0));
+        note.end_pass(100);
+        let due = [99, 100, 99 + PERIOD_S, 100 + PERIOD_S].map(|now| note.is_due(now));
+        assert_eq!(due, [true, false, false, true]);
+        note.resume = Some(SliceStart::default());
+        let read: Note = serde_json::from_slice(&serde_json::to_vec(&note).unwrap()).unwrap();
+        assert!(read.is_due(100));
+    }
+
+    #[test]
+    fn the_warning_lasts_until_a_pass_finds_nothing() {
+        let found = Scrubbed { damaged: 1, ..Scrubbed::default() };
+        let mut note = Note { found, is_recent: true, ..Note::default() };
+        for warns in [true, false] {
+            note.end_pass(0);
+            assert_eq!(note.warning("hedgerow", "db").is_some(), warns);
+        }
+    }
+}

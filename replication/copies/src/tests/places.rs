@@ -1,0 +1,241 @@
+//! Starts from states in place, and what is set aside of them. A file that keeps its inode was not copied.
+
+use std::os::unix::fs::{MetadataExt as _, symlink};
+
+use hedgerow_replication::log::{Change, Writer};
+use hedgerow_volume::scan::Scan;
+
+use super::*;
+use crate::aside::{Entry, entries};
+use crate::folder::links;
+use crate::folder::preserve::Superseded;
+use crate::store_worker::ckpt;
+
+const SMALL: usize = 40_000;
+/// Too much for a quick copy in tests.
+const LARGE: usize = 2 << 20;
+
+/// A standby with the state 3.1, whose file `orders` says `old`.
+struct Board {
+    queue: Queue,
+    _workers: StoreWorkers,
+    home: Home,
+    /// While it is open, no other file gets its inode.
+    photo: fs::File,
+}
+
+impl Board {
+    async fn new(bytes: usize) -> Self {
+        let home = Home::new();
+        let (workers, queue) = stores(&home);
+        on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
+        let folder = private(&home);
+        fs::create_dir(folder.join("all")).unwrap();
+        fs::write(folder.join("all/photo"), vec![7; bytes]).unwrap();
+        fs::hard_link(folder.join("all/photo"), folder.join("best")).unwrap();
+        symlink("best", folder.join("link")).unwrap();
+        fs::write(folder.join("orders"), "old").unwrap();
+        on(&queue, |worker| {
+            worker.before_keep().unwrap();
+            let volume = worker.volume().unwrap();
+            volume.rescan(&Scan::default()).unwrap();
+            volume.keep(ckpt(id(3, 1))).unwrap();
+        })
+        .await;
+        Self { queue, _workers: workers, home, photo: fs::File::open(folder.join("best")).unwrap() }
+    }
+
+    /// It has run the epoch 4, and written `new`.
+    async fn after_run(bytes: usize) -> Self {
+        let board = Self::new(bytes).await;
+        board.start(4).await;
+        on(&board.queue, |worker| worker.before_change(Path::new("orders"))).await.unwrap();
+        fs::write(board.home.state().join("orders"), "new").unwrap();
+        board
+    }
+
+    async fn start(&self, epoch: u64) {
+        let begun = begin(&self.queue, &self.home.service(), epoch, Begin::From(id(3, 1))).await;
+        assert_eq!((begun, orders(&self.home.state())), (Begun::Ready, "old".to_owned()));
+    }
+
+    fn has_photo(&self, folder: &Path) -> bool {
+        fs::metadata(folder.join("all/photo")).unwrap().ino()
+            == self.photo.metadata().unwrap().ino()
+    }
+
+    fn entry(&self, reason: &str) -> Option<Entry> {
+        entries(&self.home.0).into_iter().find(|it| it.note.why.reason == reason)
+    }
+
+    /// Receives the content of 3.1 as a state of this epoch. Returns whether that has used the folder.
+    async fn receive(&self, epoch: u64) -> bool {
+        on(&self.queue, move |worker| {
+            let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+            let may_fold = worker.prepare_to_receive(id(epoch, 1), &root).unwrap();
+            assert_eq!(worker.make_private(id(epoch, 1), &root).is_ok(), may_fold);
+            may_fold && worker.volume().unwrap().fold(&root, &[]).is_ok()
+        })
+        .await
+    }
+}
+
+fn private(home: &Home) -> PathBuf {
+    home.0.join("copies/shop.0/.in-place/folder")
+}
+
+fn orders(folder: &Path) -> String {
+    fs::read_to_string(folder.join("orders")).unwrap()
+}
+
+#[tokio::test]
+async fn a_start_renames_the_folder_and_is_repeated_after_a_crash() {
+    let board = Board::new(LARGE).await;
+    for _ in 0..2 {
+        board.start(4).await;
+        assert!(board.has_photo(&board.home.state()));
+        assert!(private(&board.home).with_file_name("guard").is_dir());
+        fs::remove_file(board.home.service().join(".hedgerow-epoch")).unwrap();
+    }
+    assert!(entries(&board.home.0).is_empty());
+}
+
+#[tokio::test]
+async fn a_takeover_refuses_a_folder_that_lacks_a_file() {
+    let board = Board::new(SMALL).await;
+    fs::remove_file(private(&board.home).join("orders")).unwrap();
+    let begun = on(&board.queue, |worker| {
+        let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+        worker.begin_from_volume((id(3, 1), &root), "state")
+    });
+    assert!(begun.await.unwrap_err().is_loss());
+    assert!(board.has_photo(&private(&board.home)));
+}
+
+#[tokio::test]
+async fn a_takeover_has_the_tail_and_the_base_stays() {
+    let board = Board::new(SMALL).await;
+    on(&board.queue, |worker| {
+        let mut log = Writer::new(&worker.log_folder().inbox()).unwrap();
+        log.cut(ckpt(id(3, 1)));
+        log.append(&Change::Write {
+            path: b"orders",
+            inode: 9,
+            offset: 0,
+            bytes: b"tail",
+            mtime_ns: 1,
+        });
+        log.flush().unwrap();
+        worker.replays_log = true;
+    })
+    .await;
+    for epoch in [4, 5] {
+        begin(&board.queue, &board.home.service(), epoch, Begin::From(id(3, 1))).await;
+        assert_eq!(orders(&board.home.state()), "tail");
+    }
+    on(&board.queue, |worker| worker.replays_log = false).await;
+    board.start(6).await;
+    assert!(board.has_photo(&board.home.state()));
+}
+
+#[tokio::test]
+async fn a_restore_or_failed_trial_of_large_data_sets_aside_only_what_differs() {
+    for (kind, reason) in [(Superseded::Restored, "restored"), (Superseded::Trial, "trial")] {
+        for bytes in [SMALL, LARGE] {
+            let board = Board::after_run(bytes).await;
+            kind.note(&board.home.service(), Epoch(4)).unwrap();
+            on(&board.queue, |worker| worker.set_superseded_aside(Epoch(5))).await.unwrap();
+            board.start(5).await;
+            assert!(board.has_photo(&board.home.state()));
+            assert_eq!(set_aside(&board.home, reason), ["new"]);
+            let entry = board.entry(reason).unwrap();
+            assert_eq!(entry.path().join("link").exists(), bytes == SMALL);
+            assert_eq!(entry.note.why.about.contains("differ from state 3.1"), bytes == LARGE);
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_an_unused_older_folder_follows_another_board_and_isolated_writes_are_kept() {
+    let board = Board::after_run(LARGE).await;
+    let service = board.home.service();
+    assert!(!board.receive(4).await);
+    links::starts(&service, Some("state")).unwrap();
+    assert!(!board.receive(5).await);
+    links::ended(&service);
+    Superseded::Split.note(&service, Epoch(4)).unwrap();
+    assert!(board.receive(5).await);
+    assert!(board.has_photo(&private(&board.home)) && !board.home.state().exists());
+    assert_eq!(orders(&private(&board.home)), "old");
+    assert_eq!(set_aside(&board.home, "split"), ["new"]);
+    assert!(!board.has_photo(&board.entry("split").unwrap().path()));
+}
+
+#[tokio::test]
+async fn no_state_depends_on_the_folder_of_a_run_without_a_guard() {
+    let board = Board::after_run(SMALL).await;
+    on(&board.queue, |worker| worker.before_run("state", false)).await;
+    fs::write(board.home.state().join("best"), "").unwrap();
+    board.start(5).await;
+    assert_eq!(fs::read(board.home.state().join("best")).unwrap(), vec![7; SMALL]);
+}
+
+#[tokio::test]
+async fn a_linked_state_folder_gets_a_plain_copy() {
+    let (board, disk) = (Board::new(SMALL).await, hedgerow_testkit::temp_dir());
+    fs::create_dir_all(board.home.service()).unwrap();
+    symlink(disk.path().join("data"), board.home.state()).unwrap();
+    board.start(4).await;
+    let (copy, original) = (disk.path().join("data"), private(&board.home));
+    assert_eq!(fs::read(copy.join("link")).unwrap(), vec![7; SMALL]);
+    for name in ["all", "best", "link"] {
+        let [one, two] = [&copy, &original].map(|top| {
+            let it = fs::symlink_metadata(top.join(name)).unwrap();
+            (it.mode(), it.nlink(), it.modified().unwrap())
+        });
+        assert_eq!(one, two, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_removal_copies_nothing() {
+    for (has_run, store_first) in [(false, true), (true, true), (true, false)] {
+        for has_checkpoints in [false, true] {
+            let board =
+                if has_run { Board::after_run(SMALL).await } else { Board::new(SMALL).await };
+            on(&board.queue, move |worker| {
+                if !store_first {
+                    worker.has_checkpoints = has_checkpoints;
+                    worker.retire(Epoch(9)).unwrap();
+                }
+                worker.retire_store(has_checkpoints).unwrap();
+                worker.keep(&[]).unwrap();
+                worker.retire(Epoch(9)).unwrap();
+            })
+            .await;
+            assert_eq!(set_aside(&board.home, "removed"), [if has_run { "new" } else { "old" }]);
+            assert!(board.has_photo(&board.entry("removed").unwrap().path()));
+            assert!(!board.home.0.join("copies/shop.0").exists());
+            assert_eq!(entries(&board.home.0).len(), 1 + usize::from(has_checkpoints));
+            if let Some(store) = board.entry("states") {
+                assert!(board.has_photo(&store.path().join("shop.0/.in-place/folder")));
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn writes_that_the_successor_may_lack_are_set_aside_once() {
+    for (continued_by, kept) in [(Some(Epoch(5)), 0), (None, 1)] {
+        let board = Board::after_run(SMALL).await;
+        on(&board.queue, move |worker| {
+            worker.continued_by = continued_by;
+            let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+            worker.prepare_to_receive(id(5, 1), &root).unwrap();
+        })
+        .await;
+        assert!(board.receive(5).await);
+        assert_eq!(set_aside(&board.home, "unsent"), vec!["new"; kept]);
+        assert!(board.entry("unsent").is_none_or(|it| !it.path().join("best").exists()));
+    }
+}
