@@ -61,7 +61,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 pub use hedgerow_compose::Files as ComposeFiles;
-pub use hedgerow_copies::scrub::Scrubbed;
+pub use hedgerow_copies::damage::Scrubbed;
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::{InstanceView, MoveView, StatusView};
 use hedgerow_core::interface::views::ExtendedNodeView;

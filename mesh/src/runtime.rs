@@ -48,9 +48,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use hedgerow_copies::folder::links;
-use hedgerow_copies::store_worker::StoreWorkers;
-use hedgerow_copies::undo::NextVersion;
-use hedgerow_copies::undo::preflight::{self, PlannedUpdate};
+use hedgerow_copies::preflight::{self, PlannedUpdate};
+use hedgerow_copies::queue::StoreWorkers;
+use hedgerow_copies::worker::undo::NextVersion;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::base::machine::Time;
@@ -352,12 +352,7 @@ impl Workloads {
         if drills.before_standby_check(&instance, order)
             && let Some(store) = self.store_workers.known(&instance)
         {
-            store.put(|worker| {
-                // Reading a whole state in place would hold up receipts. Its drill hands damage over to a scrub.
-                if !matches!(worker.pin_newest_root(), Ok(Some(_))) {
-                    worker.check_newest();
-                }
-            });
+            store.put(|worker| worker.storage.before_drill());
         }
         let (standbys, store) = (self.standbys.clone(), self.store_workers.known(&instance));
         let updated = update.iter().flat_map(|it| &it.instances);

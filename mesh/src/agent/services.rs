@@ -39,10 +39,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hedgerow_copies::Copies;
+use hedgerow_copies::error::StorageError;
 use hedgerow_copies::log::{self, Session};
-use hedgerow_copies::store_worker::{StoreWorkerError, StoreWorkers};
-use hedgerow_copies::undo::NextVersion;
-use hedgerow_copies::undo::preflight::PlannedUpdate;
+use hedgerow_copies::preflight::PlannedUpdate;
+use hedgerow_copies::queue::StoreWorkers;
+use hedgerow_copies::worker::undo::NextVersion;
 use hedgerow_core::base::id::{Epoch, Keypair, NodeId};
 use hedgerow_core::interface::io::{Effect, Exit, Input, PublishedView, Report};
 use hedgerow_core::interface::journal::Record;
@@ -419,7 +420,7 @@ impl Services {
             && let Some(queue) = self.copies.store(instance)
         {
             let states = states.clone();
-            queue.put(move |worker| worker.record_checkpoints(&states));
+            queue.put(move |worker| worker.storage.catalog.record_checkpoints(&states));
         }
     }
 
@@ -514,7 +515,7 @@ pub(super) async fn open_stores(home: &Path) -> Result<(Stores, Held, Vec<Input>
         let (store_workers, held) = StoreWorkers::open(&home)?;
         let mut inputs = store_workers.dates();
         inputs.extend(lineage::first_inputs(&home, &store_workers));
-        Ok::<_, StoreWorkerError>((store_workers, held, inputs))
+        Ok::<_, StorageError>((store_workers, held, inputs))
     };
     let opened = spawn_blocking(open).await;
     let failed = |source| StartError::System { what: "the stores of copies", source };

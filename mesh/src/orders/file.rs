@@ -18,7 +18,7 @@ use std::num::NonZeroU16;
 use std::ops::Range;
 use std::path::Path;
 
-use hedgerow_copies::undo;
+use hedgerow_copies::kept::undo_list;
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::extensions::Extensions;
 use hedgerow_core::service::address::{FLOATING_MAX, FloatingAddress};
@@ -210,9 +210,10 @@ impl KeepStatesTable {
 
     /// The keys that `KeepStates` lacks.
     fn extensions(self) -> Extensions {
-        let days = self.update_days.filter(|days| *days != undo::DAYS_DEFAULT);
+        let days = self.update_days.filter(|days| *days != undo_list::DAYS_DEFAULT);
         let mut all = Extensions::default();
-        all.set(undo::DAYS_TAG, days.map(|days| days.to_le_bytes().into())).expect("two bytes fit");
+        all.set(undo_list::DAYS_TAG, days.map(|days| days.to_le_bytes().into()))
+            .expect("two bytes fit");
         let is_off = self.hourly.or(self.daily).is_some() && self.counts() == KeepStates::default();
         all.set(hedgerow_core::service::spec::NO_HISTORY, is_off.then(Vec::new))
             .expect("it is empty");

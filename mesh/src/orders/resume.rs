@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use hedgerow_copies::removed::{Origin, Removed};
+use hedgerow_copies::aside::Origin;
+use hedgerow_copies::removed::Removed;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::NodeView;
 use hedgerow_core::interface::views::{BoardState, ServiceState};

@@ -1,9 +1,9 @@
-//! `rollback --with-data`, and what other orders say about the [states from before updates](hedgerow_copies::undo).
+//! `rollback --with-data`, and what other orders say about the [states from before updates](hedgerow_copies::worker::undo).
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use hedgerow_copies::undo::{UndoState, days_of};
+use hedgerow_copies::kept::undo_list::{UndoState, days_of};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::{BoardState, ServiceState};

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use hedgerow_copies::undo::{UNDO_STATES_MAX, UndoState};
+use hedgerow_copies::kept::undo_list::{UNDO_STATES_MAX, UndoState};
 use serde::{Deserialize, Serialize};
 
 use crate::remote::Channel;

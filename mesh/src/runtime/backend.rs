@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hedgerow_copies::log::LogFolder;
+use hedgerow_copies::layout::LogFolder;
 use hedgerow_core::base::id::{Digest16, Epoch};
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::Exit;

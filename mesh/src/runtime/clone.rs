@@ -3,7 +3,8 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use hedgerow_copies::aside::{Aside, LOST_AND_FOUND, Why};
+use hedgerow_copies::aside::{Aside, Why};
+use hedgerow_copies::disk::LOST_AND_FOUND;
 use hedgerow_sys::beneath::Folder;
 
 use crate::board::home::{COPIES, FEDERATION, HOSTED, Home, KeyFile, LINEAGE, SERVICES};

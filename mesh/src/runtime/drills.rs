@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::queue::Queue;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::drill::{Drill, DrillResult};

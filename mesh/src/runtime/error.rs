@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 #[cfg(feature = "containers")]
 use hedgerow_containers::memory::probe::ProbeError;
-use hedgerow_copies::folder::FolderError;
-use hedgerow_copies::store_worker::StoreWorkerError;
-use hedgerow_copies::undo::preflight::Refusal;
+use hedgerow_copies::error::{FolderError, StorageError};
+use hedgerow_copies::preflight::Refusal;
 use hedgerow_core::interface::io::ReplyError;
 #[cfg(feature = "containers")]
 use hedgerow_core::service::containers::ContainersError;
@@ -66,7 +65,7 @@ pub(super) enum StartError {
     #[error(transparent)]
     Folder(#[from] FolderError),
     #[error(transparent)]
-    Store(#[from] StoreWorkerError),
+    Store(#[from] StorageError),
     #[error(transparent)]
     Host(#[from] HostError),
     #[cfg(feature = "containers")]

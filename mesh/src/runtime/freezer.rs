@@ -5,7 +5,8 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as sync};
 
-use hedgerow_copies::capture::{FreezeError, Freezer, Frozen};
+use hedgerow_copies::error::FreezeError;
+use hedgerow_copies::scans::{Freezer, Frozen};
 use hedgerow_core::service::order::Instance;
 use hedgerow_replication::capture::{OpenFiles, shared_mappings};
 use hedgerow_shim::handle::START_WAIT;

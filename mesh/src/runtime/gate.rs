@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hedgerow_copies::folder::preserve::Superseded;
+use hedgerow_copies::superseded::Superseded;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};
 use hedgerow_core::node::Node;

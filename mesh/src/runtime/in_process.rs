@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use hedgerow_copies::capture::{FreezeError, Frozen};
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::error::FreezeError;
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::scans::Frozen;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Exit, Report};

@@ -27,7 +27,7 @@ use hedgerow_containers::NAME_LABEL;
 use hedgerow_containers::plan::Plan;
 use hedgerow_copies::aside::Aside;
 use hedgerow_copies::folder::links;
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::queue::Queue;
 use hedgerow_core::service::containers::{Container, Source, VOLUMES};
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -264,10 +264,10 @@ impl Site {
             Err(_) => return Ok(()),
         };
         let secured = store.wait(move |worker| {
-            worker.before_change(&path)?;
+            worker.storage.before_change(&path)?;
             let mut sidecars =
                 database::sidecars(&path).into_iter().filter(|it| state.join(it).exists());
-            sidecars.try_for_each(|sidecar| worker.before_own_change(&sidecar))
+            sidecars.try_for_each(|sidecar| worker.storage.before_own_change(&sidecar))
         });
         let secured = secured.map_err(failed)?;
         secured.map_err(|why| failed(format!("{why}, or copy while the service runs")))

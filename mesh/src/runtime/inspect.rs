@@ -4,9 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use hedgerow_copies::log::LogFolder;
+use hedgerow_copies::kept::emptied;
+use hedgerow_copies::layout::LogFolder;
 use hedgerow_copies::offline::{self, Stored, Unreadable};
-use hedgerow_copies::{emptied, folder, legacy};
+use hedgerow_copies::{folder, legacy};
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::segments;
 use hedgerow_shim::run_folder;

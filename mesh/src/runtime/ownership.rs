@@ -11,8 +11,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hedgerow_copies::aside::LOST_AND_FOUND;
-use hedgerow_copies::folder::{FolderError, links};
+use hedgerow_copies::disk::LOST_AND_FOUND;
+use hedgerow_copies::error::FolderError;
+use hedgerow_copies::folder::links;
 use hedgerow_shim::owner::Owner;
 use hedgerow_sys::beneath::{Access, Folder, Status};
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};

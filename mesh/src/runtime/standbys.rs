@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use hedgerow_copies::space::{Disk, FOLD_RESERVE_BYTES, Space};
-use hedgerow_copies::store_worker::{Queue, StoreWorker};
+use hedgerow_copies::disk::{Disk, FOLD_RESERVE_BYTES, Space};
+use hedgerow_copies::queue::Queue;
 use hedgerow_core::base::id::{Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -73,16 +73,19 @@ impl Standbys {
         let ready_in = locked(&self.0).get(&job.instance).and_then(|it| it.ready_in);
         let name = state.to_string();
         let is_damaged = store.wait(move |it| {
-            it.check_standby(&name);
-            ready_in.is_some_and(|epoch| it.has_lost_newest(epoch))
+            it.storage.check_standby(&name);
+            ready_in.is_some_and(|epoch| it.storage.has_lost_newest(epoch))
         });
         if is_damaged.map_err(|why| why.to_string())? {
             return Err("its newest copy is damaged: check the disk".to_owned());
         }
-        if let Some(file) = store.wait(StoreWorker::damaged_file).map_err(|why| why.to_string())? {
+        if let Some(file) =
+            store.wait(|worker| worker.storage.damaged_file()).map_err(|why| why.to_string())?
+        {
             return Err(format!("its copy of {file} is damaged: check the disk"));
         }
-        let needed = store.wait(StoreWorker::space_to_start).map_err(|why| why.to_string())?;
+        let needed =
+            store.wait(|worker| worker.storage.space_to_start()).map_err(|why| why.to_string())?;
         let Some(disk) = Disk::of(&job.folder.join(&**state)) else { return Ok(()) };
         let reserve = |reclaimable: u64| {
             let bytes = (disk.free.bytes + reclaimable).saturating_sub(FOLD_RESERVE_BYTES);
@@ -93,7 +96,7 @@ impl Standbys {
             let name = state.to_string();
             reserve(
                 store
-                    .wait(move |it| it.reclaimable_to_start(&name))
+                    .wait(move |it| it.storage.reclaimable_to_start(&name))
                     .map_err(|why| why.to_string())?,
             )
         })

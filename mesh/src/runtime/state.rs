@@ -1,9 +1,11 @@
 //! Puts the state of a service into its folder, before the service starts.
 
-use hedgerow_copies::folder::{Begun, links};
+use hedgerow_copies::folder::links;
 use hedgerow_copies::progress::Phase;
-use hedgerow_copies::store_worker::{Queue, StoreWorker, StoreWorkers};
-use hedgerow_copies::undo::{self, NextVersion};
+use hedgerow_copies::queue::{Queue, StoreWorkers};
+use hedgerow_copies::worker::StoreWorker;
+use hedgerow_copies::worker::start::Begun;
+use hedgerow_copies::worker::undo::{self, NextVersion};
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{Begin, Report};
 use hedgerow_shim::owner::Owner;
@@ -88,7 +90,7 @@ impl State {
         let is_guarded = super::write_log::is_on(job);
         // This runs on the store's thread, so that the folder is not captured while it is being prepared.
         let work = move |worker: &mut StoreWorker| {
-            let _meter = worker.meter(Phase::Prepare);
+            let _meter = worker.site.meter(Phase::Prepare);
             worker.replays_log = replays_log;
             let begun = undo::begin(worker, (&folder, &state), (epoch, begin), version);
             worker.replays_log = false;
@@ -100,9 +102,9 @@ impl State {
             match begun? {
                 Begun::Ready => {
                     if has_log {
-                        worker.make()?;
+                        worker.storage.create()?;
                     }
-                    worker.before_run(&state, is_guarded);
+                    worker.storage.before_run(&state, is_guarded);
                     links::starts(&folder, Some(&state))?;
                     Ok(ownership::hand_over(&folder, &state, owner.as_ref())?)
                 }

@@ -51,7 +51,8 @@ impl Workloads {
         move || {
             let Some((service, store)) = found else { return Ok(()) };
             // A store that cannot be read is reported by the copies.
-            let file = store.wait(|worker| worker.read_small_file(VERSION, VERSION_BYTES_MAX));
+            let file =
+                store.wait(|worker| worker.storage.read_small_file(VERSION, VERSION_BYTES_MAX));
             let version = file.ok().flatten().and_then(|bytes| parse_version(&bytes));
             Ok(service.reads(version.unwrap_or(0))?)
         }

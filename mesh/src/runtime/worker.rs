@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as sync};
 use std::time::Duration;
 
-use hedgerow_copies::capture::FreezeError;
+use hedgerow_copies::error::FreezeError;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};
 use hedgerow_core::service::order::Instance;

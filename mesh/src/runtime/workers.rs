@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc as sync};
 use std::time::Duration;
 
-use hedgerow_copies::capture::{FreezeError, Freezer};
+use hedgerow_copies::error::FreezeError;
+use hedgerow_copies::scans::Freezer;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;
 use hedgerow_core::interface::io::{CommitOutcome, Exit, Report};

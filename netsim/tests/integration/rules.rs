@@ -30,7 +30,10 @@ const WITHOUT_MUTANT: [(&str, &str); 13] = [
         "default-history-gives-way",
         "the driver measures; mesh/core/src/parts/copies/tests.rs tests it",
     ),
-    ("updates-can-be-undone", "the driver keeps the state; mesh/src/copies/undo.rs is tested"),
+    (
+        "updates-can-be-undone",
+        "the driver keeps the state; replication/copies/src/worker/undo.rs is tested",
+    ),
     ("success-is-confirmed", "the driver waits; mesh/cli/tests/system/set_aside/cp.rs tests it"),
     (
         "bans-need-own-offence",

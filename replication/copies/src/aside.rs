@@ -22,6 +22,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::words::plain::date;
 use hedgerow_sys::beneath::{Folder, Resolution, Status};
 use hedgerow_sys::clock::unix_now;
@@ -30,10 +31,8 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use super::folder::EpochMarker;
-use super::removed::Origin;
+use crate::disk::LOST_AND_FOUND;
 
-/// The folder that a file system has at its top. No capture reads it, and no restore replaces it.
-pub const LOST_AND_FOUND: &str = "lost+found";
 /// The file name of a note, which holds the metadata of an entry.
 const NOTE: &str = ".note.json";
 /// No valid note is longer.
@@ -152,7 +151,7 @@ impl Aside {
     }
 
     /// Empties a folder that must stay itself, such as a mount point.
-    pub fn take_content(&self, from: &Folder, why: Why) -> io::Result<()> {
+    pub(crate) fn take_content(&self, from: &Folder, why: Why) -> io::Result<()> {
         let mut names = from.list()?.collect::<io::Result<Vec<_>>>()?;
         names.retain(|name| name != LOST_AND_FOUND);
         let mut draft = self.draft(FILES, why)?;
@@ -189,7 +188,7 @@ impl Aside {
     }
 
     /// Copies some files of `from`, with the folders above them. The files of one folder should follow each other.
-    pub fn copy_files(&self, from: &Folder, paths: &[PathBuf], why: Why) -> io::Result<()> {
+    pub(crate) fn copy_files(&self, from: &Folder, paths: &[PathBuf], why: Why) -> io::Result<()> {
         self.write(FILES, why, |to| {
             let top = Folder::open(to.parent().unwrap_or(to))?.make_folders(FILES, PRIVATE)?;
             paths.chunk_by(|a, b| a.parent() == b.parent()).try_for_each(|paths| {
@@ -222,7 +221,7 @@ impl Aside {
     }
 
     /// Moves the data of entries out of `holder`, into the folders of their notes. Then `holder` can be removed.
-    pub fn move_out_of(&self, holder: &Folder) -> io::Result<()> {
+    pub(crate) fn move_out_of(&self, holder: &Folder) -> io::Result<()> {
         let location = path_of(holder)?;
         for mut entry in self.entries() {
             let name = entry.note.name.clone();
@@ -468,4 +467,43 @@ fn cp(options: &str, from: impl IntoIterator<Item = PathBuf>, to: &Path) -> io::
     }
     let stderr = String::from_utf8_lossy(&done.stderr);
     Err(io::Error::other(stderr.lines().next().unwrap_or("cp failed").to_owned()))
+}
+
+/// The reason in the note of the data of a removed service.
+pub(crate) const REMOVED_REASON: &str = "removed";
+/// The reason in the note of a store. That note has an origin if the newest state could not be unpacked.
+pub(crate) const STORE_REASON: &str = "states";
+
+/// Which data of its service an entry has. Epochs also rise from one service of a name to the next, so no clock is needed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Origin {
+    pub epoch: u64,
+    /// The number of the state, if the data is a copy. None: it is the folder in which the service ran.
+    pub copy: Option<u64>,
+    /// Whether the board has lost power since the service ran in that folder.
+    pub lost_power: bool,
+}
+
+impl Why {
+    /// For the folder in which a removed service ran.
+    pub(crate) fn removed_folder(mark: &EpochMarker, about: impl Into<String>) -> Self {
+        let origin = Origin { epoch: mark.epoch.0, copy: None, lost_power: mark.lost_power() };
+        Self { origin: Some(origin), ..Self::new(REMOVED_REASON, about) }
+    }
+}
+
+impl Origin {
+    pub(crate) fn of_copy(id: CheckpointId) -> Self {
+        Self { epoch: id.epoch.0, copy: Some(id.seq), lost_power: false }
+    }
+}
+
+/// Sets a folder aside. A folder on another disk is only renamed within its parent.
+pub(crate) fn take_folder(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
+    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
+    aside.take((&parent, Path::new(name)), || parent.try_clone(), why)
+}
+
+pub(crate) fn open_parent(folder: &Path) -> io::Result<Folder> {
+    Folder::open(folder.parent().unwrap_or(folder))
 }

@@ -1,33 +1,35 @@
-//! The jobs of a scrub on the thread of a store, and the note that remembers it.
+//! What scrubs, reads and takeovers have found of damage in a store, and the note that remembers it.
 //!
 //! The schedule and the other board are in `agent::services::scrub`.
+
+pub(crate) mod confirmed;
 
 use std::fs;
 use std::path::Path;
 
-use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::log::Replayed;
 use hedgerow_replication::store::{Slice, SliceStart};
 use hedgerow_replication::{ChunkId, Store};
 use hedgerow_sys::files::write_durably;
 use hedgerow_volume::volume::{Chunk, ScrubCursor, Slot};
 use serde::{Deserialize, Serialize};
 
-use super::in_place::store_root;
-use super::store_worker::{
-    STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
-};
+use crate::damage::confirmed::Confirmed;
+use crate::error::StorageError;
+use crate::layout::{STATES, store_root};
+use crate::site::Site;
 
-/// The name of the [`Note`] in the folder of the store.
-const NOTE: &str = ".scrub";
 /// What one job reads. An SD card needs about 50 ms for it.
 pub(crate) const SLICE_BYTES: u64 = 1 << 20;
+/// The name of the [`Note`] in the folder of the store.
+const NOTE: &str = ".scrub";
 /// The time between two passes.
 const PERIOD_S: u64 = 30 * 24 * 3600;
 /// How many damaged chunks a [`Note`] names.
 const UNREPAIRED_MAX: usize = 1024;
 const LOST_WRITES: &str = "the write log on this board was damaged, so the service has lost its last synced writes from before the takeover";
 
-type Result<T> = std::result::Result<T, StoreWorkerError>;
+type Result<T> = std::result::Result<T, StorageError>;
 
 /// What a scrub of one instance has found on one board.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -211,123 +213,84 @@ impl Note {
     }
 }
 
-impl StoreWorker {
-    /// Verifies one slice: first of the manifests, then of the volume.
-    pub fn scrub_slice(&mut self, at: Position) -> Result<Step> {
-        let mut step = Step::default();
-        match at {
-            // Opening the store of a removed service would create it again.
-            _ if !self.folder().exists() => {}
-            Position::States(from) => {
-                let slice = self.store()?.check_slice(STATES, from, SLICE_BYTES)?;
-                (step.found.stored_bytes, step.left_bytes) = (slice.read_bytes, slice.left_bytes);
-                step.next = Some(slice.next.map_or(in_head((0, 0)), Position::States));
-                step.damage = (damaged_pieces(&slice) > 0).then_some(slice);
-            }
-            Position::Volume(from) => return self.scrub_volume(&from),
-        }
-        Ok(step)
-    }
+/// Whether the received log is applied to a state, and why.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Replay {
+    No,
+    /// The service continues with the result, so it lacks what the log has lost.
+    ForStart,
+    /// The result is set aside.
+    ForCopy,
+}
 
+/// The record of the damage in one store.
+pub struct DamageLog<'a>(pub &'a Site);
+
+impl DamageLog<'_> {
     /// See [`Scrubbed::has_differing_file`].
     pub fn has_differing_file(&self) -> bool {
-        Note::read(self.folder()).damage_in_use.is_some()
-    }
-
-    /// The complete states, oldest first, and the undo states.
-    pub fn scrubbed_states(&self) -> Vec<CheckpointId> {
-        let all = self.store.iter().flat_map(|store| store.states(STATES));
-        all.map(|it| to_checkpoint_id(it.ckpt)).collect()
-    }
-
-    /// Those of `chunks` that a state needs.
-    pub fn needed_by(&self, id: CheckpointId, mut chunks: Vec<ChunkId>) -> Vec<ChunkId> {
-        let state = self.store.as_ref().and_then(|store| store.manifest(STATES, ckpt(id)).ok());
-        let Some(state) = state else { return Vec::new() };
-        chunks.retain(|wanted| state.chunks().any(|(chunk, _)| chunk == *wanted));
-        chunks
-    }
-
-    /// Stores the `copies` of damaged chunks. States that stay damaged are lost (rule `rot-is-told`).
-    pub fn repair_slice(
-        &mut self,
-        slice: &Slice,
-        copies: &[(ChunkId, Vec<u8>)],
-    ) -> Result<Scrubbed> {
-        let (mut lost, folder) = (self.scrubbed_states(), self.folder().to_owned());
-        let Some(store) = &mut self.store else { return Ok(Scrubbed::default()) };
-        let stored = if copies.is_empty() { Ok(()) } else { store.repair(STATES, copies) };
-        let removed = store.remove_damage(STATES, slice);
-        let rewrites = slice.has_bad_footer && !lacks_space(&folder, 2 * store.used_bytes());
-        let rewritten = if rewrites { store.rewrite_pack(STATES, slice) } else { Ok(()) };
-
-        let left = self.scrubbed_states();
-        lost.retain(|id| !left.contains(id));
-        let chunks = match (lost.is_empty() && removed.is_ok(), &stored) {
-            (true, _) => slice.damaged.len(),
-            (false, Ok(())) => copies.len(),
-            (false, Err(_)) => 0,
-        };
-        let found = Scrubbed {
-            damaged: damaged_pieces(slice),
-            repaired: chunks as u64 + u64::from(rewrites && rewritten.is_ok()),
-            lost_states: lost.len() as u64,
-            ..Scrubbed::default()
-        };
-        let mut unrepaired = slice.damaged.clone();
-        unrepaired.retain(|id| stored.is_err() || copies.iter().all(|(copy, _)| copy != id));
-        if let Err(error) = stored.and(rewritten) {
-            tracing::error!(instance = %self.instance, %error, "a repair cannot be written");
-        }
-        if !lost.is_empty() {
-            // Files that are unchanged since the last capture must be read again.
-            self.previous = None;
-            self.report_lost(lost);
-        }
-        self.record_damage(found, &unrepaired);
-        removed?;
-        Ok(found)
+        Note::read(self.0.folder()).damage_in_use.is_some()
     }
 
     /// Changes the note. A store that never had a state gets none, so that its folder can be removed.
     pub fn change_scrub_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
-        if !store_root(self.folder()).join(STATES).exists() && !self.has_volume() {
+        if !store_root(self.0.folder()).join(STATES).exists() && !self.0.has_volume() {
             return Ok(());
         }
-        let (mut note, path) = (Note::read(self.folder()), self.folder().join(NOTE));
+        let (mut note, path) = (Note::read(self.0.folder()), self.0.folder().join(NOTE));
         change(&mut note);
         let json = serde_json::to_vec(&note).expect("it has no map");
-        write_durably(&path, &json).map_err(|source| StoreWorkerError::Io { path, source })
+        write_durably(&path, &json).map_err(|source| StorageError::Io { path, source })
     }
 
     /// Asks for an early scrub from this chunk of the volume on.
     pub fn suspect(&self, slot: Slot) {
-        let known = Note::read(self.folder()).suspects();
+        let known = Note::read(self.0.folder()).suspects();
         if known.len() < UNREPAIRED_MAX
             && !known.contains(&slot)
             && let Err(error) =
                 self.change_scrub_note(|it| it.suspects.push((slot.number, slot.index)))
         {
-            tracing::error!(instance = %self.instance, %error, "damage waits for the next scrub");
+            tracing::error!(instance = %self.0.instance, %error, "damage waits for the next scrub");
         }
     }
 
     /// Tells the operator that the service has a damaged file, which a scrub may be unable to repair.
     pub(crate) fn record_damage_in_use(&self, what: &str) {
         let text = format!("{what}: compare that file with a backup");
-        tracing::error!(instance = %self.instance, "{text}");
+        tracing::error!(instance = %self.0.instance, "{text}");
         self.note_damage(|note| note.damage_in_use = Some(text));
+    }
+
+    /// Tells the operator if a replay has ended early.
+    pub(crate) fn check_replay(&self, replayed: &Replayed, replay: Replay) {
+        tracing::debug!(instance = %self.0.instance, ?replayed, "replayed the write log");
+
+        // A power cut can tear only records that were never confirmed.
+        let (end, confirmed) = (replayed.end, Confirmed::open(&self.0.log_folder()).position());
+        let lacks_confirmed =
+            confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
+        if replay == Replay::ForStart && lacks_confirmed {
+            self.record_lost_writes();
+        } else if replayed.dropped_bytes > 0 {
+            tracing::warn!(
+                "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
+             Otherwise synced writes may be lost: check the disk",
+                self.0.instance,
+                replayed.dropped_bytes
+            );
+        }
     }
 
     /// Tells the operator that damage in the received log has cost writes which this board had confirmed.
     pub(crate) fn record_lost_writes(&self) {
-        tracing::error!(instance = %self.instance, "{LOST_WRITES}: check the disk");
+        tracing::error!(instance = %self.0.instance, "{LOST_WRITES}: check the disk");
         self.note_damage(|note| note.has_lost_writes = true);
     }
 
     pub(crate) fn record_damage(&self, found: Scrubbed, unrepaired: &[ChunkId]) {
         let Scrubbed { damaged: damaged @ 1.., repaired, lost_states, .. } = found else { return };
-        tracing::error!(instance = %self.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
+        tracing::error!(instance = %self.0.instance, damaged, repaired, lost_states, "a scrub found damage: check the disk");
         self.note_damage(|note| {
             note.found.include(found);
             let all = unrepaired.iter().map(|id| id.0).chain(std::mem::take(&mut note.unrepaired));
@@ -342,17 +305,13 @@ impl StoreWorker {
             note.is_recent = true;
         });
         if let Err(error) = noted {
-            tracing::error!(instance = %self.instance, %error, "`status` will not show that damage");
+            tracing::error!(instance = %self.0.instance, %error, "`status` will not show that damage");
         }
     }
 }
 
 pub fn in_head((number, index): (u64, u64)) -> Position {
     Position::Volume(ScrubCursor::Head(Slot::new(number, index)))
-}
-
-fn damaged_pieces(slice: &Slice) -> u64 {
-    slice.damaged.len() as u64 + u64::from(slice.has_bad_manifest) + u64::from(slice.has_bad_footer)
 }
 
 #[cfg(test)]

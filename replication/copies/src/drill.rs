@@ -22,10 +22,12 @@ use hedgerow_volume::volume::{Offline, Slot};
 use rustix::fs::{fstatvfs, syncfs};
 
 use self::fork::{Fork, Task};
-use crate::in_place::{self, open_offline, store_root};
-use crate::log::LogFolder;
-use crate::pinned::Pin;
-use crate::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
+use crate::damage::DamageLog;
+use crate::in_place::open::open_offline;
+use crate::kept::pins::Pin;
+use crate::layout::{LogFolder, STATES, home, store_root};
+use crate::queue::Queue;
+use crate::state::to_checkpoint_id;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -83,10 +85,10 @@ impl Origin<'_> {
     }
 
     fn newest(&self, queue: &Queue) -> Result<Option<(CkptId, Pin, Offline)>> {
-        if Folder::open(in_place::home(self.store)).is_err() {
+        if Folder::open(home(self.store)).is_err() {
             return Ok(None);
         }
-        let Some((id, pin)) = queue.wait(StoreWorker::pin_newest_root)?? else {
+        let Some((id, pin)) = queue.wait(|worker| worker.storage.pin_newest_root())?? else {
             return Ok(None);
         };
         let volume =
@@ -199,9 +201,11 @@ fn copy_bytes(totals: &Totals) -> u64 {
 /// For a log that cannot be read: whether a newer state has replaced it meanwhile.
 fn is_outdated(queue: &Queue, state: CkptId, is_damaged: bool) -> Result<bool> {
     if is_damaged {
-        queue.put(|worker| worker.suspect(Slot::default()));
+        queue.put(|worker| DamageLog(&worker.site).suspect(Slot::default()));
     }
-    Ok(queue.wait(StoreWorker::pin_newest_root)??.is_some_and(|(newest, _)| newest > state))
+    Ok(queue
+        .wait(|worker| worker.storage.pin_newest_root())??
+        .is_some_and(|(newest, _)| newest > state))
 }
 
 /// For a chunk that cannot be read. Only the store's thread can tell damage from a fold. It then asks for a repair.
@@ -211,10 +215,11 @@ fn find_chunk(
     (slot, id): (Slot, ChunkId),
     path: &str,
 ) -> Result<Vec<u8>> {
-    if let Some(bytes) = queue.wait(move |worker| worker.find_chunk(slot, id))?? {
+    if let Some(bytes) = queue.wait(move |worker| worker.storage.find_chunk(slot, id))?? {
         return Ok(bytes);
     }
-    let (_pin, is_kept) = queue.wait(move |worker| worker.pin_root(to_checkpoint_id(state)))??;
+    let (_pin, is_kept) =
+        queue.wait(move |worker| worker.storage.pin_given(to_checkpoint_id(state)))??;
     Err(if is_kept { format!("./{path} is damaged: check the disk") } else { GAVE_WAY.to_owned() }
         .into())
 }

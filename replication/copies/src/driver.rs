@@ -1,58 +1,9 @@
-//! Replication: the states of instances on this board's disk, and their transfer between boards.
-//!
-//! The node says what to capture, serve, fetch and keep, and receives the results. This module does the work between the
-//! node and the disk.
-//!
-//! ```text
-//! Capture ─▶ capture ─┐                                         ┌─▶ Captured
-//! Keep ───────────────┼─▶ worker: one thread and store each ─────┤
-//! Fetch ──▶ fetch ────┘        ▲                                └─▶ Fetched
-//! Serve ──▶ serve ── efforts ──┘      messages, pace: what a stream carries, and how fast
-//! ```
-//!
-//! This module does not decide which state a start uses, which boards must hold it before a commit is answered, or when it
-//! is deleted. See [`hedgerow_core::parts::copies`].
-
-// All items serve only the crate `hedgerow`, and may change in any release.
-#![doc(hidden)]
-
-pub mod aside;
-pub mod board;
-pub mod capture;
-pub mod compression;
-pub mod drill;
-pub mod emptied;
-pub mod folder;
-pub mod in_place;
-pub mod last_images;
-pub mod legacy;
-pub mod limit;
-pub mod log;
-pub mod offline;
-pub mod pinned;
-pub mod previous;
-pub mod progress;
-pub mod removed;
-pub mod scrub;
-pub mod space;
-pub mod state;
-pub mod store_worker;
-pub mod trial;
-pub mod undo;
-pub mod uploads;
-
-pub mod fetch;
-pub mod messages;
-mod outdated;
-pub mod serve;
-mod spool;
-#[cfg(test)]
-mod tests;
+//! The agent's handle: it turns the effects of the node into jobs and transfers, and their results into inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::{Epoch, NodeId};
@@ -67,19 +18,23 @@ use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use self::capture::{CaptureFailure, FreezeError, Freezer, capture_as};
-use self::compression::Compression;
-use self::fetch::{FetchError, Fetcher, Job};
-use self::folder::preserve::Superseded;
-use self::log::{Feeds, Inboxes};
-use self::messages::WireError;
-use self::serve::Server;
-use self::store_worker::{Queue, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
+use crate::WIRE_IN_PLACE;
+use crate::compression::Compression;
+use crate::error::{CaptureFailure, FreezeError, StorageError};
+use crate::fetch::{FetchError, Fetcher, Job};
+use crate::log::feed::Feeds;
+use crate::log::inbox::Inboxes;
+use crate::messages::WireError;
+use crate::queue::{Queue, StoreWorkers};
+use crate::scans::Freezer;
+use crate::serve::Server;
+use crate::state::ckpt;
+use crate::storage::capture::capture_as;
+use crate::superseded::Superseded;
+use crate::worker::StoreWorker;
 
 /// Results that wait for the driver.
 const INPUTS_MAX: usize = 256;
-/// The first wire version whose boards can hold states in place.
-pub const WIRE_IN_PLACE: u16 = 5;
 
 /// The driver's handle.
 #[derive(Debug)]
@@ -138,10 +93,11 @@ impl Copies {
         let too_early = self.too_early.clone();
         let is_known_to_all = members.below(WIRE_IN_PLACE).next().is_none();
         let job = move |worker: &mut StoreWorker| {
-            worker.in_place.is_known_to_all = is_known_to_all;
+            worker.storage.is_known_to_all = is_known_to_all;
             // The node waits for a result, also after a panic. The store's thread survives the panic.
-            let captured =
-                AssertUnwindSafe(|| capture_as(worker, &folder, (id, skip_if), last, &freezer));
+            let captured = AssertUnwindSafe(|| {
+                capture_as(&mut worker.storage, &folder, (id, skip_if), last, &freezer)
+            });
             let (result, panic) = match catch_unwind(captured) {
                 Ok(result) => (result, None),
                 Err(panic) => (Err(CaptureFailure::Panicked), Some(panic)),
@@ -150,12 +106,12 @@ impl Copies {
                 too_early.lock().unwrap_or_else(PoisonError::into_inner).insert((of.clone(), id));
             }
             let result = result.map_err(|error| error.to_string());
-            let has_shrunk = result.is_ok() && worker.has_shrunk();
-            worker.check_free_space();
+            let has_shrunk = result.is_ok() && worker.storage.in_place().has_shrunk();
+            worker.storage.check_free_space();
             // An error means that the driver is gone.
             let _ = inputs.blocking_send(Input::Captured { instance: of.clone(), id, result });
             if has_shrunk {
-                worker.report(Input::Shrunk(of));
+                worker.site.report(Input::Shrunk(of));
             }
             if let Some(panic) = panic {
                 resume_unwind(panic);
@@ -225,7 +181,7 @@ impl Copies {
 
     /// The queue of an instance's store, which is created if necessary. For a state that does not come through
     /// [`Copies::fetch`].
-    pub fn store_for(&self, instance: &Instance) -> Result<Queue, StoreWorkerError> {
+    pub fn store_for(&self, instance: &Instance) -> Result<Queue, StorageError> {
         self.store_workers.of(instance)
     }
 
@@ -282,7 +238,7 @@ impl Copies {
                 && let Some(queue) = store_workers.known(&of)
             {
                 // An error means that the store's thread is gone.
-                let _ = queue.run(StoreWorker::check_free_space).await;
+                let _ = queue.run(|worker| worker.storage.check_free_space()).await;
             }
             if let Err(FetchError::Wire(WireError::Garbled(what))) = &result {
                 let _ = inputs.send(Input::Garbled { from, what: what.clone() }).await;
@@ -294,7 +250,7 @@ impl Copies {
             if let Some(queue) = queue.as_ref().filter(|_| arrived) {
                 // An update may start here from this state, so the job comes before the node learns of the state.
                 let writer = spec.as_ref().map(|spec| (spec.digest(), id.epoch));
-                queue.put(move |worker| worker.record_writer(writer));
+                queue.put(move |worker| worker.storage.record_writer(writer));
             }
             let _ = inputs.send(Input::Fetched { instance: of, id, from, result }).await;
             if let (true, Some(queue), Some(spec)) = (arrived, queue, spec) {
@@ -324,7 +280,8 @@ impl Copies {
         let queue = self.store_workers.of(&instance);
         Box::pin(async move {
             // Such a state may be in place, and a rollback may start a release that knows no volumes.
-            let waits = |it: &mut StoreWorker| it.is_program_on_trial() && !it.has_volume();
+            let waits =
+                |it: &mut StoreWorker| it.site.is_program_on_trial() && !it.site.has_volume();
             if let Ok(queue) = queue
                 && queue.run(waits).await.is_ok_and(|it| it)
             {
@@ -369,9 +326,4 @@ impl Copies {
         while self.tasks.try_join_next().is_some() {}
         self.fetching.retain(|_, task| !task.is_finished());
     }
-}
-
-/// Locks a mutex, also after a thread has panicked with it.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@
 
 mod frames;
 mod in_place;
-mod segments;
+mod legacy;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,15 +26,16 @@ use hedgerow_replication::transfer::TransferError;
 use hedgerow_sys::clock;
 use tokio::sync::{Notify, Semaphore};
 
-use super::folder::FolderError;
 use super::messages::{
     HELD_MAX, HeldState, Incoming, Outgoing, RefusalCode, Request, Response, SILENCE_TIMEOUT,
     VERSION, VERSION_OF_DELTAS, VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
 use super::serve::IDLE_MAX;
-use super::store_worker::{
-    Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, to_checkpoint_id,
-};
+use crate::error::{FolderError, StorageError};
+use crate::layout::STATES;
+use crate::queue::{Queue, StoreWorkers};
+use crate::state::to_checkpoint_id;
+use crate::worker::StoreWorker;
 
 /// Streams to one peer. The peer accepts no more.
 const STREAMS_MAX: usize = 2;
@@ -75,7 +76,7 @@ pub(crate) enum FetchError {
     Delta(#[from] DeltaError),
     /// The store cannot be used.
     #[error(transparent)]
-    StoreWorker(#[from] StoreWorkerError),
+    Storage(#[from] StorageError),
     /// The state folder of an earlier run cannot take the state.
     #[error(transparent)]
     Folder(#[from] FolderError),
@@ -92,7 +93,7 @@ pub(crate) enum FetchError {
 
 impl From<hedgerow_volume::Error> for FetchError {
     fn from(error: hedgerow_volume::Error) -> Self {
-        Self::StoreWorker(error.into())
+        Self::Storage(error.into())
     }
 }
 
@@ -101,8 +102,8 @@ impl FetchError {
     pub(crate) fn why(&self) -> String {
         use hedgerow_replication::store::StoreError::DiskFull;
         match self {
-            Self::StoreWorker(StoreWorkerError::Store(DiskFull { .. }))
-            | Self::StoreWorker(StoreWorkerError::Volume(hedgerow_volume::Error::Full(_)))
+            Self::Storage(StorageError::Store(DiskFull { .. }))
+            | Self::Storage(StorageError::Volume(hedgerow_volume::Error::Full(_)))
             | Self::Transfer(TransferError::Store(DiskFull { .. }))
             | Self::Delta(DeltaError::Store(DiskFull { .. })) => {
                 "disk full: free some space".to_owned()
@@ -116,11 +117,11 @@ impl FetchError {
         use hedgerow_replication::store::StoreError as E;
         use hedgerow_volume::Error as V;
         match self {
-            Self::StoreWorker(StoreWorkerError::Io { .. } | StoreWorkerError::Stuck(_))
-            | Self::StoreWorker(StoreWorkerError::Volume(V::Full(_) | V::Io(_) | V::Damaged(_)))
+            Self::Storage(StorageError::Io { .. } | StorageError::Stuck(_))
+            | Self::Storage(StorageError::Volume(V::Full(_) | V::Io(_) | V::Damaged(_)))
             | Self::Folder(_)
             | Self::DoesNotFit(_) => true,
-            Self::StoreWorker(StoreWorkerError::Store(error))
+            Self::Storage(StorageError::Store(error))
             | Self::Transfer(TransferError::Store(error))
             | Self::Delta(DeltaError::Store(error)) => {
                 matches!(error, E::Io { .. } | E::DiskFull { .. } | E::Stopped | E::Quota { .. })
@@ -196,7 +197,7 @@ impl Fetcher {
         job: &Job,
     ) -> Result<Transferred, FetchError> {
         let queue = self.store_workers.of(&job.instance)?;
-        let (held, is_able) = queue.run(|it| (held(it), it.accepts_in_place())).await?;
+        let (held, is_able) = queue.run(|it| (held(it), it.site.accepts_in_place())).await?;
         let held = held?;
         if held.iter().any(|state| state.id == job.id) {
             return Ok(Transferred::default());
@@ -217,7 +218,7 @@ impl Fetcher {
                 Ok(frames::receive(&queue, job, &mut channel, &head, all).await?)
             }
             Response::Begin { header_bytes, all } => {
-                Ok(segments::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
+                Ok(legacy::receive(&queue, job, &mut channel, header_bytes as usize, all).await?)
             }
             Response::Root { hash, base } => {
                 match Box::pin(in_place::receive(&queue, job, &mut channel, hash, base)).await? {
@@ -261,15 +262,21 @@ impl Fetcher {
 }
 
 /// The complete states here, oldest first. Manifests are left out if none may be used as an ancestor.
-fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StoreWorkerError> {
-    let without = worker.without_ancestor;
-    let states = worker.store()?.states(STATES);
+fn held(worker: &mut StoreWorker) -> Result<Vec<HeldState>, StorageError> {
+    let without = worker.storage.manifests.without_ancestor;
+    let states = worker.storage.manifests.store()?.states(STATES);
     let states = states.iter().map(|s| HeldState { id: to_checkpoint_id(s.ckpt), hash: s.hash.0 });
     let mut states: Vec<_> = states.filter(|_| !without).collect();
-    for id in worker.all_states()? {
-        states.extend(worker.kept_root(id)?.map(|root| HeldState { id, hash: root.hash() }));
+    for id in worker.storage.all_states()? {
+        states.extend(
+            worker
+                .storage
+                .in_place()
+                .kept_root(id)?
+                .map(|root| HeldState { id, hash: root.hash() }),
+        );
     }
-    if worker.has_volume() {
+    if worker.site.has_volume() {
         states.sort_by_key(|it| (!it.id.is_given(), it.id));
     }
     Ok(states)
@@ -318,7 +325,7 @@ async fn store_state(
             return Err(BulkError::Closed.into());
         }
         let finished = finish(worker);
-        worker.check_free_space();
+        worker.storage.check_free_space();
         on_stored(worker, to_checkpoint_id(finished?.ckpt()))
     });
     stored.await?
@@ -326,14 +333,14 @@ async fn store_state(
 
 /// A fetched state is durable. Returns its size.
 fn on_stored(worker: &mut StoreWorker, id: CheckpointId) -> Result<u64, FetchError> {
-    worker.without_ancestor = false;
-    let state = worker.state(id)?;
+    worker.storage.manifests.without_ancestor = false;
+    let state = worker.storage.state(id)?;
     // An undo state says nothing about the present data.
-    if !id.is_given() || worker.kept_root(id)?.is_none() {
-        worker.check_for_loss(id, state.size()?);
+    if !id.is_given() || worker.storage.in_place().kept_root(id)?.is_none() {
+        worker.storage.check_for_loss(id, state.size()?);
     }
     // The files of the new state may need more space than those of the last one.
-    worker.check_free_space();
+    worker.storage.check_free_space();
     Ok(state.bytes())
 }
 
@@ -440,6 +447,6 @@ mod tests {
     #[test]
     fn a_full_disk_asks_only_for_space() {
         let full = hedgerow_replication::store::StoreError::DiskFull { path: String::new() };
-        assert_eq!(FetchError::StoreWorker(full.into()).why(), "disk full: free some space");
+        assert_eq!(FetchError::Storage(full.into()).why(), "disk full: free some space");
     }
 }

@@ -29,33 +29,18 @@ use hedgerow_replication::btrfs::{BtrfsError, Image, Snapshots, subvolume};
 use hedgerow_replication::place::{self, mount_below};
 use hedgerow_sys::beneath::{Folder, Resolution};
 
-pub(crate) use self::resizer::Resizer;
+use self::resizer::Resizer;
 use super::aside::{self, Aside, Why, walk};
-use super::folder::preserve::RESERVE_BYTES;
-use super::folder::{EpochMarker, FolderError, forget_disk, remember_disk};
-use super::store_worker::{StoreWorker, lacks_space};
+use super::folder::{EpochMarker, remember_disk};
+use crate::disk::{RESERVE_BYTES, lacks_space};
+use crate::error::{FolderError, failed};
+use crate::folder::identity::forget_disk;
+use crate::folder::legacy::{FOLDER, LIVE, is_in_image, is_own_link, live_in, open_parent};
+use crate::site::Site;
 
 const IMAGE: &str = ".hedgerow-image";
-const FOLDER: &str = ".hedgerow-snapshots";
-const LIVE: &str = "live";
 /// How the names of temporary entries begin. The released ones are included.
 const TEMPORARY: [&str; 3] = [".hedgerow-old-", ".hedgerow-plain", ".hedgerow-link"];
-
-/// Whether this path, or the target of a link, is in a folder with subvolumes.
-pub fn is_in_image(path: &Path) -> bool {
-    path.components().any(|part| part.as_os_str() == FOLDER)
-}
-
-/// The subvolume that the service in the folder `service` writes to, if it has one.
-pub(crate) fn live_in(service: &Path) -> PathBuf {
-    service.join(FOLDER).join(LIVE)
-}
-
-/// Whether a state folder is a link to a subvolume.
-pub(crate) fn is_own_link(link: &Path) -> bool {
-    let target = open_parent(link).and_then(|(parent, name)| parent.read_link(name));
-    target.is_ok_and(|target| is_in_image(&target))
-}
 
 /// The folder with the subvolumes of a service, if it has one.
 pub(crate) fn open_image(service: &Path) -> Option<Folder> {
@@ -79,15 +64,28 @@ pub fn unmount_all(services: &Path) {
     }
 }
 
-impl StoreWorker {
+/// The subvolumes of one service, and their image.
+#[derive(Debug)]
+pub struct Images {
+    site: Site,
+    /// Lets a service that still runs in an image use the free space of the disk.
+    resizer: Option<Resizer>,
+}
+
+impl Images {
+    pub(crate) fn new(site: Site) -> Self {
+        Self { site, resizer: None }
+    }
+
     /// Mounts the image of the service, if it has one.
     pub fn mount_image(&mut self) -> Result<(), BtrfsError> {
-        let has_image = Folder::open(&self.service).is_ok_and(|it| it.has(IMAGE));
-        if !has_image || open_image(&self.service).is_none() {
+        let has_image = Folder::open(&self.site.service).is_ok_and(|it| it.has(IMAGE));
+        if !has_image || open_image(&self.site.service).is_none() {
             return Ok(());
         }
-        let image = Image::open(&self.service.join(IMAGE), &self.service.join(FOLDER), 0)?;
-        if self.resizer.is_none() && open_image(&self.service).is_some_and(|it| it.has(LIVE)) {
+        let image =
+            Image::open(&self.site.service.join(IMAGE), &self.site.service.join(FOLDER), 0)?;
+        if self.resizer.is_none() && open_image(&self.site.service).is_some_and(|it| it.has(LIVE)) {
             self.resizer = Resizer::start(image);
         }
         Ok(())
@@ -95,19 +93,18 @@ impl StoreWorker {
 
     /// Makes the prepared folder `state` a plain one. If the copy fails, the service runs in its subvolume once more.
     /// The service must not run.
-    pub fn leave_image(&mut self, state: &str) -> Result<(), FolderError> {
-        let link = self.service.join(state);
+    pub(crate) fn leave(&mut self, state: &str) -> Result<(), FolderError> {
+        let link = self.site.service.join(state);
         if is_own_link(&link) {
-            self.previous = None;
-            match exchange_for_copy(&self.service, &link) {
-                Ok(()) => tracing::info!(instance = %self.instance, "its data has left btrfs"),
+            match exchange_for_copy(&self.site.service, &link) {
+                Ok(()) => tracing::info!(instance = %self.site.instance, "its data has left btrfs"),
                 Err(error) => tracing::warn!(
-                    instance = %self.instance, %error, "its data stays in btrfs until its next start"
+                    instance = %self.site.instance, %error, "its data stays in btrfs until its next start"
                 ),
             }
             // If a power cut brought the link back, the next writes of the service would be lost.
             open_parent(&link).and_then(|(parent, _)| parent.sync()).map_err(failed(&link))?;
-            remember_disk(&self.service, state)?;
+            remember_disk(&self.site.service, state)?;
         }
         self.clean_image();
         Ok(())
@@ -117,12 +114,15 @@ impl StoreWorker {
     pub(crate) fn replace_link(
         &mut self,
         link: &Path,
-        write: impl FnOnce(&mut Self, &Path) -> Result<(), FolderError>,
+        write: impl FnOnce(&Path) -> Result<(), FolderError>,
     ) -> Result<(), FolderError> {
-        let plain = make_temporary(&self.service).map_err(failed(&self.service))?.join(LIVE);
-        let replaced = write(self, &plain).and_then(|()| {
+        let plain =
+            make_temporary(&self.site.service).map_err(failed(&self.site.service))?.join(LIVE);
+        let replaced = write(&plain).and_then(|()| {
             // Otherwise the plain folder would be mistaken for a folder on the wrong disk.
-            forget_disk(&self.service).and_then(|()| place::put(&plain, link)).map_err(failed(link))
+            forget_disk(&self.site.service)
+                .and_then(|()| place::put(&plain, link))
+                .map_err(failed(link))
         });
         self.clean_image();
         replaced.map(drop)
@@ -130,12 +130,12 @@ impl StoreWorker {
 
     /// Removes the snapshots, and the image unless it has data. A folder without a marker may still be needed.
     pub(crate) fn clean_image(&mut self) {
-        if open_image(&self.service).is_none() {
+        if open_image(&self.site.service).is_none() {
             return;
         }
         let is_replaced = self.is_state_in_image() == Some(false);
         if let Err(error) = self.remove_subvolumes(is_replaced) {
-            tracing::warn!(instance = %self.instance, %error, "its btrfs subvolumes stay for now");
+            tracing::warn!(instance = %self.site.instance, %error, "its btrfs subvolumes stay for now");
         }
     }
 
@@ -143,10 +143,10 @@ impl StoreWorker {
     pub(crate) fn retire_image(&mut self) {
         self.empty_image();
         // A start that has failed may have removed the marker, and left the link.
-        let names = Folder::open(&self.service).and_then(|it| it.list()).into_iter().flatten();
-        let is_linked = names.flatten().any(|name| is_own_link(&self.service.join(name)));
+        let names = Folder::open(&self.site.service).and_then(|it| it.list()).into_iter().flatten();
+        let is_linked = names.flatten().any(|name| is_own_link(&self.site.service.join(name)));
         if let Err(error) = self.remove_subvolumes(self.is_image_unused() && !is_linked) {
-            tracing::warn!(instance = %self.instance, %error, "its btrfs subvolumes stay for now");
+            tracing::warn!(instance = %self.site.instance, %error, "its btrfs subvolumes stay for now");
         }
     }
 
@@ -155,7 +155,7 @@ impl StoreWorker {
         let is_unused = self.is_image_unused();
         match self.mount_image() {
             Err(_) if is_unused => {
-                Image::remove(&self.service.join(IMAGE), &self.service.join(FOLDER))
+                Image::remove(&self.site.service.join(IMAGE), &self.site.service.join(FOLDER))
             }
             _ => self.remove_subvolumes(is_unused),
         }
@@ -164,10 +164,10 @@ impl StoreWorker {
     /// Copies what is set aside in the image out of it.
     pub(crate) fn empty_image(&mut self) {
         let mounted = self.mount_image().ok();
-        let Some(image) = mounted.and_then(|()| open_image(&self.service)) else { return };
-        let aside = Aside::of(&self.service);
+        let Some(image) = mounted.and_then(|()| open_image(&self.site.service)) else { return };
+        let aside = Aside::of(&self.site.service);
         if let Err(error) = aside.adopt(&image, "").and_then(|()| aside.move_out_of(&image)) {
-            tracing::warn!(instance = %self.instance, %error, "data that is set aside stays in its image");
+            tracing::warn!(instance = %self.site.instance, %error, "data that is set aside stays in its image");
         }
     }
 
@@ -176,12 +176,13 @@ impl StoreWorker {
         if is_own_link(link) {
             self.unlink(link)?;
         }
-        let file = self.service.join(IMAGE);
-        Image::close(&file, &self.service.join(FOLDER))
+        let file = self.site.service.join(IMAGE);
+        Image::close(&file, &self.site.service.join(FOLDER))
             .map_err(io::Error::other)
             .and_then(|()| {
                 let why = Why::new("damaged", "a btrfs image that could not be mounted");
-                let (aside, service) = (Aside::of(&self.service), Folder::open(&self.service)?);
+                let (aside, service) =
+                    (Aside::of(&self.site.service), Folder::open(&self.site.service)?);
                 aside.take((&service, Path::new(IMAGE)), || service.try_clone(), why)
             })
             .map_err(failed(&file))
@@ -194,13 +195,13 @@ impl StoreWorker {
 
     fn unlink(&self, link: &Path) -> Result<(), FolderError> {
         // Otherwise a new, plain folder would be mistaken for a folder on the wrong disk.
-        forget_disk(&self.service).map_err(failed(&self.service))?;
+        forget_disk(&self.site.service).map_err(failed(&self.site.service))?;
         open_parent(link).and_then(|(parent, name)| parent.remove_file(name)).map_err(failed(link))
     }
 
     /// None: no service has begun here, or its state folder is gone.
     fn is_state_in_image(&self) -> Option<bool> {
-        let state = self.service.join(EpochMarker::read(&self.service).ok()??.state);
+        let state = self.site.service.join(EpochMarker::read(&self.site.service).ok()??.state);
         // The folder itself is not opened, because a file server may be mounted on it.
         let (parent, name) = open_parent(&state).ok()?;
         match parent.read_link(name).map_err(|error| error.kind()) {
@@ -212,31 +213,31 @@ impl StoreWorker {
     }
 
     fn is_image_unused(&self) -> bool {
-        EpochMarker::read(&self.service).is_ok() && self.is_state_in_image() != Some(true)
+        EpochMarker::read(&self.site.service).is_ok() && self.is_state_in_image() != Some(true)
     }
 
     /// The image stays while anything else is in it, such as a folder that is set aside.
     fn remove_subvolumes(&mut self, with_live: bool) -> Result<(), BtrfsError> {
-        if open_image(&self.service).is_none() {
+        if open_image(&self.site.service).is_none() {
             return Ok(());
         }
-        let folder = self.service.join(FOLDER);
+        let folder = self.site.service.join(FOLDER);
         let failed = |source| BtrfsError::Io { doing: "clean", path: folder.clone(), source };
         self.mount_image()?;
-        remove_temporary(&self.service).map_err(failed)?;
-        let open = || Folder::open(&self.service)?.folder(FOLDER);
+        remove_temporary(&self.site.service).map_err(failed)?;
+        let open = || Folder::open(&self.site.service)?.folder(FOLDER);
         let is_empty = || Ok(open()?.list()?.next().is_none());
         if !is_empty().map_err(failed)? {
             Snapshots::open_own(&folder)?.keep(&[])?;
         }
         if with_live && open().map_err(failed)?.has(LIVE) {
             // An earlier agent may have died before the folder that replaces `live` was durable.
-            subvolume::sync(&self.service)?;
+            subvolume::sync(&self.site.service)?;
             subvolume::delete(&open().map_err(failed)?.proc_path().join(LIVE))?;
         }
         if is_empty().map_err(failed)? {
             self.resizer = None;
-            Image::remove(&self.service.join(IMAGE), &folder)?;
+            Image::remove(&self.site.service.join(IMAGE), &folder)?;
         }
         Ok(())
     }
@@ -278,14 +279,4 @@ fn remove_temporary(service: &Path) -> io::Result<()> {
         .iter()
         .filter(|name| TEMPORARY.iter().any(|it| name.as_bytes().starts_with(it.as_bytes())))
         .try_for_each(|name| service.remove_tree(name))
-}
-
-/// The folder that holds `path`, and the name in it. The links in that path were checked.
-fn open_parent(path: &Path) -> io::Result<(Folder, &Path)> {
-    let name = Path::new(path.file_name().unwrap_or_default());
-    Ok((Folder::open(path.parent().unwrap_or(path))?, name))
-}
-
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
-    move |source| FolderError::Io { path: path.to_owned(), source }
 }

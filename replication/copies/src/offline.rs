@@ -2,6 +2,7 @@
 
 #![warn(clippy::disallowed_methods)]
 
+mod space;
 mod tail;
 
 use std::error::Error;
@@ -17,10 +18,11 @@ use hedgerow_replication::{CkptId, Store};
 use hedgerow_volume::parts::{Kept, Parts, Source, Whole};
 use hedgerow_volume::volume::Offline;
 
+pub use self::space::stored_bytes;
 use self::tail::{WithTail, scratch};
-use crate::in_place::{INDEX, home};
-pub use crate::in_place::{open_offline as open_volume, store_root as manifests_folder};
-use crate::store_worker::STATES;
+pub use crate::in_place::open::open_offline as open_volume;
+pub use crate::layout::store_root as manifests_folder;
+use crate::layout::{INDEX, STATES, home};
 
 /// Why states cannot be read.
 #[derive(Debug, thiserror::Error)]

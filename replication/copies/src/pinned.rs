@@ -1,6 +1,4 @@
-//! Offers a state to a reader, and pins it, so that its store keeps it meanwhile (rule `lent-states-stay`).
-
-use std::sync::{Arc, Weak};
+//! Gives a reader a state of either kind, part by part. Its store keeps it meanwhile.
 
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::chunk::ChunkSource as _;
@@ -10,17 +8,17 @@ use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest};
 use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_volume::parts::{Part, Parts, Slots};
+use hedgerow_volume::volume::Slot;
 
 use super::state::State;
-use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, ckpt};
-
-/// Keeps a state in its store until it is dropped.
-#[derive(Debug)]
-pub struct Pin(#[expect(dead_code, reason = "the store watches it")] Arc<()>);
-
-/// The states of one store that have a [`Pin`], or had one.
-#[derive(Debug, Default)]
-pub(crate) struct Pins(Vec<(CheckpointId, Weak<()>)>);
+use crate::error::StorageError;
+use crate::in_place::states::for_each_batch;
+use crate::kept::pins::Pin;
+use crate::layout::STATES;
+use crate::progress::Phase;
+use crate::queue::Queue;
+use crate::state::ckpt;
+use crate::storage::Storage;
 
 /// A pinned state that can be read.
 #[derive(Debug)]
@@ -48,45 +46,32 @@ pub enum NotOffered {
     TooLarge,
 }
 
-impl Pins {
-    pub(crate) fn add(&mut self, id: CheckpointId) -> Pin {
-        let pin = Arc::new(());
-        self.0.retain(|(_, pin)| pin.strong_count() > 0);
-        self.0.push((id, Arc::downgrade(&pin)));
-        Pin(pin)
-    }
-
-    pub(crate) fn states(&self) -> impl Iterator<Item = CheckpointId> {
-        self.0.iter().filter(|(_, pin)| pin.strong_count() > 0).map(|(id, _)| *id)
-    }
-}
-
-impl StoreWorker {
+impl Storage {
     /// Pins the wanted state, or by default the state with the highest id. None: the state is not here. `queue` is the
     /// queue of this store.
     pub fn pin_state(
         &mut self,
         wanted: Option<CheckpointId>,
         queue: Queue,
-    ) -> Result<Option<PinnedState>, StoreWorkerError> {
+    ) -> Result<Option<PinnedState>, StorageError> {
         let is_wanted = |id: &CheckpointId| wanted.is_none_or(|wanted| wanted == *id);
-        let undo = wanted.and_then(|id| self.catalog().find(id).copied());
+        let undo = wanted.and_then(|id| self.catalog.undo_list().find(id).copied());
         let stored = self.stored_states()?.into_iter().rfind(is_wanted);
         let Some(id) = stored.or(undo.map(|it| it.id)) else { return Ok(None) };
         let at = self.dates().into_iter().find(|(of, _)| *of == id).map(|(_, at)| at);
         let at = at.or(undo.map(|it| it.at));
-        let state = self.read(id, |worker| worker.state(id))?;
-        Ok(Some(PinnedState { state, at, queue, _pin: self.pins.add(id) }))
+        let state = self.read(id, |storage| storage.state(id))?;
+        Ok(Some(PinnedState { state, at, queue, _pin: self.catalog.pins.add(id) }))
     }
 
     /// Reads a part of a state. If that is damaged, the store forgets the state (rule `rot-is-told`).
     fn read<T>(
         &mut self,
         id: CheckpointId,
-        read: impl FnOnce(&mut Self) -> Result<T, StoreWorkerError>,
-    ) -> Result<T, StoreWorkerError> {
+        read: impl FnOnce(&mut Self) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         let read = read(self);
-        if read.as_ref().is_err_and(StoreWorkerError::is_loss) {
+        if read.as_ref().is_err_and(StorageError::is_loss) {
             self.discard_damaged(id)?;
         }
         read
@@ -99,13 +84,13 @@ impl PinnedState {
         &self,
         volume: Option<String>,
         in_parts: bool,
-    ) -> Result<Result<Offer, NotOffered>, StoreWorkerError> {
+    ) -> Result<Result<Offer, NotOffered>, StorageError> {
         let state = self.state.clone();
         self.list(move || first_part(&state, volume.as_deref(), in_parts)).await
     }
 
     /// The part after `last`. None: a manifest has the whole state.
-    pub async fn next_part(&self, last: Offer) -> Result<Option<Offer>, StoreWorkerError> {
+    pub async fn next_part(&self, last: Offer) -> Result<Option<Offer>, StorageError> {
         let Offer { part, slots, rest } = last;
         // Only one part is in memory at a time.
         drop((part, slots));
@@ -118,15 +103,15 @@ impl PinnedState {
         offer: &Offer,
         ids: Vec<ChunkId>,
         encode: fn(&[Vec<u8>]) -> Result<Vec<u8>, StoreError>,
-    ) -> Result<Vec<u8>, StoreWorkerError> {
+    ) -> Result<Vec<u8>, StorageError> {
         let state = self.state.clone();
         let slots: Vec<_> = ids.iter().filter_map(|id| offer.slots.get(id).copied()).collect();
 
-        let read = move |worker: &mut StoreWorker| {
+        let read = move |storage: &mut Storage| {
             let chunks = match state {
-                State::InPlace { root, .. } => worker.read_to_send(&root, &slots)?,
+                State::InPlace { root, .. } => storage.in_place().read_to_send(&root, &slots)?,
                 State::Listed(_) => {
-                    let store = worker.store()?.chunks(STATES);
+                    let store = storage.manifests.store()?.chunks(STATES);
                     ids.iter().map(|id| store.read_chunk(id)).collect::<Result<_, _>>()?
                 }
             };
@@ -139,7 +124,7 @@ impl PinnedState {
     async fn list<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> hedgerow_volume::Result<T> + Send + 'static,
-    ) -> Result<T, StoreWorkerError> {
+    ) -> Result<T, StorageError> {
         match spawn_blocking(work).await.map_err(|_| self.queue.stuck())? {
             Ok(listed) => Ok(listed),
             Err(error) => self.read(|_| Err(error.into())).await,
@@ -149,10 +134,10 @@ impl PinnedState {
     /// Reads, as one job of the store.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&mut StoreWorker) -> Result<T, StoreWorkerError> + Send + 'static,
-    ) -> Result<T, StoreWorkerError> {
+        read: impl FnOnce(&mut Storage) -> Result<T, StorageError> + Send + 'static,
+    ) -> Result<T, StorageError> {
         let id = self.state.id();
-        self.queue.run(move |worker| worker.read(id, read)).await?
+        self.queue.run(move |worker| worker.storage.read(id, read)).await?
     }
 }
 
@@ -182,16 +167,6 @@ fn next_part(mut parts: Parts) -> hedgerow_volume::Result<Offer> {
     Ok(Offer { part, slots, rest: Some(parts) })
 }
 
-impl State {
-    /// The state as one manifest, which is equal on all boards, and where a volume has its chunks. None: it is too large.
-    pub fn to_manifest(&self) -> Result<Option<(SealedManifest, Slots)>, StoreWorkerError> {
-        match self {
-            Self::Listed(manifest) => Ok(Some((manifest.clone(), Slots::new()))),
-            Self::InPlace { id, root } => Ok(Parts::new(root, ckpt(*id), b"")?.into_manifest()?),
-        }
-    }
-}
-
 /// One folder of a state as a state of its own. None: there is no such folder.
 fn volume_of(state: &SealedManifest, volume: &str) -> Option<SealedManifest> {
     let top = state.entry(&RelPath::new(volume).ok()?).filter(|it| it.kind == Kind::Folder)?;
@@ -211,4 +186,23 @@ fn volume_of(state: &SealedManifest, volume: &str) -> Option<SealedManifest> {
     let mut part = Manifest::clone(state);
     (part.root, part.entries) = (top.meta.clone(), entries.collect());
     part.seal().ok()
+}
+
+impl Queue {
+    /// Reads all of a state in place. Captures run between its jobs. False: there is no such state. Blocks.
+    pub fn read_given(&self, id: CheckpointId) -> Result<bool, StorageError> {
+        let (root, _pin, _meter) = self.wait(move |worker| {
+            (
+                worker.storage.in_place().kept_root(id),
+                worker.storage.catalog.pins.add(id),
+                worker.site.meter(Phase::Read),
+            )
+        })?;
+        let Some(root) = root? else { return Ok(false) };
+        let read = |slots: Vec<Slot>| {
+            let root = root.clone();
+            self.wait(move |worker| worker.storage.in_place().read_slots(&root, &slots).map(drop))?
+        };
+        for_each_batch(&root, read).map(|()| true)
+    }
 }

@@ -19,12 +19,15 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::guard::neighbours::Neighbours;
 use hedgerow_volume::state::{CHUNK, View as _};
 
-use super::{NextVersion, NotUndoable, RESERVE_BYTES, state_folder};
 use crate::aside::walk;
-use crate::capture::{page_bytes, wall_ns};
+use crate::disk::{Disk, lacking_bytes, lacks_space};
+use crate::error::NotUndoable;
 use crate::folder::{EpochMarker, links};
-use crate::space::Disk;
-use crate::store_worker::{Queue, STATES, StoreWorker, lacking_bytes, lacks_space};
+use crate::layout::STATES;
+use crate::queue::Queue;
+use crate::state::{page_bytes, wall_ns};
+use crate::worker::StoreWorker;
+use crate::worker::undo::{NextVersion, RESERVE_BYTES, state_folder};
 
 /// One byte of a manifest lists this much content.
 const CONTENT_PER_MANIFEST_BYTE: u64 = 512;
@@ -67,8 +70,8 @@ struct Saved {
 
 impl Saved {
     fn of(worker: &mut StoreWorker, next: NextVersion, is_tried: bool) -> Option<Self> {
-        let mark = EpochMarker::read(&worker.service).ok()??;
-        let (root, store) = (state_folder(worker).ok()?, worker.folder().to_owned());
+        let mark = EpochMarker::read(&worker.site.service).ok()??;
+        let (root, store) = (state_folder(worker).ok()?, worker.site.folder().to_owned());
         if !is_tried && !next.needs_undo_state(worker) {
             return None;
         }
@@ -87,19 +90,22 @@ fn prepare_in_place(
     if !next.has_log {
         return None;
     }
-    if !worker.is_live() && links::may_run(&worker.service) && !links::is_served(&worker.service) {
+    if !worker.site.is_live()
+        && links::may_run(&worker.site.service)
+        && !links::is_served(&worker.site.service)
+    {
         // The volume gets the folder at the next start. The capture before a trial comes earlier.
-        let suits = !is_tried && next.allows_in_place && worker.suits_at_rest(state);
+        let suits = !is_tried && next.allows_in_place && worker.site.suits_at_rest(state);
         return suits.then(|| Size::of(root).bytes);
     }
-    if !worker.choose_for_update(state, next.allows_in_place).ok()? {
+    if !worker.storage.choose_for_update(state, next.allows_in_place).ok()? {
         return None;
     }
-    if let Err(error) = worker.catch_up() {
-        tracing::debug!(instance = %worker.instance, %error, "its files are read when it has stopped");
+    if let Err(error) = worker.storage.in_place().catch_up() {
+        tracing::debug!(instance = %worker.site.instance, %error, "its files are read when it has stopped");
         return Some(Size::of(root).bytes);
     }
-    let all = worker.volume().ok()?.head().totals().ok()?;
+    let all = worker.storage.volume().ok()?.head().totals().ok()?;
     Some(all.bytes.min(all.chunks * CHUNK))
 }
 
@@ -265,7 +271,7 @@ fn list(root: &Path) -> Result<SealedManifest, CaptureError> {
 fn new_bytes(store: &Queue, state: &SealedManifest) -> Option<u64> {
     let chunks: BTreeSet<_> = state.chunks().collect();
     let count = move |worker: &mut StoreWorker| {
-        let draft = worker.store().ok()?.begin(STATES).ok()?;
+        let draft = worker.storage.manifests.store().ok()?.begin(STATES).ok()?;
         let lacking = chunks.iter().filter(|(id, _)| !draft.holds(id));
         Some(lacking.map(|(_, length)| u64::from(*length)).sum::<u64>())
     };

@@ -19,12 +19,12 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::parts::{self, Part, Source};
 
 use super::aside::walk;
-use super::capture::{page_bytes, wall_ns};
 use super::uploads::require_space;
+use crate::state::{page_bytes, wall_ns};
 
 /// What a folder holds. All methods block.
 #[derive(Debug)]
-pub struct LocalCopy {
+pub(crate) struct LocalCopy {
     folder: PathBuf,
     state: Option<SealedManifest>,
     /// For each chunk, the index of its file among the entries, and its position in the file.

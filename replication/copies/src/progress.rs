@@ -14,8 +14,6 @@ use hedgerow_sys::tasks::WORK_MAX;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::store_worker::StoreWorker;
-
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The meters of all nodes in this process, oldest first.
@@ -84,14 +82,6 @@ pub async fn unless_stalled<T>(
             let message = "the disk does not answer".to_owned();
             return Err(ReplyError { code: "failed".to_owned(), message });
         }
-    }
-}
-
-impl StoreWorker {
-    /// Measures the present job.
-    #[must_use]
-    pub fn meter(&self, phase: Phase) -> Arc<Meter> {
-        Meter::start(&self.service, phase)
     }
 }
 

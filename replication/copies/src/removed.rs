@@ -17,34 +17,21 @@ use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::layout::{COPIES, SERVICES};
 use serde::{Deserialize, Serialize};
 
-use super::aside::{self, Entry, LOST_AND_FOUND, Why};
-use super::folder::EpochMarker;
-use super::in_place::{board_suits, store_root};
-use super::last_images::{self, Digests};
-use super::log::LogFolder;
+use super::aside::{self, Entry};
 use super::previous::LocalCopy;
 use super::progress::{Meter, Phase};
-use super::store_worker::{STATES, ckpt, to_checkpoint_id};
 use super::uploads::{Opened, Uploads, with_upload_id};
+use crate::aside::{Origin, REMOVED_REASON, STORE_REASON};
+use crate::disk::LOST_AND_FOUND;
+use crate::folder::last_images::{self, Digests};
+use crate::layout::{LogFolder, STATES, store_root};
+use crate::site::suitable::board_suits;
+use crate::state::{ckpt, to_checkpoint_id};
 
-/// The reason in the note of such data.
-const REASON: &str = "removed";
-/// The reason in the note of a store. That note has an origin if the newest state could not be unpacked.
-pub(crate) const STORE_REASON: &str = "states";
 /// The maximum number of entries in a list. The oldest ones are left out.
 const LISTED_MAX: usize = 256;
 /// The maximum number of volumes that are named for one entry.
 const VOLUMES_MAX: usize = 64;
-
-/// Which data of its service an entry has. Epochs also rise from one service of a name to the next, so no clock is needed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Origin {
-    pub epoch: u64,
-    /// The number of the state, if the data is a copy. None: it is the folder in which the service ran.
-    pub copy: Option<u64>,
-    /// Whether the board has lost power since the service ran in that folder.
-    pub lost_power: bool,
-}
 
 /// The data of one instance of a removed service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -59,34 +46,6 @@ pub struct Removed {
     pub volumes: BTreeSet<String>,
     /// The images that have last run on it, if that is known.
     pub images: Digests,
-}
-
-impl Why {
-    /// For the folder in which a removed service ran.
-    pub(crate) fn removed_folder(mark: &EpochMarker, about: impl Into<String>) -> Self {
-        let origin = Origin { epoch: mark.epoch.0, copy: None, lost_power: mark.lost_power() };
-        Self { origin: Some(origin), ..Self::new(REASON, about) }
-    }
-}
-
-impl Origin {
-    pub(crate) fn of_copy(id: CheckpointId) -> Self {
-        Self { epoch: id.epoch.0, copy: Some(id.seq), lost_power: false }
-    }
-
-    /// Releases up to 0.3.1 have the origin only in the sentence of a note.
-    fn of_old_note(about: &str) -> Option<Self> {
-        if let Some((_, state)) = about.split_once(", state ") {
-            let (epoch, seq) = state.split_once('.')?;
-            let (epoch, copy) = (epoch.parse().ok()?, Some(seq.parse().ok()?));
-            return Some(Self { epoch, copy, lost_power: false });
-        }
-        let epoch = match about.split_once(", of epoch ") {
-            Some((_, rest)) => rest.split(' ').next()?.parse().ok()?,
-            None => (about == "the files of a removed service").then_some(0)?,
-        };
-        Some(Self { epoch, ..Self::default() })
-    }
 }
 
 /// The data of all instances of a service, oldest first. Blocks.
@@ -196,7 +155,8 @@ fn origin_of(entry: &Entry) -> Option<Origin> {
     if entry.note.why.reason == STORE_REASON {
         return entry.note.why.origin;
     }
-    let why = Some(&entry.note.why).filter(|why| why.reason == REASON && !entry.is_in_use())?;
+    let why =
+        Some(&entry.note.why).filter(|why| why.reason == REMOVED_REASON && !entry.is_in_use())?;
     why.origin.or_else(|| Origin::of_old_note(&why.about))
 }
 

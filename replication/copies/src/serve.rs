@@ -6,7 +6,7 @@
 
 mod frames;
 mod in_place;
-mod segments;
+pub(crate) mod legacy;
 mod source;
 
 use std::collections::BTreeMap;
@@ -35,7 +35,11 @@ use super::messages::{
     Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, VERSION, VERSION_OF_DELTAS,
     VERSION_OF_SEGMENTS, Want, WireError, halves,
 };
-use super::store_worker::{Queue, STATES, StoreWorker, StoreWorkerError, StoreWorkers, ckpt};
+use crate::error::StorageError;
+use crate::layout::STATES;
+use crate::queue::{Queue, StoreWorkers};
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
 
 /// Transfers that are packed or sent at the same time; others wait.
 pub(crate) const SERVED_MAX: usize = 8;
@@ -50,7 +54,7 @@ const PIECE_BYTES: usize = 16 << 10;
 
 /// Why a request is refused. The peer gets the text.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+pub enum Refusal {
     #[error("this board speaks version {VERSION} of the bulk protocol")]
     Version,
     #[error("this board gives no states of that instance to you now")]
@@ -66,10 +70,10 @@ enum Refusal {
 /// Why a state cannot be sent.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub(crate) enum PackError {
+pub enum PackError {
     /// The store cannot be used, or does not have the state.
     #[error(transparent)]
-    StoreWorker(#[from] StoreWorkerError),
+    Storage(#[from] StorageError),
     /// The state cannot be packed.
     #[error(transparent)]
     Transfer(#[from] TransferError),
@@ -90,7 +94,7 @@ impl PackError {
     /// Whether the state is missing or damaged.
     fn is_loss(&self) -> bool {
         match self {
-            Self::StoreWorker(error) => error.is_loss(),
+            Self::Storage(error) => error.is_loss(),
             Self::Transfer(TransferError::Store(error)) => error.is_loss(),
             Self::Delta(DeltaError::Store(error)) => error.is_loss(),
             Self::Transfer(_) | Self::Delta(_) | Self::Compress(_) | Self::NeedsInPlace => false,
@@ -141,7 +145,7 @@ impl Server {
         if to.is_empty()
             && let Some(queue) = self.store_workers.known(&instance)
         {
-            queue.put(|worker| worker.index = Index::default());
+            queue.put(|worker| worker.storage.manifests.index = Index::default());
         }
         let mut served = self.served.lock().unwrap_or_else(PoisonError::into_inner);
         match to.is_empty() {
@@ -272,7 +276,13 @@ impl Sending<'_> {
         pace.begin();
         let began = clock::now_ns();
         let id = self.want.id;
-        let pin = self.pack(move |worker| Ok(worker.kept_root(id)?.map(|_| worker.pins.add(id))));
+        let pin = self.pack(move |worker| {
+            Ok(worker
+                .storage
+                .in_place()
+                .kept_root(id)?
+                .map(|_| worker.storage.catalog.pins.add(id)))
+        });
         let pin = while_waiting(outgoing, pin).await?;
         match (self.want.version, &pin) {
             (_, Err(why)) => return refuse(outgoing, why).await,
@@ -300,7 +310,7 @@ impl Sending<'_> {
         let packed = self.queue.run(move |worker| {
             let packed = work(worker);
             if packed.as_ref().is_err_and(PackError::is_loss) {
-                worker.discard_damaged(id)?;
+                worker.storage.discard_damaged(id)?;
             }
             packed
         });
@@ -312,7 +322,7 @@ impl Sending<'_> {
 pub(crate) fn states_of(
     store: &Store,
     want: &Want,
-) -> Result<(SealedManifest, Option<SealedManifest>), StoreWorkerError> {
+) -> Result<(SealedManifest, Option<SealedManifest>), StorageError> {
     let theirs = |hash: &ManifestHash| want.held.iter().any(|held| held.hash == hash.0);
     Ok(store.state_and_ancestor(STATES, ckpt(want.id), theirs)?)
 }

@@ -28,9 +28,13 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_replication::capture::OpenFiles;
 use hedgerow_testkit::{TempDir, random_bytes, skip};
 
-use super::capture::{CaptureFailure, Freezer, Frozen, capture_as};
-use super::folder::{self, Begun};
-use super::store_worker::{Queue, StoreWorker, StoreWorkers};
+use crate::error::{CaptureFailure, FreezeError};
+use crate::folder;
+use crate::queue::{Queue, StoreWorkers};
+use crate::scans::{Freezer, Frozen};
+use crate::storage::capture::capture_as;
+use crate::worker::StoreWorker;
+use crate::worker::start::{self, Begun};
 
 /// The first start of a service.
 const FRESH: Begin = Begin::Empty { anew: true };
@@ -93,7 +97,7 @@ impl Freezer for NothingRuns {
         false
     }
 
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, super::capture::FreezeError> {
+    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError> {
         Ok(None)
     }
 }
@@ -106,10 +110,10 @@ async fn on<T: Send + 'static>(
     queue.run(work).await.unwrap()
 }
 
-async fn begin(queue: &Queue, service: &Path, epoch: u64, how: Begin) -> Begun {
+pub(crate) async fn begin(queue: &Queue, service: &Path, epoch: u64, how: Begin) -> Begun {
     let service = service.to_owned();
     fs::create_dir_all(&service).unwrap();
-    on(queue, move |worker| folder::begin(worker, &service, "state", Epoch(epoch), how))
+    on(queue, move |worker| start::begin(worker, &service, "state", Epoch(epoch), how))
         .await
         .unwrap()
 }
@@ -120,11 +124,14 @@ async fn captured(
     id: CheckpointId,
 ) -> Result<Capture, CaptureFailure> {
     let service = service.to_owned();
-    on(queue, move |worker| capture_as(worker, &service, (id, None), false, &NothingRuns)).await
+    on(queue, move |worker| {
+        capture_as(&mut worker.storage, &service, (id, None), false, &NothingRuns)
+    })
+    .await
 }
 
 async fn stored_states(queue: &Queue) -> Vec<CheckpointId> {
-    on(queue, |worker| worker.stored_states().unwrap()).await
+    on(queue, |worker| worker.storage.stored_states().unwrap()).await
 }
 
 /// A board without a network.

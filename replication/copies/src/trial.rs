@@ -9,9 +9,9 @@ use std::path::Path;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_volume::guard;
 
-use super::folder::FolderError;
-use super::folder::preserve::Superseded;
-use super::store_worker::StoreWorker;
+use crate::error::FolderError;
+use crate::site::Site;
+use crate::superseded::Superseded;
 
 /// Records whether the version that is about to start in the prepared folder is on trial.
 pub(crate) fn before_start(
@@ -28,8 +28,8 @@ pub(crate) fn before_start(
 }
 
 /// Tells the guard whether the kept states are the way back from a trial, and so must not give way.
-pub(crate) fn tell_guard(worker: &StoreWorker, is_trial: bool) -> Result<(), FolderError> {
-    let path = worker.log_folder().guard();
+pub(crate) fn tell_guard(site: &Site, is_trial: bool) -> Result<(), FolderError> {
+    let path = site.log_folder().guard();
     let told = if is_trial { guard::trial::begin(&path) } else { guard::trial::end(&path) };
     told.map_err(|source| FolderError::Io { path, source })
 }
@@ -40,11 +40,11 @@ pub(crate) fn is_unpassed(service: &Path, epoch: Epoch) -> bool {
 }
 
 /// The node counts all writes of `epoch` as data of the service.
-pub fn accept(worker: &StoreWorker, epoch: Epoch) {
-    if is_unpassed(&worker.service, epoch) {
-        if let Err(error) = tell_guard(worker, false) {
-            tracing::error!(instance = %worker.instance, %error, "its older states keep their space until its next start");
+pub fn accept(site: &Site, epoch: Epoch) {
+    if is_unpassed(&site.service, epoch) {
+        if let Err(error) = tell_guard(site, false) {
+            tracing::error!(instance = %site.instance, %error, "its older states keep their space until its next start");
         }
-        Superseded::Unpassed.withdraw(&worker.service);
+        Superseded::Unpassed.withdraw(&site.service);
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::chunk::ChunkSink as _;
+use hedgerow_replication::chunk::{ChunkSink as _, ChunkSource};
 use hedgerow_replication::manifest::{Manifest, ManifestError};
 use hedgerow_replication::store::StoreError;
 use hedgerow_replication::vfs::OsVfs;
@@ -25,11 +25,11 @@ use hedgerow_sys::files::sync_folder;
 use rustix::fs::{FlockOperation, flock, statvfs};
 
 use super::aside::walk;
-use super::progress::Phase;
-use super::space::Space;
-use super::store_worker::{
-    STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id,
-};
+use crate::disk::{Space, lacks_space};
+use crate::error::StorageError;
+use crate::kept::undo_list::UndoList;
+use crate::layout::{STATES, store_root};
+use crate::state::{ckpt, to_checkpoint_id};
 
 /// The folder in the data folder. Its name hides it from services.
 const FOLDER: &str = ".hedgerow-uploads";
@@ -61,7 +61,7 @@ pub enum UploadError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    StoreWorker(#[from] StoreWorkerError),
+    Storage(#[from] StorageError),
     #[error(transparent)]
     Volume(#[from] hedgerow_volume::Error),
 }
@@ -81,8 +81,14 @@ struct InProgress(#[expect(dead_code, reason = "it holds the lock")] fs::File);
 /// A complete upload.
 #[derive(Debug)]
 pub struct Opened {
-    pub store: Store,
+    pub(crate) store: Store,
     pub manifest: SealedManifest,
+}
+
+impl Opened {
+    pub fn chunks(&self) -> impl ChunkSource {
+        self.store.chunks(STATES)
+    }
 }
 
 /// An upload on the disk.
@@ -262,30 +268,6 @@ impl Drop for NewUpload {
     }
 }
 
-impl StoreWorker {
-    /// Those of these chunks that the store lacks. Fails if they do not fit on the disk.
-    pub fn lacking(
-        &mut self,
-        mut chunks: Vec<(ChunkId, u32)>,
-    ) -> Result<Vec<(ChunkId, u32)>, UploadError> {
-        let draft = self.store()?.begin(STATES)?;
-        chunks.retain(|(id, _)| !draft.holds(id));
-        drop(draft);
-        require_space(self.folder(), chunks.iter().map(|(_, length)| u64::from(*length)).sum())?;
-        Ok(chunks)
-    }
-
-    /// Stores an uploaded state. It must stay pinned until the node knows it.
-    pub fn store_upload(
-        &mut self,
-        state: &SealedManifest,
-        chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
-    ) -> Result<(), UploadError> {
-        let _meter = self.meter(Phase::Store);
-        Ok(put(self.store()?, state, chunks)?)
-    }
-}
-
 fn folder_name(instance: &str, id: CheckpointId) -> String {
     format!("{instance}~{}", id.seq)
 }
@@ -296,7 +278,7 @@ pub(crate) fn require_space(folder: &Path, bytes: u64) -> Result<(), UploadError
     (free >= bytes).then_some(()).ok_or(UploadError::NoSpace { needed_mb, free_mb })
 }
 
-fn put(
+pub(crate) fn put(
     store: &mut Store,
     state: &SealedManifest,
     mut chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
@@ -304,6 +286,20 @@ fn put(
     let mut draft = store.begin(STATES)?;
     chunks.try_for_each(|(id, bytes)| draft.put(id, &bytes))?;
     draft.commit(state).map(drop)
+}
+
+/// Opens an undo state without the store's thread, which may be waiting for these very chunks. None: the store in this
+/// folder has no such undo state, or has it in place. Blocks.
+pub fn open_undo_state(store: &Path, id: CheckpointId) -> Result<Option<Opened>, StoreError> {
+    if UndoList::read(store).find(id).is_none() {
+        return Ok(None);
+    }
+    let root = store_root(store);
+    let (has_roots, store) = (root != store, Store::open_to_read(&root)?);
+    if has_roots && store.states(STATES).iter().all(|it| it.ckpt != ckpt(id)) {
+        return Ok(None);
+    }
+    Ok(Some(Opened { manifest: store.manifest(STATES, ckpt(id))?, store }))
 }
 
 #[cfg(test)]

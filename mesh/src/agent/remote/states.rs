@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use hedgerow_copies::store_worker::STATES;
-use hedgerow_copies::uploads::{self, Uploads};
+use hedgerow_copies::uploads::Uploads;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::trust::remote::ServiceTask;
 use hedgerow_replication::ChunkId;
@@ -106,14 +105,12 @@ pub(super) async fn get_upload(task: &ServiceTask, client: &Client, pipe: Pipe<'
         // The other board of the instance repairs its copy of this state.
         return get(task, client, pipe).await;
     }
-    let uploads::Opened { store, manifest } =
-        opened.ok_or_else(|| error(NO_STATE, "this board has no such upload"))?;
+    let opened = Arc::new(opened.ok_or_else(|| error(NO_STATE, "this board has no such upload"))?);
     pipe.send_json(&Head::default()).await?;
-    let store = Arc::new(store);
     let read = |ids: Vec<ChunkId>| {
-        let store = store.clone();
-        async move { blocking(move || pack(&store.chunks(STATES), &ids)).await?.map_err(failed) }
+        let opened = opened.clone();
+        async move { blocking(move || pack(&opened.chunks(), &ids)).await?.map_err(failed) }
     };
-    offer(pipe, &manifest, read).await?;
+    offer(pipe, &opened.manifest, read).await?;
     Ok(0)
 }

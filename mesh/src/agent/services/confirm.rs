@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use hedgerow_copies::capture::open_present;
 use hedgerow_copies::progress::unless_stalled;
-use hedgerow_copies::store_worker::{Queue, ckpt};
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::state::ckpt;
+use hedgerow_copies::storage::capture::open_present;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::node::confirmation::{CopyTarget, LocalData};
@@ -145,7 +146,7 @@ impl Subject<'_> {
         }
         if self.data().await?.is_stopped {
             let secured =
-                self.queue().await?.run(move |worker| worker.before_edits(captures)).await;
+                self.queue().await?.run(move |worker| worker.storage.before_edits(captures)).await;
             if let Err(error) = secured.map_err(failed)? {
                 tracing::warn!(instance = %self.instance, %error, "an edit of its files may cost its older states");
             }
@@ -166,7 +167,8 @@ impl Subject<'_> {
         }
         self.client.adopt_stopped(&self.instance).await.map_err(failed)?;
         let (queue, epoch) = (self.queue().await?, self.epoch);
-        let opened = queue.run(move |worker| open_present(worker, epoch)).await.map_err(failed)?;
+        let opened =
+            queue.run(move |worker| open_present(&worker.storage, epoch)).await.map_err(failed)?;
         Ok(opened.map_err(|why| why.to_string()))
     }
 

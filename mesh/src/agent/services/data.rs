@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use hedgerow_copies::aside::{self, Entry};
 use hedgerow_copies::folder::EpochMarker;
-use hedgerow_copies::legacy;
-use hedgerow_copies::store_worker::StoreWorker;
+use hedgerow_copies::folder::legacy::is_in_image;
+use hedgerow_copies::worker::StoreWorker;
+use hedgerow_copies::{kept, legacy};
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::InstanceView;
@@ -102,12 +103,8 @@ impl Client {
         let mut all = on_thread(move || {
             let entries = aside::entries(&home);
             let mounts = sweep.iter().flat_map(|sweep| mounts(sweep, &entries));
-            entries
-                .iter()
-                .filter(|it| !it.is_in_use())
-                .map(|it| Leftover::of(it, it.bytes()))
-                .chain(mounts)
-                .collect::<Vec<_>>()
+            let files = kept::files_in(&home).into_iter();
+            files.map(|kept| Leftover::of(&kept.data, kept.bytes)).chain(mounts).collect::<Vec<_>>()
         })
         .await?;
         let bytes = self.unused_images(false).await?.unwrap_or(0);
@@ -191,7 +188,7 @@ fn mounts(sweep: &Sweep, entries: &[Entry]) -> Vec<Leftover> {
 
 /// Whether one of these entries is in the image of a service.
 fn image_has_data(entries: &[Entry], service: &str) -> bool {
-    entries.iter().any(|it| it.note.service == service && legacy::is_in_image(&it.path()))
+    entries.iter().any(|it| it.note.service == service && is_in_image(&it.path()))
 }
 
 /// The removed services whose folders have no state.
@@ -211,8 +208,8 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
         done.map_or_else(|error| Some(error.to_string()), |it| it.err().map(|it| it.to_string()))
     };
     for entry in &chosen {
-        let fault = legacy::is_in_image(&entry.path())
-            .then(|| on_store(&entry.note.service, StoreWorker::mount_image));
+        let fault = is_in_image(&entry.path())
+            .then(|| on_store(&entry.note.service, |worker| worker.images.mount_image()));
         let fault = fault.flatten().or_else(|| {
             let (error, path) = (entry.remove().err()?, entry.path());
             Some(format!("{}: {error}; if it is on another disk, mount that", path.display()))
@@ -228,7 +225,9 @@ fn remove(home: &Path, sweep: Option<&Sweep>, ids: &[String]) -> NotPruned {
                 failed.insert(id, "it holds data that is set aside: prune that first".to_owned());
             }
         } else if ids.contains(&id) || image_has_data(&chosen, &name) {
-            failed.extend(on_store(&name, StoreWorker::remove_image).map(|why| (id, why)));
+            failed.extend(
+                on_store(&name, |worker| worker.images.remove_image()).map(|why| (id, why)),
+            );
         }
     }
     failed

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use hedgerow_copies::compression::DeltaView;
-use hedgerow_copies::{in_place, limit, scrub};
+use hedgerow_copies::damage;
+use hedgerow_copies::kept::losses;
+use hedgerow_copies::state::limit;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, InstanceView, NodeView, Reply, StatusView};
 use hedgerow_core::interface::reason::{BoardReason, Reason};
@@ -280,7 +282,7 @@ impl Client {
         let large = runs_here.then(|| limit::warning(&home?.store_of(name))).flatten();
         all.extend(large.map(problem("state-large")));
         all.extend(home.and_then(|it| dropped_states(&it.store_of(name))));
-        let note = home.map(|it| scrub::Note::read(&it.store_of(name))).unwrap_or_default();
+        let note = home.map(|it| damage::Note::read(&it.store_of(name))).unwrap_or_default();
         all.extend(note.warning(self.terms.hedgerow, name).map(problem("data-damaged")));
         all.extend(
             home.and_then(|it| it.emptied_state(name, runs_here)).map(problem("state-emptied")),
@@ -329,7 +331,7 @@ fn undone_takeovers(node: &Node) -> BTreeMap<String, Remark> {
 }
 
 fn dropped_states(store: &Path) -> Option<Remark> {
-    let (text, is_problem) = in_place::recent_losses(store)?;
+    let (text, is_problem) = losses::recent_losses(store)?;
     Some(Remark { is_problem, ..Remark::problem("states-dropped", text) })
 }
 

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hedgerow_copies::folder::{adopt_after_reboot, links};
-use hedgerow_copies::legacy::is_in_image;
+use hedgerow_copies::folder::legacy::is_in_image;
+use hedgerow_copies::folder::links;
+use hedgerow_copies::worker::start::adopt_after_reboot;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;

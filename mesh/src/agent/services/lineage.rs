@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use hedgerow_copies::Copies;
-use hedgerow_copies::store_worker::{StoreWorker, StoreWorkers};
+use hedgerow_copies::queue::StoreWorkers;
 use hedgerow_core::base::codec::DECODE_BYTES_MAX;
 use hedgerow_core::interface::io::Input;
 use hedgerow_core::interface::lineage::{LineageReport, Preserve};
@@ -106,7 +106,8 @@ impl LineageDriver {
 pub(super) fn first_inputs(home: &Path, stores: &StoreWorkers) -> Vec<Input> {
     let notes = read_notes(&home.join(LINEAGE)).into_iter().map(LineageReport::Notes);
     let queues = stores.queues().into_iter();
-    let ends = queues.flat_map(|queue| queue.wait(StoreWorker::log_ends).unwrap_or_default());
+    let ends =
+        queues.flat_map(|queue| queue.wait(hedgerow_copies::log::log_ends).unwrap_or_default());
     notes.chain(ends).map(Input::Lineage).collect()
 }
 

@@ -1,13 +1,17 @@
-//! Runs [scrubs](hedgerow_copies::scrub), monthly and by command, and fetches damaged chunks from the other board.
+//! Runs [scrubs](hedgerow_copies::storage::scrub), monthly and by command, and fetches damaged chunks from the other board.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hedgerow_copies::in_place::{reclaim_space_for_plain_services, wanted_after_takeover};
+use hedgerow_copies::damage::{
+    DamageLog, Message, Note, Position, Scrubbed, Step, WantedChunks, in_head,
+};
+use hedgerow_copies::error::StorageError;
 use hedgerow_copies::log::Repair;
-use hedgerow_copies::scrub::{Message, Note, Position, Scrubbed, Step, WantedChunks, in_head};
-use hedgerow_copies::store_worker::{StoreWorker, StoreWorkerError};
+use hedgerow_copies::storage::give_way::reclaim_space_for_plain_services;
+use hedgerow_copies::storage::scrub::wanted_after_takeover;
+use hedgerow_copies::worker::StoreWorker;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::Row;
@@ -71,7 +75,9 @@ impl Pass {
     /// Verifies and repairs one slice. False: the pass has ended.
     async fn advance(&mut self, client: &Client) -> Result<bool> {
         let Some(at) = self.at.clone() else {
-            let end = |it: &mut StoreWorker| it.change_scrub_note(|note| note.end_pass(unix_now()));
+            let end = |it: &mut StoreWorker| {
+                DamageLog(&it.site).change_scrub_note(|note| note.end_pass(unix_now()))
+            };
             return client.scrub_job(&self.instance, end).await.map(|()| false);
         };
         // Damage that was found is handled even if the command is interrupted.
@@ -101,10 +107,13 @@ impl Client {
                 let data_folder = PathBuf::from(&*self.home);
                 self.read_disk(move |_| reclaim_space_for_plain_services(&data_folder)).await;
                 for instance in self.scrubbed_instances().await {
-                    if let Err(error) = self.scrub_job(&instance, StoreWorker::check_guard).await {
+                    if let Err(error) =
+                        self.scrub_job(&instance, |worker| worker.storage.check_guard()).await
+                    {
                         tracing::warn!(%instance, error.message, "some of its listed states may be lost");
                     }
-                    if let Err(error) = self.scrub_job(&instance, StoreWorker::check_history).await
+                    if let Err(error) =
+                        self.scrub_job(&instance, |worker| worker.storage.check_history()).await
                     {
                         tracing::warn!(%instance, error.message, "the space of its older states is unknown");
                     }
@@ -140,7 +149,7 @@ impl Client {
         }
         let mut copies = Batch::new();
         self.fetch_slots(instance, wanted, &mut copies).await?;
-        self.scrub_job(instance, move |worker| worker.repair_taints(&copies)).await
+        self.scrub_job(instance, move |worker| worker.storage.repair_taints(&copies)).await
     }
 
     /// Repairs the chunks for which services wait.
@@ -172,7 +181,7 @@ impl Client {
         }
         repair.answer();
         // This makes a whole pass due.
-        let _ = self.scrub_job(instance, StoreWorker::forget_repaired).await;
+        let _ = self.scrub_job(instance, |worker| worker.storage.forget_repaired()).await;
     }
 
     async fn scrubbed_instances(&self) -> Vec<Instance> {
@@ -194,7 +203,7 @@ impl Client {
             return Ok(());
         }
         let step = self.clone().scrub_step(instance.clone(), at).await;
-        step.and(self.scrub_job(instance, StoreWorker::forget_repaired).await)
+        step.and(self.scrub_job(instance, |worker| worker.storage.forget_repaired()).await)
     }
 
     /// Makes a whole pass without pauses, and sends [`Message`]s.
@@ -211,7 +220,7 @@ impl Client {
             })
             .await?;
         }
-        let differs = |it: &mut StoreWorker| Ok(it.has_differing_file());
+        let differs = |it: &mut StoreWorker| Ok(DamageLog(&it.site).has_differing_file());
         pass.found.has_differing_file =
             pipe.keep_alive(self.scrub_job(&pass.instance, differs)).await??;
         pipe.send_json(&Message::Done(pass.found)).await
@@ -226,7 +235,10 @@ impl Client {
         while self.query(|_, node| node.members().is_sick(&node.id())).await.is_ok_and(|it| !it) {
             if let (SAVE_SLICES.., Some(at)) = (unsaved, pass.at.clone()) {
                 let save = move |note: &mut Note| note.set_position(&at);
-                self.scrub_job(instance, move |worker| worker.change_scrub_note(save)).await?;
+                self.scrub_job(instance, move |worker| {
+                    DamageLog(&worker.site).change_scrub_note(save)
+                })
+                .await?;
                 unsaved = 0;
             }
             unsaved += 1;
@@ -241,13 +253,15 @@ impl Client {
     }
 
     async fn scrub_step(self, instance: Instance, at: Position) -> Result<Step> {
-        let mut step = self.scrub_job(&instance, move |worker| worker.scrub_slice(at)).await?;
+        let mut step =
+            self.scrub_job(&instance, move |worker| worker.storage.scrub_slice(at)).await?;
         if let Some(slice) = step.damage.take() {
             let mut copies = Batch::new();
             if let Err(error) = self.fetch_chunks(&instance, &slice.damaged, &mut copies).await {
                 tracing::warn!(%instance, error.message, "the other board cannot replace damaged chunks");
             }
-            let repair = move |worker: &mut StoreWorker| worker.repair_slice(&slice, &copies);
+            let repair =
+                move |worker: &mut StoreWorker| worker.storage.repair_slice(&slice, &copies);
             step.found.include(self.scrub_job(&instance, repair).await?);
         }
         if !step.chunks.is_empty() {
@@ -255,8 +269,9 @@ impl Client {
             let is_final = self.fetch_slots(&instance, &chunks, &mut copies).await.inspect_err(|error| {
                 tracing::warn!(%instance, error.message, "the other board cannot replace damaged chunks");
             });
-            let repair =
-                move |it: &mut StoreWorker| it.repair_chunks(&chunks, &copies, is_final.is_ok());
+            let repair = move |it: &mut StoreWorker| {
+                it.storage.repair_chunks(&chunks, &copies, is_final.is_ok())
+            };
             step.found.include(self.scrub_job(&instance, repair).await?);
         }
         Ok(step)
@@ -302,8 +317,9 @@ impl Client {
         let instance = self.query(move |_, node| node.directory().instance_named(&name));
         let instance = instance.await.map_err(failed)?;
         for (number, index, id) in wanted.chunks {
-            let find =
-                move |it: &mut StoreWorker| it.find_chunk(Slot::new(number, index), ChunkId(id));
+            let find = move |it: &mut StoreWorker| {
+                it.storage.find_chunk(Slot::new(number, index), ChunkId(id))
+            };
             let found = pipe.keep_alive(self.scrub_job(&instance, find)).await??;
             pipe.send(&found.unwrap_or_default()).await?;
         }
@@ -335,11 +351,14 @@ impl Client {
     ) -> Result<()> {
         let Peer::Up(board, board_name) = self.scrub_peer(instance).await? else { return Ok(()) };
         let name = instance.to_string();
-        let mut states = self.scrub_job(instance, |worker| Ok(worker.scrubbed_states())).await?;
+        let mut states =
+            self.scrub_job(instance, |worker| Ok(worker.storage.scrubbed_states())).await?;
         let mut missing = wanted.to_vec();
         while let Some(id) = states.pop().filter(|_| !missing.is_empty()) {
             let all = missing.clone();
-            let ids = self.scrub_job(instance, move |worker| Ok(worker.needed_by(id, all))).await?;
+            let ids = self
+                .scrub_job(instance, move |worker| Ok(worker.storage.needed_by(id, all)))
+                .await?;
             if ids.is_empty() {
                 continue;
             }
@@ -366,7 +385,7 @@ impl Client {
     async fn scrub_job<T: Default + Send + 'static>(
         &self,
         instance: &Instance,
-        job: impl FnOnce(&mut StoreWorker) -> std::result::Result<T, StoreWorkerError> + Send + 'static,
+        job: impl FnOnce(&mut StoreWorker) -> std::result::Result<T, StorageError> + Send + 'static,
     ) -> Result<T> {
         let of = instance.clone();
         let queue = self.query(move |services, _| services.copies.store(&of));

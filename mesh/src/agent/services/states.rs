@@ -71,7 +71,9 @@ impl Client {
             let Some(queue) = services.copies.store(&of) else {
                 return drop(answer.send(Ok(None)));
             };
-            queue.clone().put(move |worker| drop(answer.send(worker.pin_state(wanted, queue))));
+            queue
+                .clone()
+                .put(move |worker| drop(answer.send(worker.storage.pin_state(wanted, queue))));
         });
         asked.await.map_err(failed)?;
         let pinned =

@@ -9,10 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hedgerow_copies::aside::Aside;
-use hedgerow_copies::folder::preserve::{Superseded, adopt_earlier};
-use hedgerow_copies::folder::{EpochMarker, FolderError};
-use hedgerow_copies::store_worker::{StoreWorker, StoreWorkers};
+use hedgerow_copies::error::FolderError;
+use hedgerow_copies::folder::EpochMarker;
+use hedgerow_copies::queue::StoreWorkers;
+use hedgerow_copies::superseded::Superseded;
 use hedgerow_copies::trial;
+use hedgerow_copies::worker::StoreWorker;
+use hedgerow_copies::worker::preserve::adopt_earlier;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Effect;
 use hedgerow_core::interface::lineage::Preserve;
@@ -113,7 +116,7 @@ impl Sweeper {
         }
         let tell = |instance: &Instance, epoch| {
             let store = self.stores.known(instance);
-            store.is_none_or(|queue| queue.put(move |worker| trial::accept(worker, epoch)))
+            store.is_none_or(|queue| queue.put(move |worker| trial::accept(&worker.site, epoch)))
         };
         let told = node
             .outside_trials()
@@ -173,7 +176,7 @@ impl Sweeper {
             // If the queue is full, the next state tries again.
             queue.put(move |worker| {
                 worker.continued_by = epoch;
-                worker.set_ready(is_ready);
+                worker.is_not_ready = !is_ready;
             });
         }
     }

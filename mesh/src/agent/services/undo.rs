@@ -1,4 +1,4 @@
-//! Lists the [states from before updates](hedgerow_copies::undo), and finds the command that undoes the last update.
+//! Lists the [states from before updates](hedgerow_copies::worker::undo), and finds the command that undoes the last update.
 
 mod replicate;
 #[cfg(feature = "control")]
@@ -6,11 +6,11 @@ pub(crate) mod view;
 
 use std::path::PathBuf;
 
-use hedgerow_copies::in_place::stored_bytes;
+use hedgerow_copies::kept::undo_list::{DAY_S, DAYS_DEFAULT, UndoList, UndoState};
+use hedgerow_copies::offline::stored_bytes;
 use hedgerow_copies::progress::{Meter, Phase, unless_stalled};
-use hedgerow_copies::store_worker::{Queue, STATES};
-use hedgerow_copies::undo::{self, Catalog, DAY_S, DAYS_DEFAULT, UndoState};
-use hedgerow_copies::uploads::Opened;
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::uploads::{self, Opened};
 use hedgerow_core::base::id::{Digest16, NodeId};
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::state::table::CheckpointId;
@@ -46,7 +46,7 @@ impl Client {
         let (current, service, root) = found.await.map_err(failed)?;
         let revisions = RevisionStore::of(&self.home);
         on_thread(move || {
-            let (states, fault, is_unreadable) = match Catalog::try_read(&store) {
+            let (states, fault, is_unreadable) = match UndoList::try_read(&store) {
                 Ok(catalog) => (catalog.states, catalog.fault, false),
                 Err(why) => (Vec::new(), Some(why.to_string()), true),
             };
@@ -69,7 +69,7 @@ impl Client {
         id: CheckpointId,
     ) -> Result<Option<Opened>> {
         let store = self.store_folder(name).await?;
-        on_thread(move || undo::open(&store, id)).await?.map_err(failed)
+        on_thread(move || uploads::open_undo_state(&store, id)).await?.map_err(failed)
     }
 
     /// Reads all of an undo state. A damaged one leaves the store, so that the copy of another board takes its place.
@@ -83,16 +83,18 @@ impl Client {
         let queue = self.store_queue(name).await?.ok_or_else(gone)?;
         let (folder, of) = (self.service_folder(name), queue.clone());
         let read = on_thread(move || {
-            let Some(Opened { store, manifest }) = opened else { return of.read_root(id) };
+            let Some(opened) = opened else { return of.read_given(id) };
             let _meter = Meter::start(&folder, Phase::Read);
-            let chunks = store.chunks(STATES);
-            distinct(&manifest).iter().try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))?;
+            let chunks = opened.chunks();
+            distinct(&opened.manifest)
+                .iter()
+                .try_for_each(|(id, _)| chunks.read_chunk(id).map(drop))?;
             Ok(true)
         });
         match unless_stalled(&self.service_folder(name), read).await?? {
             Ok(is_here) => is_here.then_some(()).ok_or_else(gone),
             Err(damage) => {
-                queue.put(move |worker| drop(worker.discard_damaged(id)));
+                queue.put(move |worker| drop(worker.storage.discard_damaged(id)));
                 Err(failed(damage))
             }
         }

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use hedgerow_copies::pinned::Pin;
+use hedgerow_copies::kept::pins::Pin;
 use hedgerow_copies::progress::{self, Meter, Phase, Report};
-use hedgerow_copies::store_worker::Queue;
-use hedgerow_copies::uploads::in_place::is_salted;
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::uploads::in_place::comes_in_parts;
 use hedgerow_copies::uploads::{Upload, Uploads, check_name};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Input, ReplyError, Transferred};
@@ -115,13 +115,8 @@ impl Client {
         let Some(queue) = self.store_queue(name).await?.filter(|_| id.is_given()) else {
             return Ok(false);
         };
-        if queue
-            .run(move |worker| worker.kept_root(id))
-            .await
-            .map_err(failed)?
-            .map_err(failed)?
-            .is_none()
-        {
+        let needs_bulk = queue.run(move |worker| worker.storage.needs_bulk_transfer(id)).await;
+        if !needs_bulk.map_err(failed)?.map_err(failed)? {
             return Ok(false);
         }
         let name = name.clone();
@@ -225,8 +220,8 @@ async fn fetch(
     let (queue, name) = (queue.map_err(failed)?, instance.to_string());
     let (uploads, of) = (Uploads::at(&client.home), name.clone());
     let here = queue.run(move |worker| {
-        uploads.movable(&of, id).map_or(Ok(false), |it| worker.take_upload(&it))?;
-        worker.pin_root(id)
+        uploads.movable(&of, id).map_or(Ok(false), |it| worker.storage.take_upload(&it))?;
+        worker.storage.pin_given(id)
     });
     let (pin, is_here) = here.await.map_err(failed)?.map_err(failed)?;
     let which = Which { in_parts: true, by_bulk: true, ..Which::default() };
@@ -260,9 +255,9 @@ pub(super) async fn download(
     reader: &StateReader,
     id: CheckpointId,
 ) -> Result<Transferred, ReplyError> {
-    if is_salted(reader.part()) {
+    if comes_in_parts(reader.part()) {
         let stored = reader.feed_parts(|mut source| {
-            queue.run(move |worker| worker.receive_upload(id, &mut source))
+            queue.run(move |worker| worker.storage.receive_upload(id, &mut source))
         });
         stored.await?.map_err(failed)?.map_err(failed)?;
         let state_bytes = reader.part().bytes;
@@ -270,13 +265,16 @@ pub(super) async fn download(
     }
     let state = reader.manifest().clone();
     let of = state.clone();
-    let lacking =
-        queue.run(move |worker| check_name(&of, id).and_then(|()| worker.lacking(distinct(&of))));
+    let lacking = queue.run(move |worker| {
+        check_name(&of, id).and_then(|()| worker.storage.lacking(distinct(&of)))
+    });
     let wanted = lacking.await.map_err(failed)?.map_err(failed)?;
     let wire_bytes = wanted.iter().map(|(_, length)| u64::from(*length)).sum();
     let state_bytes = state.files().map(|(_, body)| body.size).sum();
     let stored = reader.feed(&wanted, |arriving| {
-        queue.run(move |worker| worker.store_upload(&state, std::iter::from_fn(|| arriving.next())))
+        queue.run(move |worker| {
+            worker.storage.store_upload(&state, std::iter::from_fn(|| arriving.next()))
+        })
     });
     stored.await?.map_err(failed)?.map_err(failed)?;
     Ok(Transferred { wire_bytes, state_bytes, full: true })

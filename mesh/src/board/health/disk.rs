@@ -166,6 +166,10 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use rustix::io::Errno;
+
     use super::*;
 
     #[test]

@@ -273,5 +273,5 @@ fn update_days_has_the_bytes_of_its_golden_sample() {
     let spec = parse(&FULL_EXAMPLE.replace("daily = 7", "update_days = 30")).unwrap().spec;
     let bytes = hedgerow_core::base::codec::encode(&spec).unwrap();
     assert!(bytes.ends_with(&[1, 7, 0, 2, 30, 0]), "{bytes:?}");
-    assert_eq!(undo::days_of(&spec), 30);
+    assert_eq!(hedgerow_copies::kept::undo_list::days_of(&spec), 30);
 }

@@ -1,6 +1,6 @@
 //! A specification as lines for people: what the boards run, after all variables and options.
 
-use hedgerow_copies::undo;
+use hedgerow_copies::kept::undo_list;
 use serde_json::{Value, json};
 
 use super::redact::HIDDEN;
@@ -55,12 +55,12 @@ impl Revision {
             fields.remove("extensions");
             fields.insert("keep_states".to_owned(), json!({"hourly": "0", "daily": "0"}));
         }
-        if self.spec.later.extensions.get(undo::DAYS_TAG).is_some() {
+        if self.spec.later.extensions.get(undo_list::DAYS_TAG).is_some() {
             fields.remove("extensions");
             // As text, because a number that is 0 counts as not given.
             fields.insert(
                 "keep_states.update_days".to_owned(),
-                json!(undo::days_of(&self.spec).to_string()),
+                json!(undo_list::days_of(&self.spec).to_string()),
             );
         }
         fields.retain(|name, it| name != "health" || it["check"] != "None");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hedgerow_copies::WIRE_IN_PLACE;
-use hedgerow_copies::store_worker::to_checkpoint_id;
+use hedgerow_copies::state::to_checkpoint_id;
 use hedgerow_copies::uploads::with_upload_id;
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};

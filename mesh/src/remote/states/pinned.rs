@@ -52,6 +52,9 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
+    use hedgerow_copies::previous;
+    use hedgerow_copies::queue::StoreWorkers;
+    use hedgerow_copies::uploads::Uploads;
     use hedgerow_core::service::order::Instance;
     use hedgerow_core::state::table::CheckpointId;
     use hedgerow_core::trust::record::Name;
@@ -62,9 +65,6 @@ mod tests {
     use super::*;
     use crate::remote::Channel;
     use crate::remote::states::{StateReader, chunks, on_thread, source};
-    use hedgerow_copies::previous;
-    use hedgerow_copies::store_worker::StoreWorkers;
-    use hedgerow_copies::uploads::Uploads;
 
     /// Makes an upload of two files. Long links between them fill a part with few entries.
     fn upload_two_parts(home: &Path) -> CheckpointId {
@@ -108,9 +108,11 @@ mod tests {
 
         let (stores, _) = StoreWorkers::open(home.path()).unwrap();
         let queue = stores.of(&Instance { service: Name::capped("shop"), ordinal: 0 }).unwrap();
-        assert!(queue.run(move |worker| worker.take_upload(&upload)).await.unwrap().unwrap());
+        assert!(
+            queue.run(move |worker| worker.storage.take_upload(&upload)).await.unwrap().unwrap()
+        );
         let own = queue.clone();
-        let pinned = queue.run(|worker| worker.pin_state(None, own).unwrap().unwrap());
+        let pinned = queue.run(|worker| worker.storage.pin_state(None, own).unwrap().unwrap());
         let pinned = pinned.await.unwrap();
 
         let copy = home.path().join("copy");

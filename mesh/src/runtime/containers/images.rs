@@ -14,7 +14,7 @@ use hedgerow_containers::check;
 use hedgerow_containers::memory::probe::installed;
 use hedgerow_containers::plan::{Defaults, FOLDER, Plan, Planned};
 use hedgerow_copies::messages::WireError;
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::queue::Queue;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::containers::{
     self, ContainerHealth, Containers, Logins, Seed, VOLUMES,

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use hedgerow_containers::memory::freeze::{self, Frozen};
-use hedgerow_copies::capture::{self, FreezeError, Frozen as _};
+use hedgerow_copies::error::FreezeError;
+use hedgerow_copies::scans::{self, Frozen as _};
 
 use super::super::freezer::Pause;
 use super::super::worker::Thread;
@@ -34,7 +35,7 @@ impl Pause for WithMemory {
     fn freeze(
         self: Arc<Self>,
         stays: Arc<AtomicBool>,
-    ) -> Result<Option<Box<dyn capture::Frozen>>, FreezeError> {
+    ) -> Result<Option<Box<dyn scans::Frozen>>, FreezeError> {
         if !locked(&self.paused).as_ref().is_some_and(Frozen::lasts) {
             self.is_frozen.store(true, Ordering::Release);
             let paused = Frozen::new(&self.folder).inspect_err(|_| self.release());
@@ -57,7 +58,7 @@ struct Held {
     stays: Arc<AtomicBool>,
 }
 
-impl capture::Frozen for Held {
+impl scans::Frozen for Held {
     fn stayed_frozen(&self) -> bool {
         locked(&self.pause.paused).as_ref().is_some_and(Frozen::lasts)
     }

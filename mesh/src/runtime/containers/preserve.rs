@@ -16,6 +16,14 @@ use std::path::{Path, PathBuf};
 
 use hedgerow_containers::plan::Plan;
 use hedgerow_containers::{LAYERS, TEXT_NOTES};
+use hedgerow_copies::aside::{Entry, Why, walk};
+use hedgerow_copies::disk::LOST_AND_FOUND;
+use hedgerow_copies::error::FolderError;
+use hedgerow_copies::folder::EpochMarker;
+use hedgerow_copies::folder::last_images;
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::worker::StoreWorker;
+use hedgerow_copies::worker::preserve::OpenState;
 use hedgerow_core::service::containers::{CONTAINERS_BYTES_MAX, Containers, VOLUMES};
 use hedgerow_sys::beneath::{Access, Folder};
 use serde::{Deserialize, Serialize};
@@ -23,11 +31,6 @@ use serde::{Deserialize, Serialize};
 use super::images::seeds::{MARKERS, WRITABLE};
 use crate::remote::imports::is_streamed;
 use crate::runtime::data::{Edited, VolumeData, is_unnamed_volume_of};
-use hedgerow_copies::aside::{Entry, LOST_AND_FOUND, Why, walk};
-use hedgerow_copies::folder::preserve::OpenState;
-use hedgerow_copies::folder::{EpochMarker, FolderError};
-use hedgerow_copies::last_images;
-use hedgerow_copies::store_worker::{Queue, StoreWorker};
 
 /// The size limit of the record of text files, which also keeps those of earlier orders.
 const TEXT_NOTES_BYTES_MAX: u64 = 4 << 20;
@@ -79,8 +82,8 @@ impl Volumes {
             return Ok(());
         };
         let secure = move |worker: &mut StoreWorker| match path.starts_with(MARKERS) {
-            true => worker.before_own_change(&path),
-            false => worker.before_change(&path),
+            true => worker.storage.before_own_change(&path),
+            false => worker.storage.before_change(&path),
         };
         store.wait(secure).map_err(io::Error::other)?.map_err(io::Error::other)
     }
@@ -94,8 +97,8 @@ impl Volumes {
             return Ok(());
         };
         let secure = move |worker: &mut StoreWorker| {
-            worker.before_change(&first)?;
-            paths.iter().try_for_each(|path| worker.before_own_change(path))
+            worker.storage.before_change(&first)?;
+            paths.iter().try_for_each(|path| worker.storage.before_own_change(path))
         };
         store.wait(secure).map_err(io::Error::other)?.map_err(io::Error::other)
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hedgerow_copies::drill::fork_reserve;
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::queue::Queue;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::base::machine::Time;

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 
 use hedgerow_copies::drill::Origin;
 use hedgerow_copies::drill::fork::Fork;
-use hedgerow_copies::store_worker::Queue;
+use hedgerow_copies::queue::Queue;
 use hedgerow_shim::contain::unshare;
 use hedgerow_shim::{netlink, overlay};
 use hedgerow_sys::beneath::Folder;

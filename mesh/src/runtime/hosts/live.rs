@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use hedgerow_copies::capture::{FreezeError, Frozen};
+use hedgerow_copies::error::FreezeError;
+use hedgerow_copies::scans::Frozen;
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::{CommitOutcome, Report};
 use hedgerow_core::service::order::Instance;

@@ -6,9 +6,26 @@ use std::path::Path;
 use hedgerow_sys::beneath::Folder;
 
 use super::{Aside, Why, path_of, touches_state};
+use crate::aside::Origin;
 
 /// The maximum number of such names in one folder. A service can make them, too.
 const NAMES_MAX: usize = 64;
+
+impl Origin {
+    /// Releases up to 0.3.1 have the origin only in the sentence of a note.
+    pub(crate) fn of_old_note(about: &str) -> Option<Self> {
+        if let Some((_, state)) = about.split_once(", state ") {
+            let (epoch, seq) = state.split_once('.')?;
+            let (epoch, copy) = (epoch.parse().ok()?, Some(seq.parse().ok()?));
+            return Some(Self { epoch, copy, lost_power: false });
+        }
+        let epoch = match about.split_once(", of epoch ") {
+            Some((_, rest)) => rest.split(' ').next()?.parse().ok()?,
+            None => (about == "the files of a removed service").then_some(0)?,
+        };
+        Some(Self { epoch, ..Self::default() })
+    }
+}
 
 impl Aside {
     /// Writes a note for each such name in `holder` that begins with `start`. The data stays where it is.

@@ -54,7 +54,7 @@ pub fn bytes(top: &Folder, path: &Path) -> u64 {
 }
 
 /// Whether a file in this folder may have a hard link outside of it.
-pub fn has_outside_links(top: &Folder) -> bool {
+pub(crate) fn has_outside_links(top: &Folder) -> bool {
     let mut unseen = BTreeMap::new();
     let walked = files(top, Path::new(""), |_, status| {
         let names = unseen.remove(&status.inode).unwrap_or(status.names);

@@ -27,9 +27,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{find_chunk, is_outdated};
+use crate::kept::pins::Pin;
 use crate::locked;
-use crate::pinned::Pin;
-use crate::store_worker::Queue;
+use crate::queue::Queue;
 
 /// The hidden subcommand of the helper.
 pub const SERVES_FORK: &str = "shim-fork";

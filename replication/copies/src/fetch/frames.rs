@@ -3,9 +3,12 @@
 use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::delta::{DeltaError, DeltaReceiver, FRAME_BYTES_MAX, Head};
 
-use super::super::messages::Request;
-use super::super::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
 use super::{Channel, FetchError, Job, store_state};
+use crate::layout::STATES;
+use crate::messages::Request;
+use crate::queue::Queue;
+use crate::state::to_checkpoint_id;
+use crate::worker::StoreWorker;
 
 pub(super) async fn receive(
     queue: &Queue,
@@ -31,10 +34,10 @@ pub(super) async fn receive(
         }
     }
     let state_bytes = store_state(queue, move |worker| {
-        let finished = receiver.finish(worker.store()?);
+        let finished = receiver.finish(worker.storage.manifests.store()?);
         if finished.as_ref().is_err_and(DeltaError::blames_old_state) {
-            worker.without_ancestor = true;
-            worker.check_newest();
+            worker.storage.manifests.without_ancestor = true;
+            worker.storage.check_newest();
         }
         Ok(finished?)
     })
@@ -43,8 +46,9 @@ pub(super) async fn receive(
 }
 
 fn open(worker: &mut StoreWorker, head: Head) -> Result<DeltaReceiver, FetchError> {
-    let opened = DeltaReceiver::open(worker.store()?, STATES, head);
-    worker.without_ancestor |= matches!(opened, Err(DeltaError::AncestorMissing { .. }));
+    let opened = DeltaReceiver::open(worker.storage.manifests.store()?, STATES, head);
+    worker.storage.manifests.without_ancestor |=
+        matches!(opened, Err(DeltaError::AncestorMissing { .. }));
     Ok(opened?)
 }
 

@@ -21,11 +21,13 @@ use hedgerow_volume::{Demand, state};
 
 use self::link::{Activity, Link};
 use self::session::Session;
-use super::super::messages::{
+use super::{CancelOnDrop, Channel, FetchError, Job, on_stored};
+use crate::error::StorageError;
+use crate::messages::{
     HeldState, PAGES_MAX, PULL_BYTES_MAX, PULLS_MAX, Progress, Pull, WireError, items,
 };
-use super::super::store_worker::{Queue, StoreWorker, StoreWorkerError};
-use super::{CancelOnDrop, Channel, FetchError, Job, on_stored};
+use crate::queue::Queue;
+use crate::worker::StoreWorker;
 
 /// The chunks of one request. A cut loses the frame that is in flight.
 const FRAME_BYTES: usize = 256 << 10;
@@ -84,7 +86,7 @@ impl Receiver<'_> {
             state::check(&head, &target).and_then(|()| Demand::between(&head, &target))
         });
         let demand =
-            checked.await.map_err(|_| StoreWorkerError::Stuck(self.job.instance.clone()))??;
+            checked.await.map_err(|_| StorageError::Stuck(self.job.instance.clone()))??;
         let full = self.run(move |session, worker| session.aim(worker, root, demand)).await?;
         self.fetch_chunks(link, demand).await?;
         let id = self.job.id;
@@ -104,8 +106,8 @@ impl Receiver<'_> {
     ) -> Result<(Root, Root), FetchError> {
         let rows = link.answer().await?;
         let begun = self.run(move |_, worker| {
-            let common = base.map_or(Ok(None), |it| worker.kept_root(it.id))?;
-            let volume = worker.volume()?;
+            let common = base.map_or(Ok(None), |it| worker.storage.in_place().kept_root(it.id))?;
+            let volume = worker.storage.volume()?;
             let trees = volume.trees();
             let head =
                 if volume.head().is_empty() { state::empty(trees)? } else { volume.head().clone() };
@@ -181,7 +183,7 @@ impl Receiver<'_> {
 
     /// Removes the cause of an error, so that the next attempt can succeed. Returns the error to report.
     async fn recover(&self, error: FetchError) -> FetchError {
-        let FetchError::StoreWorker(StoreWorkerError::Volume(cause)) = &error else { return error };
+        let FetchError::Storage(StorageError::Volume(cause)) = &error else { return error };
         if session::is_damage(cause) {
             // A failed fold makes the volume open again, so this is no step of the session.
             if let Ok(Ok(())) = self.queue.run(session::repair).await {

@@ -5,9 +5,12 @@ use hedgerow_core::interface::io::Transferred;
 use hedgerow_replication::transfer::{HEADER_BYTES_MAX, TransferError};
 use hedgerow_replication::{Durable, Receiver};
 
-use super::super::messages::{Request, WireError};
-use super::super::store_worker::{Queue, STATES, StoreWorker, to_checkpoint_id};
 use super::{Channel, FetchError, Job, store_state};
+use crate::layout::STATES;
+use crate::messages::{Request, WireError};
+use crate::queue::Queue;
+use crate::state::to_checkpoint_id;
+use crate::worker::StoreWorker;
 
 pub(super) async fn receive(
     queue: &Queue,
@@ -57,20 +60,21 @@ pub(super) async fn receive(
 }
 
 fn open(worker: &mut StoreWorker, header: Vec<u8>) -> Result<Receiver, FetchError> {
-    let opened = Receiver::open(worker.store()?, STATES, header);
-    worker.without_ancestor |= matches!(opened, Err(TransferError::AncestorMissing { .. }));
+    let opened = Receiver::open(worker.storage.manifests.store()?, STATES, header);
+    worker.storage.manifests.without_ancestor |=
+        matches!(opened, Err(TransferError::AncestorMissing { .. }));
     Ok(opened?)
 }
 
 fn finish(worker: &mut StoreWorker, mut receiver: Receiver) -> Result<Durable, FetchError> {
-    let finished = receiver.finish(worker.store()?);
+    let finished = receiver.finish(worker.storage.manifests.store()?);
     // A segment that this disk damaged is fetched again. Other errors make the received segments useless, and the next
     // attempt should not use the same ancestor.
     if !matches!(finished, Ok(_) | Err(TransferError::CorruptSegment { .. })) {
-        if let Err(error) = receiver.abandon(worker.store()?) {
+        if let Err(error) = receiver.abandon(worker.storage.manifests.store()?) {
             tracing::warn!(%error, "cannot remove an unused transfer");
         }
-        worker.without_ancestor = true;
+        worker.storage.manifests.without_ancestor = true;
     }
     Ok(finished?)
 }

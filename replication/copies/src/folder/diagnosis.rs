@@ -8,9 +8,10 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
 
 use super::identity::{FolderMatch, StateFolder, is_empty};
-use super::{EpochMarker, FolderError, MARK, links};
-use crate::legacy::{is_in_image, is_own_link};
-use crate::log::LogFolder;
+use super::{EpochMarker, MARK, links};
+use crate::error::FolderError;
+use crate::folder::legacy::{is_in_image, is_own_link};
+use crate::layout::LogFolder;
 
 /// How many files are named in a message.
 const NAMED_MAX: usize = 3;

@@ -23,8 +23,9 @@ use hedgerow_sys::random_seed;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use serde::{Deserialize, Serialize};
 
-use super::{FolderError, links, notes};
-use crate::aside::LOST_AND_FOUND;
+use super::{links, notes};
+use crate::disk::LOST_AND_FOUND;
+use crate::error::FolderError;
 
 /// The name of the note in the service's folder.
 const NOTE: &str = ".hedgerow-disk";
@@ -55,7 +56,7 @@ pub(crate) struct StateFolder {
     service: PathBuf,
     note: Option<Note>,
     /// Its device, if the folder is there.
-    pub(super) device: Option<u64>,
+    pub(crate) device: Option<u64>,
 }
 
 /// Whether a folder is the one that the note describes.
@@ -186,7 +187,7 @@ impl Note {
 }
 
 /// Forgets in which folder the service ran, so that any folder is accepted.
-pub fn forget_disk(service: &Path) -> io::Result<()> {
+pub(crate) fn forget_disk(service: &Path) -> io::Result<()> {
     notes::remove(service, NOTE)
 }
 
@@ -204,11 +205,11 @@ fn device_of(folder: io::Result<Folder>) -> Option<u64> {
 }
 
 /// Whether a folder has no files, or is not there. One that cannot be read is not empty.
-pub(super) fn is_empty(folder: &Path) -> bool {
+pub(crate) fn is_empty(folder: &Path) -> bool {
     has_files(folder).map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |has| !has)
 }
 
-pub(super) fn has_files(folder: &Path) -> io::Result<bool> {
+pub(crate) fn has_files(folder: &Path) -> io::Result<bool> {
     let own = OsStr::new(LOST_AND_FOUND);
     let mut names = Folder::open(folder)?.list()?;
     Ok(names.find(|name| !name.as_ref().is_ok_and(|name| name == own)).transpose()?.is_some())

@@ -19,8 +19,9 @@ use hedgerow_sys::layout::FOLDERS;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
-use super::{EpochMarker, FolderError, notes};
-use crate::legacy::live_in;
+use super::{EpochMarker, notes};
+use crate::error::{FolderError, LinkError};
+use crate::folder::legacy::live_in;
 
 /// The folder of the marks, beside the folders of the services. No service has a name that begins with a dot.
 const MARKS: &str = ".marks";
@@ -50,23 +51,6 @@ struct End {
 struct LinkId {
     path: String,
     modified: (i64, u32),
-}
-
-/// A link that is not followed.
-#[derive(Debug, thiserror::Error)]
-pub enum LinkError {
-    #[error(
-        "the link {} is not followed, because the service may have made it: remove it, or make it again while the \
-         service is stopped. It leads to {}",
-        link.display(), target.display()
-    )]
-    Foreign { link: PathBuf, target: PathBuf },
-    #[error(
-        "the link {} is not followed, because it leads to files of Hedgerow or of another service: remove it, or let \
-         it lead to another place than {}",
-        link.display(), target.display()
-    )]
-    Reserved { link: PathBuf, target: PathBuf },
 }
 
 /// Resolves the path of the state folder of the service in the folder `service`, if all its links may be followed.
@@ -129,7 +113,7 @@ pub fn prepared_in(service: &Path) -> Option<PathBuf> {
 
 /// Whether a file server is mounted over the state folder. The agent must not look into it then: a call there can wait for an
 /// fsync, which waits for the agent.
-pub fn is_served(service: &Path) -> bool {
+pub(crate) fn is_served(service: &Path) -> bool {
     started_in(service).is_some_and(|state| hedgerow_files::is_mounted(&state))
 }
 

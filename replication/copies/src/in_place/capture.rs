@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_files::wire::Control;
 use hedgerow_replication::CkptId;
@@ -22,11 +21,11 @@ use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::{HotList, Verifier, Volume};
 
 use super::open::Doubt;
-use super::{GUARD, home};
-use crate::capture::logged::{self, Scans};
-use crate::capture::{CaptureFailure, FreezeError, Freezer};
-use crate::state::State;
-use crate::store_worker::{StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
+use crate::error::{CaptureFailure, FreezeError, StorageError};
+use crate::in_place::InPlace;
+use crate::layout::{GUARD, home};
+use crate::scans::{Freezer, Scans};
+use crate::state::{State, ckpt, to_checkpoint_id};
 
 /// Less than this in limbo and the packs is not worth a capture.
 const IDLE_BYTES_MIN: u64 = 32 << 20;
@@ -39,6 +38,14 @@ const GAP_PAUSE_FACTOR: u32 = 50;
 /// changes back; otherwise none runs.
 type OnExact<'a> = &'a mut dyn FnMut(&mut Volume, bool);
 
+/// The result of a capture.
+pub(crate) enum Captured {
+    /// The folder still holds this state.
+    Unchanged(State),
+    /// The new state is durable. The changes of the service were held back for this long.
+    Kept { paused_for: Duration },
+}
+
 /// The scans up to one commit.
 struct Tracker {
     guard: PathBuf,
@@ -48,7 +55,7 @@ struct Tracker {
     doubted: Option<HotList>,
 }
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// As [`capture_as`](crate::capture::capture_as), for a live volume. Without a `server`, the service does not
     /// run. With a `freezer`, this is its last capture.
     pub(crate) fn capture_in_place(
@@ -56,14 +63,12 @@ impl StoreWorker {
         server: Option<Control>,
         (id, skip_if): (CheckpointId, Option<CheckpointId>),
         freezer: Option<&dyn Freezer>,
-    ) -> Result<Capture, CaptureFailure> {
-        let began = Instant::now();
+    ) -> Result<Captured, CaptureFailure> {
         self.before_keep()?;
         let known = match skip_if {
             Some(id) => self.kept_root(id)?.map(|root| State::InPlace { id, root }),
             None => None,
         };
-        let unchanged = |it: State| Capture { bytes: it.bytes(), stood_ms: 0, unchanged: true };
         let paused_for = if let Some(server) = server {
             let end = server.flush().map_err(CaptureFailure::FileServer)?.end;
             // A repair can change the head without a record in the log.
@@ -73,7 +78,7 @@ impl StoreWorker {
             if let Some(known) = known.filter(|it| freezer.is_none() && is_current(it))
                 && !self.holds_idle_space(known.id())?
             {
-                return Ok(unchanged(known));
+                return Ok(Captured::Unchanged(known));
             }
             self.follow_log(server, end, Some(ckpt(id)), freezer, (&[], &mut |_, _| {}))?
         } else {
@@ -81,17 +86,16 @@ impl StoreWorker {
             let known = known.filter(|it| it.hash().0 == root.hash());
             self.settle_at_rest(known.is_none().then_some(ckpt(id)))?;
             if let Some(known) = known {
-                return Ok(unchanged(known));
+                return Ok(Captured::Unchanged(known));
             }
             Duration::ZERO
         };
-        let state = self.state(id)?;
-        logged::finish(self, &state, began, paused_for)
+        Ok(Captured::Kept { paused_for })
     }
 
     /// Whether an idle service needs one more state, equal to `newest`. Its cut ends the hot extents, and it replaces
     /// the second newest state, which holds the files that were removed last.
-    fn holds_idle_space(&mut self, newest: CheckpointId) -> Result<bool, StoreWorkerError> {
+    fn holds_idle_space(&mut self, newest: CheckpointId) -> Result<bool, StorageError> {
         if self.has_shrunk() {
             return Ok(true);
         }
@@ -107,7 +111,7 @@ impl StoreWorker {
     /// Whether the second newest state holds much data that the service has removed.
     pub(crate) fn has_shrunk(&mut self) -> bool {
         let mut sizes = || {
-            let volume = self.has_volume().then(|| self.volume_index().ok())??;
+            let volume = self.site.has_volume().then(|| self.volume_index().ok())??;
             let kept = volume.kept().iter().rev();
             let mut roots = kept.filter(|(id, _)| !to_checkpoint_id(**id).is_given());
             let mut next = || Some(roots.next()?.1.totals().ok()?.chunks * CHUNK);
@@ -126,31 +130,31 @@ impl StoreWorker {
     }
 
     /// Whether the state folder `state` is the folder of the volume.
-    pub(super) fn is_live_at(&mut self, state: &str) -> Result<bool, StoreWorkerError> {
-        let is_marked = self.is_live_in(state);
+    pub(crate) fn is_live_at(&mut self, state: &str) -> Result<bool, StorageError> {
+        let is_marked = self.site.is_live_in(state);
         // A volume whose index turns out to be damaged becomes private.
-        Ok(is_marked && !self.lacks_folder()? && self.is_live())
+        Ok(is_marked && !self.lacks_folder()? && self.site.is_live())
     }
 
     /// Makes the head what the live folder holds, if the volume is live. If that folder is missing, the volume becomes
     /// private.
-    pub fn catch_up(&mut self) -> Result<(), StoreWorkerError> {
+    pub(crate) fn catch_up(&mut self) -> Result<(), StorageError> {
         self.catch_up_with(&[], &mut |_, _| {})
     }
 
     /// Drops and reports the states that the guard has given up. Without a standby, no capture may come to do that.
-    pub fn check_guard(&mut self) -> Result<(), StoreWorkerError> {
-        let (began, guard) = (Instant::now(), home(self.folder()).join(GUARD));
+    pub(crate) fn check_guard(&mut self) -> Result<(), StorageError> {
+        let (began, guard) = (Instant::now(), home(self.site.folder()).join(GUARD));
         // A scan would discard what a transfer has staged.
-        if self.receiving.is_some()
-            || self.in_place.next_guard_check > Some(began)
+        if self.own.receiving.is_some()
+            || self.own.next_guard_check > Some(began)
             || !may_have_lost_states(&guard).map_err(Error::from)?
             || self.kept_ids()?.is_empty()
         {
             return Ok(());
         }
         let checked = self.catch_up();
-        self.in_place.next_guard_check = Some(began + began.elapsed() * GAP_PAUSE_FACTOR);
+        self.own.next_guard_check = Some(began + began.elapsed() * GAP_PAUSE_FACTOR);
         checked
     }
 
@@ -159,15 +163,15 @@ impl StoreWorker {
         &mut self,
         doubted: &[(Number, Range<u64>)],
         on_exact: OnExact<'_>,
-    ) -> Result<(), StoreWorkerError> {
-        let is_missing = self.is_live() && self.lacks_folder()?;
-        if !self.is_live() {
+    ) -> Result<(), StorageError> {
+        let is_missing = self.site.is_live() && self.lacks_folder()?;
+        if !self.site.is_live() {
             return Ok(());
         }
         if is_missing {
             self.secure_moved_folder()?;
         }
-        let scanned = match self.log_folder().control().map_err(Error::from)? {
+        let scanned = match self.site.log_folder().control().map_err(Error::from)? {
             Some(server) if !is_missing => {
                 let end = server.flush().map_err(Error::from)?.end;
                 self.follow_log(server, end, None, None, (doubted, on_exact)).map(drop)
@@ -181,7 +185,7 @@ impl StoreWorker {
         match scanned {
             Ok(()) if is_missing => self.replace_live_folder(),
             Ok(()) => Ok(()),
-            Err(CaptureFailure::StoreWorker(error)) => Err(error),
+            Err(CaptureFailure::Storage(error)) => Err(error),
             Err(other) => Err(Error::Io(io::Error::other(other.to_string())).into()),
         }
     }
@@ -196,7 +200,7 @@ impl StoreWorker {
         (doubted, on_exact): (&[(Number, Range<u64>)], OnExact<'_>),
     ) -> Result<Duration, CaptureFailure> {
         self.attach(Some(server.backing().map_err(CaptureFailure::FileServer)?))?;
-        let (mut tracker, log) = (self.tracker(doubted)?, self.log_folder());
+        let (mut tracker, log) = (self.tracker(doubted)?, self.site.log_folder());
         let is_sure = self.doubt()? == Doubt::Nothing;
         let volume = self.volume()?;
         let mut scanned =
@@ -223,7 +227,7 @@ impl StoreWorker {
 
     fn track_at_rest(&mut self) -> Result<Root, CaptureFailure> {
         self.tracker(&[])?.track(self.volume()?, None, true)?;
-        if self.log_folder().control().map_err(CaptureFailure::FileServer)?.is_some() {
+        if self.site.log_folder().control().map_err(CaptureFailure::FileServer)?.is_some() {
             self.close_volume();
             return Err(CaptureFailure::NotFrozen(FreezeError::BeingStarted));
         }
@@ -231,36 +235,32 @@ impl StoreWorker {
     }
 
     /// Commits the scan of [`Self::track_at_rest`].
-    fn settle_at_rest(&mut self, keep: Option<CkptId>) -> Result<(), StoreWorkerError> {
+    fn settle_at_rest(&mut self, keep: Option<CkptId>) -> Result<(), StorageError> {
         let scanned = self.volume()?.ingested();
         self.settle(None, keep)?;
-        let guard = home(self.folder()).join(GUARD);
+        let guard = home(self.site.folder()).join(GUARD);
         // After an error, as on a full disk, the next boot reads these extents.
         let _ = self.volume()?.end_hot_extents(&guard, scanned);
         Ok(())
     }
 
-    fn tracker(&mut self, also: &[(Number, Range<u64>)]) -> Result<Tracker, StoreWorkerError> {
-        let guard = home(self.folder()).join(GUARD);
+    fn tracker(&mut self, also: &[(Number, Range<u64>)]) -> Result<Tracker, StorageError> {
+        let guard = home(self.site.folder()).join(GUARD);
         let doubted = match self.doubt()? {
             Doubt::Nothing => Some(Vec::new()),
             Doubt::Hot => self.volume()?.hot_list(&guard)?,
             Doubt::Everything => None,
         };
-        let server = self.log_folder().control().map_err(Error::from)?;
+        let server = self.site.log_folder().control().map_err(Error::from)?;
         Ok(Tracker { guard, server, doubted: doubted.map(|it| [&it[..], also].concat()) })
     }
 
     /// Commits the last scan, which has seen the log up to `end`.
-    fn settle(
-        &mut self,
-        end: Option<Position>,
-        keep: Option<CkptId>,
-    ) -> Result<(), StoreWorkerError> {
+    fn settle(&mut self, end: Option<Position>, keep: Option<CkptId>) -> Result<(), StorageError> {
         // The name of a scratch segment may be used again.
         let label =
             end.filter(|it| it.state.epoch != 0).and_then(|it| serde_json::to_vec(&it).ok());
-        let guard = home(self.folder()).join(GUARD);
+        let guard = home(self.site.folder()).join(GUARD);
         let was_full = may_have_lost_states(&guard).unwrap_or(false);
         if !was_full {
             self.report_foreign_change(end)?;
@@ -276,14 +276,14 @@ impl StoreWorker {
 
     /// Words a failure of the volume as the node knows it, and replaces a damaged index for the next capture.
     pub(crate) fn on_capture_failure(&mut self, failure: CaptureFailure) -> CaptureFailure {
-        let CaptureFailure::StoreWorker(StoreWorkerError::Volume(error)) = failure else {
+        let CaptureFailure::Storage(StorageError::Volume(error)) = failure else {
             return failure;
         };
         match error {
             Error::Invalid(why) => CaptureFailure::BeyondLimit(why),
             Error::Full(_) => CaptureFailure::DiskFull,
             Error::Damaged(_) => self.check_index().err().unwrap_or_else(|| error.into()).into(),
-            _ => StoreWorkerError::Volume(error).into(),
+            _ => StorageError::Volume(error).into(),
         }
     }
 }
@@ -294,7 +294,7 @@ impl Tracker {
         volume: &mut Volume,
         touched: Option<&Touched>,
         is_held: bool,
-    ) -> Result<(), StoreWorkerError> {
+    ) -> Result<(), StorageError> {
         let doubted = self.doubted.replace(Vec::new());
         let ended = LazyCell::new(|| Verifier::of_ended(&self.guard));
         let next_change = |inode, ctime_ns, from| match &self.server {

@@ -1,9 +1,8 @@
 //! Opens the volume of an instance, finds its folder, and replaces an index that is damaged.
 
-use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use hedgerow_replication::vfs::OsVfs;
 use hedgerow_sys::beneath::{Folder, Status};
@@ -17,12 +16,16 @@ use hedgerow_volume::tree::{Keys, Root};
 use hedgerow_volume::volume::{Offline, Volume};
 use rustix::io::Errno;
 
-use super::{CHECKED, FOLDER, GUARD, INDEX, LIMBO, LIVE, NAME, home, remove_checked};
-use crate::folder::{FolderError, links, restore_options};
-use crate::log::LogFolder;
-use crate::store_worker::{StoreWorker, StoreWorkerError, lacks_space};
+use crate::disk::lacks_space;
+use crate::error::{FolderError, StorageError};
+use crate::folder::{links, restore_options};
+use crate::in_place::InPlace;
+use crate::layout::{
+    CHECKED, FOLDER, GUARD, INDEX, LIMBO, LIVE, LogFolder, VOLUME, home, remove_checked,
+};
+use crate::site::{live_name, unless_missing};
 
-type Result<T, E = StoreWorkerError> = std::result::Result<T, E>;
+type Result<T, E = StorageError> = std::result::Result<T, E>;
 
 /// An empty folder. It stands in for a live folder that is missing, or not needed yet.
 const EMPTY: &str = "empty";
@@ -32,7 +35,7 @@ pub(super) const TRASH: &str = "trash";
 /// An open volume.
 #[derive(Debug)]
 pub(super) struct Open {
-    pub(super) volume: Volume,
+    pub(crate) volume: Volume,
     /// The folder that it reads. None for [`EMPTY`].
     folder: Option<Status>,
     /// The content of [`CHECKED`].
@@ -48,61 +51,54 @@ pub(super) enum Doubt {
     Everything,
 }
 
-impl StoreWorker {
-    pub fn has_volume(&self) -> bool {
-        home(self.folder()).join(INDEX).exists()
-    }
-
-    /// Whether there is a volume, and its folder is the state folder of the service.
-    pub fn is_live(&self) -> bool {
-        self.has_volume() && !home(self.folder()).join(FOLDER).exists()
-    }
-
-    /// The state folder that was last marked as live.
-    pub(super) fn live_name(&self) -> io::Result<Option<String>> {
-        live_name(self.folder())
+impl<'a> InPlace<'a> {
+    /// As [`Self::volume`], for a caller that needs only the volume.
+    pub(crate) fn into_volume(mut self) -> Result<&'a mut Volume> {
+        self.volume()?;
+        Ok(&mut self.own.open.as_mut().expect("it has just been opened").volume)
     }
 
     /// The volume, which has a head. A new one is private and empty. A live folder that is missing reads as empty.
-    pub fn volume(&mut self) -> Result<&mut Volume> {
+    pub(crate) fn volume(&mut self) -> Result<&mut Volume> {
         let has_folder = self.opened()?.folder.is_some();
-        if !(self.in_place.is_attached && has_folder) {
+        if !(self.own.is_attached && has_folder) {
             // A folder cannot move while a file server is mounted over it.
-            if !(has_folder && self.is_live() && links::is_served(&self.service)) {
-                let folder = find_folder(self.folder(), &self.service).map_err(Error::from)?;
+            if !(has_folder && self.site.is_live() && links::is_served(&self.site.service)) {
+                let folder =
+                    find_folder(self.site.folder(), &self.site.service).map_err(Error::from)?;
                 self.attach(folder)?;
             }
-            if self.doubt()? == Doubt::Everything && !self.is_live() {
+            if self.doubt()? == Doubt::Everything && !self.site.is_live() {
                 self.read_private_folder()?;
             }
-            self.in_place.is_attached = true;
+            self.own.is_attached = true;
         }
         self.volume_index()
     }
 
     /// The volume, for uses that read no file of its folder. It needs no file server.
-    pub(super) fn volume_index(&mut self) -> Result<&mut Volume> {
+    pub(crate) fn volume_index(&mut self) -> Result<&mut Volume> {
         let volume = &mut self.opened()?.volume;
         // The dates of states are rounded up.
         volume.set_time(unix_now() + 1);
         Ok(volume)
     }
 
-    pub fn close_volume(&mut self) {
-        if let Some(open) = self.in_place.open.take() {
-            self.in_place.closed_with = open.volume.kept().keys().copied().collect();
+    pub(crate) fn close_volume(&mut self) {
+        if let Some(open) = self.own.open.take() {
+            self.own.closed_with = open.volume.kept().keys().copied().collect();
         }
-        self.in_place.is_attached = false;
+        self.own.is_attached = false;
     }
 
     fn opened(&mut self) -> Result<&mut Open> {
-        if self.in_place.open.as_ref().is_some_and(|it| it.volume.must_reopen()) {
+        if self.own.open.as_ref().is_some_and(|it| it.volume.must_reopen()) {
             self.close_volume();
         }
-        if let Some(open) = self.in_place.open.take() {
-            return Ok(self.in_place.open.insert(open));
+        if let Some(open) = self.own.open.take() {
+            return Ok(self.own.open.insert(open));
         }
-        self.make()?;
+        self.manifests.make()?;
         let open = match self.open_volume() {
             Err(error) if self.is_damage(&error) => {
                 self.remove_index(&error)?;
@@ -110,15 +106,15 @@ impl StoreWorker {
             }
             open => open?,
         };
-        let mut lost = std::mem::take(&mut self.in_place.closed_with);
+        let mut lost = std::mem::take(&mut self.own.closed_with);
         lost.retain(|id| !open.volume.kept().contains_key(id));
         self.report_dropped(lost);
-        Ok(self.in_place.open.insert(open))
+        Ok(self.own.open.insert(open))
     }
 
     fn open_volume(&self) -> Result<Open, Error> {
-        let (store, path) = (Folder::open(self.folder())?, home(self.folder()));
-        let home = store.make_folders(NAME, 0o700)?;
+        let (store, path) = (Folder::open(self.site.folder())?, home(self.site.folder()));
+        let home = store.make_folders(VOLUME, 0o700)?;
         home.remove_tree(TRASH)?;
         if unless_missing(home.status(INDEX))?.is_none() {
             [CHECKED, LIMBO].iter().try_for_each(|name| home.remove_tree(name))?;
@@ -140,7 +136,7 @@ impl StoreWorker {
     }
 
     fn fs_of(&self, folder: Option<Folder>) -> io::Result<Arc<OsFs>> {
-        let path = home(self.folder());
+        let path = home(self.site.folder());
         let folder = folder.map_or_else(|| Folder::open(&path)?.make_folders(EMPTY, 0o700), Ok)?;
         Ok(Arc::new(OsFs::beneath(folder, &path.join(LIMBO), restore_options())?))
     }
@@ -160,16 +156,17 @@ impl StoreWorker {
 
     /// Whether the live folder is missing.
     pub(super) fn lacks_folder(&mut self) -> Result<bool> {
-        self.in_place.is_attached = false;
+        self.own.is_attached = false;
         self.volume()?;
         Ok(self.opened()?.folder.is_none())
     }
 
     /// Packs what the kept states need of a live folder that an operator has moved to another disk, if that fits.
     pub(super) fn secure_moved_folder(&mut self) -> Result<()> {
-        let moved = find_on_any_disk(self.folder(), &self.service).map_err(Error::from)?;
+        let moved =
+            find_on_any_disk(self.site.folder(), &self.site.service).map_err(Error::from)?;
         let bytes = self.volume_index()?.bytes_to_secure(b"")?;
-        let Some(moved) = moved.filter(|_| !lacks_space(self.folder(), bytes)) else {
+        let Some(moved) = moved.filter(|_| !lacks_space(self.site.folder(), bytes)) else {
             return Ok(());
         };
         match self.volume_index()?.secure_from(moved.folder("").map_err(Error::from)?) {
@@ -204,33 +201,33 @@ impl StoreWorker {
     }
 
     /// All files are read before the head is used again, also after a restart.
-    pub fn doubt_head(&mut self) -> Result<()> {
+    pub(crate) fn doubt_head(&mut self) -> Result<()> {
         self.opened()?.checked = None;
-        self.in_place.is_attached = false;
-        Ok(remove_checked(self.folder()).map_err(Error::from)?)
+        self.own.is_attached = false;
+        Ok(remove_checked(self.site.folder()).map_err(Error::from)?)
     }
 
     /// Records that the committed head is what the folder holds.
-    pub(super) fn end_doubt(&mut self) -> Result<()> {
+    pub(crate) fn end_doubt(&mut self) -> Result<()> {
         if self.doubt()? != Doubt::Nothing {
             let boot = boot_id().unwrap_or_default();
             // After an error, the next agent reads the files again.
-            let _ = write_durably(&home(self.folder()).join(CHECKED), boot.as_bytes());
+            let _ = write_durably(&home(self.site.folder()).join(CHECKED), boot.as_bytes());
             self.opened()?.checked = Some(boot);
         }
         Ok(())
     }
 
     /// Call this before the folder of the volume becomes the state folder `state`.
-    pub fn mark_live(&mut self, state: &str) -> Result<()> {
-        if !self.is_live() {
+    pub(crate) fn mark_live(&mut self, state: &str) -> Result<()> {
+        if !self.site.is_live() {
             // A power cut does not change a private folder.
             self.volume()?;
             self.end_doubt()?;
         }
-        let path = home(self.folder());
+        let path = home(self.site.folder());
         let mark = || {
-            if !path.join(GUARD).exists() || self.live_name()?.as_deref() != Some(state) {
+            if !path.join(GUARD).exists() || self.site.live_name()?.as_deref() != Some(state) {
                 Folder::open(&path)?.make_folders(GUARD, 0o700)?;
                 write_durably(&path.join(LIVE), state.as_bytes())?;
             }
@@ -242,7 +239,7 @@ impl StoreWorker {
     /// Makes the state folder `state` the folder of the volume, where it is. The next scan reads all of it.
     pub(crate) fn adopt_state_folder(&mut self, state: &str) -> Result<()> {
         self.cancel_move()?;
-        if self.is_live() {
+        if self.site.is_live() {
             return self.mark_live(state);
         }
         self.mark_live(state)?;
@@ -251,13 +248,13 @@ impl StoreWorker {
     }
 
     /// Gives the volume an empty private folder. The state folder stays as it is, and may change unguarded from now on.
-    pub fn leave_live_folder(&mut self) -> Result<()> {
-        if self.is_live()
+    pub(crate) fn leave_live_folder(&mut self) -> Result<()> {
+        if self.site.is_live()
             && let Err(error) = self.catch_up()
         {
-            tracing::warn!(instance = %self.instance, %error, "its older states may be lost");
+            tracing::warn!(instance = %self.site.instance, %error, "its older states may be lost");
         }
-        if self.is_live() {
+        if self.site.is_live() {
             self.replace_live_folder()?;
         }
         self.discard_in_home(GUARD)
@@ -265,7 +262,7 @@ impl StoreWorker {
 
     pub(super) fn replace_live_folder(&mut self) -> Result<()> {
         self.release_folder()?;
-        let home = Folder::open(home(self.folder())).map_err(Error::from)?;
+        let home = Folder::open(home(self.site.folder())).map_err(Error::from)?;
         home.create_folder(FOLDER, 0o700).and_then(|()| home.sync()).map_err(Error::from)?;
         self.discard_in_home(GUARD)
     }
@@ -273,7 +270,7 @@ impl StoreWorker {
     /// Packs what the kept states need of the folder. If that does not fit, they give way to the present data.
     fn release_folder(&mut self) -> Result<()> {
         let bytes = self.volume()?.bytes_to_secure(b"")?;
-        if lacks_space(self.folder(), bytes) {
+        if lacks_space(self.site.folder(), bytes) {
             let all = self.kept_ids()?;
             self.volume_index()?.drop_states(&all)?;
             self.report_dropped_for(all, true);
@@ -286,7 +283,7 @@ impl StoreWorker {
     }
 
     /// Reads the whole index. If it is damaged, its states are reported as lost, and a new one begins.
-    pub fn check_index(&mut self) -> Result<()> {
+    pub(crate) fn check_index(&mut self) -> Result<()> {
         let trees = self.volume_index()?.trees();
         trees.clear_cache();
         let read = trees.committed().roots.into_values().try_fold(Root::default(), |last, root| {
@@ -305,7 +302,7 @@ impl StoreWorker {
     fn is_damage(&self, error: &Error) -> bool {
         match error {
             Error::Io(error) => {
-                Errno::from_io_error(error) == Some(Errno::IO) && probe(self.folder()).is_ok()
+                Errno::from_io_error(error) == Some(Errno::IO) && probe(self.site.folder()).is_ok()
             }
             other => matches!(other, Error::Damaged(_)),
         }
@@ -313,20 +310,20 @@ impl StoreWorker {
 
     /// The files stay: they may be the last copy. The next volume is private.
     fn remove_index(&mut self, error: &Error) -> Result<()> {
-        tracing::error!(instance = %self.instance, %error, "the index of its states cannot be read, and is replaced");
+        tracing::error!(instance = %self.site.instance, %error, "the index of its states cannot be read, and is replaced");
         self.close_volume();
         self.discard_in_home(INDEX)
     }
 
     /// Removes the volume with its states. A live folder stays.
-    pub fn remove_volume(&mut self) -> Result<()> {
+    pub(crate) fn remove_volume(&mut self) -> Result<()> {
         self.close_volume();
-        self.in_place.closed_with.clear();
+        self.own.closed_with.clear();
         [INDEX, GUARD, LIMBO, FOLDER].iter().try_for_each(|name| self.discard_in_home(name))
     }
 
     fn discard_in_home(&self, name: &str) -> Result<()> {
-        let path = home(self.folder());
+        let path = home(self.site.folder());
         let discard = || {
             if path.join(name).try_exists()? {
                 let home = Folder::open(&path)?;
@@ -337,7 +334,7 @@ impl StoreWorker {
             }
             io::Result::Ok(())
         };
-        discard().map_err(|source| StoreWorkerError::Io { path: path.join(name), source })
+        discard().map_err(|source| StorageError::Io { path: path.join(name), source })
     }
 }
 
@@ -375,17 +372,4 @@ fn find_on_any_disk(store: &Path, service: &Path) -> io::Result<Option<Folder>> 
         }
     };
     Ok(found)
-}
-
-fn live_name(store: &Path) -> io::Result<Option<String>> {
-    unless_missing(fs::read_to_string(home(store).join(LIVE)))
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
 }

@@ -15,7 +15,7 @@ use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::volume::Replaced;
 
 use crate::aside::{Aside, Note, Why};
-use crate::store_worker::is_nearly_full;
+use crate::disk::is_nearly_full;
 
 const REASON: &str = "repaired";
 const ABOUT: &str = "the bytes that repairs have replaced. They are damage, unless another program has edited these \

@@ -10,9 +10,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use hedgerow_replication::ChunkId;
 use hedgerow_replication::chunk::ChunkSource as _;
 use hedgerow_replication::log::{self, Touched};
-use hedgerow_replication::{ChunkId, CkptId};
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::Error;
 use hedgerow_volume::scan::Scan;
@@ -24,19 +24,21 @@ use hedgerow_volume::volume::{
 use rustix::fs::{Advice, fadvise};
 
 use super::open::Doubt;
-use super::{GUARD, home, replaced};
-use crate::pinned::Pin;
-use crate::scrub::{Note, Position, SLICE_BYTES, Scrubbed, Step};
-use crate::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, to_checkpoint_id};
+use super::replaced;
+use crate::damage::{DamageLog, Note, Position, SLICE_BYTES, Scrubbed, Step};
+use crate::error::StorageError;
+use crate::in_place::InPlace;
+use crate::layout::{GUARD, STATES, home};
+use crate::state::to_checkpoint_id;
 
-type Result<T> = std::result::Result<T, StoreWorkerError>;
-pub(super) type Copies = [(ChunkId, Vec<u8>)];
+type Result<T> = std::result::Result<T, StorageError>;
+pub(crate) type Copies = [(ChunkId, Vec<u8>)];
 type MayReplace<'a> = &'a dyn Fn(&Replaced<'_>) -> bool;
 
 /// No repair is written later than this after its catch-up began. A file server ends a hold after ten minutes.
 const HOLD_TRUSTED: Duration = Duration::from_secs(300);
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// Verifies one slice, and repairs what needs no other board.
     pub(crate) fn scrub_volume(&mut self, from: &ScrubCursor) -> Result<Step> {
         let mut step = Step::default();
@@ -61,12 +63,12 @@ impl StoreWorker {
                 (step.found.damaged, step.found.lost_states) = (1, kept);
             }
         }
-        self.record_damage(step.found, &[]);
+        DamageLog(self.site).record_damage(step.found, &[]);
         Ok(step)
     }
 
     /// Stores the `copies` of damaged chunks. `is_final`: no other board has further copies.
-    pub fn repair_chunks(
+    pub(crate) fn repair_chunks(
         &mut self,
         chunks: &[Chunk],
         copies: &Copies,
@@ -80,16 +82,18 @@ impl StoreWorker {
         let handled = self.try_repairs(chunks, copies).and_then(|(_, left)| {
             found.repaired = found.damaged - left.len() as u64;
             // If the copy cannot be written, a standby fetches a new state. The active can only try again.
-            let is_live = self.is_live();
+            let is_live = self.site.is_live();
             self.give_up(&left, |chunk| is_final && (!is_live || copy_of(chunk, copies).is_none()))
         });
         found.lost_states =
             self.kept_ids().map_or(0, |left| before.len().saturating_sub(left.len())) as u64;
         // A chunk that still waits is counted once, when its wait ends.
-        let (known, waiting) =
-            (Note::read(self.folder()).suspects(), self.damaged_suspects().unwrap_or_default());
+        let (known, waiting) = (
+            Note::read(self.site.folder()).suspects(),
+            self.damaged_suspects().unwrap_or_default(),
+        );
         let damaged = chunks.iter().filter(|it| !waiting.contains(&it.slot)).count() as u64;
-        self.record_damage(Scrubbed { damaged, ..found }, &[]);
+        DamageLog(self.site).record_damage(Scrubbed { damaged, ..found }, &[]);
         if known != waiting {
             self.forget_repaired()?;
         }
@@ -128,7 +132,7 @@ impl StoreWorker {
             let each = |it| or_damaged(volume.repair_file(it, copy_of(it, copies), may_replace));
             chunks.iter().map(each).collect()
         };
-        if !self.is_live() {
+        if !self.site.is_live() {
             return Ok(repair(self.volume()?, None));
         }
         self.repair_live(&|volume, may_replace| repair(volume, Some(may_replace)))
@@ -139,9 +143,9 @@ impl StoreWorker {
         &mut self,
         repair: &dyn Fn(&mut Volume, MayReplace<'_>) -> Vec<Verdict>,
     ) -> Result<Vec<Verdict>> {
-        let (began, log, mut verdicts) = (Instant::now(), self.log_folder(), Vec::new());
-        let is_unguarded = self.in_place.unguarded_since.is_some();
-        let service = self.service.clone();
+        let (began, log, mut verdicts) = (Instant::now(), self.site.log_folder(), Vec::new());
+        let is_unguarded = self.own.unguarded_since.is_some();
+        let service = self.site.service.clone();
         self.catch_up_with(&[], &mut |volume, has_server| {
             let is_still = || match has_server {
                 true => began.elapsed() < HOLD_TRUSTED,
@@ -160,7 +164,7 @@ impl StoreWorker {
             let in_head = chunk.is_in(self.volume()?.head())?;
             if in_head && !is_gone(chunk) {
                 self.log_damage(chunk, "a damaged chunk waits for its repair from the other board");
-                self.suspect(chunk.slot);
+                DamageLog(self.site).suspect(chunk.slot);
                 continue;
             }
             self.log_damage(chunk, "a damaged chunk cannot be repaired");
@@ -186,7 +190,7 @@ impl StoreWorker {
         if hot.is_empty() {
             return Ok(());
         }
-        if self.is_live() {
+        if self.site.is_live() {
             return self.catch_up_with(&hot, &mut |_, _| {});
         }
         let mut scan = Scan::default();
@@ -207,8 +211,8 @@ impl StoreWorker {
 
     /// The mount of the file server has its own page cache, which may hold the damaged bytes.
     pub(super) fn evict_from_mount(&mut self, chunk: &Chunk) {
-        if let Some((state, path)) = self.live_state().zip(self.path_in_head(chunk))
-            && let Ok(folder) = Folder::open(self.service.join(state))
+        if let Some((state, path)) = self.site.live_state().zip(self.path_in_head(chunk))
+            && let Ok(folder) = Folder::open(self.site.service.join(state))
             && let Ok(file) = folder.file(Path::new(OsStr::from_bytes(&path)))
         {
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
@@ -218,7 +222,7 @@ impl StoreWorker {
     pub(super) fn log_damage(&mut self, chunk: &Chunk, what: &str) {
         let path = self.path_in_head(chunk).unwrap_or_else(|| b"(removed)".to_vec());
         let (file, offset) = (String::from_utf8_lossy(&path), chunk.slot.index * CHUNK);
-        tracing::error!(instance = %self.instance, ?file, offset, "{what}");
+        tracing::error!(instance = %self.site.instance, ?file, offset, "{what}");
     }
 
     fn path_in_head(&mut self, chunk: &Chunk) -> Option<Vec<u8>> {
@@ -226,22 +230,22 @@ impl StoreWorker {
     }
 
     /// Names a file of the head whose damage is known, and not repaired yet.
-    pub fn damaged_file(&mut self) -> Option<String> {
+    pub(crate) fn damaged_file(&mut self) -> Option<String> {
         let number = self.damaged_suspects().ok()?.first()?.number;
         Some(shown_path(self.volume_index().ok()?.head(), number))
     }
 
     /// Call it after a repair. The first suspect goes last, so that it cannot block the others.
-    pub fn forget_repaired(&mut self) -> Result<()> {
+    pub(crate) fn forget_repaired(&mut self) -> Result<()> {
         let mut left = self.damaged_suspects()?;
         if !left.is_empty() {
             left.rotate_left(1);
         }
-        self.change_scrub_note(|note| note.set_suspects(&left))
+        DamageLog(self.site).change_scrub_note(|note| note.set_suspects(&left))
     }
 
     fn damaged_suspects(&mut self) -> Result<Vec<Slot>> {
-        let mut slots = Note::read(self.folder()).suspects();
+        let mut slots = Note::read(self.site.folder()).suspects();
         if slots.is_empty() || self.kept_ids()?.is_empty() {
             return Ok(Vec::new());
         }
@@ -264,7 +268,7 @@ impl StoreWorker {
             let (number, first) = row?;
             if matches!(first, Difference::Chunk { .. }) {
                 let file = shown_path(&new, number);
-                self.record_damage_in_use(&format!(
+                DamageLog(self.site).record_damage_in_use(&format!(
                     "{file} has other content but the same size and time, and new states have that content"
                 ));
                 break;
@@ -277,9 +281,11 @@ impl StoreWorker {
     /// Reports a change that the service has not made. The last scan has seen the log up to `end`.
     pub(super) fn report_foreign_change(&mut self, end: Option<log::Position>) -> Result<()> {
         // After a power cut, the log may lack writes that the files have.
-        let (segments, is_sure) = (self.log_folder().segments(), self.doubt()? == Doubt::Nothing);
-        let has_server = end.is_some() || matches!(self.log_folder().control(), Ok(Some(_)));
-        let has_lost_notes = Verifier::has_lost_notes(&home(self.folder()).join(GUARD), has_server);
+        let (segments, is_sure) =
+            (self.site.log_folder().segments(), self.doubt()? == Doubt::Nothing);
+        let has_server = end.is_some() || matches!(self.site.log_folder().control(), Ok(Some(_)));
+        let has_lost_notes =
+            Verifier::has_lost_notes(&home(self.site.folder()).join(GUARD), has_server);
         let volume = self.volume()?;
         let from: Option<log::Position> = serde_json::from_slice(volume.label()).ok();
         let written = || Touched::exactly_between(&segments, from.filter(|_| is_sure)?, end?);
@@ -287,7 +293,7 @@ impl StoreWorker {
         // notes of the verifier tell such an edit from damage.
         let changed = volume.foreign_change(from.is_some() || has_lost_notes, written)?;
         if let Some(file) = changed.map(|it| shown_path(volume.tracked(), it)) {
-            self.record_damage_in_use(&format!(
+            DamageLog(self.site).record_damage_in_use(&format!(
                 "{file} differs from its checksums where the service has not written. Unless you have edited the file, new states have that damage"
             ));
         }
@@ -295,25 +301,25 @@ impl StoreWorker {
     }
 
     /// An intact copy for the repair of another board. None: this board has none.
-    pub fn find_chunk(&mut self, slot: Slot, id: ChunkId) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn find_chunk(&mut self, slot: Slot, id: ChunkId) -> Result<Option<Vec<u8>>> {
         for state in self.kept_ids()?.into_iter().rev() {
             let Some(root) = self.kept_root(to_checkpoint_id(state))? else { continue };
             if root.chunk(slot.number, slot.index)? == Some(id) {
                 match self.read_slots(&root, &[slot]) {
-                    Err(error) if error.is_loss() => self.suspect(slot),
+                    Err(error) if error.is_loss() => DamageLog(self.site).suspect(slot),
                     read => return Ok(read?.pop()),
                 }
                 break;
             }
         }
         // A former active may have dropped the state from which its successor has started.
-        if self.has_volume()
+        if self.site.has_volume()
             && let Some(bytes) = self.volume_index()?.packed(&id)?
         {
             return Ok(Some(bytes));
         }
         // A standby may still have only manifests.
-        let store = self.folder().exists().then(|| self.store()).transpose()?;
+        let store = self.site.folder().exists().then(|| self.manifests.store()).transpose()?;
         Ok(store.and_then(|it| it.chunks(STATES).read_chunk(&id).ok()))
     }
 
@@ -330,16 +336,10 @@ impl StoreWorker {
         if root.chunk(slot.number, slot.index)? != volume.head().chunk(slot.number, slot.index)? {
             return Err(error);
         }
-        self.suspect(slot);
+        DamageLog(self.site).suspect(slot);
         let why =
             format!("{error}. This board asks the other one for a repair: try again in a minute");
         Err(Error::Io(io::Error::other(why)).into())
-    }
-
-    /// Pins the newest state, if it is in place.
-    pub fn pin_newest_root(&mut self) -> Result<Option<(CkptId, Pin)>> {
-        let Some(id) = self.stored_states()?.pop() else { return Ok(None) };
-        Ok(self.kept_root(id)?.map(|_| (ckpt(id), self.pins.add(id))))
     }
 }
 

@@ -10,23 +10,24 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::Error;
 
 use super::open::TRASH;
-use super::{SHARED, home};
 use crate::aside::{Aside, Entry};
+use crate::error::StorageError;
+use crate::in_place::InPlace;
+use crate::layout::{SHARED, home};
 use crate::progress::Phase;
-use crate::store_worker::{StoreWorker, StoreWorkerError};
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// Call this when the shared files have become the state folder, before the service runs.
-    pub(super) fn finish_move(&mut self) -> Result<(), Error> {
+    pub(crate) fn finish_move(&mut self) -> Result<(), Error> {
         if let Some(entry) = self.shared_entry()? {
-            let _meter = self.meter(Phase::Store);
-            entry.remove_through(&Folder::open(home(self.folder()))?, TRASH)?;
+            let _meter = self.site.meter(Phase::Store);
+            entry.remove_through(&Folder::open(home(self.site.folder()))?, TRASH)?;
         }
         Ok(self.end_sharing()?)
     }
 
     /// Call this before the folder gets any other use. Returns whether the volume was removed for that.
-    pub(crate) fn cancel_move(&mut self) -> Result<bool, StoreWorkerError> {
+    pub(crate) fn cancel_move(&mut self) -> Result<bool, StorageError> {
         let entry = self.shared_entry().map_err(Error::from)?;
         let is_shared = entry.is_some_and(|it| it.path().exists());
         if is_shared {
@@ -39,15 +40,15 @@ impl StoreWorker {
     }
 
     fn shared_entry(&self) -> io::Result<Option<Entry>> {
-        let id = match fs::read_to_string(home(self.folder()).join(SHARED)) {
+        let id = match fs::read_to_string(home(self.site.folder()).join(SHARED)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        Ok(Aside::of(&self.service).entries().into_iter().find(|it| it.id == id))
+        Ok(Aside::of(&self.site.service).entries().into_iter().find(|it| it.id == id))
     }
 
     fn end_sharing(&self) -> io::Result<()> {
-        let path = home(self.folder());
+        let path = home(self.site.folder());
         if !path.join(SHARED).exists() {
             return Ok(());
         }

@@ -1,38 +1,39 @@
 //! Lists, reads and drops the states in place.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_volume::Error;
+use hedgerow_volume::state::{ROOT, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::Slot;
 
-use super::given::for_each_batch;
-use super::{GUARD, hide_store, home, store_root};
-use crate::store_worker::{
-    STATES, StoreWorker, StoreWorkerError, ckpt, is_nearly_full, to_checkpoint_id,
-};
+use crate::disk::is_nearly_full;
+use crate::error::StorageError;
+use crate::in_place::InPlace;
+use crate::layout::{GUARD, STATES, home, store_root};
+use crate::manifests::hide_store;
+use crate::state::{ckpt, to_checkpoint_id};
 
-type Result<T> = std::result::Result<T, StoreWorkerError>;
+type Result<T> = std::result::Result<T, StorageError>;
 
 /// How often the read of one chunk is repeated while the service changes its file.
 const RETRIES_MAX: u32 = 7;
-/// So many of the newest states stay, as in the store. The node may not know them yet.
-pub(super) const NEWEST_KEPT: usize = 2;
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// The ids of the states in place, oldest first.
-    pub fn kept_ids(&mut self) -> Result<Vec<CkptId>> {
-        if !self.has_volume() {
+    pub(crate) fn kept_ids(&mut self) -> Result<Vec<CkptId>> {
+        if !self.site.has_volume() {
             return Ok(Vec::new());
         }
         Ok(self.volume_index()?.kept().keys().copied().collect())
     }
 
     /// The root of a state, if it is in place here.
-    pub fn kept_root(&mut self, id: CheckpointId) -> Result<Option<Root>> {
-        if !self.has_volume() {
+    pub(crate) fn kept_root(&mut self, id: CheckpointId) -> Result<Option<Root>> {
+        if !self.site.has_volume() {
             return Ok(None);
         }
         Ok(self.volume_index()?.kept().get(&ckpt(id)).cloned())
@@ -44,17 +45,17 @@ impl StoreWorker {
     }
 
     /// Call this before a root is kept.
-    pub fn before_keep(&mut self) -> Result<()> {
+    pub(crate) fn before_keep(&mut self) -> Result<()> {
         self.volume_index()?;
-        if store_root(self.folder()) == self.folder() {
-            (self.store, self.previous) = (None, None);
-            hide_store(self.folder()).map_err(Error::from)?;
+        if store_root(self.site.folder()) == self.site.folder() {
+            self.manifests.close();
+            hide_store(self.site.folder()).map_err(Error::from)?;
         }
-        self.make()
+        self.manifests.make()
     }
 
     /// Reads chunks of a kept state. It finds those that the service has overwritten or moved since the last scan.
-    pub fn read_slots(&mut self, root: &Root, slots: &[Slot]) -> Result<Vec<Vec<u8>>> {
+    pub(crate) fn read_slots(&mut self, root: &Root, slots: &[Slot]) -> Result<Vec<Vec<u8>>> {
         let (mut chunks, mut retries) = (Vec::with_capacity(slots.len()), 0);
         loop {
             let mut reader = self.volume()?.reader();
@@ -66,45 +67,18 @@ impl StoreWorker {
             drop(reader);
             match read {
                 Ok(()) => return Ok(chunks),
-                Err(Error::Damaged(_)) if retries < RETRIES_MAX && self.is_live() => retries += 1,
+                Err(Error::Damaged(_)) if retries < RETRIES_MAX && self.site.is_live() => {
+                    retries += 1
+                }
                 Err(error) => return Err(error.into()),
             }
             if retries % 2 == 1 {
-                let guard = home(self.folder()).join(GUARD);
+                let guard = home(self.site.folder()).join(GUARD);
                 self.volume()?.ingest(&guard)?;
             } else {
                 self.catch_up()?;
             }
         }
-    }
-
-    /// Drops the states of both kinds that are neither `pinned` nor among the newest. The store alone would keep its
-    /// newest manifests forever.
-    pub(crate) fn keep_in_place(&mut self, pinned: &[CkptId], is_full: bool) -> Result<()> {
-        let roots = self.kept_ids()?;
-        if roots.is_empty() {
-            return Ok(());
-        }
-        let all = self.all_states()?.into_iter().map(ckpt);
-        let old = all.rev().skip(if is_full { 1 } else { NEWEST_KEPT });
-        let (old_roots, old_manifests): (Vec<_>, Vec<_>) =
-            old.filter(|id| !pinned.contains(id)).partition(|id| roots.contains(id));
-        if old_roots.len() == roots.len()
-            && !self.is_live()
-            && self.volume_index()?.target().is_none()
-        {
-            // The service has returned to manifests.
-            return self.remove_volume();
-        }
-        if !old_roots.is_empty() {
-            self.volume_index()?.drop_states(&old_roots)?;
-        }
-        let store = self.store()?;
-        if !old_manifests.is_empty() && old_manifests.len() == store.states(STATES).len() {
-            store.forget(STATES)?;
-            self.previous = None;
-        }
-        Ok(())
     }
 
     /// Reads a state, and drops it if it is damaged. The head may have the same damage, so the folder is read again.
@@ -129,7 +103,7 @@ impl StoreWorker {
     }
 
     /// Tells the operator and the node about the states that the volume has lost, if any.
-    pub fn report_dropped(&mut self, lost: Vec<CkptId>) {
+    pub(crate) fn report_dropped(&mut self, lost: Vec<CkptId>) {
         self.report_dropped_for(lost, false);
     }
 
@@ -144,8 +118,15 @@ impl StoreWorker {
             return;
         }
         lost.sort_unstable();
-        self.record_losses(&lost, was_full || is_nearly_full(self.folder()));
-        self.size.take_if(|(id, _)| lost.contains(&ckpt(*id)));
+
+        // Nothing is opened here, because opening can find a loss.
+        let mut all: BTreeSet<CkptId> = lost.iter().copied().collect();
+        all.extend(self.own.open.iter().flat_map(|open| open.volume.kept().keys().copied()));
+        all.extend(
+            self.manifests.store.iter().flat_map(|store| store.states(STATES)).map(|it| it.ckpt),
+        );
+        self.catalog.record_losses(&lost, &all, was_full || is_nearly_full(self.site.folder()));
+
         let names: Vec<String> = lost.iter().map(ToString::to_string).collect();
         let why = match was_full {
             true => "states here have given up their space for newer data: free some space",
@@ -153,9 +134,28 @@ impl StoreWorker {
                 "states here cannot be read: check the disk, and whether another program changes the files"
             }
         };
-        tracing::error!(instance = %self.instance, lost = %names.join(", "), "{why}");
-        let lost: Vec<_> = lost.into_iter().map(to_checkpoint_id).collect();
-        self.unlist_undo_states(&lost);
-        self.report_lost(lost);
+        tracing::error!(instance = %self.site.instance, lost = %names.join(", "), "{why}");
+        self.catalog.report_lost(lost.into_iter().map(to_checkpoint_id).collect());
     }
+}
+
+/// The chunks that are read at once.
+pub(crate) const BATCH_CHUNKS: usize = 128;
+
+/// Gives `read` the slots of all chunks of a state.
+pub(crate) fn for_each_batch(
+    root: &Root,
+    mut read: impl FnMut(Vec<Slot>) -> Result<()>,
+) -> Result<()> {
+    let (mut last, mut slots) = (ROOT, Vec::new());
+    while let Some((number, _)) = root.next_node(last + 1)? {
+        for chunk in root.chunks(number, 0..u64::MAX) {
+            slots.push(Slot::new(number, chunk?.0));
+            if slots.len() == BATCH_CHUNKS {
+                read(std::mem::take(&mut slots))?;
+            }
+        }
+        last = number;
+    }
+    read(slots)
 }

@@ -11,10 +11,11 @@ use hedgerow_sys::files::write_durably;
 use hedgerow_volume::follow::{Tainted, Taints};
 use hedgerow_volume::volume::{Chunk, Verdict};
 
-use super::home;
 use super::scrub::{Copies, copy_of, or_damaged, shown_path};
-use crate::scrub::Scrubbed;
-use crate::store_worker::{StoreWorker, StoreWorkerError};
+use crate::damage::{DamageLog, Scrubbed};
+use crate::error::StorageError;
+use crate::in_place::InPlace;
+use crate::layout::home;
 
 const TAINTED: &str = "tainted";
 /// The warning about such chunks begins with these words.
@@ -34,17 +35,18 @@ fn read(store: &Path) -> Taints {
     read.ok().and_then(|_| Taints::decode(&bytes)).unwrap_or_default()
 }
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// Call it at each start from a state, before the service gets the folder.
-    pub(super) fn record_taints(&mut self, taints: &Taints) -> Result<(), StoreWorkerError> {
+    pub(crate) fn record_taints(&mut self, taints: &Taints) -> Result<(), StorageError> {
         let files = &taints.files;
-        self.in_place.has_damaged_tail = !files.is_empty();
+        self.own.has_damaged_tail = !files.is_empty();
         if files.is_empty() {
             self.forget_taints();
             return Ok(());
         }
-        if let Err(error) = write_durably(&home(self.folder()).join(TAINTED), &taints.encode()) {
-            tracing::error!(instance = %self.instance, %error, "its former board cannot repair the damage");
+        if let Err(error) = write_durably(&home(self.site.folder()).join(TAINTED), &taints.encode())
+        {
+            tracing::error!(instance = %self.site.instance, %error, "its former board cannot repair the damage");
         }
 
         let state = self.volume()?.head();
@@ -53,7 +55,7 @@ impl StoreWorker {
         names.extend(
             (files.len() > NAMED_MAX).then(|| format!("and {} more", files.len() - NAMED_MAX)),
         );
-        self.record_damage_in_use(&format!(
+        DamageLog(self.site).record_damage_in_use(&format!(
             "{WARNING} {}. Only its former board can repair that, and it also sets its own files aside. If this \
              message stays after its return",
             names.join(", ")
@@ -62,9 +64,9 @@ impl StoreWorker {
     }
 
     /// Repairs what the `copies` of the [wanted](wanted_after_takeover) chunks allow. The warning stays for the rest.
-    pub fn repair_taints(&mut self, copies: &Copies) -> Result<(), StoreWorkerError> {
-        let taints = read(self.folder());
-        if !self.is_live() || copies.is_empty() {
+    pub(crate) fn repair_taints(&mut self, copies: &Copies) -> Result<(), StorageError> {
+        let taints = read(self.site.folder());
+        if !self.site.is_live() || copies.is_empty() {
             self.forget_taints();
             return Ok(());
         }
@@ -89,15 +91,15 @@ impl StoreWorker {
             self.log_damage(&chunk.base, "a damaged chunk is repaired");
             self.evict_from_mount(&chunk.base);
         }
-        self.record_damage(found, &[]);
+        DamageLog(self.site).record_damage(found, &[]);
         if found.repaired == found.damaged && !taints.has_more {
-            self.change_scrub_note(|note| note.end_damage_in_use(WARNING))?;
+            DamageLog(self.site).change_scrub_note(|note| note.end_damage_in_use(WARNING))?;
         }
         Ok(())
     }
 
     fn forget_taints(&self) {
         // A list that stays does no harm: a repair compares the content first.
-        let _ = fs::remove_file(home(self.folder()).join(TAINTED));
+        let _ = fs::remove_file(home(self.site.folder()).join(TAINTED));
     }
 }

@@ -6,14 +6,10 @@ use std::io;
 use std::path::Path;
 use std::thread::JoinHandle;
 
-use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::threads::SpawnThread as _;
-use hedgerow_volume::state::{ROOT, View as _};
 
-use super::folder::is_own_folder;
-use super::legacy::is_own_link;
-use super::store_worker::StoreWorker;
+use crate::in_place::InPlace;
 
 /// In the folder of the store, which skips names that begin with a dot. It stays, because readers of the store list it.
 const TRASH: &str = ".trash";
@@ -26,49 +22,27 @@ const MIRRORS: [&str; 3] = [".mirror", ".restoring-.mirror", ".volume"];
 #[derive(Debug)]
 pub(crate) struct Deletion(Option<JoinHandle<()>>);
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// Deletes what an earlier agent has left.
     pub(crate) fn resume_deletion(&mut self) {
-        let Ok(store) = Folder::open(self.folder()) else { return };
+        let Ok(store) = Folder::open(self.site.folder()) else { return };
         if store.has(Path::new(TRASH).join(FOLDER)) || MIRRORS.iter().any(|it| store.has(it)) {
             self.delete_in_background(store);
         }
     }
 
-    /// A state has arrived on this standby.
-    pub(crate) fn prepare_takeover(&mut self, spec: &ServiceSpec) {
-        if let Some(state) = spec.state.as_ref().filter(|_| spec.later.log.is_some()) {
-            self.on_standby(state);
-            self.discard_outdated_folder(state);
-        }
-    }
-
-    /// If the newest state is in place, the files of an earlier run in `state` have no use.
-    pub(crate) fn discard_outdated_folder(&mut self, state: &str) {
-        let mut is_outdated = || {
-            let id = self.stored_states().ok()?.pop()?;
-            let root = self.kept_root(id).ok()??.meta(ROOT).ok()?;
-            Some(self.is_folder_outdated(state, (id.epoch, &root)))
-        };
-        if is_outdated() == Some(true)
-            && self.can_exchange(&self.service.join(state))
-            && let Err(error) = self.discard_folder(state)
-        {
-            tracing::warn!(instance = %self.instance, %error, "its outdated state folder stays");
-        }
-    }
-
-    pub(crate) fn can_exchange(&self, folder: &Path) -> bool {
-        !is_own_link(folder) && is_own_folder(&self.service, folder)
+    /// Waits until the deletion in progress has ended.
+    pub(crate) fn finish_deletion(&mut self) {
+        self.own.deletion = None;
     }
 
     /// Takes away a state folder that no rule sets aside.
     pub(crate) fn discard_folder(&mut self, state: &str) -> io::Result<()> {
-        (self.previous, self.deletion) = (None, None);
-        let store = Folder::open(self.folder())?;
+        (self.manifests.previous, self.own.deletion) = (None, None);
+        let store = Folder::open(self.site.folder())?;
         let trash = store.make_folders(TRASH, 0o700)?;
         trash.remove_tree(FOLDER)?;
-        Folder::open(&self.service)?.rename(state, &trash, FOLDER)?;
+        Folder::open(&self.site.service)?.rename(state, &trash, FOLDER)?;
         self.delete_in_background(store);
         Ok(())
     }
@@ -82,7 +56,7 @@ impl StoreWorker {
             }
         };
         let thread = std::thread::Builder::new().name("hedgerow-delete".to_owned());
-        self.deletion = Some(Deletion(thread.spawn_boxed(delete).ok()));
+        self.own.deletion = Some(Deletion(thread.spawn_boxed(delete).ok()));
     }
 }
 

@@ -7,60 +7,30 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
-use hedgerow_sys::files::{sync_folder, write_durably};
+use hedgerow_sys::files::sync_folder;
 
-use super::states::NEWEST_KEPT;
-use super::{History, home};
-use crate::store_worker::{STATES, StoreWorker, ckpt, to_checkpoint_id};
-use crate::undo::{Catalog, DAY_S};
+use crate::kept::Reason;
+use crate::kept::undo_list::{DAY_S, UndoList};
+use crate::layout::home;
+use crate::state::ckpt;
 
-/// This file lists the states that the node has pinned.
-const CHECKPOINTS: &str = "checkpoints";
 const PROBLEM_FOR: Duration = Duration::from_secs(DAY_S);
 const SHOWN_FOR: Duration = Duration::from_secs(7 * DAY_S);
 /// The text names this many states, and counts the others.
 const NAMED_MAX: usize = 4;
 
-impl StoreWorker {
-    /// Call it when the node pins other states.
-    pub fn record_checkpoints(&self, states: &[CheckpointId]) {
-        let names: Vec<_> = states.iter().map(|id| ckpt(*id).to_string()).collect();
-        let path = home(self.folder()).join(CHECKPOINTS);
-        if self.has_volume()
-            && let Err(error) = write_durably(&path, names.join("\n").as_bytes())
-        {
-            tracing::warn!(instance = %self.instance, %error, "`status` may miss a loss of its checkpoint");
-        }
-    }
+/// Records that a state is lost. After an error, only the agent's log has the loss.
+pub(super) fn record(store: &Path, id: CkptId, reason: Reason, is_full: bool) {
+    let kind = match reason {
+        Reason::BeforeUpdate => "undo",
+        Reason::Checkpoint => "checkpoint",
+        _ => "older",
+    };
+    let cause = if is_full { "full" } else { "changed" };
 
-    /// Call it while the catalog still lists the `lost` states. It opens nothing, because opening can find a loss.
-    pub(super) fn record_losses(&self, lost: &[CkptId], is_full: bool) {
-        let (home, catalog) = (home(self.folder()), self.catalog());
-        let checkpoints = fs::read_to_string(home.join(CHECKPOINTS)).unwrap_or_default();
-        let mut all: BTreeSet<CkptId> = lost.iter().copied().collect();
-        all.extend(self.in_place.open.iter().flat_map(|it| it.volume.kept().keys().copied()));
-        all.extend(self.store.iter().flat_map(|it| it.states(STATES)).map(|it| it.ckpt));
-        for id in lost {
-            let name = id.to_string();
-            let kind = if catalog.find(to_checkpoint_id(*id)).is_some() {
-                "undo"
-            } else if checkpoints.lines().any(|it| it == name) {
-                "checkpoint"
-            } else if self.in_place.history == History::Asked
-                && all.range(*id..).count() > NEWEST_KEPT
-            {
-                "older"
-            } else {
-                continue;
-            };
-            let cause = if is_full { "full" } else { "changed" };
-            let path = home.join(format!("lost,{kind},{name},{cause}"));
-            // After an error, only the agent's log has the loss.
-            let _ = fs::write(&path, "").and_then(|()| sync_folder(&path));
-        }
-    }
+    let path = home(store).join(format!("lost,{kind},{id},{cause}"));
+    let _ = fs::write(&path, "").and_then(|()| sync_folder(&path));
 }
 
 /// The recent losses in a store, and whether they still count as a problem. It removes older records. Blocks.
@@ -76,7 +46,8 @@ pub fn recent_losses(store: &Path) -> Option<(String, bool)> {
             let _ = fs::remove_file(entry.path());
             continue;
         }
-        let is_back = || Catalog::read(store).states.iter().any(|it| ckpt(it.id).to_string() == id);
+        let is_back =
+            || UndoList::read(store).states.iter().any(|it| ckpt(it.id).to_string() == id);
         let state = match kind {
             "checkpoint" => (0, format!("checkpoint {id}")),
             "undo" if is_back() => continue,

@@ -28,9 +28,10 @@ use tokio::time::sleep;
 
 use super::ends::{for_log, for_node};
 use super::push::Push;
-use super::{LogFolder, is_absent};
+use crate::layout::{LogFolder, is_absent};
 use crate::progress::{self, Phase};
-use crate::store_worker::{StoreWorkers, ckpt, to_checkpoint_id};
+use crate::queue::StoreWorkers;
+use crate::state::{ckpt, to_checkpoint_id};
 
 /// The shortest time between two reports to the node, unless a bypass needs a state.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
@@ -461,7 +462,7 @@ mod tests {
         assert!(matches!(end(logged), LogEnd::Sendable(it) if Some(for_log(it)) == logged.end));
         assert!(matches!(end(bypassed), LogEnd::Bypassed(it) if Some(for_log(it)) == logged.end));
         assert!(matches!(end(at(state, log::SEGMENT_BYTES_MAX)), LogEnd::Unsendable(_)));
-        assert!(matches!(end(at(super::super::scratch_segment(state), 0)), LogEnd::Unsendable(_)));
+        assert!(matches!(end(at(crate::scans::scratch_segment(state), 0)), LogEnd::Unsendable(_)));
         assert!(matches!(end(Progress::default()), LogEnd::Broken));
     }
 

@@ -4,31 +4,30 @@
 //! acknowledgement) never names a state that the node does not know, and no receipt follows the decision to take over.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::mem::take;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use hedgerow_core::interface::lineage::LineageReport;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{self, Inbox, LogError, Position};
-use hedgerow_replication::restore::RestoreOptions;
 use hedgerow_sys::files::sync_folder;
 use hedgerow_sys::threads::SpawnThread as _;
 use rustix::fs::{Access, access};
 use tokio::sync::watch;
 
-use super::LogFolder;
-use super::confirmed::Confirmed;
 use super::ends::for_node;
 use super::messages::{BATCH_BYTES_MAX, Receipt, Records};
-use crate::in_place::reclaim_space_for_log;
-use crate::store_worker::{StoreWorker, StoreWorkers, ckpt};
+use crate::damage::confirmed::Confirmed;
+use crate::layout::LogFolder;
+use crate::queue::StoreWorkers;
+use crate::state::ckpt;
+use crate::storage::give_way::reclaim_space_for_log;
 
 /// While more bytes wait for the disk, the sender gets no credit. The stream is read anyway: unread bytes would use up the
 /// window of the connection, and leases would wait for this disk.
@@ -128,7 +127,7 @@ impl Inboxes {
     }
 
     /// The node is about to learn that this state is here.
-    pub fn on_stored(&self, instance: &Instance, id: CheckpointId) {
+    pub(crate) fn on_stored(&self, instance: &Instance, id: CheckpointId) {
         if let Some(session) = self.sessions().get(instance).filter(|it| it.epoch == id.epoch.0) {
             let mut mailbox = session.mailbox();
             mailbox.held = mailbox.held.max(Some(ckpt(id)));
@@ -335,39 +334,6 @@ fn open_inbox(folder: &LogFolder, held: CkptId) -> Result<Inbox, InboxError> {
     let older = log::segments(&folder.inbox())?.into_iter().rev().find(|(id, _)| *id < held);
     older.map_or(Ok(()), |(before, _)| log::remove_before(&folder.inbox(), before))?;
     Ok(Inbox::open(&folder.inbox(), held)?)
-}
-
-/// Applies the log that this board has received after the state `id` to `root`, which holds that state. The session must be
-/// closed. Blocks.
-pub fn replay(
-    worker: &StoreWorker,
-    id: CheckpointId,
-    root: &Path,
-    options: RestoreOptions,
-) -> Result<(), LogError> {
-    let _locked = worker.inbox_lock.lock().unwrap_or_else(PoisonError::into_inner);
-    let replayed = log::replay(&worker.log_folder().inbox(), ckpt(id), root, options)?;
-    report_replay(worker, &replayed);
-    Ok(())
-}
-
-/// Tells the operator if a replay has ended early.
-pub fn report_replay(worker: &StoreWorker, replayed: &log::Replayed) {
-    tracing::debug!(instance = %worker.instance, ?replayed, "replayed the write log");
-
-    // A power cut can tear only records that were never confirmed.
-    let (end, confirmed) = (replayed.end, Confirmed::open(&worker.log_folder()).position());
-    let lacks_confirmed = confirmed.is_some_and(|it| it.state.epoch == end.state.epoch && end < it);
-    if worker.replays_log && lacks_confirmed {
-        worker.record_lost_writes();
-    } else if replayed.dropped_bytes > 0 {
-        tracing::warn!(
-            "the write log of {} ends with {} bytes that cannot be read. After a power cut of this board that is harmless. \
-             Otherwise synced writes may be lost: check the disk",
-            worker.instance,
-            replayed.dropped_bytes
-        );
-    }
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::{GUARD, INDEX, LIMBO, STORE, home};
-use crate::store_worker::STATES;
+use crate::layout::{GUARD, INDEX, LIMBO, STATES, STORE, home};
 
 /// Limbo can have millions of files, and the list of states must not wait for them.
 const TIME_MAX: Duration = Duration::from_secs(if cfg!(test) { 600 } else { 1 });
@@ -39,7 +38,7 @@ pub fn stored_bytes(store: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::in_place::FOLDER;
+    use crate::layout::FOLDER;
 
     #[test]
     fn the_present_files_do_not_count() {

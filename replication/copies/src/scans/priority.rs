@@ -20,13 +20,13 @@ const AUTOGROUP: &str = "/proc/self/autogroup";
 static SESSION: Mutex<(usize, Option<i32>)> = Mutex::new((0, None));
 
 /// A higher priority for this thread, and for the threads that it starts, until this is dropped.
-pub(super) struct PriorityGuard {
+pub(crate) struct PriorityGuard {
     nice: i32,
 }
 
 impl PriorityGuard {
     /// `None` without the privilege (root, `CAP_SYS_NICE` or `RLIMIT_NICE`).
-    pub(super) fn begin() -> Option<Self> {
+    pub(crate) fn begin() -> Option<Self> {
         let nice = getpriority_process(Some(gettid())).ok()?;
         setpriority_process(Some(gettid()), nice - STEPS).ok()?;
         let (count, former) = &mut *SESSION.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,11 +16,11 @@ use rustix::thread::sched_getaffinity;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, mpsc};
 
-use super::super::compression::{Compression, Feed};
-use super::super::messages::{Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError};
-use super::super::store_worker::StoreWorker;
 use super::source::Source;
 use super::{PackError, Refusal, Sending, credited, locked, paced, refuse, while_waiting};
+use crate::compression::{Compression, Feed};
+use crate::messages::{Incoming, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError};
+use crate::worker::StoreWorker;
 
 /// Frames that are sent and not confirmed. The window is the usual limit.
 const UNCONFIRMED_MAX: usize = 256;

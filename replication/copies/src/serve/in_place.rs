@@ -15,16 +15,19 @@ use hedgerow_volume::volume::Slot;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
-use super::super::messages::{
-    HeldState, Incoming, Outgoing, PULLS_MAX, Pull, Request, Response, SILENCE_TIMEOUT, Want,
-    WireError, items,
-};
-use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
 use super::frames::measured;
 use super::{
     KEEPALIVE_INTERVAL, PackError, Refusal, Sending, locked, on_credit, paced, refuse,
     while_waiting,
 };
+use crate::error::StorageError;
+use crate::layout::STATES;
+use crate::messages::{
+    HeldState, Incoming, Outgoing, PULLS_MAX, Pull, Request, Response, SILENCE_TIMEOUT, Want,
+    WireError, items,
+};
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
 
 /// Changed rows up to this size are sent at once. That saves a round trip for each level of the index.
 const ROWS_BYTES_MAX: usize = 256 << 10;
@@ -147,7 +150,7 @@ impl Sending<'_> {
                 }
                 Pull::Chunks(slots) => {
                     let slots: Vec<_> = slots.iter().map(|it| Slot::new(it.0, it.1)).collect();
-                    worker.read_to_send(root, &slots)?
+                    worker.storage.in_place().read_to_send(root, &slots)?
                 }
             };
             Ok(((), items))
@@ -159,9 +162,7 @@ impl Sending<'_> {
     async fn frame<T: Send + 'static>(
         &self,
         is_first: bool,
-        read: impl FnOnce(&mut StoreWorker, &Root) -> Result<(T, Items), StoreWorkerError>
-        + Send
-        + 'static,
+        read: impl FnOnce(&mut StoreWorker, &Root) -> Result<(T, Items), StorageError> + Send + 'static,
     ) -> Result<(T, Vec<u8>), Refusal> {
         if !self.server.may_fetch(self.want, &self.peer) {
             return Err(Refusal::NotAllowed);
@@ -170,7 +171,11 @@ impl Sending<'_> {
         let made = self.pack(move |worker| {
             // The volume may have been opened again, or have lost the state, since the last job.
             let gone = || StoreError::UnknownState { instance: STATES.to_owned(), ckpt: ckpt(id) };
-            let root = worker.kept_root(id)?.ok_or_else(|| StoreWorkerError::from(gone()))?;
+            let root = worker
+                .storage
+                .in_place()
+                .kept_root(id)?
+                .ok_or_else(|| StorageError::from(gone()))?;
             let (result, items) = read(worker, &root)?;
             let pack = |effort| items::pack(&items, effort).map_err(PackError::Compress);
             Ok((result, measured(&compression, &feed, is_first, pack)?))
@@ -213,7 +218,15 @@ impl Flow<'_> {
 /// The newest state that both boards have, and the rows that differ from it. None if there are too many.
 fn changed_rows(worker: &mut StoreWorker, want: &Want, root: &Root) -> Option<(HeldState, Items)> {
     let (held, base) = want.held.iter().rev().find_map(|held| {
-        Some((*held, worker.kept_root(held.id).ok()?.filter(|it| it.hash() == held.hash)?))
+        Some((
+            *held,
+            worker
+                .storage
+                .in_place()
+                .kept_root(held.id)
+                .ok()?
+                .filter(|it| it.hash() == held.hash)?,
+        ))
     })?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
     for row in base.diff(root, Keys::all()) {

@@ -1,5 +1,7 @@
 //! Sends a state to a board that knows only version 1 of the bulk protocol.
 
+pub(crate) mod spool;
+
 use std::io;
 use std::sync::Mutex;
 
@@ -7,11 +9,11 @@ use hedgerow_core::base::bounded::Blob;
 use hedgerow_network::pace::{Pace, WINDOW_BYTES_MIN};
 use tokio::sync::Notify;
 
-use super::super::messages::{
+use super::{Refusal, Sending, credited, paced, refuse, while_waiting};
+use crate::messages::{
     Incoming, MISSING_BYTES_MAX, Outgoing, Request, Response, SILENCE_TIMEOUT, WireError,
 };
-use super::super::spool::Packed;
-use super::{Refusal, Sending, credited, paced, refuse, while_waiting};
+use crate::serve::legacy::spool::Packed;
 
 impl Sending<'_> {
     pub(super) async fn segments(

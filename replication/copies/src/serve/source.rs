@@ -10,9 +10,10 @@ use hedgerow_replication::store::StoreError;
 use hedgerow_replication::{ChunkId, SealedManifest};
 use hedgerow_volume::volume::Slot;
 
-use super::super::messages::Want;
-use super::super::store_worker::{STATES, StoreWorker};
 use super::{PackError, states_of};
+use crate::layout::STATES;
+use crate::messages::Want;
+use crate::worker::StoreWorker;
 
 /// The slots of the chunks of each state in place that a delta reads.
 #[derive(Default)]
@@ -30,16 +31,16 @@ impl Source {
         want: &Want,
     ) -> Result<(Self, Encoder), PackError> {
         let mut source = Self::default();
-        let (new, old) = if worker.kept_root(want.id)?.is_some() {
+        let (new, old) = if worker.storage.in_place().kept_root(want.id)?.is_some() {
             let new = source.add(worker, want.id)?;
-            let stored = worker.stored_states()?;
+            let stored = worker.storage.stored_states()?;
             let common = want.held.iter().rfind(|it| it.id != want.id && stored.contains(&it.id));
             let old = common.and_then(|held| {
                 source.add(worker, held.id).ok().filter(|it| it.hash().0 == held.hash)
             });
             (new, old)
         } else {
-            states_of(worker.store()?, want)?
+            states_of(worker.storage.manifests.store()?, want)?
         };
         Ok((source, Encoder::new(&new, old.as_ref())))
     }
@@ -51,12 +52,12 @@ impl Source {
         read: impl FnOnce(&mut Index, &dyn ChunkSource) -> T,
     ) -> Result<T, PackError> {
         if self.0.is_empty() {
-            let (store, index) = worker.store_and_index()?;
+            let (store, index) = worker.storage.manifests.store_and_index()?;
             return Ok(read(index, &store.chunks(STATES)));
         }
-        let mut index = std::mem::take(&mut worker.index);
+        let mut index = std::mem::take(&mut worker.storage.manifests.index);
         let result = read(&mut index, &Chunks { source: self, worker: RefCell::new(&mut *worker) });
-        worker.index = index;
+        worker.storage.manifests.index = index;
         Ok(result)
     }
 
@@ -65,7 +66,8 @@ impl Source {
         worker: &mut StoreWorker,
         id: CheckpointId,
     ) -> Result<SealedManifest, PackError> {
-        let (manifest, slots) = worker.state(id)?.to_manifest()?.ok_or(PackError::NeedsInPlace)?;
+        let (manifest, slots) =
+            worker.storage.state(id)?.to_manifest()?.ok_or(PackError::NeedsInPlace)?;
         self.0.push((id, slots));
         Ok(manifest)
     }
@@ -76,8 +78,9 @@ impl ChunkSource for Chunks<'_> {
     fn read_chunk(&self, id: &ChunkId) -> Result<Vec<u8>, StoreError> {
         let mut worker = self.worker.borrow_mut();
         let found = self.source.0.iter().find_map(|(state, slots)| {
-            let (slot, root) = (*slots.get(id)?, worker.kept_root(*state).ok()??);
-            worker.read_slots(&root, &[slot]).ok()?.pop()
+            let (slot, root) =
+                (*slots.get(id)?, worker.storage.in_place().kept_root(*state).ok()??);
+            worker.storage.in_place().read_slots(&root, &[slot]).ok()?.pop()
         });
         found.ok_or(StoreError::ChunkMissing { id: *id })
     }

@@ -9,158 +9,48 @@
 #![warn(clippy::disallowed_methods)]
 
 pub(crate) mod logged;
-mod priority;
 
-use std::collections::BTreeSet;
-use std::error::Error;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use hedgerow_core::base::id::Epoch;
 use hedgerow_core::interface::io::Capture;
 use hedgerow_core::state::table::CheckpointId;
-use hedgerow_replication::capture::{CaptureError, CaptureReport, OpenFiles, Scan, TrackedFolder};
-use hedgerow_replication::log::Position;
+use hedgerow_files::wire::Control;
+use hedgerow_replication::capture::{CaptureReport, OpenFiles, Scan, TrackedFolder};
 use hedgerow_replication::manifest::ManifestError;
-use hedgerow_replication::store::{Draft, StoreError};
+use hedgerow_replication::store::Draft;
 use hedgerow_replication::{Layer, SealedManifest};
-use hedgerow_shim::client::ClientError;
-use hedgerow_shim::handle::START_WAIT;
-use hedgerow_shim::wire::{Refusal, Reply};
 use hedgerow_sys::beneath::Folder;
 
-use self::priority::PriorityGuard;
-use super::emptied::StateSize;
-use super::folder::{EpochMarker, FolderError, in_use, links};
-use super::progress::{Meter, Phase};
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
-
-/// Freezes a service.
-pub trait Freezer {
-    /// The files to which the service can write at this moment.
-    fn open_files(&self) -> OpenFiles;
-    /// The files of which the service has a shared mapping, by inode number. `None` if that is unknown.
-    fn shared_mappings(&self) -> Option<BTreeSet<u64>>;
-    /// Whether the freeze itself writes a part of the state, such as the memory. Then every capture must freeze.
-    fn writes_state(&self) -> bool;
-    /// Returns when the service is paused; `None` if it was not running.
-    ///
-    /// # Errors
-    /// Why the service keeps running. The text is for users.
-    fn freeze(&self) -> Result<Option<Box<dyn Frozen>>, FreezeError>;
-}
-
-/// A frozen service.
-pub trait Frozen {
-    /// Whether the service was frozen all the time.
-    fn stayed_frozen(&self) -> bool;
-    /// Whether the service is to stay frozen after its last capture.
-    fn stays(&self) -> bool;
-    /// Lets the service continue.
-    fn thaw(&self);
-}
-
-/// Why a service keeps running although a capture needs it frozen.
-#[derive(Debug, thiserror::Error)]
-pub enum FreezeError {
-    /// This is not a fault: the next capture follows soon.
-    #[error("it is being started")]
-    BeingStarted,
-    #[error("it is busy with other orders")]
-    Busy,
-    #[error("it is not a process")]
-    NoProcess,
-    #[error("its shim did not answer within {START_WAIT:?}")]
-    Timeout,
-    #[error(transparent)]
-    Shim(ClientError),
-    #[error("{0}")]
-    Refused(Refusal),
-    #[error("its shim answered {0:?}")]
-    Unexpected(Box<Reply>),
-    #[error("its checkpoint failed: {0}")]
-    Checkpoint(#[source] Box<dyn Error + Send + Sync>),
-    #[error("its checkpoint panicked")]
-    CheckpointPanicked,
-    #[error(transparent)]
-    Containers(Box<dyn Error + Send + Sync>),
-}
-
-/// Why there is no new state. The node knows the texts of the failures that last, as `LASTING_FAILURES`.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CaptureFailure {
-    /// The folder belongs to another epoch.
-    #[error("its state folder was not begun under this right ({0:?})")]
-    OtherEpoch(Option<Epoch>),
-    /// The board lost power since the service ran in this folder.
-    #[error("its board lost power, and its state folder has not been recovered since")]
-    LostPower,
-    /// The service could not be frozen.
-    #[error("it could not be frozen: {0}")]
-    NotFrozen(#[source] FreezeError),
-    /// The service ran while its files were read.
-    #[error("{0}")]
-    Changed(String),
-    /// The file server of the write log has not answered.
-    #[error("its file server cannot be asked: {0}")]
-    FileServer(#[source] std::io::Error),
-    /// The queue of the store is full.
-    #[error("the disk does not keep up")]
-    Behind,
-    /// The capture has panicked.
-    #[error("the capture failed unexpectedly: see the log")]
-    Panicked,
-    /// The epoch marker file could not be read.
-    #[error(transparent)]
-    Folder(#[from] FolderError),
-    /// The store could not be used.
-    #[error(transparent)]
-    StoreWorker(#[from] StoreWorkerError),
-    /// The files could not be read.
-    #[error(transparent)]
-    Capture(#[from] CaptureError),
-    /// The folder cannot be represented as a state.
-    #[error("the folder does not fit a state: {0}")]
-    Manifest(#[from] ManifestError),
-    /// The folder cannot be represented as a state in place.
-    #[error("the folder does not fit a state: {0}")]
-    BeyondLimit(String),
-    /// The volume has no space for its index.
-    #[error("disk full while writing the index of its states: free some space")]
-    DiskFull,
-    /// The state could not be made durable.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-/// What the last capture has learned about a state folder.
-#[derive(Debug)]
-pub struct Tracked {
-    folder: TrackedFolder,
-    /// The state that was stored last.
-    state: Option<SealedManifest>,
-    /// With the write log: `folder` knows all changes before this position.
-    scanned: Option<Position>,
-}
+use crate::error::{CaptureFailure, FolderError};
+use crate::folder::{EpochMarker, in_use, links};
+use crate::in_place::capture::Captured;
+use crate::layout::STATES;
+use crate::manifests::Tracked;
+use crate::progress::{Meter, Phase};
+use crate::scans::priority::PriorityGuard;
+use crate::scans::{Freezer, check_frozen};
+use crate::state::{StateSize, ckpt, page_bytes, state_bytes, wall_ns};
+use crate::storage::Storage;
 
 /// Captures the state of the service in the folder `service` as `id`, and returns once it is durable. `skip_if`:
 /// if the state is still this one, nothing is stored. `last`: the service stays frozen, unless this fails.
 /// Blocks; call it on the store's thread.
-pub fn capture_as(
-    worker: &mut StoreWorker,
+pub(crate) fn capture_as(
+    storage: &mut Storage,
     service: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
     let _meter = Meter::start(service, Phase::Capture);
-    let captured = by_any_engine(worker, service, (id, skip_if), last, freezer);
-    captured.map_err(|failure| worker.on_capture_failure(failure))
+    let captured = by_any_engine(storage, service, (id, skip_if), last, freezer);
+    captured.map_err(|failure| storage.in_place().on_capture_failure(failure))
 }
 
 fn by_any_engine(
-    worker: &mut StoreWorker,
+    storage: &mut Storage,
     service: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
@@ -169,10 +59,10 @@ fn by_any_engine(
     let mark = mark_of(service, id.epoch)?;
     // While a file server runs, each state must begin a new log segment. Otherwise the state would acknowledge changes
     // that it lacks.
-    if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
-        return match worker.choose_in_place(&mark.state, Some(&server), freezer)? {
-            true => worker.capture_in_place(Some(server), (id, skip_if), last.then_some(freezer)),
-            false => logged::capture(worker, server, (id, skip_if), last, freezer),
+    if let Some(server) = storage.site.log_folder().control().map_err(CaptureFailure::FileServer)? {
+        return match storage.choose_in_place(&mark.state, Some(&server), freezer)? {
+            true => in_place(storage, Some(server), (id, skip_if), last.then_some(freezer)),
+            false => logged::capture(storage, server, (id, skip_if), last, freezer),
         };
     }
     if links::is_served(service) {
@@ -180,30 +70,48 @@ fn by_any_engine(
     }
     // An empty mount point must not replace the state.
     let root = in_use(service, &mark)?;
-    if worker.choose_in_place(&mark.state, None, freezer)? {
-        return worker.capture_in_place(None, (id, skip_if), None);
+    if storage.choose_in_place(&mark.state, None, freezer)? {
+        return in_place(storage, None, (id, skip_if), None);
     }
-    by_reading(worker, &root, (id, skip_if), last, freezer)
+    by_reading(storage, &root, (id, skip_if), last, freezer)
+}
+
+fn in_place(
+    storage: &mut Storage,
+    server: Option<Control>,
+    (id, skip_if): (CheckpointId, Option<CheckpointId>),
+    freezer: Option<&dyn Freezer>,
+) -> Result<Capture, CaptureFailure> {
+    let began = Instant::now();
+    match storage.in_place().capture_in_place(server, (id, skip_if), freezer)? {
+        Captured::Unchanged(state) => {
+            Ok(Capture { bytes: state.bytes(), stood_ms: 0, unchanged: true })
+        }
+        Captured::Kept { paused_for } => {
+            let state = storage.state(id)?;
+            logged::finish(storage, &state, began, paused_for)
+        }
+    }
 }
 
 /// Opens the folder that a capture under `epoch` would read. That is never the mount of a file server, which ignores
 /// `syncfs`.
-pub fn open_present(worker: &StoreWorker, epoch: Epoch) -> Result<Folder, CaptureFailure> {
-    let mark = mark_of(&worker.service, epoch)?;
-    if let Some(server) = worker.log_folder().control().map_err(CaptureFailure::FileServer)? {
+pub fn open_present(storage: &Storage, epoch: Epoch) -> Result<Folder, CaptureFailure> {
+    let mark = mark_of(&storage.site.service, epoch)?;
+    if let Some(server) = storage.site.log_folder().control().map_err(CaptureFailure::FileServer)? {
         return server.backing().map_err(CaptureFailure::FileServer);
     }
-    let path = in_use(&worker.service, &mark)?;
+    let path = in_use(&storage.site.service, &mark)?;
     Ok(Folder::open_real(&path).map_err(|source| FolderError::Io { path, source })?)
 }
 
 /// Stores the folder `root` of a service that does not run, under the id that `name` gives it. The node gets no such state.
 pub(crate) fn capture_at_rest(
-    worker: &mut StoreWorker,
+    storage: &mut Storage,
     root: &Path,
     name: impl FnOnce(&SealedManifest) -> Result<SealedManifest, ManifestError>,
 ) -> Result<SealedManifest, CaptureFailure> {
-    let (store, kept) = worker.parts()?;
+    let (store, kept) = storage.manifests.parts()?;
     // The service is down meanwhile, so files that the last capture knows are not read again.
     let (mut folder, was_tracked) = match kept.take().filter(|it| it.folder.is_at(root)) {
         Some(tracked) => (tracked.folder, true),
@@ -222,13 +130,13 @@ pub(crate) fn capture_at_rest(
 }
 
 fn by_reading(
-    worker: &mut StoreWorker,
+    storage: &mut Storage,
     root: &Path,
     (id, skip_if): (CheckpointId, Option<CheckpointId>),
     last: bool,
     freezer: &dyn Freezer,
 ) -> Result<Capture, CaptureFailure> {
-    let (store, kept) = worker.parts()?;
+    let (store, kept) = storage.manifests.parts()?;
     let tracked = match kept.take().filter(|tracked| tracked.folder.is_at(root)) {
         Some(tracked) => kept.insert(Tracked { scanned: None, ..tracked }),
         None => kept.insert(Tracked {
@@ -286,7 +194,7 @@ fn by_reading(
             tracing::debug!(epoch, seq, bytes, read_bytes, stood_us, all_us, unchanged, "captured");
             tracked.state = Some(state);
             if !unchanged {
-                worker.check_for_loss(id, size);
+                storage.check_for_loss(id, size);
             }
             Ok(Capture { bytes, stood_ms: paused_ms, unchanged })
         }
@@ -308,10 +216,6 @@ fn mark_of(service: &Path, epoch: Epoch) -> Result<EpochMarker, CaptureFailure> 
     }
 }
 
-pub(crate) fn page_bytes() -> u32 {
-    u32::try_from(rustix::param::page_size()).unwrap_or(4096)
-}
-
 fn scan(
     folder: &mut TrackedFolder,
     draft: &mut Draft<'_>,
@@ -329,20 +233,4 @@ fn check_consistent(report: &CaptureReport, stayed_frozen: bool) -> Result<(), C
         Some(path) => Err(CaptureFailure::Changed(format!("{path} changed while it was read"))),
         None => Ok(()),
     }
-}
-
-fn check_frozen(stayed_frozen: bool) -> Result<(), CaptureFailure> {
-    let resumed = || CaptureFailure::Changed("it was resumed while its files were read".to_owned());
-    stayed_frozen.then_some(()).ok_or_else(resumed)
-}
-
-/// Bytes of all files of a state, holes included.
-pub(crate) fn state_bytes(manifest: &SealedManifest) -> u64 {
-    manifest.files().map(|(_, body)| body.size).sum()
-}
-
-/// The clock that file times come from.
-pub(crate) fn wall_ns() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -1,26 +1,51 @@
-//! Makes the space of older states available to whatever needs it on their disk.
+//! The policy for a disk that lacks space: which [kept data](crate::kept) gives way, and when.
 //!
-//! A file server evicts states for its own service. This module does so for copies, their logs, takeovers, updates, and services
-//! without a file server. It also offers the states of a volume that has no file server, between two jobs of its store.
+//! The present data of each service comes first. The steps follow each other as the disk fills:
+//!
+//! 1. The default history takes more than a quarter of the free space: the node drops its oldest states
+//!    ([`Storage::check_history`]).
+//! 2. The disk is nearly full: the node drops all default history on it, and half of the other history
+//!    ([`Storage::check_free_space`]). Each store drops one undo state, but never the newest
+//!    ([`Storage::expire_undo_states`]).
+//! 3. A copy, a log, a takeover or an update does not fit: the older states of a copy go, in the order of their
+//!    [`Reason`](crate::kept::Reason) ([`Storage::reclaim_space`]). Then those of the other volumes on that disk go.
+//! 4. A write of a service does not fit: its file server evicts older states by itself, because the write cannot wait for
+//!    a job of the store ([`hedgerow_volume::guard`]).
+//!
+//! The newest state of a copy, the way back from a trial, and files that are set aside never give way here.
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::state::table::CheckpointId;
 use hedgerow_replication::{CkptId, log};
 use hedgerow_sys::layout::{COPIES, SERVICES};
 use hedgerow_volume::guard::may_have_lost_states;
 use hedgerow_volume::guard::neighbours::{Neighbours, Offer};
+use hedgerow_volume::state::View as _;
 
-use super::{GUARD, home};
-use crate::folder::{EpochMarker, links};
-use crate::space::{Disk, FOLD_RESERVE_BYTES};
-use crate::store_worker::{
-    StoreWorker, StoreWorkerError, lacking_bytes, lacks_space, nearly_full_below, to_checkpoint_id,
+use crate::disk::{
+    Disk, FOLD_RESERVE_BYTES, is_nearly_full, lacking_bytes, lacks_space, nearly_full_below,
 };
+use crate::error::StorageError;
+use crate::folder::{EpochMarker, links};
+use crate::kept::undo_list::UNDO_STATES_MAX;
+use crate::kept::{Entry, History, NEWEST_KEPT};
+use crate::layout::{GUARD, STATES, home};
+use crate::state::{ckpt, to_checkpoint_id};
+use crate::storage::Storage;
 use crate::trial::is_unpassed;
 
 /// An eviction frees so much more than is lacking. For less, none begins that no write has asked for.
 const WORTHWHILE_BYTES: u64 = 32 << 20;
+/// The default history may take one part in so many of the space that would be free without them.
+const SHARE_DIVISOR: u64 = 4;
+/// The node needs a moment to drop states.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// Limbo can have millions of files. So the pause after a check is this many times as long as the check.
+const PAUSE_FACTOR: u32 = 50;
 
 /// Call it before `bytes` of a received log are written to the folder `log` in a store. Blocks.
 pub(crate) fn reclaim_space_for_log(log: &Path, bytes: u64) {
@@ -53,65 +78,170 @@ pub fn reclaim_space_for_plain_services(data_folder: &Path) {
     }
 }
 
-impl StoreWorker {
+impl Storage {
+    /// Tells the node if the disk is nearly full, so that the node removes the least needed states. Reports are spaced
+    /// out, so that the node has time to react.
+    pub(crate) fn check_free_space(&mut self) {
+        // A takeover without a volume writes the whole state once more.
+        let next = self.catalog.size.filter(|_| !self.site.has_volume());
+        let next = next.map_or(0, |(_, size)| size.space.bytes);
+        if is_nearly_full(self.site.folder()) || lacks_space(self.site.folder(), next) {
+            self.catalog.report_lack_of_space();
+        }
+        // The periodic check logs errors.
+        let _ = self.check_history();
+    }
+
+    /// Tells the node if the default history takes too much space.
+    pub fn check_history(&mut self) -> Result<(), StorageError> {
+        let began = Instant::now();
+        if self.catalog.history != History::Unasked
+            || self.next_history_check > Some(began)
+            || !self.site.folder().exists()
+        {
+            return Ok(());
+        }
+        let excess = self.excess_percent();
+        let pause = CHECK_INTERVAL_MIN.max(began.elapsed() * PAUSE_FACTOR);
+        self.next_history_check = Some(began + pause);
+        if let excess_percent @ 1.. = excess? {
+            self.site.report(Input::HistoryTooLarge {
+                instance: self.site.instance.clone(),
+                excess_percent,
+            });
+        }
+        Ok(())
+    }
+
+    /// Asks the node to drop all of the default history. Returns whether there may be any.
+    pub(crate) fn drop_default_history(&mut self) -> Result<bool, StorageError> {
+        let has_any =
+            self.catalog.history == History::Unasked && self.stored_states()?.len() > NEWEST_KEPT;
+        if has_any {
+            self.site.report(Input::HistoryTooLarge {
+                instance: self.site.instance.clone(),
+                excess_percent: 100,
+            });
+        }
+        Ok(has_any)
+    }
+
+    fn excess_percent(&mut self) -> Result<u8, StorageError> {
+        let all = self.stored_states()?;
+        let Some(newest) = all.last().filter(|_| all.len() > NEWEST_KEPT) else { return Ok(0) };
+        if self.in_place().kept_root(*newest)?.is_none() {
+            // Each removal of a state reads all manifests that stay.
+            return Ok(100);
+        }
+        let mut in_place = self.in_place();
+        let volume = in_place.volume_index()?;
+        if volume.target().is_some() {
+            // Limbo also has the new files of a transfer.
+            return Ok(0);
+        }
+        let space = volume.space()?;
+        Ok(excess_percent(space.limbo_bytes + space.pack_bytes, space.free_bytes))
+    }
+
+    /// Adds `elapsed_s` to the age of each undo state, and removes those that are too old, too many or lost. A disk that is
+    /// nearly full loses one more, but never the newest. `base` is the state that the node may still need.
+    pub fn expire_undo_states(
+        &mut self,
+        elapsed_s: u64,
+        days: u16,
+        base: Option<CheckpointId>,
+    ) -> Result<(), StorageError> {
+        self.catalog.update_days = days;
+        let all = self.repaired_undo_list()?.states;
+        let most = match is_nearly_full(self.site.folder()) {
+            true => all.len().saturating_sub(1).clamp(1, UNDO_STATES_MAX),
+            false => UNDO_STATES_MAX,
+        };
+        let mut kept = Vec::new();
+        for mut state in all.into_iter().rev() {
+            state.age_s = state.age_s.saturating_add(elapsed_s);
+            let is_in_place = self.in_place().kept_root(state.id)?.is_some();
+            if !is_in_place && self.manifests.store()?.durable(STATES, ckpt(state.id)).is_none() {
+                continue;
+            }
+            let is_read = self.catalog.pins.states().any(|id| id == state.id);
+            if is_read || kept.len() < most && !state.time_left(days).is_zero() {
+                kept.insert(0, state);
+            } else if Some(state.id) != base && is_in_place {
+                self.volume()?.drop_states(&[ckpt(state.id)])?;
+            } else if Some(state.id) != base {
+                self.manifests.store()?.discard(STATES, ckpt(state.id))?;
+            }
+        }
+        self.change_undo_list(|catalog| {
+            catalog.states = kept;
+            catalog.fault.take_if(|_| days == 0);
+        })
+    }
+
+    /// Drops and reports the states that a file server has given up. Without a standby, no capture may come to do that.
+    pub fn check_guard(&mut self) -> Result<(), StorageError> {
+        self.in_place().check_guard()
+    }
+
     /// Call it after each job. Until the next one, neighbours may evict the older states.
     pub(crate) fn offer_space(&mut self) {
-        let is_idle = self.in_place.open.as_ref().is_some_and(|open| {
-            !open.volume.must_reopen() && open.volume.is_receiving().is_ok_and(|it| !it)
+        let is_idle = self.volume_state.if_open().is_some_and(|volume| {
+            !volume.must_reopen() && volume.is_receiving().is_ok_and(|is_receiving| !is_receiving)
         });
         if is_idle && self.has_only_history() {
-            self.in_place.offer = Offer::new(home(self.folder()).join(GUARD)).ok();
+            self.volume_state.offer = Offer::new(home(self.site.folder()).join(GUARD)).ok();
         }
     }
 
     /// Call it before each job. In a live folder, the next scan finds the states that neighbours have evicted.
     pub(crate) fn end_offer(&mut self) {
-        self.in_place.offer = None;
-        let guard = home(self.folder()).join(GUARD);
-        if self.in_place.open.is_none()
-            || self.is_live()
+        self.volume_state.offer = None;
+        let guard = home(self.site.folder()).join(GUARD);
+        if self.volume_state.if_open().is_none()
+            || self.site.is_live()
             || !may_have_lost_states(&guard).unwrap_or(false)
         {
             return;
         }
 
         match self.volume().and_then(|volume| Ok(volume.check_evictions(&guard)?)) {
-            Ok(lost) => self.report_given_up(lost),
+            Ok(lost) => self.in_place().report_given_up(lost),
             Err(error) => {
-                tracing::warn!(instance = %self.instance, %error, "some of its listed states may be lost")
+                tracing::warn!(instance = %self.site.instance, %error, "some of its listed states may be lost")
             }
         }
     }
 
     /// Whether the folder alone has the present data, so that limbo and the packs serve only older states.
     fn has_only_history(&self) -> bool {
-        let Some(volume) = self.in_place.open.as_ref().map(|open| &open.volume) else {
+        let Some(volume) = self.volume_state.if_open() else {
             return false;
         };
         let Some((newest, root)) = volume.kept().last_key_value() else { return false };
         let mut given =
             volume.kept().keys().map(|id| to_checkpoint_id(*id)).filter(|id| id.is_given());
-        if given.any(|id| self.catalog().find(id).is_none()) {
+        if given.any(|id| self.catalog.undo_list().find(id).is_none()) {
             // An order is about to start from this upload.
             return false;
         }
-        if !self.is_live() {
+        if !self.site.is_live() {
             return root == volume.head();
         }
 
         // A state of a later epoch is kept beside the folder. After a trial, the newest state is the way back.
-        EpochMarker::read(&self.service).ok().flatten().is_some_and(|mark| {
-            newest.epoch <= mark.epoch.0 && !is_unpassed(&self.service, mark.epoch)
+        EpochMarker::read(&self.site.service).ok().flatten().is_some_and(|mark| {
+            newest.epoch <= mark.epoch.0 && !is_unpassed(&self.site.service, mark.epoch)
         })
     }
 
     /// The space that [`Self::reclaim_space`] could free.
     fn reclaimable_bytes(&mut self) -> u64 {
-        let mut bytes = Neighbours::around(self.folder()).evictable_bytes();
+        let mut bytes = Neighbours::around(self.site.folder()).evictable_bytes();
         if let Some(newest) = self.newest_of_own_copy() {
-            let space = self.volume_index().ok().and_then(|volume| volume.space().ok());
+            let space = self.in_place().volume_index().ok().and_then(|volume| volume.space().ok());
             bytes += space.map_or(0, |space| space.limbo_bytes + space.pack_bytes);
-            let log = log::segments(&self.log_folder().inbox()).unwrap_or_default();
+            let log = log::segments(&self.site.log_folder().inbox()).unwrap_or_default();
             bytes += log.iter().filter(|(base, _)| *base < newest).map(|(_, len)| len).sum::<u64>();
         }
         bytes
@@ -119,51 +249,81 @@ impl StoreWorker {
 
     /// The newest state, if this is a copy whose other states may all go.
     fn newest_of_own_copy(&mut self) -> Option<CkptId> {
-        let newest = self.kept_ids().ok()?.pop()?;
-        (!self.is_live() && self.has_only_history()).then_some(newest)
+        let newest = self.in_place().kept_ids().ok()?.pop()?;
+        (!self.site.is_live() && self.has_only_history()).then_some(newest)
     }
 
     /// Gives up older states until `bytes` are free: first those of this copy, then those of its neighbours. It may discard
     /// the stage. Returns whether space was lacking, and is there now. If all states are not enough, they stay.
-    pub(crate) fn reclaim_space(&mut self, bytes: u64) -> Result<bool, StoreWorkerError> {
-        let lacking = lacking_bytes(self.folder(), bytes);
+    pub(crate) fn reclaim_space(&mut self, bytes: u64) -> Result<bool, StorageError> {
+        let lacking = lacking_bytes(self.site.folder(), bytes);
         if lacking == 0 || lacking > self.reclaimable_bytes() {
             return Ok(false);
         }
 
         if let Some(newest) = self.newest_of_own_copy() {
             // The log before the newest state is only a spare.
-            let _ = log::remove_before(&self.log_folder().inbox(), newest);
+            let _ = log::remove_before(&self.site.log_folder().inbox(), newest);
             let volume = self.volume()?;
             volume.abort().and_then(|()| volume.collect())?;
-            for id in self.kept_ids()?.into_iter().filter(|id| *id != newest) {
-                if !lacks_space(self.folder(), bytes) {
+
+            for Entry { data: id, reason, bytes: file_bytes, .. } in self.least_needed(newest)? {
+                if !lacks_space(self.site.folder(), bytes) {
                     break;
                 }
+                tracing::debug!(state = %id, ?reason, file_bytes, "a state gives way");
                 self.volume()?.drop_states(&[id])?;
-                self.report_given_up(vec![id]);
+                self.in_place().report_given_up(vec![id]);
                 self.volume()?.collect()?;
             }
         }
-        Neighbours::around(self.folder()).evict(lacking_bytes(self.folder(), bytes));
-        Ok(!lacks_space(self.folder(), bytes))
+        Neighbours::around(self.site.folder()).evict(lacking_bytes(self.site.folder(), bytes));
+        Ok(!lacks_space(self.site.folder(), bytes))
+    }
+
+    /// The states in place apart from `newest`, in the order in which they give way.
+    fn least_needed(&mut self, newest: CkptId) -> Result<Vec<Entry<CkptId>>, StorageError> {
+        let older = self.volume()?.kept().iter().filter(|(id, _)| **id != newest);
+        let sizes: Vec<_> =
+            older.map(|(id, root)| (*id, root.totals().map_or(0, |it| it.bytes))).collect();
+
+        let mut entries = self.catalog.entries(sizes.into_iter());
+        entries.sort_by_key(|entry| (entry.reason, entry.expiry, entry.data));
+        Ok(entries)
     }
 
     /// The space that a takeover into the state folder `state` would free.
     pub fn reclaimable_to_start(&mut self, state: &str) -> u64 {
-        let folds = self.newest_of_own_copy().is_some() && self.can_be_live(state);
+        let folds = self.newest_of_own_copy().is_some() && self.site.can_be_live(state);
         if folds { self.reclaimable_bytes() } else { 0 }
     }
 
     /// Frees the space that a ready standby has counted on for a takeover from the state `id`.
-    pub(super) fn reclaim_space_to_start(&mut self, id: CkptId) -> Result<(), StoreWorkerError> {
+    pub(super) fn reclaim_space_to_start(&mut self, id: CkptId) -> Result<(), StorageError> {
         if self.newest_of_own_copy() != Some(id) || self.has_ample_space_to_start() {
             return Ok(());
         }
 
         // The estimate is high, so even a part of it may be enough.
         let needed = self.space_to_start().bytes + FOLD_RESERVE_BYTES;
-        let missing = lacking_bytes(self.folder(), needed).saturating_sub(self.reclaimable_bytes());
+        let missing =
+            lacking_bytes(self.site.folder(), needed).saturating_sub(self.reclaimable_bytes());
         self.reclaim_space(needed - missing).map(drop)
+    }
+}
+
+fn excess_percent(used: u64, free: u64) -> u8 {
+    let excess = used.saturating_sub(used.saturating_add(free) / SHARE_DIVISOR);
+    (excess * 100).div_ceil(used.max(1)) as u8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn states_may_take_a_quarter_of_what_would_be_free() {
+        let all = [(0, 0), (1000, 3000), (1000, 2990), (1000, 1000)];
+        assert_eq!(all.map(|(used, free)| excess_percent(used, free)), [0, 0, 1, 50]);
     }
 }

@@ -4,58 +4,66 @@ use std::path::Path;
 use std::{fs, io};
 
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::chunk::ChunkSink as _;
+use hedgerow_replication::{ChunkId, SealedManifest};
 use hedgerow_sys::files::sync_folder;
 use hedgerow_volume::Error;
 use hedgerow_volume::parts::Source;
-use hedgerow_volume::state::{CHUNK, ROOT, View as _};
+use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
 use hedgerow_volume::volume::Slot;
 
-use super::home;
-use crate::pinned::Pin;
+use crate::disk::lacks_space;
+use crate::error::StorageError;
+use crate::in_place::states::BATCH_CHUNKS;
+use crate::kept::pins::Pin;
+use crate::kept::undo_list::SPACE_FACTOR;
+use crate::layout::{STATES, home};
 use crate::progress::Phase;
-use crate::store_worker::{Queue, StoreWorker, StoreWorkerError, ckpt, lacks_space};
-use crate::undo::SPACE_FACTOR;
+use crate::state::ckpt;
+use crate::storage::Storage;
 use crate::uploads::in_place::{Name, space_of};
-use crate::uploads::{UploadError, require_space};
+use crate::uploads::{UploadError, put, require_space};
 
-type Result<T, E = StoreWorkerError> = std::result::Result<T, E>;
+type Result<T, E = StorageError> = std::result::Result<T, E>;
 
-/// The chunks that are read at once.
-const BATCH_CHUNKS: usize = 128;
+impl Storage {
+    /// Pins a state, also one that is still to come. True: no chunk of it has to be fetched.
+    pub fn pin_given(&mut self, id: CheckpointId) -> Result<(Pin, bool)> {
+        Ok((self.catalog.pins.add(id), self.in_place().kept_root(id)?.is_some()))
+    }
 
-impl StoreWorker {
-    /// Pins a state, also one that is still to come. Returns whether it is in place here.
-    pub fn pin_root(&mut self, id: CheckpointId) -> Result<(Pin, bool)> {
-        Ok((self.pins.add(id), self.kept_root(id)?.is_some()))
+    /// Whether another board can get this state only by a transfer on a bulk stream.
+    pub fn needs_bulk_transfer(&mut self, id: CheckpointId) -> Result<bool> {
+        Ok(self.in_place().kept_root(id)?.is_some())
     }
 
     /// Whether a state that arrives leaves the folder as it is. The folder belongs to the data that a takeover needs.
     pub(crate) fn keeps_beside(&mut self, id: CheckpointId) -> Result<bool> {
-        Ok(id.is_given() && (self.is_live() || !self.kept_ids()?.is_empty()))
+        Ok(id.is_given() && (self.site.is_live() || !self.in_place().kept_ids()?.is_empty()))
     }
 
     /// The free space that such a state needs, if the disk lacks it. It differs from the head in so many `chunks`.
     pub(crate) fn lacks_space_beside(&mut self, root: &Root, chunks: u64) -> Result<Option<u64>> {
-        let is_tight = lacks_space(self.folder(), chunks * CHUNK * SPACE_FACTOR);
+        let is_tight = lacks_space(self.site.folder(), chunks * CHUNK * SPACE_FACTOR);
         let (mut next, mut needed) = (is_tight.then(Slot::default), 0);
         while let Some(from) = next {
             let lacking;
             (lacking, next) = self.volume()?.lacking_to_keep(root, from, BATCH_CHUNKS)?;
             needed += lacking.iter().map(|it| it.len as u64 * SPACE_FACTOR).sum::<u64>();
         }
-        Ok(lacks_space(self.folder(), needed).then_some(needed))
+        Ok(lacks_space(self.site.folder(), needed).then_some(needed))
     }
 
     /// Makes the volume of an upload the volume of this instance, with one rename. False if that is not possible.
     pub fn take_upload(&mut self, upload: &Path) -> Result<bool> {
-        self.make()?;
-        let (from, to) = (home(upload), home(self.folder()));
+        self.manifests.make()?;
+        let (from, to) = (home(upload), home(self.site.folder()));
         if to.exists() || fs::rename(&from, &to).is_err() {
             return Ok(false);
         }
         sync_folder(&to).and_then(|()| sync_folder(&from)).map_err(Error::from)?;
-        self.before_keep().and_then(|()| self.end_doubt()).map(|()| true)
+        self.in_place().before_keep().and_then(|()| self.in_place().end_doubt()).map(|()| true)
     }
 
     /// Keeps the upload `id`, whose parts `source` gives.
@@ -64,13 +72,13 @@ impl StoreWorker {
         id: CheckpointId,
         source: &mut dyn Source,
     ) -> Result<(), UploadError> {
-        let _meter = self.meter(Phase::Store);
-        self.cancel_move()?;
-        self.catch_up()?;
+        let _meter = self.site.meter(Phase::Store);
+        self.in_place().cancel_move()?;
+        self.in_place().catch_up()?;
         let received = self.receive_parts(id, source);
         if matches!(received, Err(UploadError::Volume(Error::Damaged(_)))) {
             // The next attempt then gets the damaged chunks, too.
-            self.check_index().and_then(|()| self.doubt_head())?;
+            self.in_place().check_index().and_then(|()| self.in_place().doubt_head())?;
         } else if received.is_err() {
             let volume = self.volume()?;
             volume.abort().and_then(|()| volume.collect())?;
@@ -84,7 +92,8 @@ impl StoreWorker {
         source: &mut dyn Source,
     ) -> Result<(), UploadError> {
         // A live folder changes only at the start, after its files are set aside.
-        let (folds, disk, mut name) = (!self.is_live(), self.folder().to_owned(), Name::default());
+        let (folds, disk, mut name) =
+            (!self.site.is_live(), self.site.folder().to_owned(), Name::default());
         let volume = self.volume()?;
         volume.abort()?;
         let is_first = volume.head().totals()?.entries == 0;
@@ -96,7 +105,7 @@ impl StoreWorker {
         if name.id() != id {
             return Err(UploadError::Misnamed);
         }
-        self.before_keep()?;
+        self.in_place().before_keep()?;
         let volume = self.volume()?;
         Ok(if folds {
             volume.fold_and_keep(&root, ckpt(id))
@@ -106,35 +115,29 @@ impl StoreWorker {
     }
 }
 
-impl Queue {
-    /// Reads all of a state in place. Captures run between its jobs. False: there is no such state. Blocks.
-    pub fn read_root(&self, id: CheckpointId) -> Result<bool> {
-        let (root, _pin, _meter) = self.wait(move |worker| {
-            (worker.kept_root(id), worker.pins.add(id), worker.meter(Phase::Read))
-        })?;
-        let Some(root) = root? else { return Ok(false) };
-        let read = |slots: Vec<Slot>| {
-            let root = root.clone();
-            self.wait(move |worker| worker.read_slots(&root, &slots).map(drop))?
-        };
-        for_each_batch(&root, read).map(|()| true)
+impl Storage {
+    /// Those of these chunks that the store lacks. Fails if they do not fit on the disk.
+    pub fn lacking(
+        &mut self,
+        mut chunks: Vec<(ChunkId, u32)>,
+    ) -> Result<Vec<(ChunkId, u32)>, UploadError> {
+        let draft = self.manifests.store()?.begin(STATES)?;
+        chunks.retain(|(id, _)| !draft.holds(id));
+        drop(draft);
+        require_space(
+            self.site.folder(),
+            chunks.iter().map(|(_, length)| u64::from(*length)).sum(),
+        )?;
+        Ok(chunks)
     }
-}
 
-/// Gives `read` the slots of all chunks of a state.
-pub(super) fn for_each_batch(
-    root: &Root,
-    mut read: impl FnMut(Vec<Slot>) -> Result<()>,
-) -> Result<()> {
-    let (mut last, mut slots) = (ROOT, Vec::new());
-    while let Some((number, _)) = root.next_node(last + 1)? {
-        for chunk in root.chunks(number, 0..u64::MAX) {
-            slots.push(Slot::new(number, chunk?.0));
-            if slots.len() == BATCH_CHUNKS {
-                read(std::mem::take(&mut slots))?;
-            }
-        }
-        last = number;
+    /// Stores an uploaded state. It must stay pinned until the node knows it.
+    pub fn store_upload(
+        &mut self,
+        state: &SealedManifest,
+        chunks: impl Iterator<Item = (ChunkId, Vec<u8>)>,
+    ) -> Result<(), UploadError> {
+        let _meter = self.site.meter(Phase::Store);
+        Ok(put(self.manifests.store()?, state, chunks)?)
     }
-    read(slots)
 }

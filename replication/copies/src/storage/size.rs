@@ -1,86 +1,88 @@
-//! The disk space that a standby needs to start a service. The start writes the files beside the copy in the store.
+//! The size of the newest state, and the disk space that a standby needs to start the service from it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Add;
+use std::fs;
 use std::path::Path;
 
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Change, LogError, for_each_change, segments};
-use hedgerow_replication::manifest::Kind;
-use hedgerow_replication::{CkptId, SealedManifest};
-use hedgerow_volume::state::{CHUNK, Totals, View as _};
-use rustix::fs::{stat, statvfs};
+use hedgerow_sys::files::write_durably;
+use hedgerow_volume::state::{CHUNK, View as _};
 
-use super::store_worker::{StoreWorker, ckpt, lacks_space};
+use crate::disk::{FOLD_RESERVE_BYTES, Space, lacks_space};
+use crate::error::StorageError;
+use crate::kept::emptied::{self, FullState};
+use crate::state::{StateSize, ckpt, limit};
+use crate::storage::Storage;
 
-/// Most file systems allocate in blocks of this size.
-const BLOCK_BYTES: u64 = 4096;
 /// So much of a log is read for an estimate. Transfers and takeovers wait meanwhile.
 const SAMPLE_BYTES: u64 = 8 << 20;
-/// A fold refuses to take the last 8 MiB of a disk, and its index grows.
-pub const FOLD_RESERVE_BYTES: u64 = 10 << 20;
 
-/// An amount of disk space.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Space {
-    pub bytes: u64,
-    pub inodes: u64,
-}
-
-/// A file system, and what this process may still write to it.
-#[derive(Clone, Copy, Debug)]
-pub struct Disk {
-    pub device: u64,
-    pub free: Space,
-}
-
-impl Space {
-    /// What a state takes as plain files. Holes take nothing.
-    pub(crate) fn of(state: &SealedManifest) -> Self {
-        let content = state.chunks().map(|(_, len)| u64::from(len).next_multiple_of(BLOCK_BYTES));
-        let folders = state.entries.iter().filter(|it| it.kind == Kind::Folder);
-        let bytes = content.chain(folders.map(|_| BLOCK_BYTES)).sum();
-        Self { bytes, inodes: state.entries.len() as u64 }
+impl Storage {
+    /// A new state is complete. If most of the state before it is gone, that one is kept.
+    pub(crate) fn check_for_loss(&mut self, id: CheckpointId, now: StateSize) {
+        limit::record(self.site.folder(), now.near_limit);
+        if let Err(error) = self.compare(id, now) {
+            tracing::warn!(%error, "cannot tell whether a service has lost most of its files");
+        }
     }
 
-    /// An estimate for a state in place: each entry wastes half a block.
-    pub(crate) fn of_totals(totals: &Totals) -> Self {
-        let content = totals.bytes.min(totals.chunks * CHUNK);
-        Self { bytes: content + totals.entries * BLOCK_BYTES / 2, inodes: totals.entries }
+    fn compare(&mut self, id: CheckpointId, now: StateSize) -> Result<(), StorageError> {
+        let before = match self.catalog.size.replace((id, now)) {
+            Some(before) => Some(before),
+            None => self.size_before(id)?,
+        };
+        let path = self.site.folder().join(emptied::NOTE);
+        let failed = |source| StorageError::Io { path: path.clone(), source };
+        let mut kept = emptied::read(self.site.folder());
+        if kept.as_ref().is_some_and(|kept| now.is_as_large_as(kept.had)) {
+            // The files are back.
+            fs::remove_file(&path).map_err(failed)?;
+            kept = None;
+        }
+        let Some((full, had)) = before.filter(|(_, had)| had.lost_most(now)) else { return Ok(()) };
+        // Files that a service writes after a total loss do not replace the protected state.
+        if let Some(kept) = kept.filter(|kept| !had.is_as_large_as(kept.had))
+            && self.stored_states()?.contains(&kept.id)
+        {
+            return Ok(());
+        }
+        let text = serde_json::to_vec(&FullState { id: full, had, left: now });
+        write_durably(&path, &text.map_err(|error| failed(error.into()))?).map_err(failed)?;
+        self.site.report(Input::Emptied { instance: self.site.instance.clone(), state: full });
+        Ok(())
     }
-}
 
-impl Add for Space {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
+    /// The newest state, and its size. After a restart, the store is read once.
+    pub(crate) fn newest_size(&mut self) -> Option<(CheckpointId, StateSize)> {
+        if self.catalog.size.is_none() && self.manifests.store.is_some() {
+            let id = self.stored_states().ok()?.pop()?;
+            self.catalog.size = Some((id, self.state(id).ok()?.size().ok()?));
+        }
+        self.catalog.size
     }
-}
 
-impl Disk {
-    /// The disk on which `folder` is, or would be made. None if it does not report its size.
-    pub fn of(folder: &Path) -> Option<Self> {
-        let (found, disk) =
-            folder.ancestors().find_map(|it| stat(it).ok().zip(statvfs(it).ok()))?;
-        let is_root = rustix::process::geteuid().is_root();
-        let blocks = if is_root { disk.f_bfree } else { disk.f_bavail };
-        // Some file systems have no fixed number of inodes.
-        let inodes = if disk.f_files == 0 { u64::MAX } else { disk.f_favail };
-        let free = Space { bytes: blocks.saturating_mul(disk.f_frsize), inodes };
-        (disk.f_blocks > 0).then_some(Self { device: found.st_dev, free })
+    /// The newest state in the store that is older than `id`, after a restart.
+    fn size_before(
+        &mut self,
+        id: CheckpointId,
+    ) -> Result<Option<(CheckpointId, StateSize)>, StorageError> {
+        let before = self.stored_states()?.into_iter().rfind(|other| *other < id);
+        let Some(before) = before else { return Ok(None) };
+        Ok(self.state(before).and_then(|it| it.size()).ok().map(|size| (before, size)))
     }
-}
 
-impl StoreWorker {
     /// What a takeover would still write: the newest state, unless plain files have it, and the log after it.
     pub fn space_to_start(&mut self) -> Space {
         let Some((id, size)) = self.newest_size() else { return Space::default() };
         let all = size.space;
-        let root = self.kept_root(id).ok().flatten();
+        let root = self.in_place().kept_root(id).ok().flatten();
         let is_renamed = root.is_some()
-            && self.in_place.state.as_ref().is_none_or(|state| self.can_be_live(state));
+            && self.volume_state.state.as_ref().is_none_or(|state| self.site.can_be_live(state));
         let written = if is_renamed { all } else { Space::default() };
-        let inbox = self.log_folder().inbox();
+        let inbox = self.site.log_folder().inbox();
         let log = log_bytes(&inbox, ckpt(id));
         let (changed, cut) = root.map_or((0, 0), |root| {
             let size_of = |path: &[u8]| Some(root.node(root.resolve(path).ok()??).ok()??.size);
@@ -97,8 +99,8 @@ impl StoreWorker {
     /// Whether the disk has the most that [`Self::space_to_start`] can give. This reads no log.
     pub(crate) fn has_ample_space_to_start(&mut self) -> bool {
         let Some((id, size)) = self.newest_size() else { return true };
-        let log = log_bytes(&self.log_folder().inbox(), ckpt(id));
-        !lacks_space(self.folder(), 3 * size.space.bytes + log + FOLD_RESERVE_BYTES)
+        let log = log_bytes(&self.site.log_folder().inbox(), ckpt(id));
+        !lacks_space(self.site.folder(), 3 * size.space.bytes + log + FOLD_RESERVE_BYTES)
     }
 }
 

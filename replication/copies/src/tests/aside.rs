@@ -8,7 +8,12 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use super::folders::{Disk, with_newer_folder};
 use super::legacy::with_mounts;
 use super::*;
-use crate::aside::{Aside, LOST_AND_FOUND, Why, entries};
+use crate::aside::{Aside, Why, entries};
+use crate::disk::LOST_AND_FOUND;
+use crate::layout::LogFolder;
+use crate::queue::Queue;
+use crate::worker::preserve;
+use crate::worker::start::Begun;
 
 /// What a board does when the service was removed.
 pub(super) async fn removed(queue: &Queue) {
@@ -49,7 +54,7 @@ async fn the_writes_of_a_trial_are_the_data_of_a_removed_service_only_if_it_has_
         let home = Home::new();
         let (_stores, queue) = with_newer_folder(&home).await;
         trial::before_start(&home.service(), Epoch(3), true).unwrap();
-        on(&queue, move |worker| trial::accept(worker, Epoch(accepted))).await;
+        on(&queue, move |worker| trial::accept(&worker.site, Epoch(accepted))).await;
         removed(&queue).await;
         assert_eq!(set_aside(&home, "removed"), [data]);
         assert_eq!(set_aside(&home, "trial"), dropped);
@@ -58,14 +63,13 @@ async fn the_writes_of_a_trial_are_the_data_of_a_removed_service_only_if_it_has_
 
 #[tokio::test]
 async fn a_state_that_could_not_be_unpacked_is_resumed_from_its_store() {
-    use crate::log::LogFolder;
     use crate::removed::{list, upload};
     use crate::uploads::Uploads;
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
     crate::trial::before_start(&home.service(), Epoch(3), true).unwrap();
     // A folder cannot be opened as a segment, so unpacking fails as on a full disk.
-    let inbox = on(&queue, |worker| worker.log_folder().inbox()).await;
+    let inbox = on(&queue, |worker| worker.site.log_folder().inbox()).await;
     fs::create_dir_all(inbox.join("3.1")).unwrap();
     removed(&queue).await;
     let found = list(&home.0, &shop().service).pop().unwrap();
@@ -97,7 +101,7 @@ async fn a_restore_keeps_a_write_log_that_cannot_be_applied() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
     fs::remove_dir_all(home.service()).unwrap();
-    let inbox = on(&queue, |worker| worker.log_folder().inbox()).await;
+    let inbox = on(&queue, |worker| worker.site.log_folder().inbox()).await;
     // A folder cannot be opened as a segment.
     fs::create_dir_all(inbox.join("3.1")).unwrap();
     fs::write(inbox.join("3.2"), "synced").unwrap();
@@ -181,7 +185,7 @@ fn folders_of_earlier_releases_are_listed_once_and_no_link_is() {
     }
     symlink("state~mine", home.service().join("link~former")).unwrap();
     for _ in 0..2 {
-        folder::preserve::adopt_earlier(&home.service());
+        preserve::adopt_earlier(&home.service());
         assert_eq!(set_aside(&home, "removed"), ["state~former"]);
         assert_eq!(set_aside(&home, "split"), ["state~split-7"]);
     }
@@ -213,7 +217,7 @@ async fn data_that_is_linked_as_a_state_again_is_not_pruned() {
     let (_stores, _queue) = with_newer_folder(&home).await;
     let former = home.service().join("state~former");
     fs::create_dir(&former).unwrap();
-    folder::preserve::adopt_earlier(&home.service());
+    preserve::adopt_earlier(&home.service());
     fs::remove_dir_all(home.state()).unwrap();
     symlink(&former, home.state()).unwrap();
     assert!(entries(&home.0)[0].remove().is_err());

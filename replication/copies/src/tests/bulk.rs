@@ -11,14 +11,16 @@ use hedgerow_network::swarm::{self, BulkStream, Swarm, SwarmConfig, SwarmEvent};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::super::Copies;
-use super::super::messages::{
+use super::deltas::{Fault, fetch_with};
+use super::*;
+use crate::Copies;
+use crate::messages::{
     HeldState, ONLY_SEGMENTS, Request, Response, VERSION, VERSION_OF_SEGMENTS, Want, WireError,
     halves,
 };
-use super::super::spool::Packed;
-use super::deltas::{Fault, fetch_with};
-use super::*;
+use crate::queue::Queue;
+use crate::serve::legacy::spool::Packed;
+use crate::worker::{StoreWorker, start};
 
 const QUIC: &str = "/ip4/127.0.0.1/udp/0/quic-v1";
 pub(super) const TCP: &str = "/ip4/127.0.0.1/tcp/0";
@@ -173,7 +175,7 @@ async fn a_damaged_state_is_reported_when_a_service_should_start_from_it() {
     corrupt(&a);
     let service = a.home.service();
     let begun = on(&a.queue, move |worker| {
-        folder::begin(worker, &service, "state", Epoch(2), Begin::From(id(1, 1)))
+        start::begin(worker, &service, "state", Epoch(2), Begin::From(id(1, 1)))
     });
     assert!(begun.await.unwrap_err().to_string().contains("rotten"));
     assert!(matches!(a.outcome().await, Input::Spoilt { states, .. } if states[..] == [id(1, 1)]));
@@ -403,7 +405,9 @@ async fn an_ancestor_is_one_that_both_sides_have_with_the_same_content() {
         let want = Want { held: List::capped(held), ..want(2) };
         on(&a.queue, move |worker| Packed::of(worker, &want).unwrap().header)
     };
-    let hash = on(&a.queue, |worker| worker.store().unwrap().states("states")[0].hash).await;
+    let hash =
+        on(&a.queue, |worker| worker.storage.manifests.store().unwrap().states("states")[0].hash)
+            .await;
     assert_eq!(header(vec![]).await.from, None);
     assert_eq!(header(vec![HeldState { id: id(1, 1), hash: [7; 32] }]).await.from, None);
     assert_eq!(header(vec![HeldState { id: id(1, 1), hash: hash.0 }]).await.from, Some(hash));

@@ -4,9 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use hedgerow_replication::manifest::ManifestError;
 use hedgerow_replication::store::StoreError;
+use hedgerow_replication::{Store, StoreConfig};
 
 use super::*;
-use crate::capture::FreezeError;
+use crate::error::CaptureFailure;
+use crate::kept::emptied;
+use crate::layout::STATES;
+use crate::scans::{Freezer, Frozen};
+use crate::storage::capture::capture_as;
 
 /// A service that records what is done to it.
 #[derive(Clone)]
@@ -78,9 +83,10 @@ async fn capture(
     begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "twelve bytes").unwrap();
     let (folder, freezer) = (home.service(), service.clone());
-    let result =
-        on(&queue, move |worker| capture_as(worker, &folder, (id(3, 1), None), last, &freezer))
-            .await;
+    let result = on(&queue, move |worker| {
+        capture_as(&mut worker.storage, &folder, (id(3, 1), None), last, &freezer)
+    })
+    .await;
     (result, stored_states(&queue).await)
 }
 
@@ -126,9 +132,10 @@ async fn a_service_continues_after_a_capture_that_failed() {
     for last in [false, true] {
         let service = Service::new(&home);
         let (folder, freezer) = (home.service(), service.clone());
-        let captured =
-            on(&queue, move |worker| capture_as(worker, &folder, (id(3, 1), None), last, &freezer))
-                .await;
+        let captured = on(&queue, move |worker| {
+            capture_as(&mut worker.storage, &folder, (id(3, 1), None), last, &freezer)
+        })
+        .await;
         assert!(matches!(captured, Err(CaptureFailure::Capture(_))), "{captured:?}");
         assert_ne!(service.calls().last(), Some(&"freeze"));
     }
@@ -152,7 +159,7 @@ async fn a_state_without_changes_is_not_stored_again() {
     let capture = |seq: u64| {
         let (folder, skip_if) = (home.service(), Some(id(3, seq - 1)));
         on(&queue, move |worker| {
-            capture_as(worker, &folder, (id(3, seq), skip_if), false, &NothingRuns)
+            capture_as(&mut worker.storage, &folder, (id(3, seq), skip_if), false, &NothingRuns)
         })
     };
     assert!(!capture(1).await.unwrap().unchanged);
@@ -179,7 +186,8 @@ async fn an_idle_service_is_not_frozen_unless_the_freeze_writes_its_state() {
         let service = Service { writes_state, ..Service::new(&home) };
         let (folder, freezer, ids) =
             (home.service(), service.clone(), (id(3, seq), Some(id(3, 1))));
-        let captured = on(&queue, move |worker| capture_as(worker, &folder, ids, last, &freezer));
+        let captured =
+            on(&queue, move |worker| capture_as(&mut worker.storage, &folder, ids, last, &freezer));
         (captured.await.unwrap().unchanged, service.calls().contains(&"freeze"))
     };
     assert_eq!(capture(1, false, false).await, (false, true));
@@ -203,7 +211,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     write(50);
     captured(&queue, &home.service(), id(3, 1)).await.unwrap();
     let store = home.0.join("copies/shop.0");
-    let describe = || super::super::emptied::describe(&store, "shop", true);
+    let describe = || emptied::describe(&store, "shop", true);
     assert_eq!(describe(), None);
     // Most files are gone. Later writes of the service do not replace the protected state.
     for (seq, files) in [(2, 0), (3, 30), (4, 1), (5, 2), (6, 3)] {
@@ -226,7 +234,7 @@ async fn the_last_full_state_is_kept_until_an_operator_lets_it_go() {
     // After a restart of the agent, the store tells how much there was. The message ends when the files are back.
     write(50);
     captured(&queue, &home.service(), id(3, 7)).await.unwrap();
-    on(&queue, |worker| worker.size = None).await;
+    on(&queue, |worker| worker.storage.catalog.size = None).await;
     fs::remove_dir_all(home.state()).unwrap();
     fs::create_dir(home.state()).unwrap();
     captured(&queue, &home.service(), id(3, 8)).await.unwrap();
@@ -247,4 +255,22 @@ fn lasting_failures_have_the_texts_that_the_node_knows() {
     ] {
         assert!(failure.to_string().starts_with(start), "{failure}");
     }
+}
+
+#[test]
+fn a_store_writes_again_after_a_failed_sync() {
+    let home = hedgerow_testkit::temp_dir();
+    let (workers, _) = StoreWorkers::open(home.path()).unwrap();
+    let queue = workers.of(&shop()).unwrap();
+    let disk = hedgerow_replication::vfs::MemVfs::new(1);
+    let mut store = Store::open(std::sync::Arc::new(disk.clone()), StoreConfig::default()).unwrap();
+    disk.fail_sync_at_step(0);
+    assert!(store.begin(STATES).is_err());
+    assert!(store.is_stopped());
+    queue.wait(|worker| worker.storage.manifests.store = Some(store)).unwrap();
+    assert!(
+        queue
+            .wait(|worker| worker.storage.manifests.store().unwrap().begin(STATES).is_ok())
+            .unwrap()
+    );
 }

@@ -5,10 +5,11 @@ use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{NotFetched, Transferred};
 use hedgerow_replication::delta::Encoder;
 
-use super::super::messages::{ONLY_SEGMENTS, Request, Response, halves};
-use super::super::store_worker::{STATES, ckpt};
 use super::bulk::{Board, TCP, TIMEOUT, corrupt, fetch, message, pair};
 use super::*;
+use crate::layout::STATES;
+use crate::messages::{ONLY_SEGMENTS, Request, Response, halves};
+use crate::state::ckpt;
 
 #[derive(Clone, Copy)]
 pub(super) enum Fault {
@@ -112,7 +113,8 @@ async fn moved_content_is_sent_again_only_in_the_older_version() {
 async fn a_frame_that_is_too_long_is_refused_before_it_is_read() {
     let (mut a, mut b) = pair(TCP).await;
     let head = on(&a.queue, |worker| {
-        let state = worker.store().unwrap().manifest(STATES, ckpt(id(1, 1))).unwrap();
+        let state =
+            worker.storage.manifests.store().unwrap().manifest(STATES, ckpt(id(1, 1))).unwrap();
         Encoder::new(&state, None).head().to_bytes()
     });
     let head = head.await.try_into().unwrap();
@@ -132,7 +134,7 @@ async fn a_corrupt_chunk_on_the_standby_is_named_and_the_whole_state_is_fetched(
     capture_db(&a, 2, &random_bytes(1, 2_000_000)[5..]).await;
     let why = fetch(&mut a, &mut b, 2).await.0.unwrap_err().why;
     assert!(why.contains(".pack is rotten"), "{why}");
-    assert_eq!(on(&b.queue, |worker| worker.stored_states().unwrap()).await, []);
+    assert_eq!(on(&b.queue, |worker| worker.storage.stored_states().unwrap()).await, []);
     fetch_with(&mut a, &mut b, 2, Fault::CutAt(1_500_000)).await.0.unwrap_err();
     let rest = fetch(&mut a, &mut b, 2).await.0.unwrap();
     assert!(rest.full && rest.wire_bytes < 1_000_000, "{rest:?}");

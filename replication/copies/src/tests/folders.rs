@@ -1,6 +1,11 @@
 //! The state folder before a start, and what a crash may leave of it.
 
 use super::*;
+use crate::error::CaptureFailure;
+use crate::layout::LogFolder;
+use crate::queue::{Queue, StoreWorkers};
+use crate::superseded::Superseded;
+use crate::worker::start::{self, Begun};
 
 /// A store with a state of epoch 3 whose file says `old`, and a folder that has newer content.
 pub(super) async fn with_newer_folder(home: &Home) -> (StoreWorkers, Queue) {
@@ -85,7 +90,7 @@ async fn a_missing_state_leaves_the_folder_and_its_mark_unchanged() {
     let (_stores, queue) = with_newer_folder(&home).await;
     let service = home.service();
     let begun = on(&queue, move |worker| {
-        folder::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 9)))
+        start::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 9)))
     });
     assert!(begun.await.is_err());
     assert_eq!(orders(&home), "newer");
@@ -97,7 +102,7 @@ async fn a_state_folder_that_was_renamed_in_the_service_file_is_set_aside() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
     let service = home.service();
-    let begun = on(&queue, move |worker| folder::begin(worker, &service, "data", Epoch(3), RESUME));
+    let begun = on(&queue, move |worker| start::begin(worker, &service, "data", Epoch(3), RESUME));
     assert_eq!(begun.await.unwrap(), Begun::Ready);
     assert_eq!(set_aside(&home, "state-folder"), ["newer"]);
 }
@@ -191,7 +196,7 @@ async fn after_a_power_cut_a_service_that_commits_continues_from_the_store() {
 async fn a_state_that_was_written_in_isolation_is_kept_when_another_epoch_begins() {
     let home = Home::new();
     let (_stores, queue) = with_newer_folder(&home).await;
-    folder::preserve::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
+    Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
     assert_eq!(begin(&queue, &home.service(), 3, RESUME).await, Begun::Ready);
     assert_eq!(orders(&home), "newer", "the same epoch goes on");
     assert_eq!(begin(&queue, &home.service(), 5, Begin::From(id(3, 1))).await, Begun::Ready);
@@ -276,7 +281,7 @@ async fn data_behind_a_link_stays_there_and_a_missing_disk_is_no_empty_state() {
         assert!(missing(&begun), "{begun:?}");
         let service = home.service();
         let from = on(&queue, move |worker| {
-            folder::begin(worker, &service, "state", Epoch(6), Begin::From(id(4, 1)))
+            start::begin(worker, &service, "state", Epoch(6), Begin::From(id(4, 1)))
         });
         assert!(from.await.unwrap_err().to_string().contains("disk is not mounted"));
         assert!(folder::can_hold(&home.service(), "state").is_err());
@@ -351,7 +356,7 @@ async fn an_emptied_folder_is_no_state_after_a_reboot_but_a_restored_one_is() {
 
 /// What is wrong with the folder of a service that has no file server.
 fn fault_of(home: &Home) -> Option<String> {
-    folder::fault(&home.service(), crate::log::LogFolder::in_store(&home.service()))
+    folder::fault(&home.service(), LogFolder::in_store(&home.service()))
 }
 
 #[tokio::test]

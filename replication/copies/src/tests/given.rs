@@ -12,19 +12,23 @@ use super::bulk::{TCP, fetch, pair};
 use super::undo::version;
 use super::*;
 use crate::aside::{Aside, Why, entries};
-use crate::undo::{self, DAY_S, preflight};
+use crate::kept::undo_list::DAY_S;
+use crate::preflight;
+use crate::queue::Queue;
 use crate::uploads::{UploadError, Uploads};
+use crate::worker::undo;
 
 const PHOTO_BYTES: usize = 2 << 20;
 
 /// Starts a version, and returns the file `orders` that it finds. It then writes `text`, as if under the guard.
 async fn run(queue: &Queue, number: u8, (epoch, how): (u64, Begin), text: &'static str) -> String {
     on(queue, move |worker| {
-        let (service, file) = (worker.service.clone(), worker.service.join("state/orders"));
+        let (service, file) =
+            (worker.site.service.clone(), worker.site.service.join("state/orders"));
         fs::create_dir_all(&service).unwrap();
         undo::begin(worker, (&service, "state"), (Epoch(epoch), how), version(number)).unwrap();
         let found = fs::read_to_string(&file).unwrap_or_default();
-        worker.before_change(Path::new("orders")).unwrap();
+        worker.storage.before_change(Path::new("orders")).unwrap();
         fs::write(file, text).unwrap();
         found
     })
@@ -37,16 +41,16 @@ async fn update(home: &Home, queue: &Queue) -> CheckpointId {
     for name in ["photo", "same photo"] {
         fs::write(home.state().join(name), random_bytes(7, PHOTO_BYTES)).unwrap();
     }
-    on(queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    on(queue, |worker| worker.storage.in_place().adopt_state_folder("state").unwrap()).await;
     let all = [(queue.clone(), true)];
     spawn_blocking(move || preflight::check(&all, version(2))).await.unwrap().unwrap();
     run(queue, 2, (1, RESUME), "new").await;
-    on(queue, |worker| worker.catalog().states[0].id).await
+    on(queue, |worker| worker.storage.catalog.undo_list().states[0].id).await
 }
 
 async fn is_whole(queue: &Queue, id: CheckpointId) -> bool {
     let queue = queue.clone();
-    spawn_blocking(move || queue.read_root(id)).await.unwrap().unwrap()
+    spawn_blocking(move || queue.read_given(id)).await.unwrap().unwrap()
 }
 
 fn inode(folder: &Path) -> u64 {
@@ -65,12 +69,13 @@ async fn an_update_is_undone_and_redone_without_a_copy() {
     assert_eq!(stored_states(&queue).await, [id(1, 2), id(1, 3)]);
     assert_eq!(run(&queue, 1, (2, Begin::From(old)), "again").await, "old");
     assert_eq!(set_aside(&home, "replaced"), ["new"]);
-    let new = on(&queue, |worker| worker.catalog().states[1].id).await;
+    let new = on(&queue, |worker| worker.storage.catalog.undo_list().states[1].id).await;
     assert_eq!(run(&queue, 2, (3, Begin::From(new)), "last").await, "new");
-    let space = on(&queue, |worker| worker.volume().unwrap().space().unwrap()).await;
+    let space = on(&queue, |worker| worker.storage.volume().unwrap().space().unwrap()).await;
     assert!(inode(&home.state()) == photo && space.pack_bytes < 100_000, "{space:?}");
     for (days, is_kept) in [(6, true), (1, false)] {
-        on(&queue, move |worker| worker.expire_undo_states(days * DAY_S, 7, None).unwrap()).await;
+        on(&queue, move |worker| worker.storage.expire_undo_states(days * DAY_S, 7, None).unwrap())
+            .await;
         assert_eq!(is_whole(&queue, old).await, is_kept);
     }
 }
@@ -83,9 +88,9 @@ async fn an_undo_state_that_an_edit_has_destroyed_is_not_listed() {
     for name in ["photo", "same photo"] {
         fs::write(home.state().join(name), "edited").unwrap();
     }
-    on(&queue, |worker| worker.catch_up().unwrap()).await;
+    on(&queue, |worker| worker.storage.in_place().catch_up().unwrap()).await;
     assert!(!is_whole(&queue, old).await);
-    assert!(on(&queue, |worker| worker.catalog().states.is_empty()).await);
+    assert!(on(&queue, |worker| worker.storage.catalog.undo_list().states.is_empty()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,24 +112,29 @@ async fn an_upload_in_parts_replaces_live_data_or_becomes_the_first_volume() {
     let (first, second) = (Home::new(), Home::new());
     let ((_a, queue), (_b, other)) = (stores(&first), stores(&second));
     let old = update(&first, &queue).await;
-    let root = on(&queue, move |worker| worker.kept_root(old).unwrap().unwrap()).await;
+    let root =
+        on(&queue, move |worker| worker.storage.in_place().kept_root(old).unwrap().unwrap()).await;
     let (parts, of) =
         (Parts::new(&root, CkptId::default(), b"").unwrap().with_memory(5000), queue.clone());
     let mut parts = Kept::new(parts, move |slot| {
         let root = root.clone();
-        Ok(of.wait(move |worker| worker.read_slots(&root, &[slot])).unwrap().unwrap().concat())
+        Ok(of
+            .wait(move |worker| worker.storage.in_place().read_slots(&root, &[slot]))
+            .unwrap()
+            .unwrap()
+            .concat())
     });
     let home = second.0.clone();
     let receive = move || Uploads::at(&home).receive(("shop", &home), &mut parts, None);
     let given = spawn_blocking(receive).await.unwrap().unwrap();
 
     let mut parts = Uploads::at(&second.0).open_parts("shop", given).unwrap().unwrap();
-    on(&queue, move |worker| worker.receive_upload(given, &mut *parts).unwrap()).await;
+    on(&queue, move |worker| worker.storage.receive_upload(given, &mut *parts).unwrap()).await;
     assert_eq!(run(&queue, 2, (2, Begin::From(given)), "on").await, "old");
 
     let upload = Uploads::at(&second.0).movable("shop", given).unwrap();
     let photo = inode(&upload.join(".in-place/folder"));
-    assert!(on(&other, move |worker| worker.take_upload(&upload).unwrap()).await);
+    assert!(on(&other, move |worker| worker.storage.take_upload(&upload).unwrap()).await);
     assert_eq!(run(&other, 1, (1, Begin::From(given)), "on").await, "old");
     assert!(inode(&second.state()) == photo && is_whole(&other, given).await);
 }
@@ -139,7 +149,8 @@ async fn a_resumed_service_gets_a_copy_that_fits_its_name() {
     assert!(uploads.movable("shop", given).is_none());
     for (id, fits) in [(earlier, false), (given, true)] {
         let mut parts = uploads.open_parts("shop", given).unwrap().unwrap();
-        let received = on(&queue, move |worker| worker.receive_upload(id, &mut *parts)).await;
+        let received =
+            on(&queue, move |worker| worker.storage.receive_upload(id, &mut *parts)).await;
         assert_eq!(received.is_ok(), fits, "{received:?}");
     }
     assert_eq!(run(&queue, 1, (1, Begin::From(given)), "new").await, "old");
@@ -161,7 +172,7 @@ async fn data_whose_copy_does_not_fit_is_moved_only_by_the_start() {
     for starts in [false, true] {
         let given = link().unwrap().unwrap();
         let upload = uploads.movable("shop", given).unwrap();
-        assert!(on(&queue, move |worker| worker.take_upload(&upload).unwrap()).await);
+        assert!(on(&queue, move |worker| worker.storage.take_upload(&upload).unwrap()).await);
         if starts {
             assert_eq!(run(&queue, 1, (1, Begin::From(given)), "new").await, "old");
         } else {

@@ -5,8 +5,12 @@ use hedgerow_volume::state::View as _;
 use hedgerow_volume::volume::Slot;
 
 use super::*;
-use crate::in_place::{self, INDEX};
-use crate::store_worker::STATES;
+use crate::kept::History;
+use crate::kept::losses::recent_losses;
+use crate::layout::{INDEX, STATES};
+use crate::queue::{Queue, StoreWorkers};
+use crate::storage::capture::capture_as;
+use crate::worker::StoreWorker;
 
 /// A board with the manifest 1.1, and with 1.2 in place.
 async fn migrated(home: &Home) -> (StoreWorkers, Queue) {
@@ -14,7 +18,7 @@ async fn migrated(home: &Home) -> (StoreWorkers, Queue) {
     begin(&queue, &home.service(), 1, FRESH).await;
     fs::write(home.state().join("orders"), "one").unwrap();
     captured(&queue, &home.service(), id(1, 1)).await.unwrap();
-    on(&queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    on(&queue, |worker| worker.storage.in_place().adopt_state_folder("state").unwrap()).await;
     captured(&queue, &home.service(), id(1, 2)).await.unwrap();
     (all, queue)
 }
@@ -22,9 +26,9 @@ async fn migrated(home: &Home) -> (StoreWorkers, Queue) {
 /// The file `orders` of a state in place.
 async fn orders(queue: &Queue, id: CheckpointId) -> Option<String> {
     let read = move |worker: &mut StoreWorker| {
-        let root = worker.kept_root(id).unwrap()?;
+        let root = worker.storage.in_place().kept_root(id).unwrap()?;
         let slot = Slot::new(root.resolve(b"orders").unwrap()?, 0);
-        String::from_utf8(worker.read_slots(&root, &[slot]).ok()?.concat()).ok()
+        String::from_utf8(worker.storage.in_place().read_slots(&root, &[slot]).ok()?.concat()).ok()
     };
     on(queue, read).await
 }
@@ -39,9 +43,11 @@ async fn manifests_are_hidden_from_older_releases_and_age_out() {
     drop(migrated(&home).await);
     assert!(Store::open_to_read(&store_of(&home)).unwrap().states(STATES).is_empty());
     let (_all, queue) = stores(&home);
-    assert_eq!(on(&queue, |worker| worker.dates().len()).await, 2);
+    assert_eq!(on(&queue, |worker| worker.storage.dates().len()).await, 2);
     let (service, ids) = (home.service(), (id(1, 3), Some(id(1, 2))));
-    let again = on(&queue, move |worker| capture_as(worker, &service, ids, false, &NothingRuns));
+    let again = on(&queue, move |worker| {
+        capture_as(&mut worker.storage, &service, ids, false, &NothingRuns)
+    });
     assert!(again.await.unwrap().unchanged);
     for seq in 4..7 {
         fs::write(home.state().join(seq.to_string()), "more").unwrap();
@@ -61,9 +67,9 @@ async fn a_read_follows_a_moved_file_and_a_state_whose_bytes_are_gone_is_dropped
     fs::rename(home.state().join("orders"), home.state().join("moved")).unwrap();
     assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
     fs::write(home.state().join("moved"), "edited").unwrap();
-    on(&queue, |worker| worker.discard_damaged(id(1, 2)).unwrap()).await;
+    on(&queue, |worker| worker.storage.discard_damaged(id(1, 2)).unwrap()).await;
     assert_eq!(stored_states(&queue).await, [id(1, 1)]);
-    assert!(on(&queue, |worker| worker.has_lost_newest(Epoch(1))).await);
+    assert!(on(&queue, |worker| worker.storage.has_lost_newest(Epoch(1))).await);
 }
 
 #[tokio::test]
@@ -72,19 +78,19 @@ async fn an_edit_after_a_stop_loses_nothing_and_only_a_lost_checkpoint_is_report
         let home = Home::new();
         let (_all, queue) = migrated(&home).await;
         if is_checkpoint {
-            on(&queue, |worker| worker.record_checkpoints(&[id(1, 2)])).await;
+            on(&queue, |worker| worker.storage.catalog.record_checkpoints(&[id(1, 2)])).await;
         }
         if is_stopped {
-            on(&queue, |worker| worker.before_edits(false).unwrap()).await;
+            on(&queue, |worker| worker.storage.before_edits(false).unwrap()).await;
         }
         captured(&queue, &home.service(), id(1, 3)).await.unwrap();
-        on(&queue, StoreWorker::close_volume).await;
-        on(&queue, |worker| worker.volume().unwrap().collect().unwrap()).await;
+        on(&queue, |worker| worker.storage.in_place().close_volume()).await;
+        on(&queue, |worker| worker.storage.volume().unwrap().collect().unwrap()).await;
         fs::write(home.state().join("orders"), "edited").unwrap();
-        on(&queue, |worker| worker.set_history(in_place::History::Off)).await;
+        on(&queue, |worker| worker.storage.catalog.history = History::Off).await;
         captured(&queue, &home.service(), id(1, 4)).await.unwrap();
         assert_eq!(orders(&queue, id(1, 2)).await.as_deref(), is_stopped.then_some("one"));
-        let told = in_place::recent_losses(&store_of(&home));
+        let told = recent_losses(&store_of(&home));
         let told = told.map(|(text, is_problem)| is_problem && text.contains("checkpoint 1.2. "));
         assert_eq!(told, (is_checkpoint && !is_stopped).then_some(true));
     }
@@ -97,7 +103,7 @@ async fn a_missing_live_folder_loses_its_states_and_is_not_touched() {
     fs::rename(home.state(), home.0.join("away")).unwrap();
     assert_eq!(orders(&queue, id(1, 2)).await, None);
     assert_eq!(stored_states(&queue).await, [id(1, 1)]);
-    assert!(!on(&queue, |worker| worker.is_live()).await);
+    assert!(!on(&queue, |worker| worker.site.is_live()).await);
     assert!(home.0.join("away/orders").exists());
 }
 
@@ -105,31 +111,31 @@ async fn a_missing_live_folder_loses_its_states_and_is_not_touched() {
 async fn states_outlive_a_return_to_manifests() {
     let home = Home::new();
     let (_all, queue) = migrated(&home).await;
-    assert!(on(&queue, |worker| worker.can_be_live("state")).await);
-    on(&queue, |worker| worker.leave_live_folder().unwrap()).await;
+    assert!(on(&queue, |worker| worker.site.can_be_live("state")).await);
+    on(&queue, |worker| worker.storage.in_place().leave_live_folder().unwrap()).await;
     fs::write(home.state().join("orders"), "two").unwrap();
     for seq in [3, 4] {
         captured(&queue, &home.service(), id(1, seq)).await.unwrap();
     }
     assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
     on(&queue, |worker| worker.keep(&[id(1, 4)]).unwrap()).await;
-    assert!(!on(&queue, |worker| worker.has_volume()).await);
+    assert!(!on(&queue, |worker| worker.site.has_volume()).await);
 }
 
 #[tokio::test]
 async fn a_damaged_index_costs_its_states_but_no_file() {
     let home = Home::new();
     let (_all, queue) = migrated(&home).await;
-    on(&queue, StoreWorker::close_volume).await;
-    for entry in fs::read_dir(in_place::home(&store_of(&home)).join(INDEX)).unwrap() {
+    on(&queue, |worker| worker.storage.in_place().close_volume()).await;
+    for entry in fs::read_dir(crate::layout::home(&store_of(&home)).join(INDEX)).unwrap() {
         let path = entry.unwrap().path();
         if let Ok(bytes) = fs::read(&path) {
             fs::write(path, vec![0x55; bytes.len()]).unwrap();
         }
     }
     assert_eq!(stored_states(&queue).await, [id(1, 1)]);
-    assert!(on(&queue, |worker| worker.has_lost_newest(Epoch(1))).await);
-    on(&queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    assert!(on(&queue, |worker| worker.storage.has_lost_newest(Epoch(1))).await);
+    on(&queue, |worker| worker.storage.in_place().adopt_state_folder("state").unwrap()).await;
     captured(&queue, &home.service(), id(1, 3)).await.unwrap();
     assert_eq!(orders(&queue, id(1, 3)).await.unwrap(), "one");
 }
@@ -157,7 +163,7 @@ async fn states_outlive_a_move_of_the_folder_to_another_disk() {
     let moved = std::process::Command::new("mv").arg(home.state()).arg(&disk).status();
     assert!(moved.unwrap().success());
     std::os::unix::fs::symlink(&disk, home.state()).unwrap();
-    on(&queue, |worker| worker.before_run("state", false)).await;
+    on(&queue, |worker| worker.storage.before_run("state", false)).await;
     fs::remove_dir_all(disk).unwrap();
     assert_eq!(orders(&queue, id(1, 2)).await.unwrap(), "one");
 }

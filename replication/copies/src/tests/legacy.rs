@@ -11,6 +11,10 @@ use rustix::mount::{
 use rustix::thread::UnshareFlags;
 
 use super::*;
+use crate::folder::identity::forget_disk;
+use crate::queue::{Queue, StoreWorkers};
+use crate::superseded::Superseded;
+use crate::worker::start::{self, Begun};
 
 const IMAGE: &str = ".hedgerow-image";
 const FOLDER: &str = ".hedgerow-snapshots";
@@ -154,7 +158,7 @@ async fn a_start_continues_after_each_step_of_the_move() {
         let steps: [&dyn Fn(); 6] = [
             &|| fs::create_dir_all(temporary.join("live")).unwrap(),
             &|| fs::write(temporary.join("live/orders"), "newer").unwrap(),
-            &|| folder::forget_disk(&service).unwrap(),
+            &|| forget_disk(&service).unwrap(),
             &|| {
                 _ = hedgerow_replication::place::put(&temporary.join("live"), &home.state())
                     .unwrap()
@@ -208,7 +212,7 @@ async fn a_takeover_replaces_a_subvolume_only_with_a_complete_state() {
     released_active(&home).await;
     let ((_stores, queue), service) = (stores(&home), home.service());
     let begun = on(&queue, move |worker| {
-        folder::begin(worker, &service, "state", Epoch(5), Begin::From(id(3, 9)))
+        start::begin(worker, &service, "state", Epoch(5), Begin::From(id(3, 9)))
     });
     assert!(begun.await.is_err());
     assert_eq!(orders(&home), "newer");
@@ -220,7 +224,7 @@ async fn a_takeover_replaces_a_subvolume_only_with_a_complete_state() {
 async fn what_is_set_aside_in_an_image_outlasts_the_image() {
     let Some(home) = with_mounts() else { return };
     released_active(&home).await;
-    folder::preserve::Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
+    Superseded::Split.note(&home.service(), Epoch(3)).unwrap();
     let (_stores, queue) = started(&home, 5, Begin::From(id(3, 1))).await;
     assert_eq!((orders(&home), set_aside(&home, "split")), ("old".into(), vec!["newer".into()]));
     aside::removed(&queue).await;
@@ -261,9 +265,9 @@ async fn a_disk_that_is_mounted_in_the_state_folder_is_neither_copied_nor_emptie
     fs::write(disk.join("photo"), "mine").unwrap();
     let ((_stores, queue), service) = (started(&home, 3, RESUME).await, home.service());
     assert!(home.state().is_symlink());
-    folder::preserve::Superseded::Split.note(&service, Epoch(3)).unwrap();
+    Superseded::Split.note(&service, Epoch(3)).unwrap();
     let begun = on(&queue, move |worker| {
-        folder::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 1)))
+        start::begin(worker, &service, "state", Epoch(4), Begin::From(id(3, 1)))
     });
     assert!(begun.await.unwrap_err().to_string().contains("a disk is mounted there"));
     assert_eq!(fs::read_to_string(disk.join("photo")).unwrap(), "mine");

@@ -7,6 +7,9 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::interface::io::Input;
 
 use super::*;
+use crate::queue::{Queue, StoreWorkers};
+use crate::worker::StoreWorker;
+use crate::worker::start::Begun;
 
 /// A store with the states 3.1, 3.2 and so on, and their packs in this order.
 async fn with_states(home: &Home, count: u64) -> (StoreWorkers, Queue, Vec<PathBuf>) {

@@ -4,8 +4,9 @@ use hedgerow_testkit::until;
 use hedgerow_volume::scan::Scan;
 
 use super::*;
-use crate::folder::preserve::Superseded;
-use crate::store_worker::ckpt;
+use crate::queue::{Queue, StoreWorkers};
+use crate::state::ckpt;
+use crate::worker::preserve;
 
 fn set_last_run(home: &Home, epoch: u64) {
     let mark = format!("epoch {epoch} of state in boot earlier\n");
@@ -17,11 +18,11 @@ async fn former_active(home: &Home) -> (StoreWorkers, Queue) {
     let (workers, queue) = stores(home);
     begin(&queue, &home.service(), 3, FRESH).await;
     fs::write(home.state().join("orders"), "old").unwrap();
-    on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
-    folder::preserve::store_since(&home.0.join("copies/shop.0/.in-place/folder"), Epoch(3));
+    on(&queue, |worker| worker.storage.volume().map(drop)).await.unwrap();
+    preserve::store_since(&home.0.join("copies/shop.0/.in-place/folder"), Epoch(3));
     on(&queue, |worker| {
-        worker.before_keep().unwrap();
-        let volume = worker.volume().unwrap();
+        worker.storage.in_place().before_keep().unwrap();
+        let volume = worker.storage.volume().unwrap();
         volume.rescan(&Scan::default()).unwrap();
         volume.keep(ckpt(id(4, 1))).unwrap();
     })
@@ -39,7 +40,7 @@ async fn follow(queue: &Queue, continued_by: Option<u64>) {
 
 #[tokio::test]
 async fn a_folder_that_may_be_needed_stays() {
-    use Superseded::{Newer, Older, Restored, Split, Trial, Unpassed};
+    use crate::superseded::Superseded::{Newer, Older, Restored, Split, Trial, Unpassed};
     let home = Home::new();
     let (_workers, queue) = former_active(&home).await;
     // Before the service began empty; no later state; no permission; the first state has not arrived.
@@ -58,7 +59,7 @@ async fn a_folder_that_may_be_needed_stays() {
     assert!(!home.state().exists());
     until("its space is free", || !home.0.join("copies/shop.0/.trash/folder").exists());
     fs::write(home.service().join("beside"), "data").unwrap();
-    let log = on(&queue, |worker| worker.log_folder()).await;
+    let log = on(&queue, |worker| worker.site.log_folder()).await;
     assert_eq!(folder::fault(&home.service(), log), None);
 }
 
@@ -66,7 +67,7 @@ async fn a_folder_that_may_be_needed_stays() {
 async fn a_folder_that_was_written_without_the_log_stays() {
     let home = Home::new();
     let (_workers, queue) = former_active(&home).await;
-    on(&queue, |worker| worker.log_folder().record_off(Epoch(3))).await.unwrap();
+    on(&queue, |worker| worker.site.log_folder().record_off(Epoch(3))).await.unwrap();
     follow(&queue, Some(4)).await;
     assert!(home.state().exists());
 }

@@ -7,9 +7,12 @@ use hedgerow_volume::scan::Scan;
 
 use super::*;
 use crate::aside::{Entry, entries};
+use crate::damage::Replay;
 use crate::folder::links;
-use crate::folder::preserve::Superseded;
-use crate::store_worker::ckpt;
+use crate::queue::{Queue, StoreWorkers};
+use crate::state::ckpt;
+use crate::superseded::Superseded;
+use crate::worker::start::Begun;
 
 const SMALL: usize = 40_000;
 /// Too much for a quick copy in tests.
@@ -28,7 +31,7 @@ impl Board {
     async fn new(bytes: usize) -> Self {
         let home = Home::new();
         let (workers, queue) = stores(&home);
-        on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
+        on(&queue, |worker| worker.storage.volume().map(drop)).await.unwrap();
         let folder = private(&home);
         fs::create_dir(folder.join("all")).unwrap();
         fs::write(folder.join("all/photo"), vec![7; bytes]).unwrap();
@@ -36,8 +39,8 @@ impl Board {
         symlink("best", folder.join("link")).unwrap();
         fs::write(folder.join("orders"), "old").unwrap();
         on(&queue, |worker| {
-            worker.before_keep().unwrap();
-            let volume = worker.volume().unwrap();
+            worker.storage.in_place().before_keep().unwrap();
+            let volume = worker.storage.volume().unwrap();
             volume.rescan(&Scan::default()).unwrap();
             volume.keep(ckpt(id(3, 1))).unwrap();
         })
@@ -49,7 +52,7 @@ impl Board {
     async fn after_run(bytes: usize) -> Self {
         let board = Self::new(bytes).await;
         board.start(4).await;
-        on(&board.queue, |worker| worker.before_change(Path::new("orders"))).await.unwrap();
+        on(&board.queue, |worker| worker.storage.before_change(Path::new("orders"))).await.unwrap();
         fs::write(board.home.state().join("orders"), "new").unwrap();
         board
     }
@@ -71,10 +74,10 @@ impl Board {
     /// Receives the content of 3.1 as a state of this epoch. Returns whether that has used the folder.
     async fn receive(&self, epoch: u64) -> bool {
         on(&self.queue, move |worker| {
-            let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+            let root = worker.storage.in_place().kept_root(id(3, 1)).unwrap().unwrap();
             let may_fold = worker.prepare_to_receive(id(epoch, 1), &root).unwrap();
             assert_eq!(worker.make_private(id(epoch, 1), &root).is_ok(), may_fold);
-            may_fold && worker.volume().unwrap().fold(&root, &[]).is_ok()
+            may_fold && worker.storage.volume().unwrap().fold(&root, &[]).is_ok()
         })
         .await
     }
@@ -105,8 +108,8 @@ async fn a_takeover_refuses_a_folder_that_lacks_a_file() {
     let board = Board::new(SMALL).await;
     fs::remove_file(private(&board.home).join("orders")).unwrap();
     let begun = on(&board.queue, |worker| {
-        let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
-        worker.begin_from_volume((id(3, 1), &root), "state")
+        let root = worker.storage.in_place().kept_root(id(3, 1)).unwrap().unwrap();
+        worker.storage.begin_from_volume((id(3, 1), &root), "state", Replay::No)
     });
     assert!(begun.await.unwrap_err().is_loss());
     assert!(board.has_photo(&private(&board.home)));
@@ -116,7 +119,7 @@ async fn a_takeover_refuses_a_folder_that_lacks_a_file() {
 async fn a_takeover_has_the_tail_and_the_base_stays() {
     let board = Board::new(SMALL).await;
     on(&board.queue, |worker| {
-        let mut log = Writer::new(&worker.log_folder().inbox()).unwrap();
+        let mut log = Writer::new(&worker.site.log_folder().inbox()).unwrap();
         log.cut(ckpt(id(3, 1)));
         log.append(&Change::Write {
             path: b"orders",
@@ -174,7 +177,7 @@ async fn only_an_unused_older_folder_follows_another_board_and_isolated_writes_a
 #[tokio::test]
 async fn no_state_depends_on_the_folder_of_a_run_without_a_guard() {
     let board = Board::after_run(SMALL).await;
-    on(&board.queue, |worker| worker.before_run("state", false)).await;
+    on(&board.queue, |worker| worker.storage.before_run("state", false)).await;
     fs::write(board.home.state().join("best"), "").unwrap();
     board.start(5).await;
     assert_eq!(fs::read(board.home.state().join("best")).unwrap(), vec![7; SMALL]);
@@ -230,7 +233,7 @@ async fn writes_that_the_successor_may_lack_are_set_aside_once() {
         let board = Board::after_run(SMALL).await;
         on(&board.queue, move |worker| {
             worker.continued_by = continued_by;
-            let root = worker.kept_root(id(3, 1)).unwrap().unwrap();
+            let root = worker.storage.in_place().kept_root(id(3, 1)).unwrap().unwrap();
             worker.prepare_to_receive(id(5, 1), &root).unwrap();
         })
         .await;

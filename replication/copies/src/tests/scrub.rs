@@ -10,9 +10,11 @@ use hedgerow_volume::state::{Editor, View as _};
 use hedgerow_volume::volume::{ScrubCursor, Slot};
 
 use super::*;
+use crate::damage::{DamageLog, Note, Position, Replay, Step};
 use crate::drill::Origin;
-use crate::scrub::{Note, Position, Step};
-use crate::store_worker::ckpt;
+use crate::queue::{Queue, StoreWorkers};
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
 
 #[tokio::test]
 async fn a_lost_state_stays_lost_after_a_restart() {
@@ -27,13 +29,13 @@ async fn a_lost_state_stays_lost_after_a_restart() {
     bytes[100] ^= 1;
     fs::write(pack, bytes).unwrap();
     let found = on(&queue, |worker| {
-        let step = worker.scrub_slice(Position::States(SliceStart::default())).unwrap();
-        let found = worker.repair_slice(&step.damage.unwrap(), &[]).unwrap();
-        worker.change_scrub_note(|note| note.end_pass(0)).unwrap();
+        let step = worker.storage.scrub_slice(Position::States(SliceStart::default())).unwrap();
+        let found = worker.storage.repair_slice(&step.damage.unwrap(), &[]).unwrap();
+        DamageLog(&worker.site).change_scrub_note(|note| note.end_pass(0)).unwrap();
         found
     });
     assert_eq!(found.await.lost_states, 1);
-    let lacks = on(&queue, |it| [3, 4].map(|epoch| it.has_lost_newest(id(epoch, 0).epoch)));
+    let lacks = on(&queue, |it| [3, 4].map(|epoch| it.storage.has_lost_newest(id(epoch, 0).epoch)));
     assert_eq!(lacks.await, [true, false]);
     drop((workers, queue));
     let (_workers, queue) = stores(&home);
@@ -47,17 +49,17 @@ async fn with_volume(home: &Home, is_live: bool) -> (StoreWorkers, Queue, PathBu
     let (all, queue) = stores(home);
     begin(&queue, &home.service(), 1, FRESH).await;
     fs::write(home.state().join("orders"), "one").unwrap();
-    on(&queue, |worker| worker.adopt_state_folder("state").unwrap()).await;
+    on(&queue, |worker| worker.storage.in_place().adopt_state_folder("state").unwrap()).await;
     captured(&queue, &home.service(), id(1, 1)).await.unwrap();
     if is_live {
         return (all, queue, home.state().join("orders"));
     }
-    on(&queue, |worker| worker.take_folder_back().unwrap()).await;
+    on(&queue, |worker| worker.storage.in_place().take_folder_back().unwrap()).await;
     (all, queue, home.0.join(STORE).join(".in-place/folder/orders"))
 }
 
 fn first_slice(worker: &mut StoreWorker) -> Step {
-    worker.scrub_slice(Position::Volume(ScrubCursor::Head(Slot::default()))).unwrap()
+    worker.storage.scrub_slice(Position::Volume(ScrubCursor::Head(Slot::default()))).unwrap()
 }
 
 #[tokio::test]
@@ -69,25 +71,28 @@ async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
         fs::write(&file, "rot").unwrap();
         let chunk = on(&standby, first_slice).await.chunks[0];
         let while_active_is_down = move |it: &mut StoreWorker| {
-            assert_eq!(it.repair_chunks(&[chunk], &[], false).unwrap().lost_states, 0);
-            let root = it.volume().unwrap().head().clone();
-            assert!(!it.read_to_send(&root, &[chunk.slot]).unwrap_err().is_loss());
-            it.forget_repaired().unwrap();
-            assert_eq!(it.damaged_file().unwrap(), "./orders");
+            assert_eq!(it.storage.repair_chunks(&[chunk], &[], false).unwrap().lost_states, 0);
+            let root = it.storage.volume().unwrap().head().clone();
+            assert!(
+                !it.storage.in_place().read_to_send(&root, &[chunk.slot]).unwrap_err().is_loss()
+            );
+            it.storage.forget_repaired().unwrap();
+            assert_eq!(it.storage.damaged_file().unwrap(), "./orders");
         };
         on(&standby, while_active_is_down).await;
         let wanted = if has_copy { chunk.id } else { ChunkId::of(b"other") };
-        let copy = on(&active, move |it| it.find_chunk(chunk.slot, wanted).unwrap()).await;
+        let copy = on(&active, move |it| it.storage.find_chunk(chunk.slot, wanted).unwrap()).await;
         let copies = Vec::from_iter(copy.map(|it| (wanted, it)));
         let found =
-            on(&standby, move |it| it.repair_chunks(&[chunk], &copies, true).unwrap()).await;
+            on(&standby, move |it| it.storage.repair_chunks(&[chunk], &copies, true).unwrap())
+                .await;
         assert_eq!(
             [found.damaged, found.repaired, found.lost_states],
             [1, u64::from(has_copy), u64::from(!has_copy)]
         );
         assert_eq!(fs::read(&file).unwrap() == b"one", has_copy);
-        assert_eq!(on(&standby, StoreWorker::damaged_file).await, None);
-        assert_eq!(on(&standby, |it| it.has_lost_newest(Epoch(1))).await, !has_copy);
+        assert_eq!(on(&standby, |worker| worker.storage.damaged_file()).await, None);
+        assert_eq!(on(&standby, |it| it.storage.has_lost_newest(Epoch(1))).await, !has_copy);
         assert!(Note::read(&homes[1].0.join(STORE)).warning("", "").is_some());
     }
 }
@@ -96,7 +101,7 @@ async fn a_standby_repairs_its_folder_from_the_active_or_loses_the_state() {
 async fn a_newer_write_in_a_live_folder_is_no_damage() {
     let home = Home::new();
     let (_all, queue, file) = with_volume(&home, true).await;
-    on(&queue, |worker| worker.before_change(Path::new("")).unwrap()).await;
+    on(&queue, |worker| worker.storage.before_change(Path::new("")).unwrap()).await;
     fs::write(&file, "two").unwrap();
     let step = on(&queue, first_slice).await;
     assert!(step.found.damaged == 0 && step.chunks.is_empty());
@@ -107,7 +112,7 @@ async fn a_newer_write_in_a_live_folder_is_no_damage() {
 async fn a_drill_gets_the_tail_and_hands_damage_over_to_a_scrub() {
     let home = Home::new();
     let (_all, queue, file) = with_volume(&home, false).await;
-    let mut log = Writer::new(&on(&queue, |it| it.log_folder().inbox()).await).unwrap();
+    let mut log = Writer::new(&on(&queue, |it| it.site.log_folder().inbox()).await).unwrap();
     let drill = async |name: &str, is_cancelled| {
         let (queue, store, service, scratch) =
             (queue.clone(), home.0.join(STORE), home.service(), home.0.join(name));
@@ -127,7 +132,7 @@ async fn a_drill_gets_the_tail_and_hands_damage_over_to_a_scrub() {
     fs::write(&file, "rot").unwrap();
     assert_eq!(drill("b", false).await, "./orders is damaged: check the disk");
     let at = Note::read(&home.0.join(STORE)).suspect().unwrap();
-    assert_eq!(on(&queue, |it| it.scrub_slice(at).unwrap()).await.chunks.len(), 1);
+    assert_eq!(on(&queue, |it| it.storage.scrub_slice(at).unwrap()).await.chunks.len(), 1);
     fs::write(&file, "one").unwrap();
     log.cut(ckpt(id(1, 1)));
     log.append(&Change::Write { path: b"orders", inode: 0, offset: 3, bytes: b"!", mtime_ns: 0 });
@@ -138,7 +143,7 @@ async fn a_drill_gets_the_tail_and_hands_damage_over_to_a_scrub() {
 
 /// Makes the private folder live as the state 1.2. The fold records the times of the file, so no scan sees its damage.
 fn start_with_hidden_damage(worker: &mut StoreWorker) {
-    let volume = worker.volume().unwrap();
+    let volume = worker.storage.volume().unwrap();
     let mut next = Editor::new(volume.trees(), volume.head()).unwrap();
     let number = next.resolve(b"orders").unwrap().unwrap();
     let mut meta = next.meta(number).unwrap();
@@ -147,8 +152,15 @@ fn start_with_hidden_damage(worker: &mut StoreWorker) {
     let root = next.finish().unwrap();
     volume.fold(&root, &[]).unwrap();
     volume.keep(ckpt(id(1, 2))).unwrap();
-    worker.begin_from_volume((id(1, 2), &root), "state").unwrap();
-    assert!(!worker.read_to_send(&root, &[Slot::new(number, 0)]).unwrap_err().is_loss());
+    worker.storage.begin_from_volume((id(1, 2), &root), "state", Replay::No).unwrap();
+    assert!(
+        !worker
+            .storage
+            .in_place()
+            .read_to_send(&root, &[Slot::new(number, 0)])
+            .unwrap_err()
+            .is_loss()
+    );
 }
 
 #[tokio::test]
@@ -159,12 +171,14 @@ async fn damage_in_a_live_file_enters_no_state_while_another_board_may_repair_it
         fs::write(file, "rot").unwrap();
         on(&queue, start_with_hidden_damage).await;
         let at = Note::read(&home.0.join(STORE)).suspect().unwrap();
-        let chunk = on(&queue, |it| it.scrub_slice(at).unwrap()).await.chunks[0];
-        let found = on(&queue, move |it| it.repair_chunks(&[chunk], &[], false).unwrap()).await;
+        let chunk = on(&queue, |it| it.storage.scrub_slice(at).unwrap()).await.chunks[0];
+        let found =
+            on(&queue, move |it| it.storage.repair_chunks(&[chunk], &[], false).unwrap()).await;
         assert_eq!([found.damaged, found.repaired, found.lost_states], [1, 0, 0]);
         captured(&queue, &home.service(), id(1, 3)).await.unwrap();
         let copies = Vec::from_iter(has_copy.then(|| (chunk.id, b"one".to_vec())));
-        let found = on(&queue, move |it| it.repair_chunks(&[chunk], &copies, true).unwrap()).await;
+        let found =
+            on(&queue, move |it| it.storage.repair_chunks(&[chunk], &copies, true).unwrap()).await;
         assert_eq!([found.repaired, found.lost_states], if has_copy { [1, 0] } else { [0, 3] });
         assert_eq!(fs::read(home.state().join("orders")).unwrap() == b"one", has_copy);
     }
@@ -177,10 +191,13 @@ async fn a_start_and_a_read_of_all_files_name_the_damaged_file() {
     let warning = || Note::read(&home.0.join(STORE)).warning("", "").unwrap();
     fs::write(file, "rot").unwrap();
     let chunk = on(&queue, first_slice).await.chunks[0];
-    on(&queue, move |it| it.suspect(chunk.slot)).await;
+    on(&queue, move |it| DamageLog(&it.site).suspect(chunk.slot)).await;
     on(&queue, start_with_hidden_damage).await;
     assert!(warning().starts_with("it has started here with damage in ./orders"));
-    on(&queue, |it| it.doubt_head().and_then(|()| it.catch_up()).unwrap()).await;
+    on(&queue, |it| {
+        it.storage.in_place().doubt_head().and_then(|()| it.storage.in_place().catch_up()).unwrap()
+    })
+    .await;
     assert!(warning().starts_with("./orders has other content"));
 }
 
@@ -192,7 +209,7 @@ async fn a_state_that_a_gap_has_cost_is_dropped_without_a_capture() {
     let generation = fs::File::create(home.0.join(STORE).join(".in-place/guard/1")).unwrap();
     for (mode, left) in [(0o600, 1), (0o400, 0)] {
         generation.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
-        on(&queue, StoreWorker::check_guard).await.unwrap();
+        on(&queue, |worker| worker.storage.check_guard()).await.unwrap();
         assert_eq!(stored_states(&queue).await.len(), left);
     }
 }

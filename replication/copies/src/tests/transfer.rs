@@ -8,13 +8,15 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_replication::delta::{DeltaReceiver, Head};
 use hedgerow_volume::scan::Scan;
 
-use super::super::fetch::Channel;
-use super::super::in_place::{FOLDER, home};
-use super::super::messages::{Request, Response, VERSION_OF_DELTAS, Want, halves};
-use super::super::store_worker::{STATES, ckpt};
 use super::bulk::{Board, TCP, TIMEOUT, fetch, pair};
 use super::deltas::{Fault, fetch_with};
 use super::*;
+use crate::fetch::Channel;
+use crate::layout::{FOLDER, STATES, home};
+use crate::messages::{Request, Response, VERSION_OF_DELTAS, Want, halves};
+use crate::site::suitable::can_hold_volume;
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
 
 const MB: usize = 1_000_000;
 
@@ -24,13 +26,13 @@ fn private_folder(board: &Board) -> PathBuf {
 
 /// Writes files into the private folder, and keeps it as a state.
 async fn keep(board: &Board, seq: u64, files: &[(&str, &[u8])]) {
-    on(&board.queue, |worker| worker.volume().map(drop).unwrap()).await;
+    on(&board.queue, |worker| worker.storage.volume().map(drop).unwrap()).await;
     for (name, bytes) in files {
         fs::write(private_folder(board).join(name), bytes).unwrap();
     }
     let kept = on(&board.queue, move |worker| {
-        worker.before_keep().unwrap();
-        let volume = worker.volume().unwrap();
+        worker.storage.in_place().before_keep().unwrap();
+        let volume = worker.storage.volume().unwrap();
         volume.rescan(&Scan::default()).and_then(|_| volume.keep(ckpt(id(1, seq))))
     });
     kept.await.unwrap();
@@ -70,7 +72,7 @@ async fn a_broken_transfer_stores_nothing_and_resumes_towards_a_newer_state() {
     assert!(fetch_with(&mut a, &mut b, 2, Fault::CutAt(9 * MB)).await.0.is_err());
     assert_eq!(stored_states(&b.queue).await, []);
     // As after a restart: only what was synced is left.
-    on(&b.queue, StoreWorker::close_volume).await;
+    on(&b.queue, |worker| worker.storage.in_place().close_volume()).await;
     keep(&a, 3, &[("note", b"new")]).await;
     let (rest, bytes) = fetch_with(&mut a, &mut b, 3, Fault::None).await;
     assert!(rest.unwrap().full && bytes < 6 * MB, "{bytes}");
@@ -103,8 +105,8 @@ async fn a_standby_notices_what_another_program_does_to_its_folder() {
         |it| fs::remove_dir_all(it.with_file_name("index")),
     ];
     let is_lost = |worker: &mut StoreWorker| {
-        worker.check_standby("state");
-        worker.has_lost_newest(id(1, 2).epoch)
+        worker.storage.check_standby("state");
+        worker.storage.has_lost_newest(id(1, 2).epoch)
     };
     for (seq, fault) in (3..).zip(faults) {
         // A new file, because the packs have a second copy of overwritten content.
@@ -148,9 +150,12 @@ async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
             other => assert_eq!(other, Response::Wait),
         }
     };
-    assert_eq!(on(&a.queue, |worker| worker.pins.states().next()).await, Some(id(1, 2)));
+    assert_eq!(
+        on(&a.queue, |worker| worker.storage.catalog.pins.states().next()).await,
+        Some(id(1, 2))
+    );
     let stored = on(&b.queue, move |worker| {
-        let store = worker.store().unwrap();
+        let store = worker.storage.manifests.store().unwrap();
         let mut receiver = DeltaReceiver::open(store, STATES, begun.unwrap())?;
         receiver.accept(&frame)?;
         receiver.finish(store).map(drop)
@@ -162,7 +167,7 @@ async fn an_older_target_gets_a_delta_of_a_state_that_stays_pinned() {
 
 #[test]
 fn an_unknown_file_system_holds_no_volume() {
-    assert!(!crate::in_place::can_hold_volume(Path::new("/proc")));
+    assert!(!can_hold_volume(Path::new("/proc")));
 }
 
 /// A board without revisions. The flag says whether its program is on trial.
@@ -187,14 +192,14 @@ impl crate::board::Board for ProgramTrial {
 async fn a_board_keeps_its_format_until_a_new_program_is_committed() {
     let home = Home::new();
     let (workers, queue) = stores(&home);
-    on(&queue, StoreWorker::make).await.unwrap();
+    on(&queue, |worker| worker.storage.manifests.make()).await.unwrap();
     let is_on_trial = Arc::new(AtomicBool::new(true));
     workers.set_board(ProgramTrial(is_on_trial.clone()));
-    assert!(!on(&queue, |worker| worker.accepts_in_place()).await);
+    assert!(!on(&queue, |worker| worker.site.accepts_in_place()).await);
     is_on_trial.store(false, Ordering::Release);
-    assert!(on(&queue, |worker| worker.accepts_in_place()).await);
+    assert!(on(&queue, |worker| worker.site.accepts_in_place()).await);
     // A later trial goes back to a release that knows the volume.
-    on(&queue, |worker| worker.volume().map(drop)).await.unwrap();
+    on(&queue, |worker| worker.storage.volume().map(drop)).await.unwrap();
     is_on_trial.store(true, Ordering::Release);
-    assert!(on(&queue, |worker| worker.accepts_in_place()).await);
+    assert!(on(&queue, |worker| worker.site.accepts_in_place()).await);
 }

@@ -3,9 +3,13 @@
 use hedgerow_core::base::id::Digest16;
 use hedgerow_replication::chunk::ChunkSource as _;
 
-use super::super::store_worker::STATES;
-use super::super::undo::{self, DAY_S, NextVersion, UNDO_STATES_MAX};
 use super::*;
+use crate::kept::undo_list::{DAY_S, UNDO_STATES_MAX, UndoState};
+use crate::layout::STATES;
+use crate::queue::Queue;
+use crate::worker::start::Begun;
+use crate::worker::undo::{self, NextVersion};
+use crate::{preflight, uploads};
 
 const CATALOG_FILES: [&str; 2] = ["undo-states", "undo-states-spare"];
 
@@ -24,7 +28,7 @@ pub(super) fn version(number: u8) -> NextVersion {
 /// Starts a version, which then writes `text`.
 async fn run(queue: &Queue, next: NextVersion, (epoch, how): (u64, Begin), text: &'static str) {
     on(queue, move |worker| {
-        let service = worker.service.clone();
+        let service = worker.site.service.clone();
         fs::create_dir_all(&service).unwrap();
         let begun = undo::begin(worker, (&service, "state"), (Epoch(epoch), how), next);
         assert_eq!(begun.unwrap(), Begun::Ready);
@@ -36,13 +40,13 @@ async fn run(queue: &Queue, next: NextVersion, (epoch, how): (u64, Begin), text:
 /// The version and the content of each undo state.
 async fn kept(queue: &Queue) -> Vec<String> {
     on(queue, |worker| {
-        let line = |state: &undo::UndoState| {
-            let opened = undo::open(worker.folder(), state.id).unwrap().unwrap();
+        let line = |state: &UndoState| {
+            let opened = uploads::open_undo_state(worker.site.folder(), state.id).unwrap().unwrap();
             let (chunk, _) = opened.manifest.chunks().next().unwrap();
             let text = opened.store.chunks(STATES).read_chunk(&chunk).unwrap();
             format!("{} {}", state.version.0[0], String::from_utf8(text).unwrap())
         };
-        worker.catalog().states.iter().map(line).collect()
+        worker.storage.catalog.undo_list().states.iter().map(line).collect()
     })
     .await
 }
@@ -85,12 +89,13 @@ async fn a_damaged_catalog_is_repaired_and_loses_no_undo_state() {
         captured(&queue, &home.service(), id(3, seq)).await.unwrap();
     }
     on(&queue, |worker| {
-        let files = CATALOG_FILES.map(|name| worker.folder().join(name));
-        let (json, state) = (fs::read(&files[0]).unwrap(), worker.catalog().states[0]);
+        let files = CATALOG_FILES.map(|name| worker.site.folder().join(name));
+        let (json, state) =
+            (fs::read(&files[0]).unwrap(), worker.storage.catalog.undo_list().states[0]);
         for file in &files {
             fs::write(file, "{damaged").unwrap();
-            assert_eq!(worker.catalog().states, [state]);
-            worker.expire_undo_states(0, 7, None).unwrap();
+            assert_eq!(worker.storage.catalog.undo_list().states, [state]);
+            worker.storage.expire_undo_states(0, 7, None).unwrap();
             assert_eq!(fs::read(file).unwrap(), json);
         }
         for file in &files {
@@ -98,15 +103,21 @@ async fn a_damaged_catalog_is_repaired_and_loses_no_undo_state() {
             fs::create_dir(file).unwrap();
         }
         worker.keep(&[id(3, 3)]).unwrap();
-        assert!(worker.expire_undo_states(0, 7, None).is_err() && worker.has_undo_states());
+        assert!(
+            worker.storage.expire_undo_states(0, 7, None).is_err()
+                && worker.storage.catalog.has_undo_states()
+        );
         for file in &files {
             fs::remove_dir(file).unwrap();
             fs::write(file, "").unwrap();
         }
-        worker.expire_undo_states(0, 7, None).unwrap();
-        assert!(undo::open(worker.folder(), state.id).unwrap().is_some());
-        assert!(worker.catalog().wants(&state, 7), "another board knows its version");
-        worker.change_catalog(|it| it.add(state)).unwrap();
+        worker.storage.expire_undo_states(0, 7, None).unwrap();
+        assert!(uploads::open_undo_state(worker.site.folder(), state.id).unwrap().is_some());
+        assert!(
+            worker.storage.catalog.undo_list().wants(&state, 7),
+            "another board knows its version"
+        );
+        worker.storage.change_undo_list(|it| it.add(state)).unwrap();
     })
     .await;
     assert_eq!(kept(&queue).await, ["1 old"]);
@@ -119,9 +130,9 @@ async fn a_new_version_does_not_start_on_data_that_cannot_be_kept() {
     run(&queue, version(1), (3, FRESH), "old").await;
     on(&queue, |worker| {
         for name in CATALOG_FILES {
-            fs::create_dir(worker.folder().join(name)).unwrap();
+            fs::create_dir(worker.site.folder().join(name)).unwrap();
         }
-        let service = worker.service.clone();
+        let service = worker.site.service.clone();
         for _ in 0..2 {
             let begun = undo::begin(worker, (&service, "state"), (Epoch(3), RESUME), version(2));
             assert!(begun.unwrap_err().to_string().contains("update_days = 0"));
@@ -139,10 +150,8 @@ async fn an_update_needs_space_for_what_each_store_lacks() {
     let fits = async |shards: usize, unpacked: u64, free: u64| {
         let (queue, root) = (queue.clone(), home.service().join("state").canonicalize().unwrap());
         let check = move || {
-            undo::preflight::check_folders(&vec![(&queue, root); shards], unpacked, |bytes| {
-                bytes <= free
-            })
-            .is_ok()
+            preflight::check_folders(&vec![(&queue, root); shards], unpacked, |bytes| bytes <= free)
+                .is_ok()
         };
         tokio::task::spawn_blocking(check).await.unwrap()
     };
@@ -163,8 +172,12 @@ async fn undo_states_are_limited_in_number_and_in_running_time() {
     let home = Home::new();
     let (_stores, queue) = stores(&home);
     let expire = async |elapsed_s| {
-        on(&queue, move |worker| worker.expire_undo_states(elapsed_s, 7, None)).await.unwrap();
-        let stored = on(&queue, |worker| worker.store().unwrap().states(STATES).len()).await;
+        on(&queue, move |worker| worker.storage.expire_undo_states(elapsed_s, 7, None))
+            .await
+            .unwrap();
+        let stored =
+            on(&queue, |worker| worker.storage.manifests.store().unwrap().states(STATES).len())
+                .await;
         assert_eq!(stored, kept(&queue).await.len());
         stored
     };

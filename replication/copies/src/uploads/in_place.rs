@@ -25,8 +25,9 @@ use super::{
 };
 use crate::aside::{link_tree, walk};
 use crate::folder::restore_options;
-use crate::in_place::{FOLDER, INDEX, LIMBO, SHARED, home};
-use crate::store_worker::ckpt;
+use crate::layout::{FOLDER, INDEX, LIMBO, SHARED, home};
+use crate::site::suitable::can_hold_volume;
+use crate::state::ckpt;
 
 /// The file with the salt.
 const SALT: &str = "salt";
@@ -54,7 +55,7 @@ impl Name {
 }
 
 /// Whether this first part is of such an upload.
-pub fn is_salted(first: &Part) -> bool {
+pub fn comes_in_parts(first: &Part) -> bool {
     first.manifest.ckpt.epoch == SALT_EPOCH
 }
 
@@ -87,7 +88,7 @@ impl Uploads {
     ) -> Result<NewImport, UploadError> {
         let new = self.make(instance, random_id(), in_use)?;
         // Only root can keep the owners of the files.
-        if !(rustix::process::geteuid().is_root() && crate::in_place::can_hold_volume(&self.0)) {
+        if !(rustix::process::geteuid().is_root() && can_hold_volume(&self.0)) {
             return Err(UploadError::Unsuitable);
         }
         require_space(&self.0, space_for(entries, bytes).saturating_add(reserve))?;

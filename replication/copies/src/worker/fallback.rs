@@ -11,18 +11,23 @@ use hedgerow_replication::path::RelPath;
 use hedgerow_sys::beneath::{Folder, Status};
 use hedgerow_sys::files::RESERVED;
 
-use super::super::aside::{Aside, LOST_AND_FOUND, Why, walk};
-use super::super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt};
-use super::{FolderError, StateFolder, put_in_place};
+use crate::aside::{Aside, Why, walk};
+use crate::disk::LOST_AND_FOUND;
+use crate::error::{FolderError, StorageError};
+use crate::folder::identity::StateFolder;
+use crate::layout::STATES;
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
+use crate::worker::start::put_in_place;
 
 /// The maximum time of writes that a fallback loses. Only an operator may discard more.
 const ROLLBACK_MAX: Duration = Duration::from_secs(300);
 
 /// The state that came before `id` in its epoch, unless it is much older.
 pub fn shortly_before(worker: &mut StoreWorker, id: CheckpointId) -> Option<CheckpointId> {
-    let all = worker.stored_states().ok()?;
+    let all = worker.storage.stored_states().ok()?;
     let before = all.into_iter().rfind(|other| other.epoch == id.epoch && *other < id)?;
-    let store = worker.store().ok()?;
+    let store = worker.storage.manifests.store().ok()?;
     let arrived = |id| store.arrived(STATES, ckpt(id));
     let between = arrived(id)?.duration_since(arrived(before)?).unwrap_or_default();
     (between <= ROLLBACK_MAX).then_some(before)
@@ -30,8 +35,8 @@ pub fn shortly_before(worker: &mut StoreWorker, id: CheckpointId) -> Option<Chec
 
 /// The newest state, if it came after `since`, and not long ago.
 pub fn recent(worker: &mut StoreWorker, since: SystemTime) -> Option<CheckpointId> {
-    let newest = worker.stored_states().ok()?.pop()?;
-    let arrived = worker.store().ok()?.arrived(STATES, ckpt(newest))?;
+    let newest = worker.storage.stored_states().ok()?.pop()?;
+    let arrived = worker.storage.manifests.store().ok()?.arrived(STATES, ckpt(newest))?;
     (arrived > since && arrived.elapsed().ok()? <= ROLLBACK_MAX).then_some(newest)
 }
 
@@ -43,7 +48,8 @@ pub fn set_newer_files_aside(
     layers: &str,
     id: CheckpointId,
 ) -> Result<(), FolderError> {
-    let saved = worker.store()?.manifest(STATES, ckpt(id)).map_err(StoreWorkerError::from)?;
+    let saved =
+        worker.storage.manifests.store()?.manifest(STATES, ckpt(id)).map_err(StorageError::from)?;
     let is_newer = |path: &Path, status: &Status| {
         let (name, (seconds, nanos)) = (path.as_os_str().as_bytes(), status.modified);
         let is_internal = name.starts_with(RESERVED.as_bytes()) && !path.starts_with(layers);
@@ -52,7 +58,7 @@ pub fn set_newer_files_aside(
         let is_data = status.is_file() && !is_internal && !path.starts_with(LOST_AND_FOUND);
         is_data && entry.is_none_or(|it| it.meta.mtime_ns != mtime_ns)
     };
-    let path = StateFolder::find(&worker.service, state)?.path().to_owned();
+    let path = StateFolder::find(&worker.site.service, state)?.path().to_owned();
     let copied = Folder::open(&path).and_then(|top| {
         let mut newer = Vec::new();
         walk::files(&top, Path::new(""), |path, status| {
@@ -63,7 +69,7 @@ pub fn set_newer_files_aside(
             return Ok(());
         }
         let why = Why::new("interrupted", "the files that were newer than the kept memory");
-        Aside::of(&worker.service).copy_files(&top, &newer, why)
+        Aside::of(&worker.site.service).copy_files(&top, &newer, why)
     });
     copied.map_err(|source| FolderError::SetAside { path, source })
 }
@@ -76,6 +82,6 @@ pub fn begin_from(
     id: CheckpointId,
 ) -> Result<(), FolderError> {
     put_in_place(worker, id, (service, state), StateFolder::find(service, state)?.path())?;
-    worker.before_run(state, false);
+    worker.storage.before_run(state, false);
     StateFolder::find(service, state)?.keep()
 }

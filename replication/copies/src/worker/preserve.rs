@@ -24,20 +24,22 @@ use hedgerow_replication::log::segments;
 use hedgerow_replication::manifest::Meta;
 use hedgerow_replication::place;
 use hedgerow_sys::beneath::Folder;
-use hedgerow_sys::layout::COPIES;
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
-use super::identity::{FolderMatch, StateFolder, has_files, is_empty};
-use super::{EpochMarker, FolderError, MARK, forget_disk, restore_options};
-use crate::aside::{Aside, LOST_AND_FOUND, Why};
-use crate::in_place::Selection;
-use crate::legacy::{self, is_own_link};
-use crate::log;
+use crate::aside::{Aside, Origin, Why, open_parent, take_folder};
+use crate::damage::Replay;
+use crate::disk::{LOST_AND_FOUND, RESERVE_BYTES, lacks_space};
+use crate::error::{FolderError, failed};
+use crate::folder::identity::{FolderMatch, StateFolder, forget_disk, has_files, is_empty};
+use crate::folder::legacy::is_own_link;
+use crate::folder::{EpochMarker, MARK, forget};
+use crate::in_place::place::copy::Selection;
+use crate::legacy;
 use crate::progress::Phase;
-use crate::removed::{Origin, STORE_REASON};
-use crate::state::State;
-use crate::store_worker::{StoreWorker, ckpt, lacks_space};
+use crate::state::{State, ckpt};
+use crate::superseded::Superseded;
 use crate::trial::is_unpassed;
+use crate::worker::StoreWorker;
 
 /// An extended attribute of the state folder, which is replicated with its states: the epoch in which the service began
 /// empty, or in which an operator let it begin on another board. A folder of an earlier epoch is not an older version
@@ -48,27 +50,6 @@ const BEFORE_SINCE: &str =
     "the files that the service had here before it was taken over, removed or recovered";
 /// A state that is this much older than the newest one counts as history.
 const HISTORY_SECONDS_MIN: u64 = 3600;
-/// A state is unpacked only if the disk has this much extra free space, bytes.
-pub(crate) const RESERVE_BYTES: u64 = 128 << 20;
-
-/// Why the writes of an epoch are in no later state.
-#[derive(Clone, Copy, Debug)]
-pub enum Superseded {
-    /// They were made without a lease.
-    Split,
-    /// An operator has chosen an older state.
-    Restored,
-    /// They were made in a trial that clients could reach. The folder is set aside only if a start replaces it.
-    Trial,
-    /// They were made in a trial that has not passed, see [`trial`](crate::trial).
-    Unpassed,
-    /// This board went back in time, and its standby continues.
-    Older,
-    /// The standby went back in time, and has taken over.
-    Newer,
-    /// They may be edits by hand, while the service was stopped. No log has those.
-    Edited,
-}
 
 /// A state folder, from which parts can be set aside.
 #[derive(Debug)]
@@ -77,60 +58,6 @@ pub struct OpenState {
     pub aside: Aside,
     found: StateFolder,
     is_subvolume: bool,
-}
-
-impl Superseded {
-    const ALL: [Self; 4] = [Self::Split, Self::Restored, Self::Older, Self::Newer];
-
-    /// Records that the state folder has such writes of `epoch`. It is set aside later, since the service may still run.
-    pub fn note(self, service: &Path, epoch: Epoch) -> io::Result<()> {
-        Folder::open(service)?.replace(self.file(), format!("{}\n", epoch.0).as_bytes(), 0o600)
-    }
-
-    /// Removes the note. If that fails, a folder may be kept needlessly.
-    pub fn withdraw(self, service: &Path) {
-        let _ = forget(service, self.file());
-    }
-
-    /// The epoch in the note, if there is one.
-    pub fn recorded_epoch(self, service: &Path) -> Option<Epoch> {
-        let text = Folder::open(service).ok()?.read_to_string(self.file(), 64).ok()?;
-        Some(Epoch(text.trim().parse().unwrap_or(0)))
-    }
-
-    /// Whether the folder of a service waits to be set aside, now that the service has this epoch.
-    pub fn is_due(service: &Path, epoch: Epoch) -> bool {
-        Self::ALL.iter().any(|it| it.recorded_epoch(service).is_some_and(|saved| saved < epoch))
-    }
-
-    fn file(self) -> &'static str {
-        match self {
-            Self::Split => ".hedgerow-split",
-            Self::Restored => ".hedgerow-restored",
-            Self::Trial => ".hedgerow-trial",
-            Self::Unpassed => ".hedgerow-unpassed",
-            Self::Older => ".hedgerow-older",
-            Self::Newer => ".hedgerow-newer",
-            Self::Edited => ".hedgerow-stopped",
-        }
-    }
-
-    fn why(self) -> Why {
-        match self {
-            Self::Split => Why::new("split", "the files that the service had in isolation"),
-            Self::Trial => Why::new(
-                "trial",
-                "the files of a version that failed its trial, which clients may have reached",
-            ),
-            Self::Unpassed => {
-                Why::new("trial", "the files of a version that has not passed its trial")
-            }
-            Self::Restored => Why::new("restored", "the files that an older state has replaced"),
-            Self::Older => Why::new("older", "the files of a board that came back with old data"),
-            Self::Newer => Why::new("newer", "files with confirmed writes that the service lacks"),
-            Self::Edited => Why::new("unsent", "they were edited while the service was stopped"),
-        }
-    }
 }
 
 impl OpenState {
@@ -144,7 +71,7 @@ impl OpenState {
     /// Sets a file or folder of the state aside.
     pub fn take(&self, path: &Path, why: Why) -> io::Result<()> {
         let holder = || match self.found.place.is_fixed() && !self.is_subvolume {
-            true => self.folder.folder(crate::aside::LOST_AND_FOUND),
+            true => self.folder.folder(LOST_AND_FOUND),
             false => open_parent(self.found.path()),
         };
         self.aside.take((&self.folder, path), holder, why)
@@ -154,7 +81,7 @@ impl OpenState {
 impl StoreWorker {
     /// Keeps data that the service does not continue from, because a board went back in time.
     pub fn preserve(&mut self, what: Preserve) -> Result<(), FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         let note = |kind: Superseded, epoch: Epoch| match EpochMarker::read(&service)? {
             Some(mark) if mark.epoch <= epoch => {
                 kind.note(&service, epoch).map_err(failed(&service))
@@ -171,7 +98,7 @@ impl StoreWorker {
             }
             _ => return Ok(()),
         };
-        if !self.stored_states()?.contains(&id) {
+        if !self.storage.stored_states()?.contains(&id) {
             return Ok(());
         }
         self.unpack(id, why, false, None)
@@ -180,7 +107,7 @@ impl StoreWorker {
     /// Prepares a restore: the service begins `epoch` with the older state `base`. Preserves this board's data that is
     /// newer than `base`.
     pub fn before_restore(&mut self, epoch: Epoch, base: CheckpointId) -> Result<(), FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         let last_run = EpochMarker::read(&service)?.map(|mark| mark.epoch);
         if last_run >= Some(epoch) {
             return Ok(());
@@ -191,10 +118,10 @@ impl StoreWorker {
         if let Some(last_run) = last_run.filter(|last_run| *last_run >= base.epoch) {
             Superseded::Restored.note(&service, last_run).map_err(failed(&service))?;
         }
-        let newest = self.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
+        let newest = self.storage.stored_states()?.into_iter().rfind(|id| id.epoch < epoch);
         match newest.filter(|id| *id > base && Some(id.epoch) > last_run) {
             Some(id) => {
-                let next = self.state(base).ok();
+                let next = self.storage.state(base).ok();
                 self.unpack(id, Superseded::Restored.why(), false, next.as_ref())
             }
             None => Ok(()),
@@ -215,7 +142,7 @@ impl StoreWorker {
         epoch: Epoch,
         next: Option<&State>,
     ) -> Result<(), FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         for kind in Superseded::ALL {
             if kind.recorded_epoch(&service).is_none_or(|saved| saved >= epoch) {
                 continue;
@@ -231,14 +158,14 @@ impl StoreWorker {
     /// Sets the folder aside if it was replaced while this board was off: it is of the epoch `abandoned`, or the newest
     /// stored state does not continue it. The service must not run.
     pub fn set_replaced_aside(&mut self, abandoned: Option<Epoch>) -> Result<(), FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         let Some(mark) = EpochMarker::read(&service)? else { return Ok(()) };
         if abandoned == Some(mark.epoch) || self.has_state_that_replaces(mark.epoch)? {
             if self.waits_for_next_state()? {
                 return Superseded::Restored.note(&service, mark.epoch).map_err(failed(&service));
             }
             // The folder may be in an image that is not mounted yet. If that fails, the folder stays.
-            let _ = self.mount_image();
+            let _ = self.images.mount_image();
             set_aside(self, (&service, &mark.state), Why::new("replaced", BEFORE_SINCE), None)?;
         }
         Ok(())
@@ -247,17 +174,17 @@ impl StoreWorker {
     /// Whether the folder `state` is only an older version of the newest stored state, which has this epoch and root.
     /// That needs a state of a later epoch: until then, only the folder has the last fsyncs on this board.
     pub(crate) fn is_folder_outdated(&self, state: &str, (epoch, root): (Epoch, &Meta)) -> bool {
-        let service = &self.service;
+        let service = &self.site.service;
         let Ok(Some(mark)) = EpochMarker::read(service) else { return false };
         let mut notes =
             Superseded::ALL.into_iter().chain([Superseded::Trial, Superseded::Unpassed]);
         let Ok(folder) = Folder::open(service) else { return false };
         self.has_all_fsyncs(epoch, &mark)
             && mark.state == state
-            && !self.is_live()
+            && !self.site.is_live()
             && (read_since(root)..epoch).contains(&mark.epoch)
             && !notes.any(|it| folder.has(it.file()))
-            && self.full_state().is_none()
+            && self.storage.catalog.full_state().is_none()
             && folder.folder(state).is_ok_and(|it| !it.has(LOST_AND_FOUND))
             && StateFolder::find(service, state).is_ok_and(|it| it.identify() == FolderMatch::Same)
     }
@@ -269,29 +196,29 @@ impl StoreWorker {
             (successor.0 >> 32) == (mark.epoch.0 >> 32) || successor.0.trailing_zeros() >= 32;
         is_traceable
             && self.continued_by == Some(successor)
-            && self.log_folder().last_off() < Some(mark.epoch)
+            && self.site.log_folder().last_off() < Some(mark.epoch)
     }
 
     fn has_state_that_replaces(&mut self, epoch: Epoch) -> Result<bool, FolderError> {
         // Reading a missing store would create it.
-        if Folder::open(self.folder()).is_err() {
+        if Folder::open(self.site.folder()).is_err() {
             return Ok(false);
         }
-        let Some(id) = self.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
+        let Some(id) = self.storage.stored_states()?.pop().filter(|id| id.epoch > epoch) else {
             return Ok(false);
         };
-        Ok(epoch < read_since(&self.state(id)?.root_meta()?))
+        Ok(epoch < read_since(&self.storage.state(id)?.root_meta()?))
     }
 
     /// Sets the folder of a removed service aside. `last` is the highest epoch that the service can have had: a later one
     /// belongs to a new service of that name. The service must not run.
     pub fn retire(&mut self, last: Epoch) -> Result<(), FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         let Some(mark) = EpochMarker::read(&service)?.filter(|mark| mark.epoch <= last) else {
             return Ok(());
         };
-        if self.mount_image().is_err() {
-            self.abandon_image(&service.join(&mark.state))?;
+        if self.images.mount_image().is_err() {
+            self.images.abandon_image(&service.join(&mark.state))?;
         }
         let about = format!(
             "the last files of the removed service on this board, of epoch {} (the highest epoch is the newest)",
@@ -299,24 +226,24 @@ impl StoreWorker {
         );
         let why = why_removed(&service, &mark, &about);
         let is_old = |id: &CheckpointId| id.epoch <= last;
-        let had_files = match self.has_live_files(&mark) && self.stored_states()?.iter().all(is_old)
-        {
-            true => self.retire_live(&mark.state, why)?,
-            false => set_aside(self, (&service, &mark.state), why, None)?,
-        };
+        let had_files =
+            match self.has_live_files(&mark) && self.storage.stored_states()?.iter().all(is_old) {
+                true => self.retire_live(&mark.state, why)?,
+                false => set_aside(self, (&service, &mark.state), why, None)?,
+            };
         if had_files {
             let is_complete = !mark.lost_power() && !is_unpassed(&service, mark.epoch);
             self.retired = is_complete.then_some(mark.epoch);
         }
         // The node retires a store only if it knows a state in it.
-        if Folder::open(self.folder()).is_ok() && self.stored_states()?.is_empty() {
-            match self.has_undo_states() {
+        if Folder::open(self.site.folder()).is_ok() && self.storage.stored_states()?.is_empty() {
+            match self.storage.catalog.has_undo_states() {
                 true => self.set_store_aside(None)?,
-                false => self.remove_catalog(),
+                false => self.storage.remove_undo_list(),
             }
         }
         // While the marker exists, a listing waits until the data has reached its final path.
-        self.empty_image();
+        self.images.empty_image();
         for file in Superseded::ALL.map(Superseded::file).into_iter().chain([
             MARK,
             Superseded::Unpassed.file(),
@@ -324,7 +251,7 @@ impl StoreWorker {
         ]) {
             forget(&service, file)?;
         }
-        self.retire_image();
+        self.images.retire_image();
         Ok(())
     }
 
@@ -332,19 +259,19 @@ impl StoreWorker {
     /// stays.
     pub fn retire_store(&mut self, has_checkpoints: bool) -> Result<(), FolderError> {
         self.has_checkpoints = has_checkpoints;
-        let mark = EpochMarker::read(&self.service).ok().flatten();
+        let mark = EpochMarker::read(&self.site.service).ok().flatten();
         if mark.is_some_and(|mark| self.has_live_files(&mark)) {
             // The states need the folder, in which the service may still run. `retire` takes both.
             self.must_stay = true;
             return Ok(());
         }
-        if Folder::open(self.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
+        if Folder::open(self.site.folder()).is_err_and(|it| it.kind() == ErrorKind::NotFound) {
             return Ok(());
         }
-        self.cancel_move().inspect_err(|_| self.must_stay = true)?;
+        self.storage.in_place().cancel_move().inspect_err(|_| self.must_stay = true)?;
         let mut packed = None;
         let unpacked = self.retire_last_copies(&mut packed).inspect_err(|error| {
-            tracing::warn!(instance = %self.instance, %error, "its last copy stays in its store");
+            tracing::warn!(instance = %self.site.instance, %error, "its last copy stays in its store");
         });
         if unpacked.is_ok_and(|is_gone| is_gone || !self.has_older_states()) {
             return Ok(());
@@ -354,64 +281,38 @@ impl StoreWorker {
 
     /// Whether the store has states that are kept for an operator: checkpoints, from before an update, or of earlier hours.
     fn has_older_states(&mut self) -> bool {
-        let dates = self.dates();
+        let dates = self.storage.dates();
         let newest = dates.iter().map(|(_, at)| *at).max().unwrap_or(0);
         self.has_checkpoints
-            || self.has_undo_states()
+            || self.storage.catalog.has_undo_states()
             || dates.iter().any(|(_, at)| newest - at >= HISTORY_SECONDS_MIN)
     }
 
     /// The entry has the layout of a data folder, so `export` reads it. `packed` is the newest data of this board, if
     /// only the store has it.
     fn set_store_aside(&mut self, packed: Option<CheckpointId>) -> Result<(), FolderError> {
-        if self.is_live() {
-            self.leave_live_folder()?;
+        if self.site.is_live() {
+            self.storage.in_place().leave_live_folder()?;
         }
         let why = self.why_store(packed);
         self.move_store_aside(why)
     }
 
     fn why_store(&mut self, packed: Option<CheckpointId>) -> Why {
-        let states = self.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
-        let states = states.chain(self.catalog().states.into_iter().map(|it| it.id));
-        let why = self.why_states(states, "of the removed service");
+        let states =
+            self.storage.stored_states().unwrap_or_default().into_iter().take(STATES_KEPT_MAX);
+        let states =
+            states.chain(self.storage.catalog.undo_list().states.into_iter().map(|it| it.id));
+        let why = self.site.why_states(states, "of the removed service");
         Why { origin: packed.map(Origin::of_copy), ..why }
     }
 
-    /// Describes a store with these states.
-    pub(crate) fn why_states(
-        &self,
-        states: impl Iterator<Item = CheckpointId>,
-        whose: &str,
-    ) -> Why {
-        let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
-        let about = format!(
-            "the states {} {whose}: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
-            states.join(", "),
-            self.instance
-        );
-        Why::new(STORE_REASON, about)
-    }
-
     fn move_store_aside(&mut self, why: Why) -> Result<(), FolderError> {
-        let store = self.folder().to_owned();
-        self.close_volume();
-        (self.store, self.deletion) = (None, None);
-        self.take_store(&store, why).map_err(failed(&store))
-    }
-
-    /// Sets a store of this instance aside, in the layout of a data folder.
-    pub(crate) fn take_store(&self, store: &Path, why: Why) -> io::Result<()> {
-        let aside = Aside::of(&self.service);
-        let [old, new] = [store, self.folder()].map(|it| it.file_name().unwrap_or_default());
-        let moved = aside.write(COPIES, why.clone(), |to| {
-            let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
-            open_parent(store)?.rename(old, &into, new)?;
-            // An error would remove the entry, and with it the store.
-            let _ = into.sync();
-            io::Result::Ok(())
-        });
-        moved.or_else(|_| take(&aside, store, why))
+        let store = self.site.folder().to_owned();
+        self.storage.in_place().close_volume();
+        self.storage.manifests.store = None;
+        self.storage.in_place().finish_deletion();
+        self.site.take_store(&store, why).map_err(failed(&store))
     }
 
     /// As [`Self::unpack_last_copies`], but a state in place is not copied. Returns whether the store is gone.
@@ -419,8 +320,8 @@ impl StoreWorker {
         &mut self,
         packed: &mut Option<CheckpointId>,
     ) -> Result<bool, FolderError> {
-        if let Some(id) = self.last_copy()?.filter(|_| !self.is_live())
-            && let Some(root) = self.kept_root(id)?
+        if let Some(id) = self.last_copy()?.filter(|_| !self.site.is_live())
+            && let Some(root) = self.storage.in_place().kept_root(id)?
         {
             return self
                 .retire_private(id, &root)
@@ -440,19 +341,24 @@ impl StoreWorker {
     }
 
     fn unpack_full_state(&mut self) -> Result<(), FolderError> {
-        let all = self.stored_states()?;
-        let full = self.full_state().filter(|id| all.contains(id));
+        let all = self.storage.stored_states()?;
+        let full = self.storage.catalog.full_state().filter(|id| all.contains(id));
         full.map_or(Ok(()), |id| self.unpack(id, why_last_copy(), true, None))
     }
 
     /// The newest state, if it is newer than the folder here.
     fn last_copy(&mut self) -> Result<Option<CheckpointId>, FolderError> {
         let has_state = |mark: &EpochMarker| {
-            !is_unpassed(&self.service, mark.epoch)
-                && has_files(&self.service.join(&mark.state)).unwrap_or(false)
+            !is_unpassed(&self.site.service, mark.epoch)
+                && has_files(&self.site.service.join(&mark.state)).unwrap_or(false)
         };
-        let last_run = EpochMarker::read(&self.service)?.filter(has_state).map(|mark| mark.epoch);
-        Ok(self.stored_states()?.pop().filter(|id| Some(id.epoch) > last_run.max(self.retired)))
+        let last_run =
+            EpochMarker::read(&self.site.service)?.filter(has_state).map(|mark| mark.epoch);
+        Ok(self
+            .storage
+            .stored_states()?
+            .pop()
+            .filter(|id| Some(id.epoch) > last_run.max(self.retired)))
     }
 
     /// Sets a state of the store aside as plain files, unless that was done before. The newest state gets the write log
@@ -466,20 +372,21 @@ impl StoreWorker {
         needs_log: bool,
         next: Option<&State>,
     ) -> Result<(), FolderError> {
-        let (mut why, state) = (of_copy(id, why), self.state(id)?);
-        let (aside, place) = (Aside::of(&self.service), self.folder().to_owned());
-        let is_newest = self.stored_states()?.last() == Some(&id);
-        let has_log = is_newest && !is_empty(&self.log_folder().inbox());
+        let (mut why, state) = (of_copy(id, why), self.storage.state(id)?);
+        let (aside, place) = (Aside::of(&self.site.service), self.site.folder().to_owned());
+        let is_newest = self.storage.stored_states()?.last() == Some(&id);
+        let has_log = is_newest && !is_empty(&self.site.log_folder().inbox());
         let is_same = |it: &Why| it.origin == why.origin && it.about.starts_with(&why.about);
         if state.is_empty() && !has_log || aside.entries().iter().any(|it| is_same(&it.note.why)) {
             return Ok(());
         }
         if let State::InPlace { root, .. } = &state
-            && !self.is_live()
+            && !self.site.is_live()
             && let without @ Some(_) = self.select(root, next, &mut why)?.without
         {
             // Only a fold shows which files the log changes.
-            if self.fold_to((id, root), has_log).is_err() {
+            let replay = if has_log { Replay::ForCopy } else { Replay::No };
+            if self.storage.fold_to((id, root), replay).is_err() {
                 self.copy_aside(Selection { root, without }, "", why)?;
                 return if has_log {
                     self.set_log_aside(id).map_err(failed(&place))
@@ -487,23 +394,23 @@ impl StoreWorker {
                     Ok(())
                 };
             }
-            let root = &self.volume()?.head().clone();
+            let root = &self.storage.volume()?.head().clone();
             return self.copy_aside(Selection { root, without }, "", why);
         }
         if lacks_space(&place, state.bytes() + RESERVE_BYTES) {
             return Err(failed(&place)(ErrorKind::StorageFull.into()));
         }
-        let _meter = self.meter(Phase::SetAside);
+        let _meter = self.site.meter(Phase::SetAside);
         let mut lacks_log = false;
         let write = |to: &Path| {
-            self.write_state(id, to).map_err(io::Error::other)?;
-            if has_log && let Err(error) = log::replay(self, id, to, restore_options()) {
+            self.storage.write_state(id, to).map_err(io::Error::other)?;
+            if has_log && let Err(error) = self.storage.replay_log(id, to, Replay::ForCopy) {
                 if needs_log {
                     return Err(io::Error::other(format!(
                         "its write log cannot be applied: {error}"
                     )));
                 }
-                tracing::warn!(instance = %self.instance, %error, "its last copy lacks the newest writes");
+                tracing::warn!(instance = %self.site.instance, %error, "its last copy lacks the newest writes");
                 lacks_log = true;
             }
             io::Result::Ok(())
@@ -518,16 +425,16 @@ impl StoreWorker {
     /// Sets aside what can be read of the write log after the state `id`. It is copied, because the next epoch may
     /// already use its folder.
     fn set_log_aside(&self, id: CheckpointId) -> io::Result<()> {
-        let (inbox, first) = (self.log_folder().inbox(), ckpt(id));
+        let (inbox, first) = (self.site.log_folder().inbox(), ckpt(id));
         let (from, all) = (Folder::open(&inbox)?, segments(&inbox)?);
         let about = format!("the write log after state {first}, which could not be applied to it");
-        Aside::of(&self.service).write("log", Why::new("write-log", about), |to| {
+        Aside::of(&self.site.service).write("log", Why::new("write-log", about), |to| {
             let into = open_parent(to)?.make_folders("log", 0o700)?;
             for name in all.iter().filter(|it| it.0 >= first).map(|it| it.0.to_string()) {
                 let mut copy = into.create(name.as_str(), 0o600)?;
                 let copied = from.file(name.as_str()).and_then(|mut it| io::copy(&mut it, &mut copy));
                 if let Err(error) = copied {
-                    tracing::warn!(instance = %self.instance, %error, "a part of its write log cannot be set aside");
+                    tracing::warn!(instance = %self.site.instance, %error, "a part of its write log cannot be set aside");
                 }
                 copy.sync_all()?;
             }
@@ -543,7 +450,7 @@ pub(super) fn before_begin(
     begin: Begin,
 ) -> Result<(), FolderError> {
     let next = match begin {
-        Begin::From(id) if worker.is_live() => match worker.state(id) {
+        Begin::From(id) if worker.site.is_live() => match worker.storage.state(id) {
             // The start fails and replaces nothing.
             Err(error) if error.is_loss() => return Ok(()),
             next => Some(next?),
@@ -561,7 +468,7 @@ pub(super) fn before_replacing(
     id: CheckpointId,
 ) -> Result<(), FolderError> {
     // If the state cannot be read, the start fails and replaces nothing.
-    let next = match worker.state(id) {
+    let next = match worker.storage.state(id) {
         Err(error) if error.is_loss() => return Ok(()),
         next => next?,
     };
@@ -641,7 +548,7 @@ pub(super) fn set_aside(
     why: Why,
     next: Option<&State>,
 ) -> Result<bool, FolderError> {
-    match worker.is_live_in(state) {
+    match worker.site.is_live_in(state) {
         true => worker.set_live_aside(state, why, next),
         false => move_aside(worker, service, state, why),
     }
@@ -671,25 +578,19 @@ fn move_aside(
             io::Error::other("a disk is mounted there, inside the state folder: unmount it");
         return Err(FolderError::SetAside { path: disk, source });
     }
-    worker.previous = None;
+    worker.storage.manifests.previous = None;
     let done = if is_own_link(&link) {
         forget_disk(service)
-            .and_then(|()| take(&aside, folder, why))
+            .and_then(|()| take_folder(&aside, folder, why))
             .and_then(|()| Folder::open(service)?.remove_file(state))
     } else if found.place.is_fixed() {
         Folder::open(folder).and_then(|folder| aside.take_content(&folder, why))
     } else if folder == link {
-        take(&aside, folder, why)
+        take_folder(&aside, folder, why)
     } else {
         take_and_recreate(&aside, folder, why)
     };
     done.map(|()| true).map_err(|source| FolderError::SetAside { path: folder.to_owned(), source })
-}
-
-/// Sets a folder aside. A folder on another disk is only renamed within its parent.
-fn take(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
-    let (parent, name) = (open_parent(folder)?, folder.file_name().unwrap_or_default());
-    aside.take((&parent, Path::new(name)), || parent.try_clone(), why)
 }
 
 /// Sets a folder aside, and creates an empty one with the same disk mark. Without the marker, the disk would not be
@@ -699,7 +600,7 @@ fn take_and_recreate(aside: &Aside, folder: &Path, why: Why) -> io::Result<()> {
     let (old, status) = (parent.folder(name)?.open_itself()?, parent.status(name)?);
     let mut mark = [0; 256];
     let length = fgetxattr(old, place::MARK, mark.as_mut_slice());
-    take(aside, folder, why)?;
+    take_folder(aside, folder, why)?;
     let new = parent.make_folders(name, status.mode)?;
     // Some disks have no owners.
     let _ = new.set_owner("", Some(status.uid), Some(status.gid));
@@ -725,20 +626,4 @@ pub fn adopt_earlier(service: &Path) {
             tracing::warn!(%error, "data in {} cannot be listed", service.display());
         }
     }
-}
-
-fn open_parent(folder: &Path) -> io::Result<Folder> {
-    Folder::open(folder.parent().unwrap_or(folder))
-}
-
-pub(super) fn forget(service: &Path, file: &str) -> Result<(), FolderError> {
-    let folder = Folder::open(service).map_err(failed(service))?;
-    if !folder.has(file) {
-        return Ok(());
-    }
-    folder.remove_tree(file).and_then(|()| folder.sync()).map_err(failed(&service.join(file)))
-}
-
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> FolderError {
-    move |source| FolderError::Io { path: path.to_owned(), source }
 }

@@ -7,15 +7,11 @@
 //! The node does not know an undo state. Its id is that of an [upload](super::uploads): no takeover chooses it, and an
 //! order can name it on any board.
 
-mod catalog;
-pub mod preflight;
-
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use hedgerow_core::base::extensions::Tag;
 use hedgerow_core::base::id::{Digest16, Epoch};
-use hedgerow_core::interface::io::{Begin, Exit};
+use hedgerow_core::interface::io::Begin;
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -24,25 +20,22 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::state::{Kind, ROOT, View as _};
 
-pub use self::catalog::{Catalog, UNDO_STATES_MAX, UndoState, open};
-use super::WIRE_IN_PLACE;
-use super::aside::walk;
-use super::board::Board;
-use super::capture::{CaptureFailure, capture_at_rest};
-use super::folder::{self, Begun, EpochMarker, FolderError};
-use super::state::State;
-use super::store_worker::{STATES, StoreWorker, StoreWorkerError, ckpt, lacks_space};
-use super::uploads::{random_id, with_upload_id};
+use crate::aside::walk;
+use crate::board::Board;
+use crate::disk::lacks_space;
+use crate::error::{CaptureFailure, FolderError, NotUndoable, StorageError};
+use crate::folder::{self, EpochMarker};
+use crate::kept::undo_list::{UndoState, days_of};
+use crate::layout::STATES;
+use crate::state::{State, ckpt};
+use crate::storage::capture::capture_at_rest;
+use crate::uploads::{random_id, with_upload_id};
+use crate::worker::StoreWorker;
+use crate::worker::start::{self, Begun};
+use crate::{WIRE_IN_PLACE, trial};
 
-/// The setting `keep_states.update_days` in a specification: a `u16`, little endian.
-pub const DAYS_TAG: Tag = Tag::optional(7);
-/// How long an undo state is kept without that setting.
-pub const DAYS_DEFAULT: u16 = 7;
-pub const DAY_S: u64 = 24 * 3600;
 /// An undo state leaves at least this much of the disk to the new version, bytes.
-const RESERVE_BYTES: u64 = 16 << 20;
-/// Another board copies an undo state only if it has the space this many times: the present data comes first.
-pub const SPACE_FACTOR: u64 = 2;
+pub(crate) const RESERVE_BYTES: u64 = 16 << 20;
 
 /// The version that is about to start.
 #[derive(Clone, Copy, Debug)]
@@ -62,11 +55,6 @@ pub struct NextVersion {
     pub(crate) allows_in_place: bool,
 }
 
-/// Why a new version may not start. The advice comes first, because a long text is cut off.
-#[derive(Debug, thiserror::Error)]
-#[error("{what} (`keep_states.update_days = 0` skips that): {0}", what = Exit::NOT_UNDOABLE)]
-pub struct NotUndoable(String);
-
 impl NextVersion {
     /// `spec` is as in the order, with encrypted secrets.
     pub fn of(node: &Node, instance: &Instance, spec: &ServiceSpec) -> Self {
@@ -84,34 +72,29 @@ impl NextVersion {
 
     /// Whether this version may not start on the present data without an undo state. A return to a version that has run
     /// before the present one may: it must work on a full disk.
-    fn needs_undo_state(&self, worker: &StoreWorker) -> bool {
-        let Some((present, _)) = worker.writer() else { return false };
-        let mut versions = worker.catalog().states.into_iter().map(|it| it.version);
+    pub(crate) fn needs_undo_state(&self, worker: &StoreWorker) -> bool {
+        let Some((present, _)) = worker.storage.catalog.writer() else { return false };
+        let mut versions =
+            worker.storage.catalog.undo_list().states.into_iter().map(|it| it.version);
         let older = versions.find(|it| [present, self.digest].contains(it)).unwrap_or(present);
         // A rollback that is ordered on another board encrypts the old version again, which changes its digest.
         let is_rollback =
-            |board: &dyn Board| board.is_rollback(&worker.instance.service, self.digest);
+            |board: &dyn Board| board.is_rollback(&worker.site.instance.service, self.digest);
         older != self.digest
             && self.days > 0
             && !self.is_hosted
-            && !worker.board().is_some_and(is_rollback)
+            && !worker.site.board().is_some_and(is_rollback)
     }
 }
 
-/// For how many days the undo states of a service are kept.
-pub fn days_of(spec: &ServiceSpec) -> u16 {
-    let given = spec.later.extensions.get(DAYS_TAG).and_then(<[u8]>::first_chunk);
-    given.map_or(DAYS_DEFAULT, |bytes| u16::from_le_bytes(*bytes))
-}
-
-/// As [`folder::begin`]. If another version has written the data, an undo state is kept first.
+/// As [`start::begin`]. If another version has written the data, an undo state is kept first.
 pub fn begin(
     worker: &mut StoreWorker,
     (service, state): (&Path, &str),
     (epoch, begin): (Epoch, Begin),
     next: NextVersion,
 ) -> Result<Begun, FolderError> {
-    let known = worker.writer();
+    let known = worker.storage.catalog.writer();
     let mut old = known.filter(|(digest, _)| *digest != next.digest && next.days > 0);
     if let (Some(writer), Some(mark)) = (old, EpochMarker::read(service)?) {
         let is_replaced = match mark.epoch == epoch {
@@ -125,11 +108,11 @@ pub fn begin(
                 keep(worker, writer, NextVersion { stored: None, ..next })
                     .unwrap_or_else(|why| record_fault(worker, &why));
                 // The start may fail, and is then tried again.
-                worker.record_writer(None);
+                worker.storage.record_writer(None);
             }
         }
     }
-    let begun = folder::begin(worker, service, state, epoch, begin)?;
+    let begun = start::begin(worker, service, state, epoch, begin)?;
     if begun != Begun::Ready {
         return Ok(begun);
     }
@@ -147,20 +130,20 @@ pub fn begin(
     }
     if begin == (Begin::Empty { anew: true }) && known.is_some_and(|(_, under)| under != epoch) {
         // This board has missed that a service of this name was removed.
-        worker.expire_undo_states(0, 0, None)?;
+        worker.storage.expire_undo_states(0, 0, None)?;
     }
-    worker.record_writer(Some((next.digest, epoch)));
-    super::trial::before_start(service, epoch, next.stored.is_some())?;
-    super::trial::tell_guard(worker, next.stored.is_some())?;
+    worker.storage.record_writer(Some((next.digest, epoch)));
+    trial::before_start(service, epoch, next.stored.is_some())?;
+    trial::tell_guard(&worker.site, next.stored.is_some())?;
     Ok(begun)
 }
 
 /// Records the version of an instance that an earlier release has started here.
 pub fn adopt(worker: &mut StoreWorker, (digest, epoch): (Digest16, Epoch)) {
-    let mark = EpochMarker::read(&worker.service).ok().flatten();
-    let is_known = worker.writer().is_some_and(|(_, under)| under == epoch);
+    let mark = EpochMarker::read(&worker.site.service).ok().flatten();
+    let is_known = worker.storage.catalog.writer().is_some_and(|(_, under)| under == epoch);
     if !is_known && mark.is_some_and(|mark| mark.epoch == epoch) {
-        worker.record_writer(Some((digest, epoch)));
+        worker.storage.record_writer(Some((digest, epoch)));
     }
 }
 
@@ -170,13 +153,14 @@ fn keep(
     next: NextVersion,
 ) -> Result<(), CaptureFailure> {
     // A state that cannot be listed would only take space.
-    worker.repaired_catalog()?;
-    let ((version, epoch), instance) = (writer, worker.instance.clone());
-    let revision = worker.board().and_then(|board| board.revision_of(&instance.service, version));
+    worker.storage.repaired_undo_list()?;
+    let ((version, epoch), instance) = (writer, worker.site.instance.clone());
+    let revision =
+        worker.site.board().and_then(|board| board.revision_of(&instance.service, version));
     let state = store(worker, next)?;
     let (id, is_empty) = (state.id(), !has_file(&state)?);
     let kept = UndoState { id, version, revision, epoch, at: unix_now(), age_s: 0, is_empty };
-    Ok(worker.change_catalog(|catalog| {
+    Ok(worker.storage.change_undo_list(|catalog| {
         catalog.fault = None;
         catalog.add(kept);
     })?)
@@ -184,12 +168,12 @@ fn keep(
 
 /// Tells the operator that a version starts without an undo state.
 fn record_fault(worker: &mut StoreWorker, error: &CaptureFailure) {
-    tracing::error!(instance = %worker.instance, %error, "its data from before the update is not kept");
+    tracing::error!(instance = %worker.site.instance, %error, "its data from before the update is not kept");
     // On a full disk, only the log has it.
-    let _ = worker.change_catalog(|catalog| catalog.fault = Some(error.to_string()));
+    let _ = worker.storage.change_undo_list(|catalog| catalog.fault = Some(error.to_string()));
 }
 
-fn has_file(state: &State) -> Result<bool, StoreWorkerError> {
+fn has_file(state: &State) -> Result<bool, StorageError> {
     let (root, mut last) = match state {
         State::Listed(manifest) => return Ok(manifest.files().next().is_some()),
         State::InPlace { root, .. } => (root, ROOT),
@@ -205,41 +189,43 @@ fn has_file(state: &State) -> Result<bool, StoreWorkerError> {
 
 fn store(worker: &mut StoreWorker, next: NextVersion) -> Result<State, CaptureFailure> {
     let id = random_id();
-    match next.stored.and_then(|id| worker.state(id).ok()) {
+    match next.stored.and_then(|id| worker.storage.state(id).ok()) {
         Some(State::Listed(state)) => {
             let state = with_upload_id(&state)?;
-            let _durable = worker.store()?.begin(STATES)?.commit(&state)?;
+            let _durable = worker.storage.manifests.store()?.begin(STATES)?.commit(&state)?;
             return Ok(State::Listed(state));
         }
         Some(State::InPlace { root, .. }) if next.has_log => {
-            worker.volume()?.keep_as(ckpt(id), &root).map_err(StoreWorkerError::from)?;
+            worker.storage.volume()?.keep_as(ckpt(id), &root).map_err(StorageError::from)?;
             return Ok(State::InPlace { id, root });
         }
         _ => {}
     }
     if next.has_log
-        && let Some(mark) = EpochMarker::read(&worker.service)?
-        && worker.choose_for_update(&mark.state, next.allows_in_place)?
+        && let Some(mark) = EpochMarker::read(&worker.site.service)?
+        && worker.storage.choose_for_update(&mark.state, next.allows_in_place)?
     {
-        worker.keep_at_rest(id)?;
-        return Ok(worker.state(id)?);
+        worker.storage.in_place().keep_at_rest(id)?;
+        return Ok(worker.storage.state(id)?);
     }
     let root = folder_that_fits(worker)?.ok_or_else(|| FolderError::Io {
-        path: worker.folder().to_owned(),
+        path: worker.site.folder().to_owned(),
         source: ErrorKind::StorageFull.into(),
     })?;
-    capture_at_rest(worker, &root, with_upload_id).map(State::Listed)
+    capture_at_rest(&mut worker.storage, &root, with_upload_id).map(State::Listed)
 }
 
-fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {
-    let mark = EpochMarker::read(&worker.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
-    Ok(folder::in_use(&worker.service, &mark)?)
+pub(crate) fn state_folder(worker: &StoreWorker) -> Result<PathBuf, CaptureFailure> {
+    let mark = EpochMarker::read(&worker.site.service)?.ok_or(CaptureFailure::OtherEpoch(None))?;
+    Ok(folder::in_use(&worker.site.service, &mark)?)
 }
 
 /// The state folder. None: its files do not fit, even if they share all chunks of the store.
 fn folder_that_fits(worker: &mut StoreWorker) -> Result<Option<PathBuf>, CaptureFailure> {
     let root = state_folder(worker)?;
     let bytes = Folder::open(&root).map_or(0, |top| walk::bytes(&top, Path::new("")));
-    let needed = bytes.saturating_sub(worker.store()?.used_bytes()).saturating_add(RESERVE_BYTES);
-    Ok((!lacks_space(worker.folder(), needed)).then_some(root))
+    let needed = bytes
+        .saturating_sub(worker.storage.manifests.store()?.used_bytes())
+        .saturating_add(RESERVE_BYTES);
+    Ok((!lacks_space(worker.site.folder(), needed)).then_some(root))
 }

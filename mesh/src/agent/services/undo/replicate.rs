@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hedgerow_copies::in_place::History;
-use hedgerow_copies::store_worker::{Queue, is_nearly_full, lacks_space};
-use hedgerow_copies::undo::{SPACE_FACTOR, UndoState, adopt, days_of};
+use hedgerow_copies::disk::{is_nearly_full, lacks_space};
+use hedgerow_copies::kept::History;
+use hedgerow_copies::kept::undo_list::{SPACE_FACTOR, UndoState, days_of};
+use hedgerow_copies::queue::Queue;
+use hedgerow_copies::worker::undo::adopt;
 use hedgerow_core::base::id::{Digest16, Epoch, NodeId};
 use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
@@ -138,14 +140,15 @@ impl Client {
         let queue = self.query(move |services, _| services.copies.store_for(&of));
         let queue = queue.await.map_err(failed)?.map_err(failed)?;
         let own = queue.run(move |worker| {
-            worker.set_history(history);
-            worker.set_has_log(has_log);
+            worker.storage.catalog.history = history;
+            worker.storage.has_log = has_log;
             if let Some(writer) = here {
                 adopt(worker, writer);
             }
             worker
+                .storage
                 .expire_undo_states(elapsed.as_secs(), days, Some(base))
-                .map(|()| worker.catalog())
+                .map(|()| worker.storage.catalog.undo_list())
         });
         let own = own.await.map_err(failed)?.map_err(failed)?;
         let Some((board, board_name)) = peer else { return Ok(()) };
@@ -169,8 +172,11 @@ impl Client {
         state: UndoState,
     ) -> Result<()> {
         let id = state.id;
-        let (_pin, is_here) =
-            queue.run(move |worker| worker.pin_root(id)).await.map_err(failed)?.map_err(failed)?;
+        let (_pin, is_here) = queue
+            .run(move |worker| worker.storage.pin_given(id))
+            .await
+            .map_err(failed)?
+            .map_err(failed)?;
         if !is_here {
             let which = Which { state: Some(id), by_bulk: true, ..Which::default() };
             match self.open_state(from, &instance.to_string(), Verb::GetUpload, &which).await {
@@ -182,7 +188,7 @@ impl Client {
                 Err(error) => return Err(error),
             }
         }
-        let listed = queue.run(move |worker| worker.change_catalog(|it| it.add(state)));
+        let listed = queue.run(move |worker| worker.storage.change_undo_list(|it| it.add(state)));
         listed.await.map_err(failed)?.map_err(failed)
     }
 
@@ -194,7 +200,7 @@ impl Client {
     ) -> Result<()> {
         let (manifest, home) = (reader.manifest().clone(), self.home.clone());
         let fits = queue.run(move |worker| {
-            worker.lacking(distinct(&manifest)).is_ok_and(|chunks| {
+            worker.storage.lacking(distinct(&manifest)).is_ok_and(|chunks| {
                 let bytes: u64 = chunks.iter().map(|(_, length)| u64::from(*length)).sum();
                 !is_nearly_full(&home) && !lacks_space(&home, bytes * SPACE_FACTOR)
             })

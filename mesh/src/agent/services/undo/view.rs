@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use futures::future::join_all;
-use hedgerow_copies::store_worker::ckpt;
+use hedgerow_copies::state::ckpt;
 use hedgerow_core::interface::io::{Command, Reply, StatesView};
 use hedgerow_core::node::Node;
 use hedgerow_core::trust::record::Name;

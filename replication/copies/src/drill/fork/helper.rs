@@ -26,8 +26,8 @@ use super::files::{Base, Files};
 use super::fuse::Requests;
 use super::{Line, Notice, Task};
 use crate::drill::GAVE_WAY;
-use crate::in_place::open_offline;
-use crate::log::LogFolder;
+use crate::in_place::open::open_offline;
+use crate::layout::LogFolder;
 
 /// The disk is synced and measured after so many bytes. So the sync for a receipt never waits for more.
 const SYNC_BYTES: u64 = 8 << 20;

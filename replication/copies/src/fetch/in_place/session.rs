@@ -11,11 +11,12 @@ use hedgerow_volume::volume::{Chunk, Slot};
 use hedgerow_volume::{Demand, Error};
 
 use super::space;
+use crate::disk::Disk;
 use crate::fetch::FetchError;
-use crate::in_place::{FOLDER, home};
+use crate::layout::{FOLDER, STATES, home};
 use crate::messages::SLOTS_MAX;
-use crate::space::Disk;
-use crate::store_worker::{STATES, StoreWorker, ckpt};
+use crate::state::ckpt;
+use crate::worker::StoreWorker;
 
 /// The chunks that one job examines.
 pub(super) const BATCH_CHUNKS: usize = SLOTS_MAX;
@@ -59,13 +60,13 @@ impl Session {
 
     /// Call it before each step. A write through an index that was closed would damage the open one.
     pub(super) fn check_volume(&mut self, worker: &mut StoreWorker) -> Result<(), FetchError> {
-        if self.trees.is_some() && !worker.has_volume() {
+        if self.trees.is_some() && !worker.site.has_volume() {
             return Err(FetchError::Interrupted);
         }
         if self.folds_from.is_some() && !worker.may_fold(self.id) {
             return Err(FetchError::Interrupted);
         }
-        let volume = worker.volume()?;
+        let volume = worker.storage.volume()?;
         let trees = self.trees.get_or_insert_with(|| volume.trees().clone());
         let is_same = trees.is_same(volume.trees())
             && self.folds_from.as_ref().is_none_or(|it| it == volume.head());
@@ -79,9 +80,11 @@ impl Session {
         target: Root,
         demand: Demand,
     ) -> Result<bool, FetchError> {
-        let (stored, inbox) = (worker.stored_states()?, worker.log_folder().inbox());
-        let is_beside = worker.keeps_beside(self.id)?;
-        if is_beside && let Some(bytes) = worker.lacks_space_beside(&target, demand.chunks)? {
+        let (stored, inbox) = (worker.storage.stored_states()?, worker.site.log_folder().inbox());
+        let is_beside = worker.storage.keeps_beside(self.id)?;
+        if is_beside
+            && let Some(bytes) = worker.storage.lacks_space_beside(&target, demand.chunks)?
+        {
             return Err(FetchError::DoesNotFit(format!(
                 "{} MB, and fewer",
                 bytes.div_ceil(1_000_000)
@@ -98,7 +101,7 @@ impl Session {
         self.target = target;
         self.demand = if folds { demand } else { Demand::default() };
         self.check_volume(worker)?;
-        let (is_live, volume) = (worker.is_live(), worker.volume()?);
+        let (is_live, volume) = (worker.site.is_live(), worker.storage.volume()?);
         self.folds_from = folds.then(|| volume.head().clone());
         // A stored target also saves the next attempt from fetching the index again.
         let is_large = demand.added_bytes >= STEP_BYTES_MIN;
@@ -122,7 +125,7 @@ impl Session {
         worker: &mut StoreWorker,
         from: Slot,
     ) -> Result<(Vec<Chunk>, Option<Slot>), FetchError> {
-        let volume = worker.volume()?;
+        let volume = worker.storage.volume()?;
         let (mut chunks, next) = match self.folds_from {
             Some(_) => volume.lacking(&self.target, from, BATCH_CHUNKS)?,
             None => volume.lacking_to_keep(&self.target, from, BATCH_CHUNKS)?,
@@ -136,7 +139,7 @@ impl Session {
         }
         // After a migration, the states with manifests have most chunks.
         let (mut found, mut lacking) = (Vec::new(), Vec::new());
-        let store = worker.store()?.chunks(STATES);
+        let store = worker.storage.manifests.store()?.chunks(STATES);
         for chunk in &chunks {
             match store.read_chunk(&chunk.id) {
                 Ok(bytes) => found.push((chunk, bytes)),
@@ -153,7 +156,7 @@ impl Session {
         worker: &mut StoreWorker,
         chunks: Vec<(&Chunk, Vec<u8>)>,
     ) -> Result<(), FetchError> {
-        let (volume, mut packed_bytes) = (worker.volume()?, 0);
+        let (volume, mut packed_bytes) = (worker.storage.volume()?, 0);
         for (chunk, bytes) in chunks {
             if self.folds_from.is_some() {
                 volume.put_checked(chunk, &bytes)?;
@@ -172,7 +175,7 @@ impl Session {
         worker: &mut StoreWorker,
         more_bytes: u64,
     ) -> Result<(), FetchError> {
-        let volume = worker.volume()?;
+        let volume = worker.storage.volume()?;
         self.unsaved_bytes += more_bytes;
         let bytes = self.unsaved_bytes + volume.unsaved_bytes();
         if bytes < self.step_bytes || volume.head().is_empty() {
@@ -182,7 +185,7 @@ impl Session {
         volume.save()?;
         let step = if began.elapsed() < SYNC_GOAL { bytes + bytes / 4 } else { bytes / 2 };
         (self.step_bytes, self.unsaved_bytes) = (step.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX), 0);
-        worker.check_free_space();
+        worker.storage.check_free_space();
         Ok(())
     }
 
@@ -193,9 +196,9 @@ impl Session {
         if folds {
             worker.make_private(self.id, &self.target)?;
         }
-        worker.before_keep()?;
+        worker.storage.in_place().before_keep()?;
         self.check_volume(worker)?;
-        let (volume, id) = (worker.volume()?, ckpt(self.id));
+        let (volume, id) = (worker.storage.volume()?, ckpt(self.id));
         if !folds {
             return Ok(volume.keep_as(id, &self.target)?);
         }
@@ -204,19 +207,19 @@ impl Session {
         } else {
             space::fold_without_undo(worker, &self.target, id)?;
         }
-        worker.in_place.lacks_space = None;
+        worker.lacks_space = None;
         Ok(())
     }
 }
 
 /// Refuses a state whose new files cannot fit, before they fill the disk.
 fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
-    let Some(Disk { free, .. }) = Disk::of(worker.folder()) else { return Ok(()) };
+    let Some(Disk { free, .. }) = Disk::of(worker.site.folder()) else { return Ok(()) };
     if demand.added_bytes <= free.bytes && demand.added_entries <= free.inodes {
         return Ok(());
     }
     // What earlier attempts have staged is in limbo.
-    let space = worker.volume()?.space()?;
+    let space = worker.storage.volume()?.space()?;
     let needed = demand.added_bytes.saturating_sub(space.limbo_bytes);
     let lack = if needed > free.bytes {
         format!("{} MB, and {} MB", needed.div_ceil(1_000_000), free.bytes / 1_000_000)
@@ -227,25 +230,27 @@ fn check_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchErro
     };
     space::reclaim_space(worker, demand)?;
     space::note_lack(worker);
-    worker.report_lack_of_space();
+    worker.storage.catalog.report_lack_of_space();
     Err(FetchError::DoesNotFit(lack))
 }
 
 /// Discards the stage. The files of the folder stay even without a state: they may become the last copy.
 /// Then older states [give way](space::reclaim_space) to what the fetch has tried to stage.
 pub(super) fn free_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
-    let private = std::fs::read_dir(home(worker.folder()).join(FOLDER));
-    if private.is_ok_and(|mut names| names.next().is_none()) && worker.all_states()?.is_empty() {
-        worker.remove_volume()?;
+    let private = std::fs::read_dir(home(worker.site.folder()).join(FOLDER));
+    if private.is_ok_and(|mut names| names.next().is_none())
+        && worker.storage.all_states()?.is_empty()
+    {
+        worker.storage.in_place().remove_volume()?;
         return space::reclaim_space(worker, demand);
     }
-    let volume = worker.volume()?;
+    let volume = worker.storage.volume()?;
     let freed = volume.abort().and_then(|()| volume.collect());
     if freed.is_ok() {
         space::reclaim_space(worker, demand)?;
     }
     space::note_lack(worker);
-    worker.report_lack_of_space();
+    worker.storage.catalog.report_lack_of_space();
     Ok(freed?)
 }
 
@@ -260,15 +265,15 @@ pub(super) fn is_damage(error: &Error) -> bool {
 
 /// Makes the head what the folder holds, and reports the states that are lost. The next fetch fills the gaps.
 pub(super) fn repair(worker: &mut StoreWorker) -> Result<(), FetchError> {
-    if !worker.has_volume() {
+    if !worker.site.has_volume() {
         return Ok(());
     }
-    worker.check_index()?;
-    if worker.is_live() {
-        return Ok(worker.catch_up()?);
+    worker.storage.in_place().check_index()?;
+    if worker.site.is_live() {
+        return Ok(worker.storage.in_place().catch_up()?);
     }
-    worker.doubt_head()?;
-    worker.volume()?;
+    worker.storage.in_place().doubt_head()?;
+    worker.storage.volume()?;
     Ok(())
 }
 
@@ -278,7 +283,7 @@ mod tests {
     use hedgerow_core::trust::record::Name;
 
     use super::*;
-    use crate::store_worker::StoreWorkers;
+    use crate::queue::StoreWorkers;
 
     #[test]
     fn a_full_disk_removes_no_file_of_a_folder_without_a_state() {
@@ -286,8 +291,8 @@ mod tests {
         let (workers, _) = StoreWorkers::open(top.path()).unwrap();
         let queue = workers.of(&Instance { service: Name::capped("a"), ordinal: 0 }).unwrap();
         let stays = queue.wait(|worker| {
-            worker.volume().unwrap();
-            let file = home(worker.folder()).join(FOLDER).join("orders");
+            worker.storage.volume().unwrap();
+            let file = home(worker.site.folder()).join(FOLDER).join("orders");
             std::fs::write(&file, "one").unwrap();
             free_space(worker, Demand::default()).unwrap();
             file.exists()

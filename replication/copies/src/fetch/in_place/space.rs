@@ -10,9 +10,9 @@ use hedgerow_volume::Demand;
 use hedgerow_volume::state::{CHUNK, View as _};
 use hedgerow_volume::tree::Root;
 
+use crate::disk::{Space, lacks_space};
 use crate::fetch::FetchError;
-use crate::space::Space;
-use crate::store_worker::{StoreWorker, lacks_space};
+use crate::worker::StoreWorker;
 
 /// So long, the node may drop older states, and the mesh may find a standby with more space. A row that has just
 /// become ready is known by then, too.
@@ -25,11 +25,11 @@ const RESERVE_BYTES: u64 = 32 << 20;
 /// A fetch has failed for lack of space.
 pub(super) fn note_lack(worker: &mut StoreWorker) {
     let since = lacks_since(worker).unwrap_or_else(Instant::now);
-    worker.in_place.lacks_space = Some((since, Instant::now()));
+    worker.lacks_space = Some((since, Instant::now()));
 }
 
 fn lacks_since(worker: &StoreWorker) -> Option<Instant> {
-    let (since, last) = worker.in_place.lacks_space?;
+    let (since, last) = worker.lacks_space?;
     (last.elapsed() < FORGET_AFTER).then_some(since)
 }
 
@@ -39,16 +39,16 @@ pub(super) fn fold_without_undo(
     target: &Root,
     id: CkptId,
 ) -> Result<(), FetchError> {
-    if lacks_since(worker).is_none() && worker.drop_default_history()? {
+    if lacks_since(worker).is_none() && worker.storage.drop_default_history()? {
         note_lack(worker);
         return Err(FetchError::Repaired("older states here give up their space".to_owned()));
     }
-    let mut older = worker.kept_ids()?;
-    let folded = worker.volume()?.fold_and_keep_only(target, id);
+    let mut older = worker.storage.in_place().kept_ids()?;
+    let folded = worker.storage.volume()?.fold_and_keep_only(target, id);
     // An error may come after the commit.
-    let left = worker.kept_ids()?;
+    let left = worker.storage.in_place().kept_ids()?;
     older.retain(|it| !left.contains(it));
-    worker.in_place.replaced.extend(older);
+    worker.storage.volume_state.replaced.extend(older);
     Ok(folded?)
 }
 
@@ -60,12 +60,12 @@ pub(super) fn must_give_up(
     demand: Demand,
 ) -> Result<bool, FetchError> {
     let has_waited = lacks_since(worker).is_some_and(|at| at.elapsed() >= GIVE_UP_AFTER);
-    if !has_waited || !worker.in_place.is_not_ready || fits(worker, demand) {
+    if !has_waited || !worker.is_not_ready || fits(worker, demand) {
         return Ok(false);
     }
-    let log = segments(&worker.log_folder().inbox()).unwrap_or_default();
+    let log = segments(&worker.site.log_folder().inbox()).unwrap_or_default();
     let log_bytes: u64 = log.iter().filter(|(base, _)| *base < id).map(|(_, len)| len).sum();
-    let volume = worker.volume()?;
+    let volume = worker.storage.volume()?;
     let (space, head) = (volume.space()?, Space::of_totals(&volume.head().totals()?));
     let available =
         space.free_bytes + space.limbo_bytes + space.pack_bytes + head.bytes + log_bytes;
@@ -78,15 +78,15 @@ pub(super) fn give_up(
     id: CkptId,
     target: &Root,
 ) -> Result<(), FetchError> {
-    let all = worker.kept_ids()?;
-    worker.report_given_up(all);
-    worker.volume()?.free_space_for(target, false)?;
-    remove_log(&worker.log_folder().inbox(), id);
-    let demand = Demand::between(worker.volume()?.head(), target)?;
+    let all = worker.storage.in_place().kept_ids()?;
+    worker.storage.in_place().report_given_up(all);
+    worker.storage.volume()?.free_space_for(target, false)?;
+    remove_log(&worker.site.log_folder().inbox(), id);
+    let demand = Demand::between(worker.storage.volume()?.head(), target)?;
     if !fits(worker, demand) {
-        worker.volume()?.free_space_for(target, true)?;
+        worker.storage.volume()?.free_space_for(target, true)?;
     }
-    worker.in_place.lacks_space = None;
+    worker.lacks_space = None;
     Ok(())
 }
 
@@ -107,14 +107,14 @@ fn remove_log(inbox: &Path, target: CkptId) {
 pub(super) fn reclaim_space(worker: &mut StoreWorker, demand: Demand) -> Result<(), FetchError> {
     // Whether the fold needs further space depends on the file system and on the files.
     let (least, most) = (staged_bytes(demand) + RESERVE_BYTES / 2, needed_bytes(demand));
-    if worker.reclaim_space(least)? || worker.reclaim_space(most)? {
+    if worker.storage.reclaim_space(least)? || worker.storage.reclaim_space(most)? {
         return Err(FetchError::Repaired("older states have given up their space".to_owned()));
     }
     Ok(())
 }
 
 fn fits(worker: &StoreWorker, demand: Demand) -> bool {
-    !lacks_space(worker.folder(), needed_bytes(demand))
+    !lacks_space(worker.site.folder(), needed_bytes(demand))
 }
 
 /// An overwritten chunk needs space in the packs, and the fold may ask for as much again.

@@ -12,8 +12,9 @@ use hedgerow_volume::tree::{Root, Trees};
 use hedgerow_volume::volume::Slot;
 
 use super::failed;
+use crate::error::StorageError;
 use crate::folder::restore_options;
-use crate::store_worker::{StoreWorker, StoreWorkerError};
+use crate::in_place::InPlace;
 
 /// What an entry takes on the disk beyond its content, roughly.
 const ENTRY_BYTES: u64 = 4096;
@@ -28,7 +29,7 @@ pub(crate) struct Selection<'a> {
 
 impl Selection<'_> {
     /// The disk space of a copy. Zero only if there are no entries.
-    pub(crate) fn bytes(self, trees: &Trees) -> Result<u64, StoreWorkerError> {
+    pub(crate) fn bytes(self, trees: &Trees) -> Result<u64, StorageError> {
         let all = self.to_state(trees)?.totals()?;
         Ok(all.bytes.min(all.chunks * CHUNK) + all.entries * ENTRY_BYTES)
     }
@@ -89,13 +90,13 @@ fn is_data(difference: &Difference) -> bool {
     }
 }
 
-impl StoreWorker {
+impl InPlace<'_> {
     /// Replaces `folder` with a copy of these entries, durably and in one step. The folder above it must exist.
     pub(crate) fn write_copy(
         &mut self,
         what: Selection<'_>,
         folder: &Path,
-    ) -> Result<(), StoreWorkerError> {
+    ) -> Result<(), StorageError> {
         let (state, mut unread) = (what.to_state(self.volume()?.trees())?, None);
         let read = |mut slot: Slot| {
             if what.without.is_some() {

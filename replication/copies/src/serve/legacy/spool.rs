@@ -15,9 +15,10 @@ use hedgerow_replication::store::StoreError;
 use hedgerow_replication::transfer::{TransferError, TransferHeader, encode};
 use hedgerow_sys::tasks::spawn_blocking;
 
-use super::messages::Want;
-use super::serve::{PackError, states_of};
-use super::store_worker::{STATES, StoreWorker};
+use crate::layout::STATES;
+use crate::messages::Want;
+use crate::serve::{PackError, states_of};
+use crate::worker::StoreWorker;
 
 /// Bytes that are kept in memory rather than in a file.
 const MEMORY_BYTES_MAX: usize = 4 << 20;
@@ -33,11 +34,11 @@ pub(crate) struct Packed {
     pub(crate) header: TransferHeader,
     /// Where each segment ends.
     ends: Vec<u64>,
-    storage: Storage,
+    buffer: Buffer,
 }
 
 #[derive(Debug)]
-enum Storage {
+enum Buffer {
     Memory(Vec<u8>),
     File(Arc<File>),
 }
@@ -45,15 +46,15 @@ enum Storage {
 impl Packed {
     /// Packs the wanted state as a delta from the newest state that both sides have. Blocks.
     pub(crate) fn of(worker: &mut StoreWorker, want: &Want) -> Result<Self, PackError> {
-        let folder = worker.folder().to_owned();
-        let store = worker.store()?;
+        let folder = worker.site.folder().to_owned();
+        let store = worker.storage.manifests.store()?;
         let (manifest, old) = states_of(store, want)?;
         let chunks = store.chunks(STATES);
         let pack = |ancestor: Option<Ancestor<'_>>| {
             let mut spool = Spool::new(&folder);
             let put = &mut |segment: Vec<u8>| spool.put(&segment);
             let header = encode(&manifest, &chunks, ancestor, LEVEL, put)?;
-            Ok::<_, TransferError>(Self { header, ends: spool.ends, storage: spool.storage })
+            Ok::<_, TransferError>(Self { header, ends: spool.ends, buffer: spool.buffer })
         };
         let ancestor = old.as_ref().map(|manifest| Ancestor { manifest, chunks: &chunks });
         match pack(ancestor) {
@@ -80,11 +81,11 @@ impl Packed {
     /// One segment.
     pub(crate) async fn segment(&self, index: usize) -> io::Result<Vec<u8>> {
         let (start, end) = self.span(index);
-        match &self.storage {
-            Storage::Memory(bytes) => {
+        match &self.buffer {
+            Buffer::Memory(bytes) => {
                 Ok(bytes.get(start as usize..end as usize).unwrap_or_default().to_vec())
             }
-            Storage::File(file) => {
+            Buffer::File(file) => {
                 let file = file.clone();
                 let read = move || {
                     let mut bytes = vec![0; (end - start) as usize];
@@ -107,30 +108,30 @@ impl Packed {
 struct Spool<'a> {
     folder: &'a Path,
     ends: Vec<u64>,
-    storage: Storage,
+    buffer: Buffer,
 }
 
 impl<'a> Spool<'a> {
     fn new(folder: &'a Path) -> Self {
-        Self { folder, ends: Vec::new(), storage: Storage::Memory(Vec::new()) }
+        Self { folder, ends: Vec::new(), buffer: Buffer::Memory(Vec::new()) }
     }
 
     fn put(&mut self, segment: &[u8]) -> Result<(), TransferError> {
         let start = self.ends.last().copied().unwrap_or(0);
-        let written = match &mut self.storage {
-            Storage::Memory(bytes) if bytes.len() + segment.len() <= MEMORY_BYTES_MAX => {
+        let written = match &mut self.buffer {
+            Buffer::Memory(bytes) if bytes.len() + segment.len() <= MEMORY_BYTES_MAX => {
                 bytes.extend_from_slice(segment);
                 Ok(())
             }
-            Storage::Memory(bytes) => {
+            Buffer::Memory(bytes) => {
                 let moved = unlinked_file(self.folder).and_then(|file| {
                     file.write_all_at(bytes, 0)?;
                     file.write_all_at(segment, start)?;
                     Ok(file)
                 });
-                moved.map(|file| self.storage = Storage::File(Arc::new(file)))
+                moved.map(|file| self.buffer = Buffer::File(Arc::new(file)))
             }
-            Storage::File(file) => file.write_all_at(segment, start),
+            Buffer::File(file) => file.write_all_at(segment, start),
         };
         self.ends.push(start + segment.len() as u64);
         written.map_err(|source| {

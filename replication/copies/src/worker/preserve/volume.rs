@@ -15,17 +15,20 @@ use hedgerow_core::state::table::CheckpointId;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_volume::tree::Root;
 
-use super::{
-    EpochMarker, FolderError, RESERVE_BYTES, Superseded, failed, is_empty, move_aside, of_copy,
-    set_aside_unless_older, take, why_last_copy,
-};
-use crate::aside::{Aside, Why, link_tree};
-use crate::folder::links;
-use crate::in_place::{FOLDER, Selection, home};
+use super::{move_aside, of_copy, set_aside_unless_older, why_last_copy};
+use crate::aside::{Aside, Why, link_tree, take_folder};
+use crate::damage::Replay;
+use crate::disk::{RESERVE_BYTES, lacks_space};
+use crate::error::{FolderError, StorageError, failed};
+use crate::folder::identity::is_empty;
+use crate::folder::{EpochMarker, links};
+use crate::in_place::place::copy::Selection;
+use crate::layout::{FOLDER, home};
 use crate::progress::Phase;
-use crate::state::State;
-use crate::store_worker::{StoreWorker, StoreWorkerError, ckpt, lacks_space, to_checkpoint_id};
+use crate::state::{State, ckpt, to_checkpoint_id};
+use crate::superseded::Superseded;
 use crate::trial::is_unpassed;
+use crate::worker::StoreWorker;
 
 /// A larger copy would keep a service down for too long.
 const QUICK_COPY_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 1 << 30 };
@@ -35,11 +38,11 @@ const LINKED: &str = "linked";
 
 impl StoreWorker {
     /// Whether the folder may be folded to a state of another board. A state folder must be unused, and older.
-    pub fn may_fold(&self, id: CheckpointId) -> bool {
-        if !self.is_live() {
+    pub(crate) fn may_fold(&self, id: CheckpointId) -> bool {
+        if !self.site.is_live() {
             return true;
         }
-        let service = &self.service;
+        let service = &self.site.service;
         let is_undecided = |it: &Superseded| it.recorded_epoch(service) >= Some(id.epoch);
         EpochMarker::read(service).is_ok_and(|mark| mark.is_none_or(|it| it.epoch < id.epoch))
             && !links::may_run(service)
@@ -49,7 +52,7 @@ impl StoreWorker {
     /// Call it before chunks of a state from another board are staged. Returns whether the folder is folded.
     ///
     /// A state folder stays in its place until that state is complete: only it has the last fsyncs on this board.
-    pub fn prepare_to_receive(
+    pub(crate) fn prepare_to_receive(
         &mut self,
         id: CheckpointId,
         root: &Root,
@@ -57,45 +60,36 @@ impl StoreWorker {
         if !self.may_fold(id) {
             return Ok(false);
         }
-        if self.cancel_move()? {
+        if self.storage.in_place().cancel_move()? {
             return Err(FolderError::Unreachable("that had files that are set aside".to_owned()));
         }
         self.set_aside_before_fold(id, root)?;
         // Catching up discards what an interrupted transfer has staged.
-        let resumes = self.is_live() && self.receiving.is_some();
-        if !(resumes && self.volume()?.is_unchanged().unwrap_or(false)) {
-            self.catch_up()?;
+        let resumes = self.site.is_live() && self.storage.volume_state.receiving.is_some();
+        if !(resumes && self.storage.volume()?.is_unchanged().unwrap_or(false)) {
+            self.storage.in_place().catch_up()?;
         }
-        if self.live_state().is_some_and(|state| !self.can_take_folder_back(&state)) {
-            self.leave_live_folder()?;
+        if self.site.live_state().is_some_and(|state| !self.site.can_take_folder_back(&state)) {
+            self.storage.in_place().leave_live_folder()?;
         }
         let folds = self.set_unsent_aside(id, root)?;
-        self.receiving = folds.then_some(id);
+        self.storage.volume_state.receiving = folds.then_some(id);
         Ok(folds)
-    }
-
-    /// Records that the service is stopped, so that an operator may edit its files. The next start here withdraws that.
-    pub(crate) fn note_stop(&self) {
-        if let Ok(Some(mark)) = EpochMarker::read(&self.service)
-            && let Err(error) = Superseded::Edited.note(&self.service, mark.epoch)
-        {
-            tracing::warn!(instance = %self.instance, %error, "an edit of its files may get lost");
-        }
     }
 
     /// Copies the files that the state `id` may lack, once: those with unsent fsyncs, or with edits by hand. False: the
     /// copy does not fit. The folder then stays until the next start, and states are kept beside it.
     fn set_unsent_aside(&mut self, id: CheckpointId, next: &Root) -> Result<bool, FolderError> {
-        if !self.is_live() {
+        if !self.site.is_live() {
             return Ok(true);
         }
-        let Some(mark) = EpochMarker::read(&self.service)? else { return Ok(true) };
+        let Some(mark) = EpochMarker::read(&self.site.service)? else { return Ok(true) };
         let about = format!("files of epoch {} that may have unsent writes", mark.epoch.0);
         let has_all_fsyncs = self.has_all_fsyncs(id.epoch, &mark);
-        let was_stopped = Superseded::Edited.recorded_epoch(&self.service) == Some(mark.epoch);
+        let was_stopped = Superseded::Edited.recorded_epoch(&self.site.service) == Some(mark.epoch);
         if has_all_fsyncs && !was_stopped
-            || is_unpassed(&self.service, mark.epoch)
-            || Aside::of(&self.service)
+            || is_unpassed(&self.site.service, mark.epoch)
+            || Aside::of(&self.site.service)
                 .entries()
                 .iter()
                 .any(|it| it.note.why.about.starts_with(&about) && it.open().is_ok())
@@ -104,7 +98,7 @@ impl StoreWorker {
         }
 
         // The service has changed further files on the other board. Only its last state here tells them from edits.
-        let volume = self.volume()?;
+        let volume = self.storage.volume()?;
         let (head, last) = (volume.head().clone(), volume.kept().last_key_value());
         let last = last.map(|(id, root)| (to_checkpoint_id(*id), root.clone()));
         let (base, why) = match last.filter(|(id, _)| has_all_fsyncs && id.epoch == mark.epoch) {
@@ -116,8 +110,8 @@ impl StoreWorker {
             Err(FolderError::SetAside { .. }) => Ok(false),
             Err(error) if error.is_loss() => {
                 // The next attempt then copies the files as they are.
-                self.doubt_head()?;
-                self.receiving = None;
+                self.storage.in_place().doubt_head()?;
+                self.storage.volume_state.receiving = None;
                 Err(error)
             }
             copied => copied.map(|()| true),
@@ -125,31 +119,38 @@ impl StoreWorker {
     }
 
     /// Call it when all chunks are staged, in the same job as the fold.
-    pub fn make_private(&mut self, id: CheckpointId, root: &Root) -> Result<(), FolderError> {
-        if self.is_live() && (self.receiving != Some(id) || !self.may_fold(id)) {
+    pub(crate) fn make_private(
+        &mut self,
+        id: CheckpointId,
+        root: &Root,
+    ) -> Result<(), FolderError> {
+        if self.site.is_live()
+            && (self.storage.volume_state.receiving != Some(id) || !self.may_fold(id))
+        {
             return Err(FolderError::Unreachable("the service has used that meanwhile".to_owned()));
         }
         // A note may have come during the transfer.
         self.set_aside_before_fold(id, root)?;
-        Ok(self.take_folder_back()?)
+        Ok(self.storage.in_place().take_folder_back()?)
     }
 
     /// A fold replaces the folder as a start does, so the same rules apply.
     fn set_aside_before_fold(&mut self, id: CheckpointId, root: &Root) -> Result<(), FolderError> {
-        let Some(state) = self.live_state() else { return Ok(()) };
-        let (service, next) = (self.service.clone(), State::InPlace { id, root: root.clone() });
+        let Some(state) = self.site.live_state() else { return Ok(()) };
+        let (service, next) =
+            (self.site.service.clone(), State::InPlace { id, root: root.clone() });
         self.set_superseded_aside_for(id.epoch, Some(&next))?;
         let mark = EpochMarker::read(&service)?;
         set_aside_unless_older(self, (&service, &state), (mark.as_ref(), id.epoch), &next)
     }
 
     /// Whether the state folder is so large that it is set aside only when the next state is known.
-    pub(super) fn waits_for_next_state(&mut self) -> Result<bool, StoreWorkerError> {
-        if !self.is_live() {
+    pub(super) fn waits_for_next_state(&mut self) -> Result<bool, StorageError> {
+        if !self.site.is_live() {
             return Ok(false);
         }
-        let root = &self.volume()?.head().clone();
-        let bytes = Selection { root, without: None }.bytes(self.volume()?.trees())?;
+        let root = &self.storage.volume()?.head().clone();
+        let bytes = Selection { root, without: None }.bytes(self.storage.volume()?.trees())?;
         Ok(!self.is_quick(bytes))
     }
 
@@ -158,7 +159,7 @@ impl StoreWorker {
     }
 
     fn fits(&self, bytes: u64) -> bool {
-        !lacks_space(self.folder(), bytes + bytes.min(RESERVE_BYTES))
+        !lacks_space(self.site.folder(), bytes + bytes.min(RESERVE_BYTES))
     }
 
     /// Selects only the files that differ from `next`, if all files do not fit or a service would wait long for them.
@@ -174,8 +175,8 @@ impl StoreWorker {
         let goes_back = [Superseded::Restored, Superseded::Trial].map(|it| it.why().reason);
         // Without a marker, a start was interrupted.
         let is_urgent =
-            goes_back.contains(&why.reason) || EpochMarker::read(&self.service)?.is_none();
-        let bytes = all.bytes(self.volume()?.trees())?;
+            goes_back.contains(&why.reason) || EpochMarker::read(&self.site.service)?.is_none();
+        let bytes = all.bytes(self.storage.volume()?.trees())?;
         if self.is_quick(bytes) || !is_urgent && self.fits(bytes) {
             return Ok(all);
         }
@@ -190,24 +191,24 @@ impl StoreWorker {
         why: Why,
         next: Option<&State>,
     ) -> Result<bool, FolderError> {
-        let service = self.service.clone();
+        let service = self.site.service.clone();
         if is_empty(&service.join(state)) {
             return Ok(false);
         }
         let has_next = matches!(next, Some(State::InPlace { .. }));
-        if self.can_take_folder_back(state) && (has_next || !self.waits_for_next_state()?) {
-            self.catch_up()?;
-            let (head, mut why) = (self.volume()?.head().clone(), why.clone());
+        if self.site.can_take_folder_back(state) && (has_next || !self.waits_for_next_state()?) {
+            self.storage.in_place().catch_up()?;
+            let (head, mut why) = (self.storage.volume()?.head().clone(), why.clone());
             let what = self.select(&head, next, &mut why)?;
             let name = state.rsplit('/').next().unwrap_or(state);
             match self.copy_aside(what, name, why) {
-                Ok(()) => return Ok(self.take_folder_back().map(|()| true)?),
+                Ok(()) => return Ok(self.storage.in_place().take_folder_back().map(|()| true)?),
                 // A rename also keeps what cannot be read.
                 Err(error) if error.is_loss() || !has_next => {}
                 Err(error) => return Err(error),
             }
         }
-        self.leave_live_folder()?;
+        self.storage.in_place().leave_live_folder()?;
         move_aside(self, &service, state, why)
     }
 
@@ -217,7 +218,8 @@ impl StoreWorker {
         name: &str,
         why: Why,
     ) -> Result<(), FolderError> {
-        let (bytes, path) = (what.bytes(self.volume()?.trees())?, self.service.clone());
+        let (bytes, path) =
+            (what.bytes(self.storage.volume()?.trees())?, self.site.service.clone());
         if bytes == 0 {
             return Ok(());
         }
@@ -226,26 +228,28 @@ impl StoreWorker {
             let source = io::Error::new(ErrorKind::StorageFull, why);
             return Err(FolderError::SetAside { path, source });
         }
-        let _meter = self.meter(Phase::SetAside);
-        let write = |to: &Path| self.write_copy(what, to).map_err(io::Error::other);
+        let _meter = self.site.meter(Phase::SetAside);
+        let write =
+            |to: &Path| self.storage.in_place().write_copy(what, to).map_err(io::Error::other);
         Aside::of(&path).write(name, why, write).map_err(|error| match error.downcast() {
-            Ok(error) => FolderError::StoreWorker(error),
+            Ok(error) => FolderError::Storage(error),
             Err(source) => FolderError::SetAside { path, source },
         })
     }
 
     /// Whether the service ran in the folder of the volume, and has left files there.
     pub(super) fn has_live_files(&self, mark: &EpochMarker) -> bool {
-        self.is_live_in(&mark.state)
-            && (links::is_served(&self.service) || !is_empty(&self.service.join(&mark.state)))
+        self.site.is_live_in(&mark.state)
+            && (links::is_served(&self.site.service)
+                || !is_empty(&self.site.service.join(&mark.state)))
     }
 
     /// Sets the live folder of a removed service aside. Its store goes at the same time.
     pub(super) fn retire_live(&mut self, state: &str, why: Why) -> Result<bool, FolderError> {
-        let (service, mut packed) = (self.service.clone(), None);
+        let (service, mut packed) = (self.site.service.clone(), None);
         let is_wanted = self.unpack_last_copies(&mut packed).is_err() || self.has_older_states();
-        if is_wanted && let Err(error) = self.catch_up() {
-            tracing::warn!(instance = %self.instance, %error, "its older states may be incomplete");
+        if is_wanted && let Err(error) = self.storage.in_place().catch_up() {
+            tracing::warn!(instance = %self.site.instance, %error, "its older states may be incomplete");
         }
         let store = is_wanted.then(|| self.why_store(packed));
         self.retire_volume(&service.join(state), store, |worker| {
@@ -261,13 +265,16 @@ impl StoreWorker {
         id: CheckpointId,
         root: &Root,
     ) -> Result<(), FolderError> {
-        self.fold_to((id, root), true)?;
+        self.storage.fold_to((id, root), Replay::ForCopy)?;
         let is_wanted = self.unpack_full_state().is_err() || self.has_older_states();
         let store = is_wanted.then(|| self.why_store(None));
-        let (aside, folder) = (Aside::of(&self.service), home(self.folder()).join(FOLDER));
+        let (aside, folder) =
+            (Aside::of(&self.site.service), home(self.site.folder()).join(FOLDER));
         self.retire_volume(&folder, store, |_| match is_empty(&folder) {
             true => Ok(()),
-            false => take(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder)),
+            false => {
+                take_folder(&aside, &folder, of_copy(id, why_last_copy())).map_err(failed(&folder))
+            }
         })
     }
 
@@ -278,13 +285,13 @@ impl StoreWorker {
         store: Option<Why>,
         take: impl FnOnce(&mut Self) -> Result<(), FolderError>,
     ) -> Result<(), FolderError> {
-        let (_meter, path) = (self.meter(Phase::SetAside), home(self.folder()));
+        let (_meter, path) = (self.site.meter(Phase::SetAside), home(self.site.folder()));
         let home = Folder::open(&path).map_err(failed(&path))?;
         if store.is_some() {
             let linked = Folder::open(folder).and_then(|from| link_tree(&from, &home, LINKED));
             linked.map_err(failed(folder))?;
         }
-        self.close_volume();
+        self.storage.in_place().close_volume();
         take(self)?;
         if let Some(mut why) = store {
             why.about += ". They share files with the entry of its last data, so change only copies of those";

@@ -10,10 +10,10 @@ use std::path::PathBuf;
 use hedgerow_replication::CkptId;
 use hedgerow_replication::log::Position;
 
-use super::LogFolder;
+use crate::layout::LogFolder;
 
 /// The record of one instance. Only the holder of its inbox lock may raise it.
-pub(super) struct Confirmed {
+pub(crate) struct Confirmed {
     path: PathBuf,
     file: Option<File>,
     position: Option<Position>,
@@ -21,7 +21,7 @@ pub(super) struct Confirmed {
 
 impl Confirmed {
     /// Reads the record. A missing or damaged one has no position.
-    pub(super) fn open(folder: &LogFolder) -> Self {
+    pub(crate) fn open(folder: &LogFolder) -> Self {
         let path = folder.path().join("confirmed");
         let position = fs::read(&path).ok().and_then(|bytes| decode(&bytes));
         Self { path, file: None, position }
@@ -32,7 +32,7 @@ impl Confirmed {
     }
 
     /// Records a position that is durable. A failure costs only the report of later damage, so it is ignored.
-    pub(super) fn raise_to(&mut self, synced: Position) {
+    pub(crate) fn raise_to(&mut self, synced: Position) {
         if Some(synced) <= self.position {
             return;
         }

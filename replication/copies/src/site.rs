@@ -1,0 +1,136 @@
+//! Where one instance has its data on this board, and how its store reaches the node.
+
+pub(crate) mod suitable;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use hedgerow_core::interface::io::Input;
+use hedgerow_core::service::order::Instance;
+use hedgerow_core::state::table::CheckpointId;
+use hedgerow_sys::layout::COPIES;
+use tokio::sync::mpsc;
+
+use crate::aside::{Aside, STORE_REASON, Why, open_parent, take_folder};
+use crate::board::Board;
+use crate::layout::{FOLDER, INDEX, LIVE, LogFolder, home};
+use crate::progress::{Meter, Phase};
+use crate::state::ckpt;
+
+/// The channel for reports to the node, such as unreadable states. It is set after the start.
+pub(crate) type InputSender = Arc<OnceLock<mpsc::WeakSender<Input>>>;
+
+/// What all parts of a store know. Nothing in it changes.
+#[derive(Clone, Debug)]
+pub struct Site {
+    pub(crate) instance: Instance,
+    /// The folder of the store.
+    pub(crate) folder: PathBuf,
+    /// The folder of the service.
+    pub(crate) service: PathBuf,
+    /// Locked while the write log that this board receives is written or replayed.
+    pub(crate) inbox_lock: Arc<Mutex<()>>,
+    pub(crate) inputs: InputSender,
+    pub(crate) board: Arc<OnceLock<Box<dyn Board>>>,
+}
+
+impl Site {
+    /// The folder of the store.
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    pub(crate) fn log_folder(&self) -> LogFolder {
+        LogFolder::in_store(&self.folder)
+    }
+
+    /// Tells the node. Blocks.
+    pub(crate) fn report(&self, input: Input) {
+        if let Some(inputs) = self.inputs.get().and_then(mpsc::WeakSender::upgrade) {
+            // An error means that the driver is gone.
+            let _ = inputs.blocking_send(input);
+        }
+    }
+
+    pub(crate) fn board(&self) -> Option<&dyn Board> {
+        self.board.get().map(|board| &**board)
+    }
+
+    pub(crate) fn is_program_on_trial(&self) -> bool {
+        self.board().is_some_and(Board::is_program_on_trial)
+    }
+
+    /// Measures the present job.
+    #[must_use]
+    pub fn meter(&self, phase: Phase) -> Arc<Meter> {
+        Meter::start(&self.service, phase)
+    }
+
+    pub(crate) fn has_volume(&self) -> bool {
+        home(self.folder()).join(INDEX).exists()
+    }
+
+    /// Whether there is a volume, and its folder is the state folder of the service.
+    pub(crate) fn is_live(&self) -> bool {
+        self.has_volume() && !home(self.folder()).join(FOLDER).exists()
+    }
+
+    /// The state folder that was last marked as live.
+    pub(super) fn live_name(&self) -> io::Result<Option<String>> {
+        live_name(self.folder())
+    }
+
+    /// Whether the state folder of this name is the folder of the volume.
+    pub(crate) fn is_live_in(&self, state: &str) -> bool {
+        self.live_state().is_some_and(|it| Path::new(&it) == Path::new(state))
+    }
+
+    /// The name of the state folder that is the folder of the volume.
+    pub(crate) fn live_state(&self) -> Option<String> {
+        self.live_name().ok()?.filter(|_| self.is_live())
+    }
+
+    /// Describes a store with these states.
+    pub(crate) fn why_states(
+        &self,
+        states: impl Iterator<Item = CheckpointId>,
+        whose: &str,
+    ) -> Why {
+        let states: Vec<String> = states.map(|id| ckpt(id).to_string()).collect();
+        let about = format!(
+            "the states {} {whose}: `hedgerow --home DIR export {} FILE.tar --at STATE` reads them. DIR is this path without `/{COPIES}`",
+            states.join(", "),
+            self.instance
+        );
+        Why::new(STORE_REASON, about)
+    }
+
+    /// Sets a store of this instance aside, in the layout of a data folder.
+    pub(crate) fn take_store(&self, store: &Path, why: Why) -> io::Result<()> {
+        let aside = Aside::of(&self.service);
+        let [old, new] = [store, self.folder()].map(|it| it.file_name().unwrap_or_default());
+        let moved = aside.write(COPIES, why.clone(), |to| {
+            let into = open_parent(to)?.make_folders(COPIES, 0o700)?;
+            open_parent(store)?.rename(old, &into, new)?;
+            // An error would remove the entry, and with it the store.
+            let _ = into.sync();
+            io::Result::Ok(())
+        });
+        moved.or_else(|_| take_folder(&aside, store, why))
+    }
+}
+
+pub(crate) fn live_name(store: &Path) -> io::Result<Option<String>> {
+    unless_missing(fs::read_to_string(home(store).join(LIVE)))
+}
+
+pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
