@@ -11,16 +11,17 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Result, retry_on_intr};
-use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, Shutdown};
+use rustix::net::{RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, Shutdown};
 
 use crate::server::Server;
-use crate::wire::{self, PACKET_BYTES_MAX, Reply, Request};
+use crate::wire::{self, NO_WAIT, PACKET_BYTES_MAX, Reply, Request};
 
 /// Serves a new connection, or closes it if there are too many.
 pub(crate) fn spawn(server: &Arc<Server>, socket: OwnedFd) {
     let before = server.connections.fetch_add(1, Ordering::SeqCst);
     let mut connection =
         Connection { server: server.clone(), socket: Arc::new(socket), held_until: None };
+
     if before < CONNECTIONS_MAX {
         // If the thread cannot start, the connection is dropped.
         let _ = thread::Builder::new().name("control".into()).spawn(move || connection.run());
@@ -37,12 +38,10 @@ struct Connection {
 }
 
 impl Connection {
+    /// Serves requests until the connection closes, fails, or lets its hold expire.
     fn run(&mut self) {
         let mut packet = [0; PACKET_BYTES_MAX];
-        while self.wait_for_request()
-            && let Ok((length @ 1.., _)) =
-                retry_on_intr(|| rustix::net::recv(&self.socket, &mut packet, RecvFlags::empty()))
-        {
+        while let Some(length) = self.receive(&mut packet) {
             let result = match serde_json::from_slice(&packet[..length]) {
                 Ok(request) => self.serve(request),
                 Err(_) => self.refuse("it does not know this request; restart the service"),
@@ -51,8 +50,21 @@ impl Connection {
                 break;
             }
         }
+
+        // An agent that has died must not leave the service paused.
         self.release();
         self.server.with_tree(|tree| tree.journal.on_disconnect(&self.socket));
+    }
+
+    /// Waits for the next packet, and returns its length. `None` ends the connection.
+    fn receive(&self, packet: &mut [u8]) -> Option<usize> {
+        if !self.wait_for_request() {
+            return None;
+        }
+        let receive = || rustix::net::recv(&self.socket, &mut *packet, RecvFlags::empty());
+        let (length, _) = retry_on_intr(receive).ok()?;
+        // An empty packet means that the agent has closed the connection.
+        (length > 0).then_some(length)
     }
 
     /// During a hold, waits for the next request. Returns false if the hold expires first.
@@ -65,20 +77,14 @@ impl Connection {
         ready == Ok(1)
     }
 
+    /// Carries out one request. The usual reply is the progress after it. An error ends the connection.
     fn serve(&mut self, request: Request) -> Result<()> {
         match request {
             Request::Follow => {
-                self.server.with_tree(|tree| tree.journal.follow(self.socket.clone()));
-                return Ok(());
+                self.server.with_tree(|tree| tree.journal.follow(self.socket.clone()))
             }
-            Request::Answer { ticket } => {
-                self.server.syncs.answer(ticket);
-                return Ok(());
-            }
-            Request::Tried(suspect) => {
-                self.server.repairs.on_tried(suspect);
-                return Ok(());
-            }
+            Request::Answer { ticket } => self.server.syncs.answer(ticket),
+            Request::Tried(suspect) => self.server.repairs.on_tried(suspect),
             Request::NextChange(inode, ctime_ns, from) => {
                 // The change that has set this time may still be in progress.
                 self.server.with_tree(|_| ());
@@ -109,6 +115,11 @@ impl Connection {
             }
             Request::Release => self.release(),
         }
+
+        // These requests have no reply. The follower gets its reports from the journal.
+        if matches!(request, Request::Follow | Request::Answer { .. } | Request::Tried(_)) {
+            return Ok(());
+        }
         let progress = self.server.with_tree(|tree| tree.journal.publish());
         self.send(&Reply::Progress(progress), request == Request::Backing)
     }
@@ -131,9 +142,9 @@ impl Connection {
         if with_backing {
             ancillary.push(SendAncillaryMessage::ScmRights(&fds));
         }
+
         let packet = wire::encode(reply);
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, flags)
+        rustix::net::sendmsg(&self.socket, &[IoSlice::new(&packet)], &mut ancillary, NO_WAIT)
             .map(drop)
     }
 }

@@ -7,6 +7,7 @@
 //! and this mount caches attributes for a year. An append would then overwrite data.
 
 mod convert;
+mod write;
 
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -29,12 +30,13 @@ pub(crate) use self::convert::errno;
 use self::convert::{
     CACHE_TTL, access_mode, attributes, caller, creator, done, entry, named, timespec,
 };
+use self::write::Write;
 use crate::opened::AccessMode;
 use crate::server::Server;
 use crate::tree::{New, NewAttributes, Status, Tree, ZEROING};
 use crate::truncation::Truncation;
 use crate::verify::Checked;
-use crate::{cache, syncs, writeback};
+use crate::{cache, syncs};
 
 pub(crate) struct Requests(pub(crate) Arc<Server>);
 
@@ -45,9 +47,10 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_DONT_MASK
             | InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_CACHE_SYMLINKS;
-        let refused = |_| io::Error::other("the kernel refuses the settings of the mount");
-        config.add_capabilities(wanted & config.capabilities()).map_err(drop).map_err(refused)?;
-        config.set_max_write(REQUEST_BYTES_MAX).map(drop).map_err(drop).map_err(refused)
+        let refused = || io::Error::other("the kernel refuses the settings of the mount");
+
+        config.add_capabilities(wanted & config.capabilities()).map_err(|_| refused())?;
+        config.set_max_write(REQUEST_BYTES_MAX).map(drop).map_err(|_| refused())
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -105,26 +108,17 @@ impl Filesystem for Requests {
         let (atime, mtime) = (atime.map(timespec), mtime.map(timespec));
         let caller = caller(request);
         let new = NewAttributes { mode, uid, gid, size, atime, mtime, drops_privileges, caller };
-        let reply = convert::status(id.0, reply);
-        let set = move |server: &Arc<Server>, is_intact: rustix::io::Result<()>, _: &[u8]| {
-            // The verifier would stop comparing the chunks of a truncation that fails.
-            let size = size.filter(|_| is_intact.is_ok());
-            let _saved = size.and_then(|size| Truncation::prepare(server, id.0, size));
-            server.change(
-                &[],
-                move |tree, _| is_intact.and_then(|()| tree.set_attributes(id.0, &new)),
-                reply,
-            );
-        };
-        let open = |size| Some((size, self.0.with_tree(|tree| tree.open_file(id.0, false)).ok()?));
-        match size.filter(|it| *it > 0).and_then(open) {
-            Some((size, (file, old))) => Checked::new(&self.0, id.0, file).before_change(
-                (size..u64::MAX, old.size),
-                &[],
-                set,
-            ),
-            None => set(&self.0, Ok(()), &[]),
+
+        // A resize keeps a part of the chunk in which the file ends, so that chunk must be intact.
+        if let Some(size @ 1..) = size
+            && let Ok((file, old)) = self.0.with_tree(|tree| tree.open_file(id.0, false))
+        {
+            let file = Checked::new(&self.0, id.0, file);
+            return file.before_change(size..u64::MAX, old.size, &[], move |server, intact, _| {
+                set_attributes(server, id.0, new, intact, reply);
+            });
         }
+        set_attributes(&self.0, id.0, new, Ok(()), reply);
     }
 
     fn readlink(&self, _: &Request, id: INodeNo, reply: ReplyData) {
@@ -145,9 +139,9 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, new, creator) =
-            (named(parent, name), New::Node(device.into()), creator(request, owner, umask));
-        self.0.change(&[], move |tree, _| tree.create(name, new, mode, creator), entry(reply));
+        let (name, creator) = (named(parent, name), creator(request, owner, umask));
+        let new = New::Node(device.into());
+        self.0.change(move |tree| tree.create(name, new, mode, creator), entry(reply));
     }
 
     fn mkdir(
@@ -161,11 +155,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, umask));
-        self.0.change(
-            &[],
-            move |tree, _| tree.create(name, New::Folder, mode, creator),
-            entry(reply),
-        );
+        self.0.change(move |tree| tree.create(name, New::Folder, mode, creator), entry(reply));
     }
 
     fn symlink(
@@ -178,7 +168,7 @@ impl Filesystem for Requests {
         reply: ReplyEntry,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, 0));
-        self.0.change(
+        self.0.change_with(
             target.as_os_str().as_bytes(),
             move |tree, target| tree.create(name, New::Symlink(target), 0o777, creator),
             entry(reply),
@@ -198,12 +188,9 @@ impl Filesystem for Requests {
         reply: ReplyCreate,
     ) {
         let (name, creator) = (named(parent, name), creator(request, owner, umask));
-        let (server, access_mode) = (self.0.clone(), access_mode(OpenFlags(flags)));
-        self.0.change(
-            &[],
-            move |tree, _| tree.create(name, New::Open(access_mode), mode, creator),
-            created(server, access_mode, reply),
-        );
+        let access = access_mode(OpenFlags(flags));
+        let reply = created(self.0.clone(), access, reply);
+        self.0.change(move |tree| tree.create(name, New::Open(access), mode, creator), reply);
     }
 
     fn tmpfile(
@@ -217,31 +204,29 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (creator, access_mode) =
-            (creator(request, owner, umask), access_mode(OpenFlags(flags)));
-        self.0.change(
-            &[],
-            move |tree, _| tree.create_unnamed(parent.0, access_mode, mode, creator),
-            created(self.0.clone(), access_mode, reply),
-        );
+        let creator = creator(request, owner, umask);
+        let access = access_mode(OpenFlags(flags));
+        let reply = created(self.0.clone(), access, reply);
+        self.0.change(move |tree| tree.create_unnamed(parent.0, access, mode, creator), reply);
     }
 
     fn link(&self, _: &Request, id: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = named(parent, name);
-        self.0.change(&[], move |tree, _| tree.link(id.0, name), entry(reply));
+        self.0.change(move |tree| tree.link(id.0, name), entry(reply));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let (is_commit, name) = (name.as_bytes().ends_with(b"-journal"), named(parent, name));
+        let is_commit = name.as_bytes().ends_with(b"-journal");
+        let name = named(parent, name);
         if !is_commit {
-            return self.0.change(&[], move |tree, _| tree.remove(&name, false), done(reply));
+            return self.0.change(move |tree| tree.remove(&name, false), done(reply));
         }
+
         // SQLite commits by removing its journal, and syncs nothing after that. So the removal waits like an fsync.
-        let remove = move |tree: &mut Tree, _: &[u8]| {
-            tree.remove(&name, false).map(|()| tree.journal.ticket())
-        };
+        let remove =
+            move |tree: &mut Tree| tree.remove(&name, false).map(|()| tree.journal.ticket());
         let server = self.0.clone();
-        self.0.change(&[], remove, move |removed| match removed {
+        self.0.change(remove, move |removed| match removed {
             Ok(ticket) => server.syncs.when_answered(ticket, parent.0, || reply.ok()),
             Err(error) => reply.error(errno(error)),
         });
@@ -249,7 +234,7 @@ impl Filesystem for Requests {
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = named(parent, name);
-        self.0.change(&[], move |tree, _| tree.remove(&name, true), done(reply));
+        self.0.change(move |tree| tree.remove(&name, true), done(reply));
     }
 
     fn rename(
@@ -263,10 +248,10 @@ impl Filesystem for Requests {
         _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let (from, to, caller) =
-            (named(parent, name), named(new_parent, new_name), caller(request));
+        let (from, to) = (named(parent, name), named(new_parent, new_name));
+        let caller = caller(request);
         let flags = rustix::fs::RenameFlags::from_bits_retain(flags.bits());
-        self.0.change(&[], move |tree, _| tree.rename(&from, &to, flags, caller), done(reply));
+        self.0.change(move |tree| tree.rename(&from, &to, flags, caller), done(reply));
     }
 
     fn open(&self, request: &Request, id: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -274,6 +259,7 @@ impl Filesystem for Requests {
         // Without `NOFLUSH`, a close waits for the file's dirty pages.
         let is_flush = self.0.pages.is_flush(request.pid());
         let flags = if is_flush { FopenFlags::FOPEN_KEEP_CACHE } else { OPEN };
+
         match self.0.with_tree(|tree| tree.open(id.0, access_mode)) {
             Ok(()) => reply.opened(handle(&self.0, access_mode), flags),
             Err(error) => reply.error(errno(error)),
@@ -310,15 +296,17 @@ impl Filesystem for Requests {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
         };
+
         let answer = |read: rustix::io::Result<&[u8]>| match read {
             Ok(bytes) => reply.data(bytes),
             Err(error) => reply.error(errno(error)),
         };
-        let (checked, bytes) =
-            (Checked::new(&self.0, id.0, file.clone()), offset..offset + u64::from(size));
-        BUFFER.with_borrow_mut(|buffer| checked.read(bytes, buffer, answer));
+        let range = offset..offset + u64::from(size);
+        let checked = Checked::new(&self.0, id.0, file.clone());
+        BUFFER.with_borrow_mut(|buffer| checked.read(range.clone(), buffer, answer));
+
         if evicts {
-            cache::after_read(&file, offset..offset + u64::from(size));
+            cache::after_read(&file, range);
         }
     }
 
@@ -334,40 +322,7 @@ impl Filesystem for Requests {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let caller = caller(request);
-        let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
-        // For the pages of a mapping, the kernel would treat a short write as complete.
-        let is_writeback = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        // A capture waits for the pages of a mapping, so they must not wait for its state.
-        let (server, is_paced) = (self.0.clone(), self.0.syncs.waits() && !is_writeback);
-        let (file, size) = match self.0.opened.file_and_size(id.0) {
-            Ok(found) => found,
-            Err(error) => return reply.error(errno(error)),
-        };
-        let length = bytes.len() as u64;
-        let write = move |tree: &mut Tree, is_intact: rustix::io::Result<()>, bytes: &[u8]| {
-            let (written, result) =
-                match is_intact.and(tree.check_range(caller, id.0, offset, length)) {
-                    // The pages of a mapping have no caller, and a refusal would lose them.
-                    Err(error) if !is_writeback => (0, Err(error)),
-                    _ => tree.write(id.0, offset, bytes, unprivileged),
-                };
-            (written, result, if is_paced { tree.journal.pace(written as u64) } else { 0 })
-        };
-        let answer = move |(written, result, ticket): (usize, _, _)| match result {
-            Err(error) if is_writeback || written == 0 => reply.error(errno(error)),
-            _ => server.syncs.when_answered(ticket, id.0, move || reply.written(written as u32)),
-        };
-        let changed = (offset..offset.saturating_add(length), size);
-        Checked::new(&self.0, id.0, file).before_change(
-            changed,
-            bytes,
-            move |server, is_intact, bytes| {
-                writeback::before_write(server, id.0, offset, length);
-                server.change(bytes, move |tree, bytes| write(tree, is_intact, bytes), answer);
-                server.pages.arm();
-            },
-        );
+        Write { id: id.0, offset, caller: caller(request), flags }.serve(&self.0, bytes, reply);
     }
 
     fn fallocate(
@@ -385,18 +340,15 @@ impl Filesystem for Requests {
             Ok(found) => found,
             Err(error) => return reply.error(errno(error)),
         };
+
+        // An allocation that zeroes nothing changes only what lies behind the end of the file.
         let start = if mode & ZEROING.bits() == 0 { size } else { offset };
-        let changed = (start..offset.saturating_add(length), size);
-        Checked::new(&self.0, id.0, file).before_change(
-            changed,
-            &[],
-            move |server, is_intact, _| {
-                let allocate = move |tree: &mut Tree, _: &[u8]| {
-                    is_intact.and_then(|()| tree.allocate(id.0, offset, length, mode, caller))
-                };
-                server.change(&[], allocate, done(reply));
-            },
-        );
+        let changed = start..offset.saturating_add(length);
+        let allocate = move |tree: &mut Tree| tree.allocate(id.0, offset, length, mode, caller);
+        let file = Checked::new(&self.0, id.0, file);
+        file.before_change(changed, size, &[], move |server, intact, _| {
+            server.change(move |tree| intact.and_then(|()| allocate(tree)), done(reply));
+        });
     }
 
     fn lseek(
@@ -413,6 +365,7 @@ impl Filesystem for Requests {
             (Ok(offset), SEEK_HOLE) => SeekFrom::Hole(offset),
             _ => return reply.error(errno(Errno::NXIO)),
         };
+
         match self.0.opened.seek(id.0, to) {
             Ok(offset) => reply.offset(offset.cast_signed()),
             Err(error) => reply.error(errno(error)),
@@ -492,7 +445,10 @@ impl Filesystem for Requests {
     }
 
     fn getxattr(&self, _: &Request, id: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        with_buffer(size, |buffer| {
+        BUFFER.with_borrow_mut(|buffer| {
+            buffer.resize(buffer.len().max(size as usize), 0);
+            let buffer = &mut buffer[..size as usize];
+
             match self.0.with_tree(|tree| tree.xattr(id.0, name.as_bytes(), buffer)) {
                 Ok(length) if size == 0 => reply.size(length as u32),
                 Ok(length) => reply.data(&buffer[..length]),
@@ -522,7 +478,7 @@ impl Filesystem for Requests {
     ) {
         let (name, caller) = (name.as_bytes().to_vec(), caller(request));
         let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
-        self.0.change(
+        self.0.change_with(
             value,
             move |tree, value| tree.set_xattr(id.0, &name, Some((value, flags)), caller),
             done(reply),
@@ -531,8 +487,24 @@ impl Filesystem for Requests {
 
     fn removexattr(&self, request: &Request, id: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (name, caller) = (name.as_bytes().to_vec(), caller(request));
-        self.0.change(&[], move |tree, _| tree.set_xattr(id.0, &name, None, caller), done(reply));
+        self.0.change(move |tree| tree.set_xattr(id.0, &name, None, caller), done(reply));
     }
+}
+
+/// Applies a `setattr`. `intact` says whether the chunk that a resize cuts or extends has passed its check.
+fn set_attributes(
+    server: &Server,
+    id: u64,
+    new: NewAttributes,
+    intact: Result<(), Errno>,
+    reply: ReplyAttr,
+) {
+    // The verifier would stop comparing the chunks of a truncation that fails.
+    let size = new.size.filter(|_| intact.is_ok());
+    let _saved = size.and_then(|size| Truncation::prepare(server, id, size));
+
+    let set = move |tree: &mut Tree| intact.and_then(|()| tree.set_attributes(id, &new));
+    server.change(set, convert::status(id, reply));
 }
 
 fn created(
@@ -557,18 +529,8 @@ fn handle(server: &Server, access_mode: AccessMode) -> FileHandle {
     FileHandle(access_mode as u64)
 }
 
-/// Calls `act` with a thread-local buffer of `size` bytes. The kernel asks for [`REQUEST_BYTES_MAX`] at most.
-fn with_buffer(size: u32, act: impl FnOnce(&mut [u8])) {
-    BUFFER.with_borrow_mut(|buffer| {
-        let size = size as usize;
-        if buffer.len() < size {
-            buffer.resize(size, 0);
-        }
-        act(&mut buffer[..size]);
-    });
-}
-
 thread_local! {
+    /// The reused buffer of a worker. The kernel asks for [`REQUEST_BYTES_MAX`] at most.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 

@@ -14,12 +14,12 @@ use hedgerow_replication::CkptId;
 use hedgerow_replication::log::{Change, Position, Writer};
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use rustix::io::Errno;
-use rustix::net::{SendFlags, Shutdown};
+use rustix::net::Shutdown;
 
 use self::bulk::Appends;
 use self::pace::{DELAYED_BYTES_MIN, Pace};
 use crate::server::Server;
-use crate::wire::{self, Progress, Suspect};
+use crate::wire::{self, NO_WAIT, Progress, Suspect};
 
 pub(crate) struct Journal {
     writer: Writer,
@@ -95,7 +95,7 @@ impl Journal {
     /// Call this before the records of a write that extends its file to `size`. They hold `bytes` of content.
     pub(crate) fn before_append(&mut self, bytes: u64, size: u64) {
         let is_bulk = self.may_bypass && self.appends.add(bytes, size, Instant::now());
-        if is_bulk && !self.writer.omits_bytes() && !self.is_broken() {
+        if is_bulk && !self.is_bypassed() && !self.is_broken() {
             // The follower sends the log up to the last report without the mark.
             self.publish();
             self.writer.omit_bytes();
@@ -128,11 +128,14 @@ impl Journal {
     /// Flushes the log, and reports any progress to the follower.
     pub(crate) fn publish(&mut self) -> Progress {
         let end = self.writer.flush();
-        let is_new =
-            Progress { answered: self.reported.answered, ..self.progress(end) } != self.reported;
+
+        // An acknowledgement alone needs no report.
+        let now = Progress { answered: self.reported.answered, ..self.progress(end) };
+        let is_new = now != self.reported;
         if is_new || self.report_pending || self.unflushed {
             self.report(end);
         }
+
         self.unflushed = false;
         self.progress(end)
     }
@@ -151,6 +154,7 @@ impl Journal {
             let ticket = self.issue_ticket();
             self.pace.end_step(ticket, now);
         }
+
         if ends_step || bytes >= DELAYED_BYTES_MIN { self.pace.awaited() } else { 0 }
     }
 
@@ -159,17 +163,20 @@ impl Journal {
         self.publish().ticket
     }
 
+    /// Begins the segment of the state `id`.
     pub(crate) fn cut(&mut self, id: CkptId) {
         self.writer.cut(id);
         self.publish();
     }
 
+    /// Makes this connection the follower, closes that of the previous one, and sends a first report.
     pub(crate) fn follow(&mut self, follower: Arc<OwnedFd>) {
         if let Some(old) = self.follower.replace(follower.clone())
             && !Arc::ptr_eq(&old, &follower)
         {
             let _ = rustix::net::shutdown(&old, Shutdown::Both);
         }
+
         self.report_pending = true;
         self.publish();
     }
@@ -179,8 +186,7 @@ impl Journal {
         // The last capture of a move must not leave a waiting page of a mapping behind.
         self.count();
         if let Some(follower) = &self.follower {
-            let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-            let _ = rustix::net::send(follower, &wire::encode(&suspect), flags);
+            let _ = rustix::net::send(follower, &wire::encode(&suspect), NO_WAIT);
         }
     }
 
@@ -195,14 +201,15 @@ impl Journal {
         Progress { end, ticket, answered, changes: self.changes }
     }
 
+    /// Sends the progress to the follower. It never blocks, because the caller has the lock of the tree.
     fn report(&mut self, end: Option<Position>) {
         self.reported = self.progress(end);
         let Some(follower) = &self.follower else { return self.report_pending = false };
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        let progress =
-            if self.writer.omits_bytes() { self.reported.with_bypass() } else { self.reported };
-        match rustix::net::send(follower, &wire::encode(&progress), flags) {
+
+        let progress = if self.is_bypassed() { self.reported.with_bypass() } else { self.reported };
+        match rustix::net::send(follower, &wire::encode(&progress), NO_WAIT) {
             Ok(_) => self.report_pending = false,
+            // The socket is full. The ticker waits until it has space, and then sends the newest report.
             Err(Errno::AGAIN) if self.report_pending => {}
             Err(Errno::AGAIN) => {
                 self.report_pending = true;
@@ -219,10 +226,13 @@ impl Journal {
     /// Flushes and reports if that is due. Returns how long the ticker may sleep, and the socket to poll for writing.
     fn tick(&mut self) -> (Option<Duration>, Option<Arc<OwnedFd>>) {
         let now = Instant::now();
-        if self.due.take_if(|due| *due <= now).is_some() || self.report_pending {
+        let is_due = self.due.take_if(|due| *due <= now).is_some();
+        if is_due || self.report_pending {
             self.publish();
         }
-        (self.due.map(|due| due - now), self.follower.clone().filter(|_| self.report_pending))
+
+        let full_socket = self.follower.clone().filter(|_| self.report_pending);
+        (self.due.map(|due| due - now), full_socket)
     }
 }
 
@@ -231,10 +241,12 @@ pub(crate) fn tick(server: &Server) {
     let waker = server.with_tree(|tree| tree.journal.waker.clone());
     loop {
         let (sleep, full_socket) = server.with_tree(|tree| tree.journal.tick());
+
         let sleep = sleep.and_then(|sleep| Timespec::try_from(sleep).ok());
         let mut fds = vec![PollFd::new(&*waker, PollFlags::IN)];
         fds.extend(full_socket.iter().map(|socket| PollFd::new(socket, PollFlags::OUT)));
         let _ = poll(&mut fds, sleep.as_ref());
+
         if !fds[0].revents().is_empty() {
             waker.clear();
         }

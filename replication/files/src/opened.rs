@@ -51,6 +51,7 @@ impl Opened {
         let files = &mut *lock(&self.0);
         let fits = |open: &&mut Open| open.writable || access == AccessMode::Read;
         let Some(open) = files.by_id.get_mut(&id).filter(fits) else { return false };
+
         open.handles += 1;
         if access == AccessMode::ReadWrite {
             *files.mappable.entry(id).or_default() += 1;
@@ -64,17 +65,9 @@ impl Opened {
         let before = files.by_id.get(&id);
         let handles = before.map_or(0, |open| open.handles) + 1;
         let failure = before.and_then(|open| open.failure);
-        files.by_id.insert(
-            id,
-            Open {
-                fd,
-                writable: access != AccessMode::Read,
-                handles,
-                size,
-                failure,
-                evicts: false,
-            },
-        );
+
+        let writable = access != AccessMode::Read;
+        files.by_id.insert(id, Open { fd, writable, handles, size, failure, evicts: false });
         if access == AccessMode::ReadWrite {
             *files.mappable.entry(id).or_default() += 1;
         }
@@ -88,9 +81,11 @@ impl Opened {
                 files.mappable.remove(&id);
             }
         }
+
         let Some(open) = files.by_id.get_mut(&id) else { return };
         open.handles -= 1;
         let closed = if open.handles == 0 { files.by_id.remove(&id) } else { None };
+
         // Closing a removed file frees its blocks, which takes time.
         drop(files);
         if let Some(open) = closed.filter(|open| open.evicts) {
@@ -170,6 +165,7 @@ impl Opened {
         if !self.is_mappable(id) {
             return rustix::fs::seek(file, to);
         }
+
         // A hole of the backing file may have dirty pages in the kernel, so the entire file counts as data.
         let size = rustix::fs::seek(file, SeekFrom::End(0))?;
         match to {

@@ -98,6 +98,7 @@ fn run(server: &Server, root: &Path, interval: Duration) -> ! {
     let pages = &server.pages;
     let mut began = Instant::now();
     loop {
+        // Without a file that can have dirty or doubly cached pages, sleep until `arm` or `flush`.
         let mut rounds = lock(&pages.rounds);
         rounds.armed = server.opened.any_mappable() || server.opened.any_appended();
         if !rounds.armed {
@@ -105,12 +106,15 @@ fn run(server: &Server, root: &Path, interval: Duration) -> ! {
             rounds = pages.changed.wait_while(rounds, idle).expect("a panic ends the process");
             began = Instant::now();
         }
+
+        // Wait for the end of the interval. A flush begins its round at once.
         let sleep = interval.saturating_sub(began.elapsed());
         let (rounds, _) = (pages.changed)
             .wait_timeout_while(rounds, sleep, |rounds| rounds.requested == rounds.done)
             .expect("a panic ends the process");
         let (requested, waits) = (rounds.requested, rounds.requested > rounds.done);
         drop(rounds);
+
         began = Instant::now();
         if server.opened.any_mappable() {
             // This fails when the FUSE connection has ended.
@@ -120,6 +124,7 @@ fn run(server: &Server, root: &Path, interval: Duration) -> ! {
             lock(&pages.rounds).done = requested;
             pages.changed.notify_all();
         }
+
         for (id, range) in server.opened.take_appended() {
             if let Some(file) = Folder::open(root).ok().and_then(|root| open(server, &root, id)) {
                 cache::evict(&file, range);
@@ -134,6 +139,8 @@ fn write_pages(server: &Server, root: &Path, waits: bool) -> io::Result<()> {
     if !waits {
         return Ok(());
     }
+
+    // The close of a file waits for its pages. `is_flush` lets the worker recognise these opens.
     let flushing = &server.pages.flushing;
     flushing.store(gettid().as_raw_nonzero().get().unsigned_abs(), Ordering::SeqCst);
     for id in server.opened.mappable().into_iter().filter(|id| !server.syncs.is_waiting(*id)) {
@@ -155,13 +162,11 @@ fn open_path(root: &Folder, path: &Path, id: u64) -> io::Result<OwnedFd> {
     if !pinned.status().is_file() || rustix::fs::fstat(&pinned)?.st_ino != id {
         return Err(io::ErrorKind::NotFound.into());
     }
+
     // `/proc/self` has the descriptors of the other threads.
     let fd_path = format!("/proc/thread-self/fd/{}", pinned.as_fd().as_raw_fd());
-    Ok(rustix::fs::open(
-        fd_path,
-        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?)
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(fd_path, flags, Mode::empty())?)
 }
 
 const FLUSH_WAIT: Duration = Duration::from_secs(1);

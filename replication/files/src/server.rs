@@ -59,6 +59,7 @@ impl Server {
         let listings = Arc::new(Listings::default());
         let syncs = Syncs::new(waits, journal.tickets());
         let tree = Tree::new(&backing, opened.clone(), listings.clone(), journal, guard)?;
+
         Ok(Server {
             backing,
             opened,
@@ -88,13 +89,27 @@ impl Server {
 
     /// For work of the guard, which a capture must not see during its hold.
     pub(crate) fn outside_hold<T>(&self, act: impl FnOnce(&mut Tree) -> T) -> T {
-        let released = self.released.wait_while(lock(&self.ordered), |it| it.holds > 0);
+        let released = self.released.wait_while(lock(&self.ordered), |ordered| ordered.holds > 0);
         act(&mut released.expect("a panic ends the process").tree)
     }
 
-    /// Applies a change now, or after the hold. `bytes` is the content of the change, and is copied only if the change
-    /// is queued.
+    /// Marks the log as broken, and tells the follower. Call this after a failed sync: the backing file may have lost
+    /// writes that are in the log.
+    pub(crate) fn abandon_log(&self) {
+        self.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
+    }
+
+    /// Applies a change now, or after the hold, and passes its result to `reply`.
     pub(crate) fn change<T>(
+        &self,
+        act: impl FnOnce(&mut Tree) -> T + Send + 'static,
+        reply: impl FnOnce(T) + Send + 'static,
+    ) {
+        self.change_with(&[], |tree, _| act(tree), reply);
+    }
+
+    /// As [`Server::change`], for a change with content. `bytes` is copied only if the change is queued.
+    pub(crate) fn change_with<T>(
         &self,
         bytes: &[u8],
         act: impl FnOnce(&mut Tree, &[u8]) -> T + Send + 'static,
@@ -102,23 +117,27 @@ impl Server {
     ) {
         let cost = bytes.len() + QUEUED_CHANGE_BYTES;
         let mut ordered = self.wait_for_capacity(cost);
+
         if ordered.holds > 0 {
             let bytes = bytes.to_vec();
+            let apply = move |tree: &mut Tree| act(tree, &bytes);
             ordered.queued_bytes += cost;
-            ordered
-                .queued
-                .push_back(Box::new(move |tree| reply(tree.change(|it| act(it, &bytes)))));
+            ordered.queued.push_back(Box::new(move |tree| reply(tree.change(apply))));
             return;
         }
+
         let result = ordered.tree.change(|tree| act(tree, bytes));
         // The reply wakes the caller, whose next request should find the lock free.
         drop(ordered);
         reply(result);
     }
 
+    /// Takes the lock. During a hold, it first waits until the queue can take `cost` more bytes.
     fn wait_for_capacity(&self, cost: usize) -> MutexGuard<'_, Ordered> {
-        let full = |it: &mut Ordered| it.holds > 0 && it.queued_bytes + cost > QUEUED_BYTES_MAX;
-        self.released.wait_while(lock(&self.ordered), full).expect("a panic ends the process")
+        let is_full = |ordered: &mut Ordered| {
+            ordered.holds > 0 && ordered.queued_bytes + cost > QUEUED_BYTES_MAX
+        };
+        self.released.wait_while(lock(&self.ordered), is_full).expect("a panic ends the process")
     }
 
     /// Pauses all changes. After the call, no change is in progress. Each call needs one call of [`Server::release`].
@@ -127,6 +146,7 @@ impl Server {
         self.verifier.on_hold();
     }
 
+    /// Ends one hold. The end of the last one applies the queued changes, in the order of their arrival.
     pub(crate) fn release(&self) {
         let mut ordered = lock(&self.ordered);
         ordered.holds -= 1;

@@ -17,6 +17,7 @@ use crate::server::Server;
 
 /// The pending fsyncs, and the writes that wait like them. Both lists are bounded, because the kernel sends one such
 /// request at a time for each open file or folder.
+#[derive(Default)]
 pub(crate) struct Syncs {
     waits: bool,
     tickets: Arc<Tickets>,
@@ -48,6 +49,7 @@ struct Fsync {
     reply: ReplyEmpty,
 }
 
+/// Serves an fsync of the file or folder `id`. The reply may be sent after this call, and by another thread.
 pub(crate) fn fsync(
     server: &Server,
     id: u64,
@@ -57,51 +59,58 @@ pub(crate) fn fsync(
 ) {
     // Notify the agent first, so that the other boards sync in parallel with this board.
     let ticket = server.with_tree(|tree| tree.journal.ticket());
-    let syncs = &server.syncs;
-    let mut disk = lock(&syncs.disk);
+
+    let mut disk = lock(&server.syncs.disk);
     disk.queue.push_back(Fsync { id, file, only_data, ticket, reply });
     if disk.busy == PARALLEL_MAX {
+        // One of the busy workers will take it from the queue.
         return;
     }
+
     disk.busy += 1;
-    while let Some(Fsync { id, file, only_data, ticket, reply }) = disk.queue.pop_front() {
+    while let Some(fsync) = disk.queue.pop_front() {
         drop(disk);
-        let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
-        server.writeback.unmark(id, only_data);
-        let result = sync(file).and(server.writeback.take_error(id));
-        if result.is_err() {
-            syncs.withdraw(ticket);
-            // The backing file may have lost writes that are in the log.
-            server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
-        }
-        match server.opened.record_sync(id, result) {
-            Ok(()) => syncs.when_answered(ticket, id, || reply.ok()),
-            Err(error) => reply.error(errno(error)),
-        }
-        disk = lock(&syncs.disk);
+        sync_and_reply(server, fsync);
+        disk = lock(&server.syncs.disk);
     }
     disk.busy -= 1;
 }
 
-impl Syncs {
-    pub(crate) fn new(waits: bool, tickets: Arc<Tickets>) -> Syncs {
-        Syncs {
-            waits,
-            tickets,
-            disk: Mutex::default(),
-            unanswered: Mutex::default(),
-            failed: Mutex::default(),
-        }
+/// Waits for the local disk. An error is reported at once, and a success when the agent has acknowledged the ticket.
+fn sync_and_reply(server: &Server, Fsync { id, file, only_data, ticket, reply }: Fsync) {
+    let sync = if only_data { rustix::fs::fdatasync } else { rustix::fs::fsync };
+    server.writeback.unmark(id, only_data);
+    // The writeback thread may have consumed a write error of this file.
+    let result = sync(file).and(server.writeback.take_error(id));
+
+    if result.is_err() {
+        server.syncs.withdraw(ticket);
+        server.abandon_log();
     }
 
+    match server.opened.record_sync(id, result) {
+        Ok(()) => server.syncs.when_answered(ticket, id, || reply.ok()),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+impl Syncs {
+    pub(crate) fn new(waits: bool, tickets: Arc<Tickets>) -> Syncs {
+        Syncs { waits, tickets, ..Syncs::default() }
+    }
+
+    /// Takes the agent's acknowledgement of all tickets up to this one, and replies to the requests that wait for them.
     pub(crate) fn answer(&self, ticket: u64) {
         // An acknowledgement must not cover future fsyncs.
         let ticket = ticket.min(self.tickets.issued.load(Ordering::SeqCst));
+
+        // `when_answered` reads the number under this lock, so no request can miss its acknowledgement.
         let mut unanswered = lock(&self.unanswered);
         self.tickets.answered.fetch_max(ticket, Ordering::SeqCst);
         let later = unanswered.split_off(&(ticket + 1));
         let answered = std::mem::replace(&mut *unanswered, later);
         drop(unanswered);
+
         answered.into_values().flatten().for_each(|waiter| (waiter.reply)());
     }
 
@@ -114,10 +123,12 @@ impl Syncs {
         while failed.contains(&(answered + 1)) {
             answered += 1;
         }
-        failed.retain(|it| *it > answered);
+
+        failed.retain(|ticket| *ticket > answered);
         if failed.len() > FAILED_MAX {
             failed.pop_last();
         }
+
         self.tickets.answered.fetch_max(answered, Ordering::SeqCst);
     }
 
@@ -134,10 +145,12 @@ impl Syncs {
         reply: impl FnOnce() + Send + 'static,
     ) {
         let mut unanswered = lock(&self.unanswered);
-        if self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst) {
+        let must_wait = self.waits && ticket > self.tickets.answered.load(Ordering::SeqCst);
+        if must_wait {
             unanswered.entry(ticket).or_default().push(Waiter { id, reply: Box::new(reply) });
             return;
         }
+
         drop(unanswered);
         reply();
     }

@@ -30,7 +30,7 @@ use rustix::process::{Resource, getrlimit};
 
 pub(crate) use self::attributes::{NewAttributes, Status};
 pub(crate) use self::caller::Caller;
-pub(crate) use self::content::ZEROING;
+pub(crate) use self::content::{Outcome, ZEROING};
 pub(crate) use self::entries::New;
 pub(crate) use self::inode_map::InodeMap;
 use crate::journal::Journal;
@@ -74,10 +74,13 @@ impl Tree {
     ) -> io::Result<Tree> {
         let root = Arc::new(OwnedFd::from(backing.open_itself()?));
         let status = Status::of(&root)?;
+
         // The verifier reads the generation that the guard begins.
-        let (guard, verifier) = (Guard::start(guard.to_owned()), Arc::new(Verifier::start(guard)));
-        let guard = guard.with_state_folder(backing.open_itself()?);
+        let started = Guard::start(guard.to_owned());
+        let verifier = Arc::new(Verifier::start(guard));
+        let guard = started.with_state_folder(backing.open_itself()?);
         journal.allow_bypass(guard.is_on());
+
         Ok(Tree {
             journal,
             guard,
@@ -110,10 +113,13 @@ impl Tree {
     pub(crate) fn lookup(&mut self, name: Name) -> Result<(u64, Status)> {
         let status = self.status_at(&name)?;
         let id = self.inode_map.id(status.inode);
+
         // The inodes of another file system or subvolume may have the same numbers.
-        if id == ROOT || status.kind() == NodeKind::Folder && status.device != self.device {
+        let is_foreign = status.kind() == NodeKind::Folder && status.device != self.device;
+        if id == ROOT || is_foreign {
             return Err(Errno::XDEV);
         }
+
         self.add_name(id, status.kind(), name, 1);
         Ok((id, status))
     }
@@ -168,13 +174,11 @@ impl Tree {
         let mut fds = Vec::new();
         for id in freed {
             self.nameless.remove(id);
-            if self
-                .orphans
-                .get(id)
-                .is_some_and(|fd| self.visible_status(*id, fd).is_ok_and(|it| it.links == 0))
-            {
+            let status = self.orphans.get(id).and_then(|fd| self.visible_status(*id, fd).ok());
+            if status.is_some_and(|orphan| orphan.links == 0) {
                 self.writeback.forget(*id);
             }
+
             self.only_in_guard.remove(id);
             fds.extend(self.folders.remove(id).into_iter().chain(self.orphans.remove(id)));
         }
@@ -185,12 +189,14 @@ impl Tree {
         if matches!(&*name.text, b"" | b"." | b"..") || name.text.contains(&b'/') {
             return Err(Errno::INVAL);
         }
+
         let parent = self.node_fd(name.parent)?;
         rustix::fs::statat(&parent, &*name.text, AtFlags::SYMLINK_NOFOLLOW).map(Status::from)
     }
 
     /// Returns a descriptor of a node, possibly with `O_PATH`.
     fn node_fd(&mut self, id: u64) -> Result<Arc<OwnedFd>> {
+        // Go up to the nearest node that has a descriptor.
         let mut missing = Vec::new();
         let mut at = id;
         let mut fd = loop {
@@ -201,6 +207,8 @@ impl Tree {
             }
             at = self.nodes.name(at).ok_or(Errno::STALE)?.parent;
         };
+
+        // Go down again one name at a time, so that no symlink is followed.
         for id in missing.into_iter().rev() {
             let name = &*self.nodes.name(id).ok_or(Errno::STALE)?.text;
             if self.nodes.kind(id) != Some(NodeKind::Folder) {
@@ -208,6 +216,7 @@ impl Tree {
                 fd = Arc::new(rustix::fs::openat(&fd, name, flags, Mode::empty())?);
                 continue;
             }
+
             fd = Arc::new(open_folder(&fd, name)?);
             if self.folders.len() == FOLDERS_MAX {
                 self.folders.clear();
@@ -231,6 +240,8 @@ impl Tree {
         if self.journal.is_broken() || self.nodes.kind(id) == Some(NodeKind::Special) {
             return None;
         }
+
+        // A node that has lost its last known name may still have a hard link elsewhere.
         if id != ROOT && self.nodes.name(id).is_none() {
             match self.find_name(id) {
                 Ok(true) => {}
@@ -238,6 +249,7 @@ impl Tree {
                 Err(_) => return self.loggable(None),
             }
         }
+
         let mut path = self.nodes.path(id);
         // The log ignores changes in `lost+found`, but a state may have a hard link to the file elsewhere.
         if path.as_deref().is_some_and(is_lost_and_found) && !self.has_one_name(id) {
@@ -255,6 +267,7 @@ impl Tree {
         self.loggable(self.nodes.path_of(name))
     }
 
+    /// Marks the log as broken if a change that needs a record has no path.
     fn loggable(&mut self, path: Option<Vec<u8>>) -> Option<Vec<u8>> {
         if path.is_none() {
             self.journal.abandon();

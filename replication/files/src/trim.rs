@@ -6,6 +6,8 @@ use std::ops::Range;
 pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let old_at = |at: usize| old.get(at).copied().unwrap_or(0);
+
+    // Compare whole blocks, and join the changed ones that are adjacent.
     for (index, block) in new.chunks(BLOCK_BYTES).enumerate() {
         let (start, end) = (index * BLOCK_BYTES, index * BLOCK_BYTES + block.len());
         let before = old.get(start..end.min(old.len())).unwrap_or_default();
@@ -13,11 +15,14 @@ pub(crate) fn differences(old: &[u8], new: &[u8]) -> Vec<Range<usize>> {
         if overlap == before && appended == &[0; BLOCK_BYTES][..appended.len()] {
             continue;
         }
+
         match ranges.last_mut() {
             Some(last) if last.end == start => last.end = end,
             _ => ranges.push(start..end),
         }
     }
+
+    // Each range begins and ends with a block that has a difference, so these loops stay inside it.
     for range in &mut ranges {
         while new[range.start] == old_at(range.start) {
             range.start += 1;

@@ -13,6 +13,7 @@ impl<'a> Truncation<'a> {
     pub(crate) fn prepare(server: &'a Server, id: u64, size: u64) -> Option<Self> {
         let (file, mut rest) = server.with_tree(|tree| tree.begin_truncation(id, size))?;
         let truncation = Truncation(server);
+
         while !rest.is_empty() {
             let end = rest.end.min(rest.start + SLICE_BYTES);
             let took = server.outside_hold(|tree| {
@@ -21,6 +22,7 @@ impl<'a> Truncation<'a> {
                 began.elapsed()
             });
             rest.start = end;
+
             // The lock is not fair, and a commit takes it several times.
             thread::sleep(took / 4);
         }

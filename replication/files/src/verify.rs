@@ -68,11 +68,11 @@ impl Checked {
         reply: impl FnOnce(Result<&[u8]>) + Send + 'static,
     ) {
         match self.try_read(&bytes, buffer) {
-            Ok(read) => reply(read.map(|it| &buffer[it])),
+            Ok(read) => reply(read.map(|wanted| &buffer[wanted])),
             Err(_) => self.apart(move |file| {
                 let mut buffer = Vec::new();
                 let read = file.with_repairs(|| file.try_read(&bytes, &mut buffer));
-                reply(read.map(|it| &buffer[it]));
+                reply(read.map(|wanted| &buffer[wanted]));
             }),
         }
     }
@@ -84,12 +84,14 @@ impl Checked {
         let wanted = (bytes.start - start) as usize..(bytes.end - start) as usize;
         let whole = wanted.end.next_multiple_of(CHUNK as usize);
         buffer.resize(buffer.len().max(whole), 0);
+
         let Ok(length) = read_at(&self.file, start, &mut buffer[..whole]) else {
+            // A bad sector in a chunk with a known hash counts as damage. Otherwise only the wanted bytes matter.
             indexes.try_for_each(|index| self.check(index))?;
-            return Ok(
-                read_at(&self.file, bytes.start, &mut buffer[..wanted.len()]).map(|it| 0..it)
-            );
+            let read = read_at(&self.file, bytes.start, &mut buffer[..wanted.len()]);
+            return Ok(read.map(|length| 0..length));
         };
+
         for (index, chunk) in indexes.zip(buffer[..length].chunks(CHUNK as usize)) {
             let file = (&self.file, self.inode);
             self.server.verifier.mismatch(file, index, || Some(chunk)).map_or(Ok(()), Err)?;
@@ -97,28 +99,35 @@ impl Checked {
         Ok(Ok(wanted.start.min(length)..wanted.end.min(length)))
     }
 
-    /// Calls `change` when the chunks are intact that keep a part of their old bytes. `content` is copied only for a wait.
+    /// Call this to change `bytes` of a file of `size` bytes. It calls `change` when the chunks that keep a part of their
+    /// old bytes are intact, or with an error if their repair has failed. `content` is copied only for a wait.
     pub(crate) fn before_change(
         self,
-        (bytes, size): (Range<u64>, u64),
+        bytes: Range<u64>,
+        size: u64,
         content: &[u8],
         change: impl FnOnce(&Arc<Server>, Result<()>, &[u8]) + Send + 'static,
     ) {
-        let edges = [Some(bytes.start.min(size)), Some(bytes.end).filter(|end| *end < size)];
-        let [first, last] =
-            edges.map(|edge| edge.filter(|it| it % CHUNK != 0).map(|it| it / CHUNK));
-        let indexes = [first, last.filter(|_| last != first)];
-        let check =
-            move |file: &Self| indexes.into_iter().flatten().try_for_each(|it| file.check(it));
+        // Only the chunks at the two ends can keep old bytes. A write behind the end keeps those of the last chunk.
+        let split_at = |offset: u64| (!offset.is_multiple_of(CHUNK)).then_some(offset / CHUNK);
+        let first = split_at(bytes.start.min(size));
+        let last = split_at(bytes.end).filter(|last| bytes.end < size && Some(*last) != first);
+        let check = move |file: &Self| {
+            first.into_iter().chain(last).try_for_each(|index| file.check(index))
+        };
+
         if check(&self).is_ok() {
             return change(&self.server, Ok(()), content);
         }
+
         let content = content.to_vec();
         self.apart(move |file| {
-            change(&file.server, file.with_repairs(|| check(file).map(Ok)), &content)
+            let intact = file.with_repairs(|| check(file).map(Ok));
+            change(&file.server, intact, &content);
         });
     }
 
+    /// Fails if this chunk differs from its hash in the head.
     fn check(&self, index: u64) -> std::result::Result<(), Slot> {
         let read = || {
             let mut bytes = vec![0; CHUNK as usize];
@@ -129,32 +138,40 @@ impl Checked {
         self.server.verifier.mismatch((&self.file, self.inode), index, read).map_or(Ok(()), Err)
     }
 
-    /// The workers must stay free: for the other files, and for the agent's own use of the mount.
+    /// Runs `wait` in a thread of its own. The workers must stay free: for the other files, and for the agent's own use of
+    /// the mount.
     fn apart(self, wait: impl FnOnce(&Self) + Send + 'static) {
         let has_thread = self.server.repairs.threads.fetch_add(1, Ordering::SeqCst) < THREADS_MAX;
         let run = move || {
             wait(&self);
             self.server.repairs.threads.fetch_sub(1, Ordering::SeqCst);
         };
-        match has_thread {
-            // If the thread cannot start, the dropped reply is an error for the caller.
-            true => drop(thread::Builder::new().name("repair".into()).spawn(run)),
-            false => run(),
+
+        if !has_thread {
+            return run();
         }
+        // If the thread cannot start, the dropped reply is an error for the caller.
+        drop(thread::Builder::new().name("repair".into()).spawn(run));
     }
 
+    /// Repeats `attempt`, and asks the agent to repair each damaged chunk that it finds.
     fn with_repairs<T>(&self, mut attempt: impl FnMut() -> Attempt<T>) -> Result<T> {
-        let (Server { verifier, repairs, .. }, began, mut tried) =
-            (&*self.server, Instant::now(), None);
+        let Server { verifier, repairs, .. } = &*self.server;
+        let began = Instant::now();
+        let mut tried = None;
+
         loop {
             verifier.reload();
             let suspect = match attempt() {
                 Ok(result) => return result,
                 Err(slot) => Suspect { suspect: (slot.number, slot.index) },
             };
-            if tried == Some(suspect) || began.elapsed() > REPAIR_TIMEOUT {
+
+            let has_repair_failed = tried == Some(suspect);
+            if has_repair_failed || began.elapsed() > REPAIR_TIMEOUT {
                 return Err(Errno::IO);
             }
+
             if !repairs.is_tried(suspect, Duration::ZERO) {
                 self.server.with_tree(|tree| tree.journal.report_suspect(suspect));
             }

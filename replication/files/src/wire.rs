@@ -270,6 +270,8 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("packets hold only numbers and text")
 }
 
+/// How the server sends: it never blocks, and a closed connection is an error instead of a signal.
+pub(crate) const NO_WAIT: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 /// The maximum size of a packet.
 pub const PACKET_BYTES_MAX: usize = 1024;
 /// How long a [`Control`] waits for a reply. A hold waits for the change in progress, and so for the disk.

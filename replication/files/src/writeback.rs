@@ -69,6 +69,7 @@ impl Writeback {
             None if is_full => pending.needs_syncfs = true,
             None => _ = pending.nodes.insert(id, dirty),
         }
+
         if pending.since.is_none() {
             pending.since = Some(Instant::now());
             self.marked.notify_one();
@@ -79,7 +80,9 @@ impl Writeback {
     pub(crate) fn mark_content(&self, id: u64, dirty: Dirty, opened: &Opened) {
         let mut pending = lock(&self.pending);
         if opened.writable(id).is_some() {
-            pending.deferred.entry(id).and_modify(|it| *it = dirty.min(*it)).or_insert(dirty);
+            // The content of an open file waits for its last close.
+            let before = pending.deferred.entry(id).or_insert(dirty);
+            *before = dirty.min(*before);
         } else {
             drop(pending);
             self.mark(id, dirty);
@@ -139,8 +142,11 @@ impl Writeback {
             Errors { unreported: Some((_, error)), .. } => return Err(*error),
             errors => errors.syncing = Some(id),
         }
+
         let result = sync();
-        *lock(&self.errors) = Errors { syncing: None, unreported: result.err().map(|it| (id, it)) };
+
+        let unreported = result.err().map(|error| (id, error));
+        *lock(&self.errors) = Errors { syncing: None, unreported };
         self.call_ended.notify_all();
         result
     }
@@ -157,14 +163,15 @@ pub(crate) fn run(server: &Server, delay: Duration) -> ! {
 /// Syncs the pending changes.
 pub(crate) fn round(server: &Server) {
     let _alone = lock(&server.writeback.round);
+
     let mut pending = lock(&server.writeback.pending);
     let Pending { nodes, deferred, needs_syncfs, .. } = std::mem::take(&mut *pending);
     pending.deferred = deferred;
     drop(pending);
+
     // Symlinks and forgotten nodes cannot be opened, so they need `syncfs`, too.
-    if (needs_syncfs || nodes.into_keys().try_for_each(|id| sync_node(server, id)).is_err())
-        && let Ok(root) = server.backing.open_itself()
-    {
+    let is_synced = !needs_syncfs && nodes.into_keys().all(|id| sync_node(server, id).is_ok());
+    if !is_synced && let Ok(root) = server.backing.open_itself() {
         // The service learns of an error from its next fsync of that file.
         let _ = rustix::fs::syncfs(root);
     }
@@ -192,12 +199,12 @@ pub(crate) fn before_write(server: &Server, id: u64, offset: u64, length: u64) {
     }
 }
 
+/// Makes a call that writes to the disk. Its failure breaks the log, and is kept for the service's next fsync.
 fn write_back(server: &Server, id: u64, write: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut has_failed = false;
     let result = server.writeback.call(id, || write().inspect_err(|_| has_failed = true));
     if has_failed {
-        // The backing file may have lost writes that are in the log.
-        server.with_tree(|tree| tree.change(|tree| tree.journal.abandon()));
+        server.abandon_log();
     }
     result
 }

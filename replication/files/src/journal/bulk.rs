@@ -24,9 +24,11 @@ impl Appends {
         if bytes < APPEND_BYTES_MIN || size < FILE_BYTES_MIN {
             return false;
         }
+
         let passed_us = self.last.replace(now).map_or(0, |last| (now - last).as_micros() as u64);
         let left = self.bytes.saturating_sub(passed_us.saturating_mul(LEAK_BYTES_PER_US));
         self.bytes = BUCKET_BYTES.min(left + bytes);
+
         self.bytes >= if self.follows_bulk { NEXT_BULK_BYTES } else { BULK_BYTES }
     }
 

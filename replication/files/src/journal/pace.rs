@@ -35,12 +35,16 @@ impl Pace {
     }
 
     pub(super) fn end_step(&mut self, ticket: u64, now: Instant) {
-        // Since the last end, the standby has confirmed one step, and the service has written one. The slower one counts.
+        let bytes = take(&mut self.open_bytes);
         let [confirmed, last] = self.closed;
-        let (bytes, took_us) = (take(&mut self.open_bytes), (now - self.ended).as_micros() as u64);
+
+        // Since the last end, the standby has confirmed one step, and the service has written one. The slower one counts.
+        let took_us = (now - self.ended).as_micros() as u64;
         let fitting = confirmed.bytes.min(bytes) * STEP_TIME.as_micros() as u64 / took_us.max(1);
         self.step_bytes = fitting.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
-        (self.closed, self.ended) = ([last, Step { bytes, ticket }], now);
+
+        self.closed = [last, Step { bytes, ticket }];
+        self.ended = now;
     }
 
     /// The ticket that writes wait for. 0: none.

@@ -106,10 +106,12 @@ impl Tree {
             self.replace_if_emptied(id, size)?;
             self.resize(id, size)?;
         }
+
         let fd = self.node_fd(id)?;
         self.note_change(id, &fd, 0..0);
         // Each step is atomic, so the logged attributes are exact even if a later step fails.
         let result = apply(&fd, new, self.opened.writable(id).is_some());
+
         let status = self.or_abandon(self.visible_status(id, &fd))?;
         self.log_status(id, &status);
         self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
@@ -118,24 +120,23 @@ impl Tree {
 }
 
 fn apply(fd: &OwnedFd, new: &NewAttributes, is_open_for_writing: bool) -> Result<()> {
-    let owner = new.uid.is_some() || new.gid.is_some();
-    let times = new.atime.is_some() || new.mtime.is_some();
+    let sets_owner = new.uid.is_some() || new.gid.is_some();
+    let sets_times = new.atime.is_some() || new.mtime.is_some();
+
     // The kernel sends an empty request before a write or a `fallocate` that must clear the setuid and setgid bits, and
     // for a `chown` without an owner.
-    let empty = !owner && !times && new.mode.is_none() && new.size.is_none();
-    let cleared = match new.mode.is_none() && (new.drops_privileges || empty) {
-        true => new.caller.bits_to_clear(&Status::of(fd)?),
-        false => 0,
-    };
+    let is_empty = !sets_owner && !sets_times && new.mode.is_none() && new.size.is_none();
+    let clears_bits = new.mode.is_none() && (new.drops_privileges || is_empty);
+    let cleared = if clears_bits { new.caller.bits_to_clear(&Status::of(fd)?) } else { 0 };
+
     // The kernel has checked no permission for such a `chown`.
-    if empty
-        && cleared != 0
-        && !is_open_for_writing
-        && ![0, Status::of(fd)?.uid].contains(&new.caller.uid)
-    {
+    let needs_ownership = is_empty && cleared != 0 && !is_open_for_writing;
+    if needs_ownership && ![0, Status::of(fd)?.uid].contains(&new.caller.uid) {
         return Err(Errno::PERM);
     }
-    if owner || empty {
+
+    // A change of the owner clears bits of the mode, so it comes first.
+    if sets_owner || is_empty {
         set_owner(fd, new.uid, new.gid)?;
     }
     if let Some(mode) = new.mode {
@@ -143,7 +144,8 @@ fn apply(fd: &OwnedFd, new: &NewAttributes, is_open_for_writing: bool) -> Result
     } else if cleared != 0 {
         set_mode(fd, Status::of(fd)?.mode & !cleared)?;
     }
-    if times {
+
+    if sets_times {
         let omit = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
         let times = Timestamps {
             last_access: new.atime.unwrap_or(omit),

@@ -1,5 +1,6 @@
 //! Opens files, and changes their content.
 
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use crate::trim::differences;
 use crate::writeback::Dirty;
 
 impl Tree {
+    /// Counts a new handle. It shares the descriptor of the other handles, if that allows this access.
     pub(crate) fn open(&mut self, id: u64, access: AccessMode) -> Result<()> {
         if !self.opened.share(id, access) {
             self.check_descriptors()?;
@@ -40,50 +42,55 @@ impl Tree {
         let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pinned = self.node_fd(id)?;
         let status = self.visible_status(id, &pinned)?;
+
         // A process that was in the folder before the mount can put a device there.
         if status.kind() != NodeKind::File || self.inode_map.id(status.inode) != id {
             return Err(Errno::STALE);
         }
+
         Ok((Arc::new(rustix::fs::open(proc_path(&pinned), flags, Mode::empty())?), status))
     }
 
-    /// Returns how many bytes were written, and the error after a short write.
+    /// Writes to the backing file, and logs what that has changed. An error means that the write was refused as a whole.
+    ///
+    /// `unprivileged` is set if the write must clear the setuid and setgid bits.
     pub(crate) fn write(
         &mut self,
         id: u64,
         offset: u64,
         bytes: &[u8],
         unprivileged: Option<Caller>,
-    ) -> (usize, Result<()>) {
-        let (fd, size) = match self.opened.file_and_size(id) {
-            Ok(found) => found,
-            Err(error) => return (0, Err(error)),
-        };
-        let changed = offset..offset.saturating_add(bytes.len() as u64);
-        if let Err(error) = self.before_change(id, &fd, size, changed) {
-            return (0, Err(error));
-        }
+    ) -> Result<Outcome> {
+        let (fd, size) = self.opened.file_and_size(id)?;
+        self.before_change(id, &fd, size, offset..offset.saturating_add(bytes.len() as u64))?;
 
+        // The log gets only the bytes that differ, so the old ones are read first.
         let path = self.logged_path(id);
         let mut old = std::mem::take(&mut self.old);
         let overwrites = path.is_some() && offset < size;
         let old_length =
             if overwrites { read_old(&fd, offset, bytes.len(), &mut old) } else { Ok(0) };
-        let (written, result) = write_all(&fd, offset, bytes);
+
+        let Outcome { written, result } = write_all(&fd, offset, bytes);
+
         let end = offset + written as u64;
-        let dirty = if end > size { Dirty::Anything } else { Dirty::Overwritten };
+        let has_grown = end > size;
+        let dirty = if has_grown { Dirty::Anything } else { Dirty::Overwritten };
         self.writeback.mark_content(id, dirty, &self.opened);
-        if end > size {
+        if has_grown {
             self.opened.note_append(id, offset..end);
         }
-        let clean = matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG));
+
+        // A lack of space only shortens the write. After any other error, the content of the file is unknown.
+        let is_exact = matches!(result, Ok(()) | Err(Errno::NOSPC | Errno::DQUOT | Errno::FBIG));
         match (Status::of(&fd), old_length) {
-            (Ok(status), Ok(old_length)) if clean => {
+            (Ok(status), Ok(old_length)) if is_exact => {
                 let write =
                     Written { offset, old: &old[..old_length], new: &bytes[..written], size };
                 self.log_write(path.as_deref(), &write, &status);
                 self.opened.set_size(id, status.size);
                 self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
+
                 if let Some(bits @ 1..) = unprivileged.map(|caller| caller.bits_to_clear(&status)) {
                     let _ = set_mode(&fd, status.mode & !bits);
                     self.log_metadata(id);
@@ -94,26 +101,34 @@ impl Tree {
                 self.journal.abandon();
             }
         }
+
         self.old = old;
-        (written, result)
+        Ok(Outcome { written, result })
     }
 
+    /// Logs the parts of a write that differ from the old bytes. Without a path, it only tells the next capture.
     fn log_write(&mut self, path: Option<&[u8]>, write: &Written<'_>, after: &Status) {
         let (inode, mtime_ns) = (after.inode, after.mtime_ns());
         let Some(path) = path else { return self.journal.append(&Change::Touch { inode }) };
+
         let ranges = differences(write.old, write.new);
         let end = ranges.last().map_or(0, |range| write.offset + range.end as u64);
+        // Zeros behind the old end are no difference, so the ranges alone may give a file that is too short.
         let needs_size = after.size != write.size.max(end);
         if ranges.is_empty() && !needs_size {
+            // Only the time has changed.
             self.journal.append(&Change::Stamp { path, stamp: after.stamp() });
         }
+
         if end > write.size {
-            self.journal.before_append(ranges.iter().map(|it| it.len() as u64).sum(), after.size);
+            let logged_bytes = ranges.iter().map(|range| range.len() as u64).sum();
+            self.journal.before_append(logged_bytes, after.size);
         }
         for range in ranges {
             let (offset, bytes) = (write.offset + range.start as u64, &write.new[range]);
             self.journal.append(&Change::Write { path, inode, offset, bytes, mtime_ns });
         }
+
         // The resize is logged last. Otherwise, a log that ends before the writes would leave zeros instead of the
         // data.
         if needs_size {
@@ -126,14 +141,18 @@ impl Tree {
             Some(fd) => fd,
             None => self.open_file(id, true)?.0,
         };
+
         let old = Status::of(&fd)?.size;
         self.before_change(id, &fd, old, old.min(size)..old.max(size))?;
+
         match retry_on_intr(|| rustix::fs::ftruncate(&fd, size)) {
+            // The call was refused, so there is nothing to log.
             Err(error @ (Errno::FBIG | Errno::INVAL | Errno::PERM)) => Err(error),
             result => self.after_resize(id, &fd, result, None),
         }
     }
 
+    /// Serves `fallocate`: reserves blocks, or makes a range read as zeros.
     pub(crate) fn allocate(
         &mut self,
         id: u64,
@@ -149,17 +168,22 @@ impl Tree {
         if !mode.contains(FallocateFlags::PUNCH_HOLE) {
             self.check_range(caller, id, offset, length)?;
         }
+
         let fd = self.opened.file(id)?;
-        let hole = mode.intersects(ZEROING).then_some((offset, length));
         let size = Status::of(&fd)?.size;
+        let end = offset.saturating_add(length);
+        let hole = mode.intersects(ZEROING).then_some(offset..end);
         let start = if hole.is_some() { offset } else { size };
-        self.before_change(id, &fd, size, start..offset.saturating_add(length))?;
+        self.before_change(id, &fd, size, start..end)?;
+
         let result = retry_on_intr(|| rustix::fs::fallocate(&fd, mode, offset, length));
         // After an error the kernel keeps the old size, though the file may have grown partly.
         if result.is_err() && Status::of(&fd).is_ok_and(|status| status.size > size) {
             let _ = retry_on_intr(|| rustix::fs::ftruncate(&fd, size));
         }
+
         match result {
+            // The call was refused, so there is nothing to log.
             Err(error @ (Errno::OPNOTSUPP | Errno::INVAL | Errno::PERM)) => Err(error),
             // The time may have changed, and also the size if the truncation failed.
             Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) if hole.is_none() => {
@@ -175,27 +199,37 @@ impl Tree {
         id: u64,
         fd: &OwnedFd,
         result: Result<()>,
-        hole: Option<(u64, u64)>,
+        hole: Option<Range<u64>>,
     ) -> Result<()> {
         self.writeback.mark_content(id, Dirty::Anything, &self.opened);
         let status = Status::of(fd);
         self.opened.set_size(id, status.map_or(u64::MAX, |status| status.size));
         let status = self.or_abandon(result.and(status))?;
+
         let (inode, size, mtime_ns) = (status.inode, status.size, status.mtime_ns());
-        self.verifier.after_change(inode, status.mtime_ns(), status.ctime_ns());
+        self.verifier.after_change(inode, mtime_ns, status.ctime_ns());
+
         let Some(path) = &self.logged_path(id) else {
             self.journal.append(&Change::Touch { inode });
             return Ok(());
         };
         self.journal.append(&Change::Resize { path, inode, size, mtime_ns });
-        if let Some((offset, length)) = hole.filter(|(offset, _)| *offset < size) {
-            let length = length.min(size - offset);
+        if let Some(hole) = hole.filter(|hole| hole.start < size) {
+            let (offset, length) = (hole.start, hole.end.min(size) - hole.start);
             self.journal.append(&Change::Hole { path, inode, offset, length, mtime_ns });
         }
         Ok(())
     }
 }
 
+/// How far a write has come.
+pub(crate) struct Outcome {
+    pub(crate) written: usize,
+    /// The error that has ended a short write.
+    pub(crate) result: Result<()>,
+}
+
+/// What a write has done to the content of its file.
 struct Written<'a> {
     offset: u64,
     /// The overwritten bytes. Shorter than `new` if the write extends the file.
@@ -206,22 +240,21 @@ struct Written<'a> {
 }
 
 fn read_old(fd: &OwnedFd, offset: u64, length: usize, old: &mut Vec<u8>) -> Result<usize> {
-    if old.len() < length {
-        old.resize(length, 0);
-    }
+    old.resize(old.len().max(length), 0);
     crate::opened::read_at(fd, offset, &mut old[..length])
 }
 
-fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> (usize, Result<()>) {
-    let mut done = 0;
-    while done < bytes.len() {
-        match retry_on_intr(|| rustix::io::pwrite(fd, &bytes[done..], offset + done as u64)) {
-            Ok(0) => return (done, Err(Errno::IO)),
-            Ok(count) => done += count,
-            Err(error) => return (done, Err(error)),
+fn write_all(fd: &OwnedFd, offset: u64, bytes: &[u8]) -> Outcome {
+    let mut written = 0;
+    while written < bytes.len() {
+        let at = offset + written as u64;
+        match retry_on_intr(|| rustix::io::pwrite(fd, &bytes[written..], at)) {
+            Ok(0) => return Outcome { written, result: Err(Errno::IO) },
+            Ok(count) => written += count,
+            Err(error) => return Outcome { written, result: Err(error) },
         }
     }
-    (done, Ok(()))
+    Outcome { written, result: Ok(()) }
 }
 
 /// The modes of `fallocate` that change existing bytes.

@@ -13,6 +13,7 @@ impl Tree {
     /// The name and status of a file that may be replaced instead of a truncation to `size`.
     pub(super) fn replaceable(&mut self, id: u64, size: u64) -> Option<(Name, Status)> {
         let status = self.status(id).ok().filter(|_| size == 0)?;
+
         let is_worthwhile = self.guard.old_bytes(status.inode, status.size) >= REPLACED_BYTES_MIN;
         let is_plain = status.kind() == NodeKind::File && status.links == 1;
         if !is_worthwhile || !is_plain || self.inode_map.is_full() || self.has_xattrs(id) {
@@ -24,6 +25,7 @@ impl Tree {
     /// Call this before a truncation to `size`. If it changes nothing, the guard copies the bytes.
     pub(super) fn replace_if_emptied(&mut self, id: u64, size: u64) -> Result<()> {
         let Some((name, old)) = self.replaceable(id, size) else { return Ok(()) };
+
         let text = format!("{SPARE_PREFIX}{}", old.inode).into_bytes().into();
         let spare = Name { parent: name.parent, text };
         let owner = Caller { uid: old.uid, gid: old.gid, pid: 0, umask: 0 };
@@ -43,6 +45,7 @@ impl Tree {
             return removed;
         };
 
+        // The old node now stands for the new file.
         self.add_name(id, NodeKind::File, name.clone(), 0);
         self.forget(new_id, 1);
         self.writeback.forget(new_id);

@@ -27,9 +27,11 @@ impl Tree {
         size: u64,
     ) -> Option<(Arc<OwnedFd>, Range<u64>)> {
         let cut = size..self.status(id).ok()?.size;
-        if cut.end.saturating_sub(size) <= SLICE_BYTES || self.replaceable(id, size).is_some() {
+        let is_short = cut.end.saturating_sub(size) <= SLICE_BYTES;
+        if is_short || self.replaceable(id, size).is_some() {
             return None;
         }
+
         let (file, _) = self.open_file(id, false).ok()?;
         Some((file, self.guard.begin_truncation(self.inode_map.inode(id), cut)?))
     }
@@ -42,6 +44,7 @@ impl Tree {
         }
     }
 
+    /// Call this before `range` of a file of `size` bytes changes. The guard saves the old bytes that kept states need.
     pub(super) fn before_change(
         &mut self,
         id: u64,
@@ -86,7 +89,9 @@ impl Tree {
                 files.push(fd);
             }
         }
+
         let result = act(self);
+
         for status in files.iter().flat_map(|fd| Status::of(fd)) {
             self.verifier.after_change(status.inode, status.mtime_ns(), status.ctime_ns());
         }
@@ -100,8 +105,11 @@ impl Tree {
         status: &Status,
         act: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let (parent, id) = (self.node_fd(name.parent)?, self.inode_map.id(status.inode));
-        if status.kind() == NodeKind::File
+        let parent = self.node_fd(name.parent)?;
+        let id = self.inode_map.id(status.inode);
+        let is_file = status.kind() == NodeKind::File;
+
+        if is_file
             && status.links > 1
             && self.is_last_here(name, status.inode)
             && let Ok((fd, ..)) = self.open_file(id, false)
@@ -109,11 +117,15 @@ impl Tree {
             // Its other names are outside. It can change through them, so a link would not keep its bytes.
             self.before_change(id, &fd, status.size, 0..status.size)?;
         }
-        let is_last = status.kind() == NodeKind::File && status.links == 1;
-        if !(is_last && self.guard.before_removal(&parent, &name.text, status.inode)) {
+
+        let is_last = is_file && status.links == 1;
+        let is_linked = is_last && self.guard.before_removal(&parent, &name.text, status.inode);
+        if !is_linked {
             self.check_guard()?;
             return self.change_metadata((status.links > 1).then_some(id), |_| act());
         }
+
+        // The guard's link keeps the file. For the service, it must look removed.
         act().inspect_err(|_| self.guard.removal_failed(status.inode))?;
         if self.nodes.kind(id).is_some() {
             self.only_in_guard.insert(id);
@@ -130,12 +142,14 @@ impl Tree {
     /// Counts the removal of one of several names. Returns whether a guarded folder has no other one. A wrong yes only
     /// costs a copy.
     fn is_last_here(&mut self, name: &Name, inode: u64) -> bool {
-        let may_be = self.guard.is_on() && self.nodes.is_last_name(self.inode_map.id(inode), name);
-        if may_be && self.extra_names.is_none() {
+        let may_be_last =
+            self.guard.is_on() && self.nodes.is_last_name(self.inode_map.id(inode), name);
+        if may_be_last && self.extra_names.is_none() {
             self.extra_names = Some(self.count_extra_names());
         }
+
         let Some(extra) = &mut self.extra_names else { return false };
-        let Some(count) = extra.remove(&inode) else { return may_be };
+        let Some(count) = extra.remove(&inode) else { return may_be_last };
         extra.extend((count > 1).then(|| (inode, count - 1)));
         false
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::fs::SeekFrom;
+use rustix::fs::{SeekFrom, StatVfs};
 use rustix::io::{Errno, Result};
 
 use super::{Caller, Status, Tree};
@@ -23,19 +23,18 @@ impl Tree {
         self.check_blocks(caller, bytes)
     }
 
+    /// Fails if the bytes fit only into the blocks that are reserved for root, and the caller is another user.
     fn check_blocks(&self, caller: Caller, bytes: u64) -> Result<()> {
         if caller.uid == 0 {
             return Ok(());
         }
+
         let disk = rustix::fs::fstatvfs(&self.root)?;
         let has_reserve = disk.f_bfree > disk.f_bavail;
-        match has_reserve && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes {
-            true => Err(Errno::NOSPC),
-            false => Ok(()),
-        }
+        if has_reserve && free_bytes(&disk) < bytes { Err(Errno::NOSPC) } else { Ok(()) }
     }
 
-    /// The same check for a range of an open file. A database on a full disk can still overwrite its pages.
+    /// As [`Tree::check_reserve`], for a range of an open file. A database on a full disk can still overwrite its pages.
     pub(crate) fn check_range(
         &mut self,
         caller: Caller,
@@ -46,18 +45,20 @@ impl Tree {
         if length <= UNCHECKED_BYTES_MAX && self.has_ample_space() {
             return Ok(());
         }
-        // No state may give way for bytes that have their blocks already.
         if self.guard.lacking_bytes(length) == 0 && self.check_blocks(caller, length).is_ok() {
             return Ok(());
         }
+
+        // No state may give way for bytes that have their blocks already.
         let fd = self.opened.file(id)?;
         let status = Status::of(&fd)?;
         // The kernel reports preallocated blocks as a hole.
-        let allocated_end = match status.blocks.saturating_mul(512) >= status.size {
-            true => status.size,
-            false => rustix::fs::seek(&fd, SeekFrom::Hole(offset)).unwrap_or(0),
-        };
-        self.check_reserve(caller, length.saturating_sub(allocated_end.saturating_sub(offset)))
+        let is_fully_allocated = status.blocks.saturating_mul(512) >= status.size;
+        let next_hole = || rustix::fs::seek(&fd, SeekFrom::Hole(offset)).unwrap_or(0);
+        let allocated_end = if is_fully_allocated { status.size } else { next_hole() };
+
+        let new_bytes = length.saturating_sub(allocated_end.saturating_sub(offset));
+        self.check_reserve(caller, new_bytes)
     }
 
     /// Saves most writes a `statfs`. No disk takes [`AMPLE_BYTES`] of writes within [`VALID_FOR`].
@@ -67,12 +68,16 @@ impl Tree {
         }
 
         let at = Instant::now();
-        let free = rustix::fs::fstatvfs(&self.root)
-            .map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let free = rustix::fs::fstatvfs(&self.root).map_or(0, |disk| free_bytes(&disk));
         let is_ample = free >= AMPLE_BYTES + self.guard.reserved_bytes();
         self.space_check = Some(SpaceCheck { at, is_ample });
         is_ample
     }
+}
+
+/// The free space without the blocks that are reserved for root.
+fn free_bytes(disk: &StatVfs) -> u64 {
+    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 const AMPLE_BYTES: u64 = 256 << 20;

@@ -1,0 +1,97 @@
+//! The path of one write, from the kernel's request to its reply.
+//!
+//! 1. [`Write::serve`] makes sure that the old bytes around the write are intact.
+//! 2. [`Write::submit`] waits for the disk if this is bulk data. A hold then queues the write.
+//! 3. [`Write::apply`] runs under the lock of the tree. It checks the space, changes the file, and logs the change.
+//! 4. The reply waits for the agent only if the service is too far ahead of its standby.
+
+use std::sync::Arc;
+
+use fuser::{ReplyWrite, WriteFlags};
+use rustix::io::Result;
+
+use super::errno;
+use crate::server::Server;
+use crate::tree::{Caller, Outcome, Tree};
+use crate::verify::Checked;
+use crate::writeback;
+
+/// A write request without its bytes, which are copied only if the request has to wait.
+#[derive(Clone, Copy)]
+pub(super) struct Write {
+    pub(super) id: u64,
+    pub(super) offset: u64,
+    pub(super) caller: Caller,
+    pub(super) flags: WriteFlags,
+}
+
+/// A write that succeeds, perhaps with fewer bytes.
+struct Accepted {
+    written: usize,
+    /// The ticket that the reply waits for. 0: none.
+    ticket: u64,
+}
+
+impl Write {
+    pub(super) fn serve(self, server: &Arc<Server>, bytes: &[u8], reply: ReplyWrite) {
+        let (file, size) = match server.opened.file_and_size(self.id) {
+            Ok(found) => found,
+            Err(error) => return reply.error(errno(error)),
+        };
+
+        let changed = self.offset..self.offset.saturating_add(bytes.len() as u64);
+        let file = Checked::new(server, self.id, file);
+        file.before_change(changed, size, bytes, move |server, intact, bytes| {
+            self.submit(server, intact, bytes, reply);
+        });
+    }
+
+    fn submit(self, server: &Arc<Server>, intact: Result<()>, bytes: &[u8], reply: ReplyWrite) {
+        writeback::before_write(server, self.id, self.offset, bytes.len() as u64);
+
+        let waits = server.syncs.waits();
+        let shared = server.clone();
+        let answer = move |result| match result {
+            Ok(Accepted { written, ticket }) => {
+                shared.syncs.when_answered(ticket, self.id, move || reply.written(written as u32));
+            }
+            Err(error) => reply.error(errno(error)),
+        };
+        let apply = move |tree: &mut Tree, bytes: &[u8]| self.apply(tree, intact, bytes, waits);
+        server.change_with(bytes, apply, answer);
+
+        server.pages.arm();
+    }
+
+    /// `waits` says whether the service waits for the agent's acknowledgements at all.
+    fn apply(
+        self,
+        tree: &mut Tree,
+        intact: Result<()>,
+        bytes: &[u8],
+        waits: bool,
+    ) -> Result<Accepted> {
+        let Self { id, offset, caller, flags } = self;
+        let is_from_mapping = flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let unprivileged = flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID).then_some(caller);
+
+        let fits = tree.check_range(caller, id, offset, bytes.len() as u64);
+        let attempt = match intact.and(fits) {
+            // The pages of a mapping have no caller, and a refusal would lose them.
+            Err(error) if !is_from_mapping => Err(error),
+            _ => tree.write(id, offset, bytes, unprivileged),
+        };
+        let Outcome { written, result } =
+            attempt.unwrap_or_else(|error| Outcome { written: 0, result: Err(error) });
+
+        // A capture waits for the pages of a mapping, so they must not wait for its state.
+        let is_paced = waits && !is_from_mapping;
+        let ticket = if is_paced { tree.journal.pace(written as u64) } else { 0 };
+
+        match result {
+            // For the pages of a mapping, the kernel would treat a short write as complete.
+            Err(error) if is_from_mapping || written == 0 => Err(error),
+            _ => Ok(Accepted { written, ticket }),
+        }
+    }
+}
