@@ -49,6 +49,7 @@ pub fn clear(folder: &Path) -> io::Result<()> {
     for name in [verifier::SAVED, verifier::LOST] {
         found(fs::remove_file(folder.join(name)))?;
     }
+
     found(File::open(folder))?.map_or(Ok(()), |folder| folder.sync_all())
 }
 
@@ -61,7 +62,7 @@ pub fn evictable_bytes(folder: &Path) -> u64 {
 /// Whether the guard has left a gap, or has evicted something. The volume finds the lost states when it settles.
 pub fn may_have_lost_states(folder: &Path) -> io::Result<bool> {
     for number in generations(folder)? {
-        if Generation::open(folder, number, 0)?.is_some_and(|it| it.has_gap) {
+        if Generation::open(folder, number, 0)?.is_some_and(|generation| generation.has_gap) {
             return Ok(true);
         }
     }
@@ -71,6 +72,7 @@ pub fn may_have_lost_states(folder: &Path) -> io::Result<bool> {
 /// Records that the files hold durably what the index says, in all extents up to this generation and offset.
 pub(crate) fn set_settled(folder: &Path, (number, offset): (u64, u64)) -> io::Result<()> {
     let bytes = (u128::from(number) << 64 | u128::from(offset)).to_be_bytes();
+
     let file = File::create(folder.join(SETTLED))?;
     file.write_all_at(&[&bytes[..], blake3::hash(&bytes).as_bytes()].concat(), 0)?;
     file.sync_all()?;
@@ -81,9 +83,10 @@ pub(crate) fn set_settled(folder: &Path, (number, offset): (u64, u64)) -> io::Re
 pub(crate) fn settled(folder: &Path) -> (u64, u64) {
     let (mut bytes, mut hash) = ([0; 16], [0; 32]);
     let read = File::open(folder.join(SETTLED))
-        .and_then(|it| it.read_exact_at(&mut bytes, 0).and(it.read_exact_at(&mut hash, 16)));
-    let both = u128::from_be_bytes(bytes);
+        .and_then(|file| file.read_exact_at(&mut bytes, 0).and(file.read_exact_at(&mut hash, 16)));
     let is_valid = read.is_ok() && blake3::hash(&bytes) == hash;
+
+    let both = u128::from_be_bytes(bytes);
     if is_valid { ((both >> 64) as u64, both as u64) } else { (0, 0) }
 }
 
@@ -136,15 +139,18 @@ impl Generation {
     pub(crate) fn next_record(&mut self) -> io::Result<Option<(Extent, Range<u64>)>> {
         let start = self.offset + HEADER_BYTES as u64;
         let header = self.read(self.offset..start)?;
-        let Some((extent, &[a, b, c, d])) = Extent::from_key(&header).zip(header.get(16..20))
-        else {
-            return Ok(None);
-        };
+        let Some(extent) = Extent::from_key(&header) else { return Ok(None) };
+        let Some(&[a, b, c, d]) = header.get(16..20) else { return Ok(None) };
         let len = u32::from_be_bytes([a, b, c, d]);
         let end = start + u64::from(len);
-        if header != extent.header(len) || u64::from(len) > EXTENT || end > self.len {
+
+        // The header ends with its own checksum.
+        let is_intact = header == extent.header(len) && u64::from(len) <= EXTENT;
+        if !is_intact || end > self.len {
             return Ok(None);
         }
+
+        // Only a record with bytes has padding.
         self.offset = if len == 0 { end } else { end.next_multiple_of(SECTOR) };
         Ok(Some((extent, start..end)))
     }
@@ -211,9 +217,11 @@ fn generation(folder: &Path, number: u64) -> PathBuf {
     folder.join(number.to_string())
 }
 
+/// The names in a folder that are numbers. A missing folder has none.
 fn numbers(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<u64>> + use<>> {
     let entries = found(fs::read_dir(folder))?.into_iter().flatten();
-    Ok(entries.filter_map(|it| it.map(|it| it.file_name().to_str()?.parse().ok()).transpose()))
+    let number_of = |entry: fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+    Ok(entries.filter_map(move |entry| entry.map(number_of).transpose()))
 }
 
 /// The folder of the guard, below the folder of an instance's store.

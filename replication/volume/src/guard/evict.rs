@@ -1,8 +1,7 @@
 //! Gives the space of older states to a service whose disk is full. A write cannot wait for the agent, which may not run.
 //!
 //! The file server removes files from `limbo` and packs from `index`, both beside the folder of the guard, and then the
-//! links of the guard. The sticky bit of `index`
-//! tells the volume to check its states. This mark needs no free space.
+//! links of the guard. The sticky bit of `index` tells the volume to check its states. This mark needs no free space.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -15,17 +14,21 @@ use crate::packs;
 
 /// Removes files until they add up to `bytes`. Returns how much that has freed.
 pub(super) fn evict(guard: &Path, bytes: u64) -> io::Result<u64> {
-    let (mut files, mut freed) = (candidates(guard).peekable(), 0);
+    let mut files = candidates(guard).peekable();
     if files.peek().is_none() {
         return Ok(0);
     }
+
+    // The mark comes first, so that the volume checks its states even after a power cut in this loop.
     set_mark(guard, true)?;
+    let mut freed = 0;
     while freed < bytes
         && let Some(path) = files.next()
     {
         let size = disk_bytes(&path);
         freed += fs::remove_file(path).map_or(0, |()| size);
     }
+
     // The volume may have cleared the mark meanwhile.
     set_mark(guard, true)?;
     Ok(freed)
@@ -47,7 +50,8 @@ pub(super) fn sizes(guard: &Path) -> impl Iterator<Item = u64> {
 }
 
 pub(crate) fn is_marked(guard: &Path) -> io::Result<bool> {
-    Ok(found(fs::metadata(guard.with_file_name(INDEX)))?.is_some_and(|it| it.mode() & STICKY != 0))
+    let index = found(fs::metadata(guard.with_file_name(INDEX)))?;
+    Ok(index.is_some_and(|index| index.mode() & STICKY != 0))
 }
 
 pub(crate) fn set_mark(guard: &Path, is_set: bool) -> io::Result<()> {
@@ -71,11 +75,11 @@ pub(super) fn candidates(guard: &Path) -> impl Iterator<Item = PathBuf> + use<> 
 }
 
 pub(super) fn paths(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(folder).into_iter().flatten().map_while(Result::ok).map(|it| it.path())
+    fs::read_dir(folder).into_iter().flatten().map_while(Result::ok).map(|entry| entry.path())
 }
 
 pub(super) fn disk_bytes(path: &Path) -> u64 {
-    fs::symlink_metadata(path).map_or(0, |it| it.blocks() * 512)
+    fs::symlink_metadata(path).map_or(0, |file| file.blocks() * 512)
 }
 
 const LIMBO: &str = "limbo/files";

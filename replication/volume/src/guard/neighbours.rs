@@ -69,10 +69,8 @@ impl Neighbours {
     /// How much [`Neighbours::evict`] could free now. It costs one `lstat` for each removed file.
     pub fn evictable_bytes(&self) -> u64 {
         let evictable = self.guards.iter().filter(|guard| lock_if_evictable(guard).is_some());
-        evictable
-            .flat_map(|guard| evict::candidates(guard))
-            .map(|path| evict::disk_bytes(&path))
-            .sum()
+        let files = evictable.flat_map(|guard| evict::candidates(guard));
+        files.map(|path| evict::disk_bytes(&path)).sum()
     }
 
     /// Frees `bytes`, as far as possible. Returns how much that has freed.
@@ -100,8 +98,11 @@ pub(super) fn block_evictions(guard: &Path) -> io::Result<File> {
     lock(&guard.with_file_name(evict::INDEX), FlockOperation::LockExclusive)
 }
 
+/// Returns the lock of `index` if the volume allows evictions now.
 fn lock_if_evictable(guard: &Path) -> Option<File> {
     let locked = block_evictions(guard).ok()?;
+
+    // The exclusive lock fails while a running guard or an offer has the shared one.
     let probe = File::open(guard.with_file_name(LIMBO)).ok()?;
     let is_allowed =
         flock(probe, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);

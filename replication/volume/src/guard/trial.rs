@@ -47,11 +47,8 @@ pub(super) struct Trial {
 
 impl Trial {
     pub(super) fn new(free_bytes: u64) -> Self {
-        Self {
-            index_bytes: free_bytes / DATA_PER_INDEX_BYTE,
-            saved_bytes: 0,
-            is_out_of_space: false,
-        }
+        let index_bytes = free_bytes / DATA_PER_INDEX_BYTE;
+        Self { index_bytes, saved_bytes: 0, is_out_of_space: false }
     }
 
     /// The free space that the way back needs: it copies the saved bytes into the packs, and indexes all changes.

@@ -61,24 +61,26 @@ impl Guard {
     pub fn start(folder: PathBuf) -> Self {
         // An earlier server may have died between a link and its removal.
         let _ = remove_links(&folder, |inode| {
-            Ok(fs::symlink_metadata(link(&folder, inode)).is_ok_and(|it| it.nlink() > 1))
+            Ok(fs::symlink_metadata(link(&folder, inode)).is_ok_and(|file| file.nlink() > 1))
         });
-        let (is_on, hot, old_sizes) = (folder.is_dir(), BTreeMap::new(), BTreeMap::new());
+
+        let is_on = folder.is_dir();
         let mut guard = Self {
             trial: trial::is_open(&folder).then(|| Trial::new(free_bytes(&folder))),
             folder,
             is_on,
             open: None,
-            hot,
+            hot: BTreeMap::new(),
             cuts: 0,
             cut_at: now(),
-            old_sizes,
+            old_sizes: BTreeMap::new(),
             takes_space: is_on,
             truncations: 0,
             disk: None,
             growth_bytes: 0,
             running_lock: None,
         };
+
         if is_on {
             guard.begin();
         }
@@ -100,18 +102,23 @@ impl Guard {
     pub fn cut(&mut self) {
         self.cuts += 1;
         self.old_sizes.clear();
+
         let is_intact = self.open.as_ref().is_some_and(|open| open.path.exists());
         self.is_on = self.folder.is_dir();
         if !self.is_on {
             self.open = None;
             return self.hot.clear();
         }
+
         if !is_intact {
             // The changes before this cut are unknown. That matters if its capture fails.
             self.begin();
             self.leave_gap();
         }
-        if self.cool_down() || self.open.as_ref().is_none_or(|open| open.has_saved) {
+
+        // A generation that only lists the hot extents can go on, unless that list has changed.
+        let has_cooled = self.cool_down();
+        if has_cooled || self.open.as_ref().is_none_or(|open| open.has_saved) {
             self.begin();
         }
     }
@@ -129,6 +136,7 @@ impl Guard {
         if self.open.is_none() || range.is_empty() {
             return;
         }
+
         // Growth changes the hash of a short last chunk, and can tear its last sector.
         let start = range.start.min(size) / CHUNK * CHUNK;
         let old_end = size.min(self.old_size(inode, size));
@@ -136,9 +144,10 @@ impl Guard {
         if start >= end {
             return;
         }
-        let mut indexes = start / EXTENT..end.div_ceil(EXTENT);
-        indexes.end =
-            old_end.div_ceil(EXTENT).min(indexes.end + self.extents_ahead(inode, &indexes));
+
+        let changed = start / EXTENT..end.div_ceil(EXTENT);
+        let ahead = self.extents_ahead(inode, &changed);
+        let indexes = changed.start..old_end.div_ceil(EXTENT).min(changed.end + ahead);
         if self.save(file.as_fd(), inode, indexes).is_err() {
             self.leave_gap();
         }
@@ -146,14 +155,21 @@ impl Guard {
 
     /// How many further extents share the sync of these. A database overwrites its recycled log from front to back.
     fn extents_ahead(&self, inode: u64, indexes: &Range<u64>) -> u64 {
-        let (last, changed) = (indexes.end - 1, |index| self.hot.get(&Extent { inode, index }));
+        let changed_at = |index| self.hot.get(&Extent { inode, index });
+        let last = indexes.end - 1;
+        let needs_sync = changed_at(last).is_none();
+        if !needs_sync || last < AHEAD {
+            return 0;
+        }
+
+        let is_sequential = (last - AHEAD..last).all(|index| changed_at(index) == Some(&self.cuts));
         let count = indexes.end - indexes.start + AHEAD;
-        let is_worthwhile = changed(last).is_none()
-            && last >= AHEAD
-            && (last - AHEAD..last).all(|index| changed(index) == Some(&self.cuts))
-            && self.hot.len() as u64 + count <= EXTENTS_MAX as u64
-            && self.has_space(count);
-        if is_worthwhile { AHEAD } else { 0 }
+        if is_sequential && self.can_save(count) { AHEAD } else { 0 }
+    }
+
+    /// Whether so many more extents fit into the table of hot ones, and onto the disk.
+    fn can_save(&self, count: u64) -> bool {
+        self.hot.len() as u64 + count <= EXTENTS_MAX as u64 && self.has_space(count)
     }
 
     /// How much of a file of `size` bytes the kept states may need.
@@ -167,9 +183,10 @@ impl Guard {
     pub fn begin_truncation(&mut self, inode: u64, cut: Range<u64>) -> Option<Range<u64>> {
         let old = cut.start..self.old_size(inode, cut.end).min(cut.end);
         let count = old.end.saturating_sub(old.start).div_ceil(EXTENT);
-        let fits = count + self.hot.len() as u64 <= EXTENTS_MAX as u64 && self.has_space(count);
-        self.truncations += u32::from(fits && count > 0);
-        (fits && count > 0).then_some(old)
+
+        let begins = self.can_save(count) && count > 0;
+        self.truncations += u32::from(begins);
+        begins.then_some(old)
     }
 
     /// See [`Guard::begin_truncation`].
@@ -179,23 +196,28 @@ impl Guard {
 
     /// Call this before a plain file loses its last name. Returns whether the guard has linked it.
     pub fn before_removal(&mut self, parent: impl AsFd, name: &[u8], inode: u64) -> bool {
-        // Changes of names reach the disk in order, so the link needs no sync.
         let has_old_bytes = self.is_on && self.old_sizes.remove(&inode) != Some(0);
-        let has_space = has_old_bytes && free_bytes(&self.folder) >= SERVICE_BYTES;
+        if !has_old_bytes {
+            return false;
+        }
+
+        // Changes of names reach the disk in order, so the link needs no sync.
+        let has_space = free_bytes(&self.folder) >= SERVICE_BYTES;
         let is_linked = has_space
             && rustix::fs::linkat(parent, name, CWD, link(&self.folder, inode), AtFlags::empty())
                 .is_ok();
-
         if is_linked {
             self.takes_space = true;
             self.growth_bytes += evict::disk_bytes(&link(&self.folder, inode)).cast_signed();
-        } else if has_old_bytes && !self.refuse_in_trial() && !has_space {
-            // The volume may find the lost states only after space was freed. The mark tells it that damage was not the cause.
-            if evict::is_marked(&self.folder).is_ok_and(|is_marked| !is_marked) {
-                let _ = evict::set_mark(&self.folder, true);
-            }
+            return true;
         }
-        is_linked
+
+        // The volume may find the lost states only after space was freed. The mark tells it that damage was not the cause.
+        let is_refused = self.refuse_in_trial();
+        if !is_refused && !has_space && matches!(evict::is_marked(&self.folder), Ok(false)) {
+            let _ = evict::set_mark(&self.folder, true);
+        }
+        false
     }
 
     /// Takes the link back, because the file has kept its name.
@@ -219,8 +241,10 @@ impl Guard {
         self.open_trial().map(|trial| trial.refuse(&folder)).is_some()
     }
 
+    /// The size of a file at the last cut. At its first change since then, that is its present `size`.
     fn old_size(&mut self, inode: u64, size: u64) -> u64 {
         if self.old_sizes.len() > FILES_MAX {
+            // Forgetting is safe: all bytes of those files then count as old.
             self.old_sizes.clear();
         }
         *self.old_sizes.entry(inode).or_insert(size)
@@ -228,7 +252,9 @@ impl Guard {
 
     /// Makes these extents hot, with at most one sync of their bytes. All other changes wait meanwhile.
     fn save(&mut self, file: BorrowedFd<'_>, inode: u64, indexes: Range<u64>) -> io::Result<()> {
-        let (extent, mut cold) = (|index| Extent { inode, index }, indexes.end - indexes.start);
+        // An extent that is hot already needs no copy.
+        let extent = |index| Extent { inode, index };
+        let mut cold = indexes.end - indexes.start;
         for (_, changed) in self.hot.range_mut(extent(indexes.start)..extent(indexes.end)) {
             *changed = self.cuts;
             cold -= 1;
@@ -243,8 +269,10 @@ impl Guard {
             // No state has this file.
             return Ok(());
         }
+
+        // A gap would cost a trial its way back, so the older states of other services give way first.
         let fits = self.has_space(cold)
-            || self.open_trial().is_some() && self.take_from_neighbours(2 * cold * EXTENT);
+            || (self.open_trial().is_some() && self.take_from_neighbours(2 * cold * EXTENT));
         let open = self.open.as_mut().filter(|_| fits).ok_or(ErrorKind::QuotaExceeded)?;
 
         self.takes_space = true;
@@ -257,17 +285,21 @@ impl Guard {
                 // A forgotten extent is saved again at its next change.
                 self.hot.clear();
             }
+
             let Range { start, end } = extent.bytes();
             let mut bytes = vec![0; end.min(status.len()).saturating_sub(start) as usize];
             file.read_exact_at(&mut bytes, start)?;
             open.append(extent, &bytes)?;
             self.hot.insert(extent, self.cuts);
         }
-        self.growth_bytes += (open.end - end_before).cast_signed();
+
+        let saved_bytes = open.end - end_before;
+        self.growth_bytes += saved_bytes.cast_signed();
         if let Some(trial) = &mut self.trial {
-            trial.saved_bytes += open.end - end_before;
+            trial.saved_bytes += saved_bytes;
         }
 
+        // The copy must be durable before the overwrite begins. The first copy also needs the name of its generation.
         open.file.sync_data()?;
         if !std::mem::replace(&mut open.has_saved, true) {
             File::open(&self.folder)?.sync_all()?;
@@ -280,21 +312,26 @@ impl Guard {
         if self.truncations > 0 {
             return false;
         }
+
         let count_max = HOT_BYTES_MAX.min(free_bytes(&self.folder) / 4) / EXTENT;
-        let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
-        let count = recent.len();
         let pause = now().saturating_sub(std::mem::replace(&mut self.cut_at, now()));
         let cuts_max = if pause < IDLE_AFTER { HOT_CUTS } else { 1 };
+
+        // The extents with the newest changes stay.
+        let mut recent: Vec<_> = std::mem::take(&mut self.hot).into_iter().collect();
+        let count = recent.len();
         recent.retain(|(_, changed)| self.cuts - changed <= cuts_max);
         recent.sort_by_key(|(_, changed)| *changed);
         self.hot.extend(recent.into_iter().rev().take(count_max as usize));
         self.hot.len() < count
     }
 
+    /// Begins a new generation, which lists the hot extents.
     fn begin(&mut self) {
         if generations(&self.folder).is_ok_and(|all| all.len() >= GENERATIONS_MAX) {
             self.give_up();
         }
+
         match Open::create(&self.folder, self.hot.keys()) {
             Ok(open) => self.open = Some(open),
             Err(_) => self.leave_gap(),
@@ -310,6 +347,8 @@ impl Guard {
 
         self.open = None;
         self.hot.clear();
+
+        // A read-only generation marks the gap, because that needs no free space.
         let marked = self.newest().and_then(|number| {
             let file = File::open(generation(&self.folder, number))?;
             file.set_permissions(Permissions::from_mode(0o400))?;
@@ -327,11 +366,13 @@ impl Guard {
             return;
         }
 
+        // The gap makes the newest generation read-only, so that file is opened first.
         let newest = self.newest();
         let open =
             |number: &u64| File::options().write(true).open(generation(&self.folder, *number));
         let file = newest.as_ref().map(open);
         self.leave_gap();
+
         if let Ok(Ok(file)) = file {
             let _ = file.set_len(0);
         }
@@ -349,14 +390,17 @@ impl Open {
     fn create<'a>(folder: &Path, hot: impl Iterator<Item = &'a Extent>) -> io::Result<Self> {
         let _ = DirBuilder::new().mode(0o700).create(folder.join(REMOVED));
         let earlier = generations(folder)?;
+
         // The volume knows a generation by its number, so an emptied folder must not repeat one.
         let now_us = || now().as_micros() as u64;
-        let path =
-            generation(folder, earlier.last().map_or_else(now_us, |it| it.saturating_add(1)));
+        let number = earlier.last().map_or_else(now_us, |last| last.saturating_add(1));
+        let path = generation(folder, number);
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+
         let list: Vec<u8> = hot.flat_map(|extent| extent.header(0)).collect();
         file.write_all_at(&list, 0)?;
         let mut open = Self { path, file, end: list.len() as u64, has_saved: false };
+
         // A repeated extent pads the list to a sector.
         Extent::from_key(&list).map_or(Ok(()), |first| open.append(first, &[]))?;
         Ok(open)
@@ -366,6 +410,7 @@ impl Open {
         // Zeros are holes, and need no copy. One byte stays, so that the record has padding.
         let bytes = if bytes.iter().all(|byte| *byte == 0) { &[0] } else { bytes };
         let record = [&extent.header(bytes.len() as u32), bytes].concat();
+
         self.file.write_all_at(&record, self.end)?;
         self.end = (self.end + record.len() as u64).next_multiple_of(SECTOR);
         Ok(())

@@ -28,6 +28,7 @@ impl Guard {
     /// Call this before the service takes `bytes` more of the disk. If they do not fit, its older states give way, then all
     /// that the guard has saved, and then the older states of its neighbours.
     pub fn leave_space(&mut self, bytes: u64) {
+        // A trial needs its own older states for the way back.
         if self.open_trial().is_some() {
             if !self.take_from_neighbours(bytes) {
                 self.refuse_in_trial();
@@ -43,6 +44,7 @@ impl Guard {
             return;
         }
 
+        // Older states are evicted only for a change that takes new blocks.
         let takes_blocks = bytes > 0;
         if takes_blocks && self.is_on {
             let freed = evict::evict(&self.folder, lacking + EVICTION_BYTES).unwrap_or(0);
@@ -51,9 +53,11 @@ impl Guard {
                 return;
             }
         }
+
         if self.takes_space {
             self.give_up();
         }
+
         if takes_blocks {
             self.take_from_neighbours(bytes);
         }
@@ -65,6 +69,8 @@ impl Guard {
         if lacking == 0 {
             return true;
         }
+
+        // A trial fails if the bytes do not fit. Its neighbours must not lose their states for nothing.
         let neighbours = Neighbours::of(&self.folder);
         if self.trial.is_some() && neighbours.evictable_bytes() < lacking {
             return false;
@@ -82,7 +88,8 @@ impl Guard {
             None if self.is_on => rustix::fs::statvfs(&self.folder),
             None => return 0,
         };
-        let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+
+        let free = disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         bytes.saturating_add(self.reserved_bytes()).saturating_sub(free)
     }
 
