@@ -52,8 +52,13 @@ impl Volume {
             let why = format!("a fold needs a state, and a label of up to {LABEL_BYTES_MAX} bytes");
             return Err(Error::invalid(why));
         }
+
         let mut intent = self.prepare(target, label, true)?;
-        keep.map_or(Ok(()), |id| intent.keep(id, target.clone()))?;
+        if let Some(id) = keep {
+            intent.keep(id, target.clone())?;
+        }
+
+        // From this commit on, the fold is finished even after a power cut.
         self.commit(intent)?;
         self.finish_fold()?;
         self.collect_if_due()

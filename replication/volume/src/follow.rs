@@ -73,6 +73,7 @@ impl Tail {
                 other => other,
             })
         })?;
+
         draft.close_files()?;
         Ok(Self { base: base.clone(), draft, replayed })
     }
@@ -94,9 +95,12 @@ impl Tail {
     ) -> Result<Vec<Chunk>> {
         let mut lacking = Vec::new();
         let files = chunks.chunk_by(|a, b| a.slot.number == b.slot.number);
-        for batch in files.flat_map(|it| it.chunks(BATCH_CHUNKS)) {
+        for batch in files.flat_map(|of_file| of_file.chunks(BATCH_CHUNKS)) {
             let numbers = self.candidates(target, batch[0].slot.number)?;
-            let (mut reader, mut found) = (volume.reader(), Vec::new());
+
+            // The reader borrows the volume, so a whole batch is read before it is staged.
+            let mut reader = volume.reader();
+            let mut found = Vec::new();
             for chunk in batch {
                 match numbers.iter().find_map(|number| self.find(&mut reader, *number, chunk)) {
                     Some(bytes) => found.push((chunk.slot, bytes)),
@@ -104,6 +108,7 @@ impl Tail {
                 }
             }
             drop(reader);
+
             found.iter().try_for_each(|(slot, bytes)| volume.put(*slot, bytes).map(drop))?;
         }
         Ok(lacking)
@@ -124,6 +129,7 @@ impl Tail {
         self.stage(volume, &mut |reader, base, slot| match reader.read(base, slot) {
             Err(error @ Error::Damaged(_)) => {
                 let bytes = reader.read_unverified(base, slot).or(Err(error))?;
+
                 taints.files.insert(slot.number);
                 taints.has_more = damaged.len() == tainted::CHUNKS_MAX;
                 if !taints.has_more {
@@ -155,8 +161,10 @@ impl Tail {
         Ok(Some(Tainted { base: Chunk { slot, id, len: damaged.len() }, taken, from_base }))
     }
 
+    /// Puts each changed chunk together, stages it, and enters its hash into the draft.
     fn stage(&mut self, volume: &mut Volume, read: &mut ReadWith<'_>) -> Result<()> {
         self.allow_appends(volume)?;
+
         let mut from = Slot::default();
         loop {
             let mut reader = volume.reader();
@@ -165,7 +173,9 @@ impl Tail {
             if batch.is_empty() {
                 return Ok(());
             }
+
             for (slot, bytes) in batch {
+                // A chunk of zeros has no hash, and becomes a hole. One that the head has already needs no write.
                 let id = chunk_id(&bytes);
                 if id.is_some() && id != volume.head().chunk(slot.number, slot.index)? {
                     volume.put(slot, &bytes)?;
@@ -201,14 +211,13 @@ impl Tail {
     /// The bytes of `chunk`, if the file `number` has them at the same offset. After an error, the peer sends them.
     fn find(&mut self, reader: &mut Reader<'_>, number: Number, chunk: &Chunk) -> Option<Vec<u8>> {
         let slot = Slot::new(number, chunk.slot.index);
-        if self.draft.patches.of(slot).next().is_none()
-            && self.draft.state.chunk(number, slot.index).ok()? != Some(chunk.id)
-        {
+        let is_patched = self.draft.patches.of(slot).next().is_some();
+        if !is_patched && self.draft.state.chunk(number, slot.index).ok()? != Some(chunk.id) {
             return None;
         }
-        self.content(&mut |base, at| reader.read(base, at), slot, chunk.len)
-            .ok()
-            .filter(|it| ChunkId::of(it) == chunk.id)
+
+        let bytes = self.content(&mut |base, at| reader.read(base, at), slot, chunk.len).ok()?;
+        (ChunkId::of(&bytes) == chunk.id).then_some(bytes)
     }
 
     /// Lets long appends go straight into their files. For short ones, the commit would cost more than it saves.
@@ -223,6 +232,7 @@ impl Tail {
             }
             from = Slot::new(number + 1, 0);
         }
+
         if growing.is_empty() { Ok(()) } else { volume.allow_appends(growing) }
     }
 
@@ -237,6 +247,7 @@ impl Tail {
             && let Some(slot) = self.draft.patches.next_slot(*from)?
         {
             let Some(node) = self.draft.state.node(slot.number)? else {
+                // The log has removed this file later.
                 *from = Slot::new(slot.number + 1, 0);
                 continue;
             };
@@ -249,7 +260,10 @@ impl Tail {
     /// The first `len` bytes of a chunk. The base is read only if some of its bytes are left.
     fn content(&mut self, read: &mut ReadBase<'_>, slot: Slot, len: usize) -> Result<Vec<u8>> {
         let Draft { state, patches, segments, .. } = &mut self.draft;
-        let (mut bytes, mut unpatched) = (vec![0; CHUNK as usize], vec![u8::MAX; CHUNK as usize]);
+
+        // Later patches overwrite earlier ones. `unpatched` is a mask of the bytes that no patch has covered.
+        let mut bytes = vec![0; CHUNK as usize];
+        let mut unpatched = vec![u8::MAX; CHUNK as usize];
         let mut has_base = state.chunk(slot.number, slot.index)?.is_some();
         for list in patches.of(slot) {
             for Patch { range, source } in list? {
@@ -262,6 +276,8 @@ impl Tail {
             }
         }
         bytes.truncate(len);
+
+        // The unpatched bytes are still zeros, so an OR fills them from the base.
         if has_base && unpatched[..bytes.len()].contains(&u8::MAX) {
             let old = read(&self.base, slot)?;
             for ((byte, old), mask) in bytes.iter_mut().zip(old).zip(unpatched) {

@@ -17,43 +17,55 @@ impl Volume {
         if self.record.phase == Phase::Rest {
             return Ok(());
         }
+
         if self.record.phase == Phase::Detach {
             // Folders come last, the innermost first, so that all old paths are valid when they are used.
-            let others = self.plan().filter(|it| !it.as_ref().is_ok_and(Change::was_folder));
-            others.chain(self.moves(Phase::Detach)).try_for_each(|it| self.detach(&it?))?;
+            let others =
+                self.plan().filter(|change| !change.as_ref().is_ok_and(Change::was_folder));
+            others.chain(self.moves(Phase::Detach)).try_for_each(|change| self.detach(&change?))?;
             self.unsynced = true;
             self.commit(Record { phase: Phase::Attach, ..self.record.clone() })?;
         }
-        let others = self.plan().filter(|it| !it.as_ref().is_ok_and(Change::is_folder));
-        self.moves(Phase::Attach).chain(others).try_for_each(|it| self.attach(&it?))?;
+
+        // Folders come first, the outermost first, so that each new name finds its parent.
+        let others = self.plan().filter(|change| !change.as_ref().is_ok_and(Change::is_folder));
+        self.moves(Phase::Attach).chain(others).try_for_each(|change| self.attach(&change?))?;
+
+        // A new name changes the time of its folder, so content and metadata follow all names.
         let mut inodes = Inodes::new(&self.trees, &self.record.inodes);
-        self.plan().try_for_each(|it| self.complete(&it?, &mut inodes))?;
+        self.plan().try_for_each(|change| self.complete(&change?, &mut inodes))?;
         for change in self.listed(&self.record.growing, Keys::all()) {
             let change = change?;
             // Only the files that the plan has not completed: the target may have changed.
             let next = changes(change.head, change.target, change.number).next().transpose()?;
-            if next.is_none_or(|it| it.number != change.number) {
+            if next.is_none_or(|planned| planned.number != change.number) {
                 self.complete(&change, &mut inodes)?;
             }
         }
+
+        // The target becomes the head, and the same commit empties the stage.
         let Record { target: head, label, kept, samples, .. } = self.record.clone();
         let inodes = inodes.finish()?;
         let stage =
             std::mem::replace(&mut self.stage, Stage::new(self.trees.edit(&Root::default())));
         self.unsynced = true;
         self.commit(Record { head, label, kept, samples, inodes, ..Record::default() })?;
+
         // Files that were staged for another target.
         stage.files().try_for_each(|number| self.release(number?))
     }
 
+    /// The difference of the head and the target.
     fn plan(&self) -> impl Iterator<Item = Result<Change<'_>>> {
         changes(self.head(), &self.record.target, 0)
     }
 
+    /// The folders that lose or get a name in this phase, in the order in which that must happen.
     fn moves(&self, phase: Phase) -> impl Iterator<Item = Result<Change<'_>>> {
         self.listed(&self.record.moves, Keys::prefix(&[phase as u8]))
     }
 
+    /// The changes of the entries whose numbers are in these keys of `list`.
     fn listed<'a>(
         &'a self,
         list: &'a Root,
@@ -66,10 +78,14 @@ impl Volume {
     /// No name is added in this phase. So a path holds its old entry, or nothing.
     fn detach(&self, change: &Change<'_>) -> Result<()> {
         let number = change.number;
-        let parked = match change.stays() {
-            true => change.added_names().next().transpose()?.map(|_| change.parked()),
-            false if change.old_file().is_none() => None,
-            false => self.kept_size(number)?.map(|_| Area::Limbo.numbered(number)),
+
+        // An entry is parked if it gets a new name, or if it is a removed file that a kept state needs.
+        let parked = if change.stays() {
+            change.added_names().next().transpose()?.map(|_| change.parked())
+        } else if change.old_file().is_some() {
+            self.kept_size(number)?.map(|_| Area::Limbo.numbered(number))
+        } else {
+            None
         };
         if let Some(parked) = parked
             && self.fs.status(&parked)?.is_none()
@@ -81,6 +97,7 @@ impl Volume {
                 None => self.fs.link(&spot(change.head, number)?, &parked)?,
             }
         }
+
         change.removed_names().try_for_each(|at| Ok(self.fs.remove(&at?)?))
     }
 
@@ -90,6 +107,7 @@ impl Volume {
         if names.peek().is_none() || self.fs.status(&parked)?.is_none() {
             return Ok(());
         }
+
         while let Some(at) = names.next().transpose()? {
             // A link of an earlier try may be there, or something that no state has, such as a socket.
             self.fs.remove(&at)?;
@@ -106,16 +124,19 @@ impl Volume {
         if change.new.is_none() {
             return inodes.forget(change.number);
         }
+
         if let Some(node) = change.new_file() {
             self.write(change, node)?;
         }
         if change.old.is_some() && !change.stays() {
             // An entry was replaced. That changes the time of its folder, but maybe none of its rows.
-            change.target.links(change.number).try_for_each(|it| self.stamp(it?.parent, inodes))?;
+            let mut links = change.target.links(change.number);
+            links.try_for_each(|link| self.stamp(link?.parent, inodes))?;
         }
         self.stamp(change.number, inodes)
     }
 
+    /// Sets the metadata of an entry, and records the status that it has then.
     fn stamp(&self, number: Number, inodes: &mut Inodes) -> Result<()> {
         let at = spot(&self.record.target, number)?;
         self.fs.set_meta(&at, &self.record.target.meta(number)?)?;
@@ -125,15 +146,18 @@ impl Volume {
         }
     }
 
+    /// Gives a file its size, its holes, and the new chunks that the stage has not written in place.
     fn write(&self, change: &Change<'_>, node: &Node) -> Result<()> {
         let at = spot(change.target, change.number)?;
         let file = self.fs.edit(&at)?;
-        // From here on, the head says nothing about the file, so each gap between new chunks must become a hole.
-        let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
+
         // Even a cut to the same size costs a write to the journal.
         if file.status()?.size != node.size {
             file.set_len(node.size)?;
         }
+
+        // From this chunk on, the head says nothing about the file, so each gap between new chunks must become a hole.
+        let mut unknown = change.old_file().map_or(0, |old| old.size.div_ceil(CHUNK));
         for chunk in change.chunks(0) {
             let (index, _, id) = chunk?;
             let Some(id) = id else {
@@ -142,12 +166,14 @@ impl Volume {
             };
             clear(&*file, unknown..index)?;
             unknown = unknown.max(index + 1);
+
             let chunk = Chunk::new(change.number, node, index, id);
             if !self.stage.is_in_place(&chunk)? {
                 let lost = || Error::damaged(format!("the new chunk {index} of {at} is lost"));
                 file.write_at(chunk.slot.offset(), &self.packs.get(&id)?.ok_or_else(lost)?)?;
             }
         }
+
         clear(&*file, unknown..node.size.div_ceil(CHUNK))
     }
 }

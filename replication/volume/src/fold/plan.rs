@@ -25,7 +25,7 @@ pub(crate) fn changes<'a>(
     let mut done = Some(from.saturating_sub(1));
     std::iter::from_fn(move || {
         let change = change_after(head, target, done.take()?).transpose()?;
-        Some(change.inspect(|it| done = Some(it.number)))
+        Some(change.inspect(|change| done = Some(change.number)))
     })
 }
 
@@ -36,6 +36,7 @@ fn change_after<'a>(head: &'a Root, target: &'a Root, done: Number) -> Result<Op
     if neighbour.old != neighbour.new {
         return Ok(Some(neighbour));
     }
+
     // A new search skips the other rows of a large file or folder.
     let row = state::diff_from(head, target, done, u64::MAX).next().transpose()?;
     row.map(|(number, _)| Change::new(head, target, number)).transpose()

@@ -12,7 +12,7 @@ use hedgerow_replication::ChunkId;
 
 use super::demand::disk_bytes;
 use super::duplicates::Hints;
-use super::{changes, misfit, was_cut};
+use super::{Change, changes, misfit, was_cut};
 use crate::fs::{File, New, Type};
 use crate::state::{CHUNK, Number};
 use crate::tree::{Editor, Keys, Root};
@@ -49,14 +49,17 @@ impl Stage {
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = Result<ChunkId>> {
         let rows = self.rows.range(Keys::all());
-        rows.filter_map(|row| row.map(|(_, it)| it.first_chunk().copied().map(ChunkId)).transpose())
+        let id_of = |value: Vec<u8>| value.first_chunk().copied().map(ChunkId);
+        rows.filter_map(move |row| row.map(|(_, value)| id_of(value)).transpose())
     }
 
     /// The files that have a row, ascending.
     pub(super) fn files(&self) -> impl Iterator<Item = Result<Number>> {
-        let mut last = None;
         let numbers = self.rows.range(Keys::all()).map(|row| Ok(Slot::from_key(&row?.0)?.number));
-        numbers.filter(move |it| !it.as_ref().is_ok_and(|it| last.replace(*it) == Some(*it)))
+
+        let mut last = None;
+        let mut is_repeated = move |number: &Number| last.replace(*number) == Some(*number);
+        numbers.filter(move |number| !number.as_ref().is_ok_and(&mut is_repeated))
     }
 
     /// The first file from this number on that has a row.
@@ -83,19 +86,18 @@ impl Volume {
     /// The state of the last [`Volume::aim`], until a fold or an abort. Derive a newer target from it: the stage knows
     /// files by their numbers.
     pub fn target(&self) -> Option<&Root> {
-        Some(&self.record.target).filter(|it| !it.is_empty())
+        Some(&self.record.target).filter(|target| !target.is_empty())
     }
 
     /// Stores the target, and allows appends to the files that grow in it.
     pub fn aim(&mut self, target: &Root) -> Result<()> {
         let head = self.head().clone();
-        let growing = changes(&head, target, 0).filter_map(|change| {
-            let grown = change.map(|it| {
-                let (old, new) = it.old_file().zip(it.new_file())?;
-                (new.size > old.size.next_multiple_of(CHUNK)).then_some(it.number)
-            });
-            grown.transpose()
-        });
+        let if_growing = |change: Change<'_>| {
+            let (old, new) = change.old_file().zip(change.new_file())?;
+            (new.size > old.size.next_multiple_of(CHUNK)).then_some(change.number)
+        };
+        let growing =
+            changes(&head, target, 0).filter_map(|change| change.map(if_growing).transpose());
         self.note_growing(growing, target.clone())
     }
 
@@ -110,6 +112,7 @@ impl Volume {
         target: Root,
     ) -> Result<()> {
         self.check_head()?;
+
         let rows = files.map(|number| {
             let number = number?;
             if self.is_cut(number)? {
@@ -119,6 +122,7 @@ impl Volume {
             Ok((Slot::new(number, 0).key().to_vec(), Some(Vec::new())))
         });
         let growing = self.trees.apply(&self.record.growing, rows)?;
+
         self.commit(Record { growing, target, ..self.record.clone() })
     }
 
@@ -126,7 +130,7 @@ impl Volume {
     fn is_cut(&self, number: Number) -> Result<bool> {
         let Some(node) = file(self.head(), number)? else { return Ok(false) };
         let status = self.fs.status(&file_spot(self.head(), number)?)?;
-        Ok(status.is_none_or(|it| it.kind != Type::File || it.size < node.size))
+        Ok(status.is_none_or(|found| found.kind != Type::File || found.size < node.size))
     }
 
     /// Examines up to `max` new chunks of `target`, and stages those that the volume has somewhere. Returns the others,
@@ -138,17 +142,22 @@ impl Volume {
         max: usize,
     ) -> Result<(Vec<Chunk>, Option<Slot>)> {
         self.check_head()?;
-        let (head, mut lacking, mut left) = (self.head().clone(), Vec::new(), max.max(1));
+
+        let head = self.head().clone();
+        let mut lacking = Vec::new();
+        let mut left = max.max(1);
         for change in changes(&head, target, from.number) {
             let change = change?;
             let Some(node) = change.new_file() else { continue };
-            for chunk in change.chunks(if change.number == from.number { from.index } else { 0 }) {
+            let first_index = if change.number == from.number { from.index } else { 0 };
+            for chunk in change.chunks(first_index) {
                 let (index, _, Some(id)) = chunk? else { continue };
                 let chunk = Chunk::new(change.number, node, index, id);
                 if left == 0 {
                     return Ok((lacking, Some(chunk.slot)));
                 }
                 left -= 1;
+
                 self.stage.hints.note(target, &chunk)?;
                 if !self.stage_locally(target, &chunk)? && !self.awaits_original(target, &chunk)? {
                     lacking.push(chunk);
@@ -161,13 +170,16 @@ impl Volume {
     /// Stages one chunk, and returns its hash. It is durable after [`Volume::save`].
     pub fn put(&mut self, slot: Slot, bytes: &[u8]) -> Result<ChunkId> {
         self.check_head()?;
-        if !(1..=CHUNK).contains(&(bytes.len() as u64)) || slot.index >= i64::MAX as u64 / CHUNK {
+        let has_valid_length = (1..=CHUNK).contains(&(bytes.len() as u64));
+        if !has_valid_length || slot.index >= i64::MAX as u64 / CHUNK {
             return Err(misfit(slot));
         }
+
         let chunk = Chunk { slot, id: ChunkId::of(bytes), len: bytes.len() };
         if !self.stage.is_in_place(&chunk)? {
             let in_place = self.write_in_place(slot, bytes)?;
             if !in_place {
+                // The chunk waits in the packs as redo, and the fold writes it.
                 self.check_space(STAGE_RESERVE_BYTES)?;
                 self.packs.put(&chunk.id, bytes)?;
             }
@@ -199,6 +211,7 @@ impl Volume {
     pub fn abort(&mut self) -> Result<()> {
         self.check_head()?;
         let had_rows = self.stage.next_file(0)?.is_some();
+
         // A file that another program has cut stays as it is, so that a scan notices it.
         let mut growing = self.trees.edit(&self.record.growing);
         for row in self.record.growing.range(Keys::all()) {
@@ -208,20 +221,23 @@ impl Volume {
             }
         }
         let growing = growing.root()?;
+
         // The rows go before their bytes.
         self.stage = Stage::new(self.trees.edit(&Root::default()));
         self.commit(Record { target: Root::default(), growing, ..self.record.clone() })?;
         self.sweep_limbo()?;
+
         if !self.record.growing.is_empty() {
             // A fold to the head itself gives each growing file its size and metadata back.
             let target = self.head().clone();
             self.commit(Record { phase: Phase::Attach, target, ..self.record.clone() })?;
             self.finish_fold()?;
         }
+
         if had_rows { self.collect() } else { Ok(()) }
     }
 
-    /// Whether the chunk is staged now.
+    /// Stages the chunk if the volume has its bytes somewhere. Returns whether it is staged now.
     pub(super) fn stage_locally(&mut self, target: &Root, chunk: &Chunk) -> Result<bool> {
         if self.stage.is_in_place(chunk)? {
             return Ok(true);
@@ -229,6 +245,7 @@ impl Volume {
         if self.is_in_removed_file(chunk)? {
             return self.stage.note(chunk, true).map(|()| true);
         }
+
         if let Some(bytes) = self.packs.get(&chunk.id)? {
             if bytes.len() != chunk.len {
                 return Err(misfit(chunk.slot));
@@ -236,6 +253,8 @@ impl Volume {
             let in_place = self.write_in_place(chunk.slot, &bytes)?;
             return self.stage.note(chunk, in_place).map(|()| true);
         }
+
+        // The bytes may be in another slot, or in the part of this file that a kept state has.
         let is_kept = chunk.slot.offset() < self.destination(chunk.slot.number)?.kept_bytes;
         let slots = self.duplicates(target, chunk)?.into_iter().flatten();
         for slot in slots.chain(is_kept.then_some(chunk.slot)) {
@@ -256,17 +275,18 @@ impl Volume {
 
     /// Returns false if the slot must not be written.
     fn write_in_place(&mut self, slot: Slot, bytes: &[u8]) -> Result<bool> {
-        if slot.offset() < self.destination(slot.number)?.free_from
-            || self.stage.rows.get(&slot.key())?.is_some()
-        {
+        let is_needed_by_state = slot.offset() < self.destination(slot.number)?.free_from;
+        if is_needed_by_state || self.stage.rows.get(&slot.key())?.is_some() {
             return Ok(false);
         }
+
         self.check_space(STAGE_RESERVE_BYTES)?;
         self.unsynced = true;
         let file = match self.destination(slot.number)?.file.take() {
             Some(file) => file,
             None => self.edit_or_create(slot.number)?,
         };
+
         file.write_at(slot.offset(), bytes)?;
         let len = bytes.len() as u64;
         // Earlier chunks may be lost too, so their rows must never be committed.
@@ -275,6 +295,7 @@ impl Volume {
             // Unsaved bytes of an earlier stage. Cutting them off later could tear this chunk.
             file.punch(slot.offset() + len, CHUNK - len)?;
         }
+
         self.destination(slot.number)?.file = Some(file);
         Ok(true)
     }
@@ -287,10 +308,12 @@ impl Volume {
         Ok(self.fs.edit(&at)?)
     }
 
+    /// Where this file may be written. Chunks mostly come file by file, so the last answer is kept.
     fn destination(&mut self, number: Number) -> Result<&mut Destination> {
         if let Some(last) = self.stage.last.take().filter(|last| last.number == number) {
             return Ok(self.stage.last.insert(last));
         }
+
         let may_grow = self.record.growing.get(&Slot::new(number, 0).key())?.is_some();
         let (free_from, kept_bytes) = match file(self.head(), number)? {
             Some(node) => (if may_grow { node.size } else { u64::MAX }, 0),

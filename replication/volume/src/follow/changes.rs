@@ -50,9 +50,11 @@ impl Draft {
 
     /// Applies the change whose record begins at `at`.
     pub(super) fn apply(&mut self, at: Position, change: Change<'_>) -> Result<()> {
+        // Only a write can leave its size and time outside of `state`. The other changes read or edit those rows.
         if !matches!(change, Change::Write { .. } | Change::Touch { .. }) {
             self.close_files()?;
         }
+
         let state = &mut self.state;
         match change {
             Change::Write { path, offset, bytes, mtime_ns, .. } => {
@@ -64,7 +66,8 @@ impl Draft {
                 self.write(number, offset, bytes, at)
             }
             Change::Resize { path, size, mtime_ns, .. } => {
-                self.open(path, mtime_ns)?.1.size = size;
+                let (_, open) = self.open(path, mtime_ns)?;
+                open.size = size;
                 self.close_files()
             }
             Change::Hole { path, offset, length, mtime_ns, .. } => {
@@ -77,7 +80,8 @@ impl Draft {
                 attributes::inherit(state, link.parent, number, entry, stamp.mode)
             }
             Change::Link { from, to } => {
-                state.link(entry_at(state, from)?.0, &state.locate(to)?).map(drop)
+                let (number, _) = entry_at(state, from)?;
+                state.link(number, &state.locate(to)?).map(drop)
             }
             Change::Rename { from, to, exchange } => {
                 let (from, to) = (state.locate(from)?, state.locate(to)?);
@@ -113,6 +117,7 @@ impl Draft {
             Some(number) => *number,
             None => self.look_up(path)?,
         };
+
         let open = self.open.get_mut(&number).expect("only open files have names");
         open.mtime_ns = mtime_ns;
         Ok((number, open))
@@ -122,16 +127,18 @@ impl Draft {
         if self.names.len() >= OPEN_MAX {
             self.close_files()?;
         }
+
         let (number, stored) = entry_at(&self.state, path)?;
         if stored.kind != Kind::File {
             return Err(refusal(path, "is not a plain file"));
         }
+
         self.open.entry(number).or_insert(Open { size: stored.size, stored, mtime_ns: 0 });
         self.names.insert(path.to_vec(), number);
         Ok(number)
     }
 
-    /// The log has `bytes` at `at`.
+    /// Notes one patch for each chunk that a write touches. The log has `bytes` at `at`.
     fn write(
         &mut self,
         number: Number,
@@ -142,9 +149,13 @@ impl Draft {
         self.last_written = Some(number);
         while !bytes.is_empty() {
             let (part, rest) = bytes.split_at(bytes.len().min((CHUNK - offset % CHUNK) as usize));
-            let (len, source) = (part.len() as u64, Source::Log(self.segments.address(at, part)?));
+            let len = part.len() as u64;
+            let source = Source::Log(self.segments.address(at, part)?);
             self.patch(number, offset..offset + len, source)?;
-            (offset, at.offset, bytes) = (offset + len, at.offset + len, rest);
+
+            offset += len;
+            at.offset += len;
+            bytes = rest;
         }
         Ok(())
     }
@@ -153,10 +164,14 @@ impl Draft {
         if old == new {
             return Ok(());
         }
+
+        // The resize removes the hash of a chunk whose length changes. Its bytes must still come from the base.
         let common = old.min(new);
         if !common.is_multiple_of(CHUNK) && self.state.chunk(number, common / CHUNK)?.is_some() {
             self.patch(number, common..common, Source::Base)?;
         }
+
+        // The bytes that are cut off must not come back if the file grows again.
         if new < old {
             self.zero(number, new..old.next_multiple_of(CHUNK))?;
         }
@@ -167,11 +182,16 @@ impl Draft {
         if start >= end {
             return Ok(());
         }
+
+        // The chunks at the two ends keep some bytes, so they get patches.
         let whole_start = start.next_multiple_of(CHUNK).min(end);
         let whole_end = (end - end % CHUNK).max(whole_start);
-        for edge in [start..whole_start, whole_end..end].into_iter().filter(|it| !it.is_empty()) {
+        let edges = [start..whole_start, whole_end..end];
+        for edge in edges.into_iter().filter(|edge| !edge.is_empty()) {
             self.patch(number, edge, Source::Zeros)?;
         }
+
+        // The chunks between them become holes.
         let whole = whole_start / CHUNK..whole_end / CHUNK;
         self.patches.remove(Slot::new(number, whole.start)..Slot::new(number, whole.end))?;
         self.state.punch(number, whole)

@@ -46,10 +46,12 @@ impl Patches {
         let list = self.recent.entry(slot).or_default();
         self.recent_bytes -= memory(list.capacity());
         if patch.range.len() as u64 == CHUNK {
+            // A patch of the whole chunk hides all earlier ones.
             list.clear();
         }
         list.push(patch.encode());
         self.recent_bytes += memory(list.capacity());
+
         if self.recent_bytes > RECENT_BYTES_MAX { self.spill() } else { Ok(()) }
     }
 
@@ -65,15 +67,16 @@ impl Patches {
     pub(super) fn next_slot(&self, from: Slot) -> Result<Option<Slot>> {
         let key = from.key();
         let older = self.older.first(Keys::all().starting_at(&key))?;
-        let older = older.map(|(it, _)| Slot::from_key(&it[..key.len()])).transpose()?;
-        Ok(self.recent.range(from..).next().map(|(slot, _)| *slot).into_iter().chain(older).min())
+        let older = older.map(|(found, _)| Slot::from_key(&found[..key.len()])).transpose()?;
+        let recent = self.recent.range(from..).next().map(|(slot, _)| *slot);
+        Ok(recent.into_iter().chain(older).min())
     }
 
     /// The patches of a chunk from old to new, in short lists.
     pub(super) fn of(&self, slot: Slot) -> impl Iterator<Item = Result<Vec<Patch>>> {
         let decode = |list: &[Encoded]| Ok(list.iter().map(Patch::decode).collect());
         let older = self.older.range(Keys::prefix(&slot.key()));
-        let recent = self.recent.get(&slot).into_iter().flat_map(|it| it.chunks(LIST_MAX));
+        let recent = self.recent.get(&slot).into_iter().flat_map(|all| all.chunks(LIST_MAX));
         older.map(move |row| decode(row?.1.as_chunks().0)).chain(recent.map(decode))
     }
 

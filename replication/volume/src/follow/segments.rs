@@ -45,6 +45,7 @@ impl Segments {
         if self.ids.last() != Some(&at.state) {
             self.ids.push(at.state);
         }
+
         let offset = u32::try_from(at.offset)
             .map_err(|_| Error::invalid("its segment is longer than a board can receive"))?;
         Ok(Address { segment: self.ids.len() as u32 - 1, offset, checksum: checksum(bytes) })
@@ -53,17 +54,19 @@ impl Segments {
     pub(super) fn read(&mut self, address: Address, into: &mut [u8]) -> Result<()> {
         let state = self.ids[address.segment as usize];
         let at = Position { state, offset: address.offset.into() };
-        let mut last = match self.last.take().filter(|it| it.start.state == state) {
+        let mut last = match self.last.take().filter(|last| last.start.state == state) {
             Some(last) => last,
             None => {
                 let file = self.disk.open(&state.to_string())?;
                 Buffered { len_bytes: file.len_bytes()?, file, start: at, bytes: Vec::new() }
             }
         };
+
         last.read(at.offset, into)?;
         if checksum(into) != address.checksum {
             return Err(LogError::Damaged { at, why: "differs between two reads" }.into());
         }
+
         self.last = Some(last);
         Ok(())
     }
@@ -71,16 +74,19 @@ impl Segments {
 
 impl Buffered {
     fn read(&mut self, offset: u64, into: &mut [u8]) -> Result<()> {
-        let (len, end) = (into.len() as u64, self.start.offset + self.bytes.len() as u64);
+        let len = into.len() as u64;
         if len >= BUFFER_BYTES {
             return Ok(self.file.read_at(offset, into)?);
         }
-        if offset < self.start.offset || offset + len > end {
+
+        let buffered_end = self.start.offset + self.bytes.len() as u64;
+        if offset < self.start.offset || offset + len > buffered_end {
             let wanted = self.len_bytes.saturating_sub(offset).clamp(len, BUFFER_BYTES);
             self.bytes.resize(wanted as usize, 0);
             self.file.read_at(offset, &mut self.bytes)?;
             self.start.offset = offset;
         }
+
         into.copy_from_slice(&self.bytes[(offset - self.start.offset) as usize..][..into.len()]);
         Ok(())
     }
