@@ -82,12 +82,14 @@ impl<'a> Change<'a> {
     /// Why this change is invalid; `None` if it is valid.
     pub(super) fn defect(&self) -> Option<&'static str> {
         let may_be_root = matches!(self, Self::Stamp { .. } | Self::Xattr { .. });
-        let is_valid = |it: &[u8]| (may_be_root && it.is_empty()) || path::defect(it).is_none();
-        if !self.paths().all(is_valid) {
+        let is_inside =
+            |path: &[u8]| (may_be_root && path.is_empty()) || path::defect(path).is_none();
+        if !self.paths().all(is_inside) {
             return Some("has a path that is not inside the folder");
         }
+
         let fits = |offset: u64, more: u64| offset.saturating_add(more) <= i64::MAX as u64;
-        let is_text = |it: &[u8], max| (1..=max).contains(&it.len()) && !it.contains(&0);
+        let is_text = |text: &[u8], max| (1..=max).contains(&text.len()) && !text.contains(&0);
         let is_valid = match *self {
             Self::Write { offset, bytes, .. } => {
                 bytes.len() <= WRITE_BYTES_MAX && fits(offset, bytes.len() as u64)
@@ -101,7 +103,8 @@ impl<'a> Change<'a> {
                 return Some("has an attribute that belongs to the board");
             }
             Self::Xattr { name, value, .. } => {
-                is_text(name, NAME_BYTES_MAX) && value.is_none_or(|it| it.len() <= XATTR_BYTES_MAX)
+                is_text(name, NAME_BYTES_MAX)
+                    && value.is_none_or(|value| value.len() <= XATTR_BYTES_MAX)
             }
             _ => true,
         };

@@ -67,7 +67,8 @@ impl Inbox {
     /// As for [`Inbox::open`].
     pub fn open_on(disk: Arc<dyn Vfs>, newest: CkptId) -> Result<Self, LogError> {
         let files = disk.list("").map_err(io_err("look for", newest))?.into_iter();
-        let closed = files.filter_map(|it| Some((id_of(&it.name)?, it.len_bytes))).collect();
+        let closed = files.filter_map(|file| Some((id_of(&file.name)?, file.len_bytes))).collect();
+
         let end = Position::of(newest);
         let mut inbox = Self { disk, end, tail: None, closed, dropped_bytes: 0, failed: false };
         inbox.enter(newest)?;
@@ -98,30 +99,33 @@ impl Inbox {
     /// # Errors
     /// The records leave a gap or are damaged, the inbox is full, or the disk returns an error. Open the inbox again then.
     pub fn append(&mut self, mut at: Position, mut bytes: &[u8]) -> Result<(), LogError> {
+        // Each round takes the records of one segment.
         loop {
             if at > self.end {
                 return Err(LogError::Gap { at, end: self.end });
             }
             let (length, next) = verify(at, bytes)?;
-            let known = match at.state == self.end.state {
-                true => usize::try_from(self.end.offset - at.offset).unwrap_or(length).min(length),
-                false => length,
+
+            // Skip the records that the inbox has. An earlier segment is complete.
+            let known = if at.state == self.end.state {
+                usize::try_from(self.end.offset - at.offset).unwrap_or(length).min(length)
+            } else {
+                length
             };
             let new = &bytes[known..length];
             if known > 0 && !new.is_empty() {
                 // The end of the inbox must be between two of these records.
                 verify(self.end, new)?;
             }
+
             if new.len() as u64 > self.remaining_bytes() {
                 return Err(LogError::Full);
             }
-            self.unless_failed(
-                |inbox| if new.is_empty() { Ok(()) } else { inbox.write(new, next) },
-            )?;
+            self.unless_failed(|inbox| inbox.write(new, next))?;
+
+            bytes = &bytes[length..];
             match next {
-                Some(id) if length < bytes.len() => {
-                    (at, bytes) = (Position::of(id), &bytes[length..])
-                }
+                Some(id) if !bytes.is_empty() => at = Position::of(id),
                 _ => return Ok(()),
             }
         }
@@ -163,19 +167,25 @@ impl Inbox {
     /// Moves to the segment of the state `id`, and then to the end of the contiguous records that the disk already has.
     fn enter(&mut self, mut id: CkptId) -> Result<(), LogError> {
         loop {
-            self.closed.extend(self.tail.take().map(|it| (it.segment.id, it.segment.len_bytes)));
+            if let Some(Tail { segment, .. }) = self.tail.take() {
+                self.closed.insert(segment.id, segment.len_bytes);
+            }
             self.end = Position::of(id);
+
             let Some(segment) = Segment::open(&*self.disk, id)? else { return Ok(()) };
             self.closed.remove(&id);
             if segment.len_bytes == 0 {
+                // The name of an empty file may not be durable, so the next write creates it again.
                 return self.disk.remove(&id.to_string()).map_err(io_err("remove", id));
             }
+
             let found = segment.scan(0, u64::MAX, |_, _| Ok::<_, LogError>(()))?;
             let stray_bytes = segment.stray_bytes(found.offset)?;
             let tail = self.tail.insert(Tail::new(segment));
             tail.repair(found.offset, stray_bytes).map_err(io_err("repair", id))?;
             self.dropped_bytes += stray_bytes;
             self.end.offset = found.offset;
+
             let Some(next) = found.next else { return Ok(()) };
             id = next;
         }
@@ -183,15 +193,22 @@ impl Inbox {
 
     /// Appends verified records. `next` is the id of the next segment, if the last record ends this segment.
     fn write(&mut self, bytes: &[u8], next: Option<CkptId>) -> Result<(), LogError> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
+
         let id = self.end.state;
         let tail = match &mut self.tail {
             Some(tail) => tail,
             none => {
+                // The name is durable before the first byte, so that only an empty file can be lost.
                 let file = self.disk.create(&id.to_string()).map_err(io_err("create", id))?;
                 self.disk.sync_folder("").map_err(io_err("create", id))?;
                 none.insert(Tail::new(Segment { id, file, len_bytes: 0 }))
             }
         };
+
+        // `repair` writes only so many bytes again, so no more may be unsynced.
         for piece in bytes.chunks(UNSYNCED_BYTES_MAX) {
             if tail.unsynced_bytes + piece.len() > UNSYNCED_BYTES_MAX {
                 tail.sync()?;
@@ -199,6 +216,8 @@ impl Inbox {
             tail.write(self.end.offset, piece).map_err(io_err("write", id))?;
             self.end = self.end.after(piece.len());
         }
+
+        // A later sync covers only the next segment.
         let Some(next) = next else { return Ok(()) };
         tail.sync()?;
         self.enter(next)
@@ -221,6 +240,7 @@ pub fn check_slice(folder: &Path, from: Position, end: Position) -> Result<Posit
     if from >= end {
         return Ok(from);
     }
+
     let damaged = || LogError::Damaged { at: from, why: "has changed on the disk" };
     let segment = Segment::open(&OsVfs::at(folder), from.state)?.ok_or_else(damaged)?;
     segment.file.evict();
@@ -239,6 +259,7 @@ impl Tail {
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.segment.file.write_at(offset, bytes)?;
+
         let end = offset + bytes.len() as u64;
         self.has_grown |= end > self.segment.len_bytes;
         self.segment.len_bytes = self.segment.len_bytes.max(end);
@@ -276,10 +297,12 @@ impl Tail {
     /// Makes the records before `end` durable. Erases the bytes after them, so that these never become part of later
     /// records.
     fn repair(&mut self, end: u64, stray_bytes: u64) -> io::Result<()> {
+        // After a failed sync, bytes can be readable without ever reaching the disk. So they are written again.
         let start = end.saturating_sub(UNSYNCED_BYTES_MAX as u64);
         let mut maybe_unsynced = vec![0; (end - start) as usize];
         self.segment.file.read_at(start, &mut maybe_unsynced)?;
         self.write(start, &maybe_unsynced)?;
+
         self.write_zeros(end, stray_bytes)?;
         self.unsynced_bytes = 0;
         self.segment.file.sync_data()
@@ -297,6 +320,7 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
         let encoded =
             encoded.ok_or(LogError::Damaged { at, why: "does not match its checksum" })?;
         length += encoded.len();
+
         match record::decode(encoded, at)? {
             Record::Next(id) => return Ok((length, Some(id))),
             Record::Change(Change::Omitted { .. }) => {
@@ -311,6 +335,7 @@ fn verify(from: Position, bytes: &[u8]) -> Result<(usize, Option<CkptId>), LogEr
 /// Creates the folder and syncs its ancestors. An earlier process may have created any of them without a sync.
 fn create_durably(folder: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+
     let real = folder.canonicalize()?;
     let device = real.metadata()?.dev();
     for ancestor in real.ancestors().skip(1) {

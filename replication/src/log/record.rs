@@ -15,14 +15,17 @@ pub(super) enum Record<'a> {
 
 /// Appends the record for the position `at`.
 pub(super) fn encode(record: &Record<'_>, at: Position, into: &mut Vec<u8>) {
+    // The length is known only after the body, so it is filled in later.
     let start = into.len();
     into.extend([0; LENGTH_BYTES]);
+
     let mut body = BodyWriter(into);
     match record {
         Record::Begin => body.tag(BEGIN).number(FORMAT),
         Record::Next(id) => body.tag(NEXT).number(id.epoch).number(id.seq),
         Record::Change(change) => body.change(change),
     };
+
     let length = (into.len() - start - LENGTH_BYTES) as u32;
     into[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     let sum = checksum(at, &into[start..]);
@@ -62,8 +65,11 @@ impl Change<'_> {
     pub fn position_of_bytes(&self, at: Position) -> Option<Position> {
         let Self::Write { path, inode, offset, bytes, .. } = *self else { return None };
         let numbers = [path.len() as u64, inode, offset, bytes.len() as u64];
-        let numbers: u32 = numbers.iter().map(|it| (it | 1).ilog2() / 7 + 1).sum();
-        Some(at.after(LENGTH_BYTES + 1 + path.len() + numbers as usize))
+        let leb128_bytes = |number: u64| ((number | 1).ilog2() / 7 + 1) as usize;
+        let number_bytes: usize = numbers.into_iter().map(leb128_bytes).sum();
+
+        // The length of the record, its tag, the path and those numbers come before the bytes.
+        Some(at.after(LENGTH_BYTES + 1 + path.len() + number_bytes))
     }
 }
 
@@ -93,6 +99,7 @@ impl Position {
 /// Decodes and validates a record that has passed [`verifies`].
 pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogError> {
     let damaged = |why| Err(LogError::Damaged { at, why });
+
     let mut body = BodyReader::body_of(encoded);
     let record = match body.byte() {
         Some(BEGIN) => match body.number() {
@@ -103,11 +110,14 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
         Some(NEXT) => body.id().map(Record::Next),
         tag => tag.and_then(|tag| body.change(tag)).map(Record::Change),
     };
+    // The record must fill its body.
     let Some(record) = record.filter(|_| body.0.is_empty()) else {
         return damaged("cannot be decoded");
     };
+
+    let is_first = at.offset == 0;
     match record {
-        _ if (record == Record::Begin) != (at.offset == 0) => damaged("is out of place"),
+        _ if (record == Record::Begin) != is_first => damaged("is out of place"),
         // This check rules out a cycle of segments.
         Record::Next(id) if id <= at.state => damaged("leads back to an earlier state"),
         Record::Change(change) => change.defect().map_or(Ok(record), damaged),
@@ -115,6 +125,7 @@ pub(super) fn decode(encoded: &[u8], at: Position) -> Result<Record<'_>, LogErro
     }
 }
 
+/// It covers the position too, so a record is valid only where it was written.
 fn checksum(at: Position, length_and_body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let position = [at.state.epoch, at.state.seq, at.offset].map(u64::to_le_bytes);
     let mut hasher = blake3::Hasher::new();
@@ -213,6 +224,8 @@ impl<'a> BodyReader<'a> {
         if tag == TOUCH {
             return Some(Change::Touch { inode: self.number()? });
         }
+
+        // All other changes begin with a path.
         let path = self.bytes()?;
         Some(match tag {
             WRITE => {
@@ -257,8 +270,8 @@ impl<'a> BodyReader<'a> {
 
     fn stamp(&mut self) -> Option<Stamp> {
         let mut read_u32 = || u32::try_from(self.number()?).ok();
-        let (mode, uid, gid) =
-            (read_u32().filter(|mode| *mode <= MODE_BITS)?, read_u32()?, read_u32()?);
+        let mode = read_u32().filter(|mode| *mode <= MODE_BITS)?;
+        let (uid, gid) = (read_u32()?, read_u32()?);
         Some(Stamp { mode, uid, gid, mtime_ns: self.time()? })
     }
 
@@ -274,6 +287,7 @@ impl<'a> BodyReader<'a> {
         self.byte().filter(|byte| *byte <= 1).map(|byte| byte == 1)
     }
 
+    /// LEB128. `None` if it does not fit into 64 bits.
     fn number(&mut self) -> Option<u64> {
         let mut number = 0u128;
         for shift in (0..u64::BITS).step_by(7) {

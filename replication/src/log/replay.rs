@@ -73,6 +73,7 @@ pub fn replay_from(
     if Segment::open(disk, from)?.is_none() {
         return Ok(Replayed::nothing(from));
     }
+
     let top = Folder::open(root).map_err(failed("open"))?;
     let mut target = Target { root: top, files: Files::default(), options };
     let done = for_each_change_on(disk, from, None, |at, change| {
@@ -81,6 +82,7 @@ pub fn replay_from(
             LogError::Replay { at, path, source }
         })
     })?;
+
     if done.changes > 0 {
         target.finish().map_err(failed("sync"))?;
     }
@@ -122,6 +124,8 @@ pub fn for_each_change_on<E: From<LogError>>(
             on_change(at, change)
         })?;
         done.bytes += found.offset;
+
+        // The log ends in the first segment that names no next one.
         let Some(id) = found.next else {
             done.end.offset = found.offset;
             done.dropped_bytes = segment.stray_bytes(found.offset)?;
@@ -166,10 +170,8 @@ impl Target {
             }
             Change::Rename { from, to, exchange } => {
                 files.close_path(root, to)?;
-                with_rights(root, &[from, to], || match exchange {
-                    true => root.exchange(os(from), root, os(to)),
-                    false => root.rename(os(from), root, os(to)),
-                })
+                let rename = if exchange { Folder::exchange } else { Folder::rename };
+                with_rights(root, &[from, to], || rename(root, os(from), root, os(to)))
             }
             Change::Remove { path } => {
                 files.close_path(root, path)?;
@@ -188,7 +190,8 @@ impl Target {
     }
 
     fn stamp(&mut self, path: &[u8], Stamp { mode, uid, gid, mtime_ns }: Stamp) -> io::Result<()> {
-        let (meta, options) = (Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() }, self.options);
+        let meta = Meta { mode, uid, gid, mtime_ns, xattrs: Vec::new() };
+        let options = self.options;
         self.at(path, parent_of(path), |entry_ref| {
             set_meta(&meta, entry_ref, None, options).map_err(|error| match error {
                 RestoreError::Io { source, .. } => source,
@@ -197,31 +200,18 @@ impl Target {
         })
     }
 
-    #[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
     fn xattr(&mut self, path: &[u8], name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
         // Only `user.` attributes need write permission on the entry. An ACL sets the mode, so the old mode must not be
         // restored after it.
         let access_path = if name.starts_with(b"user.") { Some(path) } else { parent_of(path) };
-        let set = self.at(path, access_path, |entry_ref| {
-            let set = match value {
-                Some(it) => {
-                    rustix::fs::lsetxattr(entry_ref.proc_path(), name, it, XattrFlags::empty())
-                }
-                None => rustix::fs::lremovexattr(entry_ref.proc_path(), name),
-            };
-            match set {
-                // The kernel removes some attributes by itself, such as the capabilities of a file that is written to.
-                Err(Errno::NODATA) if value.is_none() => Ok(()),
-                set => Ok(set?),
-            }
-        });
+        let set = self.at(path, access_path, |entry_ref| set_xattr(entry_ref, name, value));
+
         // `may_refuse_meta` changes the mode, so it must run after the attempt above.
-        set.or_else(|error| {
-            let may_refuse = self.at(path, parent_of(path), |entry_ref| {
-                Ok(may_refuse_meta(entry_ref, &entry_ref.status()?))
-            });
-            if may_refuse.unwrap_or(false) { Ok(()) } else { Err(error) }
-        })
+        let Err(error) = set else { return Ok(()) };
+        let may_refuse = self.at(path, parent_of(path), |entry_ref| {
+            Ok(may_refuse_meta(entry_ref, &entry_ref.status()?))
+        });
+        if may_refuse.unwrap_or(false) { Ok(()) } else { Err(error) }
     }
 
     /// Changes the metadata at `path`. If necessary, the owner temporarily gets all permissions on `access_path` and its
@@ -235,8 +225,11 @@ impl Target {
         let Self { root, files, .. } = self;
         let parent = parent_of(path).unwrap_or_default();
         let name = os(path.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+
         // Close a cached descriptor first. Closing it later would overwrite the new time and mode.
-        files.close(&with_rights(root, parent_of(path).as_slice(), || root.status(os(path)))?)?;
+        let status = with_rights(root, parent_of(path).as_slice(), || root.status(os(path)))?;
+        files.close(&status)?;
+
         with_rights(root, access_path.as_slice(), || {
             act(&EntryRef { folder: &root.folder(os(parent))?, name, shown: PathBuf::new() })
         })
@@ -258,6 +251,19 @@ fn create(root: &Folder, path: &OsStr, entry: NewEntry<'_>) -> io::Result<()> {
         NewEntry::Whiteout => root.at(path.as_ref(), |folder, name| {
             rustix::fs::mknodat(folder, name, FileType::CharacterDevice, Mode::empty(), 0)
         }),
+    }
+}
+
+/// Sets an extended attribute, or removes it if `value` is `None`.
+#[expect(clippy::disallowed_methods, reason = "one name in a held folder, not followed")]
+fn set_xattr(entry: &EntryRef<'_>, name: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+    if let Some(value) = value {
+        return Ok(rustix::fs::lsetxattr(entry.proc_path(), name, value, XattrFlags::empty())?);
+    }
+    match rustix::fs::lremovexattr(entry.proc_path(), name) {
+        // The kernel removes some attributes by itself, such as the capabilities of a file that is written to.
+        Err(Errno::NODATA) => Ok(()),
+        removed => Ok(removed?),
     }
 }
 

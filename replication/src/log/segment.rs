@@ -33,10 +33,9 @@ pub fn read(
     if from >= to {
         return Ok(Some((Vec::new(), from)));
     }
-    let file = match File::open(folder.join(from.state.to_string())) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        file => file.map_err(io_err("open", from.state))?,
-    };
+
+    let opened = unless_missing(File::open(folder.join(from.state.to_string())));
+    let Some(file) = opened.map_err(io_err("open", from.state))? else { return Ok(None) };
     read_in(&file, from, to, bytes_max).map_err(io_err("read", from.state))
 }
 
@@ -49,6 +48,8 @@ fn read_in(
     let sendable = limit(from.state, to).min(SEGMENT_BYTES_MAX - 1);
     let left = file.metadata()?.len().min(sendable).saturating_sub(from.offset);
     let left = usize::try_from(left).unwrap_or(usize::MAX);
+
+    // The first record is read completely, even if it is longer than `bytes_max`.
     let mut bytes = vec![0; left.min(bytes_max.max(LENGTH_BYTES))];
     file.read_exact_at(&mut bytes, from.offset)?;
     let Some(first) = record::length(&bytes).filter(|first| *first <= left) else {
@@ -58,6 +59,8 @@ fn read_in(
         bytes.resize(first, 0);
         file.read_exact_at(&mut bytes, from.offset)?;
     }
+
+    // Take whole records, up to the end of the segment or the first write without its bytes.
     let (mut taken, mut next) = (0, None);
     while next.is_none()
         && let Some(encoded) = record::first(&bytes[taken..])
@@ -66,8 +69,10 @@ fn read_in(
         taken += encoded.len();
         next = record::next_of(encoded);
     }
+
     bytes.truncate(taken);
-    Ok((taken > 0).then(|| (bytes, next.map_or(from.after(taken), Position::of))))
+    let after = next.map_or(from.after(taken), Position::of);
+    Ok((taken > 0).then_some((bytes, after)))
 }
 
 /// The segments in a folder, ascending, each with the length of its file. A missing folder has none.
@@ -85,6 +90,7 @@ pub fn segments(folder: &Path) -> io::Result<Vec<(CkptId, u64)>> {
             all.push((id, found.len()));
         }
     }
+
     all.sort_unstable();
     Ok(all)
 }
@@ -150,18 +156,21 @@ impl Segment {
     ) -> Result<Scanned, E> {
         let mut at = Position { state: self.id, offset: from };
         let mut buffer = Vec::new();
+        // The least that the next read must get: the next record, or its length if that is unknown.
         let mut wanted = LENGTH_BYTES;
-        loop {
+
+        'reads: loop {
             let left = to.min(self.len_bytes).saturating_sub(at.offset);
             if left < wanted as u64 {
-                return Ok(Scanned { offset: at.offset, next: None });
+                break;
             }
             buffer.resize(left.min(wanted.max(BUFFER_BYTES) as u64) as usize, 0);
             self.file.read_at(at.offset, &mut buffer).map_err(io_err("read", self.id))?;
+
             let mut rest = buffer.as_slice();
             while let Some(encoded) = record::first(rest) {
                 if !record::verifies(encoded, at) {
-                    return Ok(Scanned { offset: at.offset, next: None });
+                    break 'reads;
                 }
                 let after = at.after(encoded.len());
                 match record::decode(encoded, at)? {
@@ -173,21 +182,26 @@ impl Segment {
                 }
                 (at, rest) = (after, &rest[encoded.len()..]);
             }
+
+            // The buffer ends within a record, or the next length is invalid.
             wanted = match record::length(rest) {
                 Some(length) => length,
                 None if rest.len() < LENGTH_BYTES => LENGTH_BYTES,
-                None => return Ok(Scanned { offset: at.offset, next: None }),
+                None => break,
             };
         }
+        Ok(Scanned { offset: at.offset, next: None })
     }
 
     /// The distance from `offset` to the end of the last byte that is not zero.
     pub(super) fn stray_bytes(&self, offset: u64) -> Result<u64, LogError> {
+        // Search from the end, past the zeros that the inbox has written ahead.
         let (mut end, mut buffer) = (self.len_bytes, Vec::new());
         while end > offset {
             let start = end.saturating_sub(BUFFER_BYTES as u64).max(offset);
             buffer.resize((end - start) as usize, 0);
             self.file.read_at(start, &mut buffer).map_err(io_err("read", self.id))?;
+
             if !is_zero(&buffer) {
                 let zeros = buffer.iter().rev().take_while(|byte| **byte == 0).count();
                 return Ok(end - zeros as u64 - offset);

@@ -54,10 +54,12 @@ impl Writer {
         if matches!(change, Change::Xattr { name, .. } if !is_copied_xattr(name)) {
             return;
         }
-        let is_logged = match change.paths().any(is_lost_and_found) {
+
+        let is_logged = if change.paths().any(is_lost_and_found) {
             // A link or a rename that involves `lost+found` cannot be replayed, because no copy has that folder.
-            true => !matches!(change, Change::Link { .. } | Change::Rename { .. }),
-            false => change.defect().is_none() && open.push_change(*change),
+            !matches!(change, Change::Link { .. } | Change::Rename { .. })
+        } else {
+            change.defect().is_none() && open.push_change(*change)
         };
         if !is_logged {
             self.abandon();
@@ -84,12 +86,15 @@ impl Writer {
     /// An `id` of epoch 0 is not a real state. No other segment links to its segment, which only serves
     /// [`Touched`](super::Touched).
     pub fn cut(&mut self, id: CkptId) {
-        let before = self.open.take().filter(|_| id.epoch != 0);
-        if id.epoch != 0 && self.last_cut.is_some_and(|last| id <= last) {
+        // The log is broken from here on, until the new segment is open.
+        let is_state = id.epoch != 0;
+        let before = self.open.take().filter(|_| is_state);
+        if is_state && self.last_cut.is_some_and(|last| id <= last) {
             return;
         }
         self.last_cut = self.last_cut.max(Some(id));
-        if id.epoch == 0 {
+
+        if !is_state {
             // Captures that fail repeatedly must not fill the disk.
             _ = super::remove_before(&self.folder, CkptId { epoch: 1, seq: 0 });
         }
@@ -97,16 +102,13 @@ impl Writer {
             // After a failure the segment has no `Next` record, so readers see that the log broke there.
             _ = before.push(&Record::Next(id)) && before.flush();
         }
+
         // Only this user may read the file, because the changes may contain secrets of the service.
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600);
         let file = file.open(self.folder.join(id.to_string())).ok();
-        self.open = file.map(|file| Open {
-            file,
-            flushed: Position::of(id),
-            buffer: Vec::new(),
-            omits_bytes: false,
-        });
+        let flushed = Position::of(id);
+        self.open = file.map(|file| Open { file, flushed, buffer: Vec::new(), omits_bytes: false });
     }
 
     /// Logs the writes in the rest of this segment as [`Change::Omitted`]. [`read`](super::read) ends before the first
@@ -134,16 +136,14 @@ impl Writer {
 }
 
 impl Open {
-    /// False if the log breaks.
-    fn push_change(&mut self, change: Change<'_>) -> bool {
-        self.push(&Record::Change(match change {
-            Change::Write { path, inode, offset, bytes, .. }
-                if self.omits_bytes || !self.end().is_sendable() =>
-            {
-                Change::Omitted { path, inode, offset, length: bytes.len() as u64 }
-            }
-            change => change,
-        }))
+    /// Appends a change. A write that cannot be sent is logged without its bytes. False if the log breaks.
+    fn push_change(&mut self, mut change: Change<'_>) -> bool {
+        if let Change::Write { path, inode, offset, bytes, .. } = change
+            && (self.omits_bytes || !self.end().is_sendable())
+        {
+            change = Change::Omitted { path, inode, offset, length: bytes.len() as u64 };
+        }
+        self.push(&Record::Change(change))
     }
 
     /// False if the log breaks.
@@ -153,15 +153,22 @@ impl Open {
             record::encode(&Record::Begin, self.end(), &mut self.buffer);
         }
         record::encode(record, self.end(), &mut self.buffer);
-        self.end().offset <= FILE_BYTES_MAX && (self.buffer.len() < BUFFER_BYTES || self.flush())
+
+        if self.end().offset > FILE_BYTES_MAX {
+            return false;
+        }
+        self.buffer.len() < BUFFER_BYTES || self.flush()
     }
 
     /// False if the log breaks.
     fn flush(&mut self) -> bool {
-        let (is_written, end) = (self.file.write_all(&self.buffer).is_ok(), self.end());
-        let before = std::mem::replace(&mut self.flushed, end).offset;
+        let is_written = self.file.write_all(&self.buffer).is_ok();
+        let before = self.flushed;
+        self.flushed = self.end();
         self.buffer.clear();
-        is_written && (before / LONG_BYTES == end.offset / LONG_BYTES || self.leaves_space())
+
+        let is_check_due = before.offset / LONG_BYTES != self.flushed.offset / LONG_BYTES;
+        is_written && (!is_check_due || self.leaves_space())
     }
 
     /// The log must not fill the disk of the service.

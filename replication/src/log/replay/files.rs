@@ -35,6 +35,7 @@ impl Files {
             Some(key) => *key,
             None => self.find(root, path)?,
         };
+
         let open = self.open.get_mut(&key).expect("only open files have names");
         open.mtime_ns = mtime_ns;
         Ok(&open.file)
@@ -44,12 +45,14 @@ impl Files {
         if self.open.len().max(self.names.len()) >= OPEN_MAX {
             self.close_all()?;
         }
+
         let pinned = with_rights(root, &[path], || root.pin(os(path)))?;
         let key = (pinned.status().device, pinned.status().inode);
         if let Entry::Vacant(slot) = self.open.entry(key) {
             let file = with_rights(root, &[path], || pinned.open(Access::Write))?;
             slot.insert(Open { mode: Status::of(&file)?.mode, file, mtime_ns: 0 });
         }
+
         self.names.insert(path.to_vec(), key);
         Ok(key)
     }
@@ -85,6 +88,7 @@ impl Open {
         if self.mode & 0o6000 != 0 {
             self.file.set_permissions(Permissions::from_mode(self.mode))?;
         }
+
         let time = Timespec {
             tv_sec: self.mtime_ns.div_euclid(1_000_000_000),
             tv_nsec: self.mtime_ns.rem_euclid(1_000_000_000) as _,
@@ -100,11 +104,14 @@ pub(super) fn punch(file: &File, offset: u64, length: u64) -> io::Result<()> {
     if end <= offset {
         return Ok(());
     }
+
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     match rustix::fs::fallocate(file, hole, offset, end - offset) {
         Err(Errno::NOTSUP | Errno::NOSYS) => {}
         punched => return Ok(punched?),
     }
+
+    // This file system has no holes.
     let zeros = vec![0; ZEROS_BYTES];
     let write =
         |at: u64| file.write_all_at(&zeros[..(end - at).min(ZEROS_BYTES as u64) as usize], at);

@@ -20,6 +20,7 @@ pub(super) fn with_rights<T>(
         Err(error) if Errno::from_io_error(&error) == Some(Errno::ACCESS) => {}
         result => return result,
     }
+
     let mut changed = Vec::new();
     for path in paths {
         let ancestors: Vec<&[u8]> =
@@ -32,7 +33,9 @@ pub(super) fn with_rights<T>(
             }
         }
     }
+
     let result = act();
+    // Each pinned entry still has the status from before the change.
     changed.iter().try_for_each(|pinned| pinned.set_mode(pinned.status().mode))?;
     result
 }
