@@ -83,6 +83,11 @@ impl Preset {
     }
 }
 
+/// A time in whole milliseconds, as messages and records carry it. Longer times than 49 days are capped.
+pub(crate) fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}
+
 /// How long a grantor's promise binds for a lease of length `lease`, on the grantor's clock.
 pub fn promised(lease: Duration) -> Duration {
     let drift = u128::from(CLOCK_DRIFT_PERMILLE);

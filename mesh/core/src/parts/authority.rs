@@ -160,10 +160,13 @@ impl Authority {
     pub fn new(preset: Preset, stored: VoterState, table: Option<Table>, now: Time) -> Self {
         let table = table.unwrap_or_default();
         let mut promise = Promise::default();
+        // Promises are not written to disk, so the longest one that was ever made may still bind (rule
+        // `restart-silence`).
         if stored.lease_ms > 0 {
             let forgotten = Duration::from_millis(u64::from(stored.lease_ms));
             promise.hold_until(now + promised(forgotten));
         }
+
         Self {
             preset,
             term: stored.term,
@@ -224,9 +227,10 @@ impl Authority {
     /// If this node is master and may decide: its term, and the end of its lease.
     pub fn leadership(&self, now: Time) -> Option<(Term, Time)> {
         let Role::Leader(leadership) = &self.role else { return None };
-        let serving = self.committed.term == self.term;
+        // A new master decides nothing before a table of its own term is chosen.
+        let is_established = self.committed.term == self.term;
         let until = leadership.lease_end(&self.table, now, self.preset.lease)?;
-        (serving && now < until).then_some((self.term, until))
+        (is_established && now < until).then_some((self.term, until))
     }
 
     /// The released name of [`Self::leadership`].
@@ -241,6 +245,7 @@ impl Authority {
             let took = ctx.now.since(since);
             self.slow_disk = took.max(self.slow_disk - self.slow_disk / 8);
         }
+
         match stored {
             DurableVote::Term(remembered) => {
                 self.stored = remembered;
@@ -256,16 +261,16 @@ impl Authority {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut CallContext<'_>) {
-        match &self.role {
-            Role::Leader(_) => self.lead(ctx),
-            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {
-                self.want_specs(ctx);
-                if ctx.now >= self.next_attempt && self.may_ask_for_votes(ctx) {
-                    self.ask_for_votes(ctx);
-                } else if ctx.now >= self.next_attempt {
-                    self.next_attempt = ctx.now + RETRY_MAX;
-                }
-            }
+        if matches!(self.role, Role::Leader(_)) {
+            return self.lead(ctx);
+        }
+        self.want_specs(ctx);
+
+        let is_due = ctx.now >= self.next_attempt;
+        if is_due && self.may_ask_for_votes(ctx) {
+            self.ask_for_votes(ctx);
+        } else if is_due {
+            self.next_attempt = ctx.now + RETRY_MAX;
         }
     }
 
@@ -276,6 +281,11 @@ impl Authority {
                 Timeout { at: self.next_attempt, reason: "election" }
             }
         })
+    }
+
+    /// Whether the newest table is chosen, and the voters are not changing.
+    fn is_settled(&self) -> bool {
+        self.committed == self.table.version && self.table.incoming.is_none()
     }
 
     /// Becomes a follower in a newer term.
@@ -296,6 +306,7 @@ impl Authority {
             self.abandon_changes();
             ctx.event(Event::SteppedDown { term: self.term.0, why: why.to_owned() });
         }
+
         self.role = Role::Follower;
         // Another board may be able to win, so this board waits a little (rule `election-timer-reset`).
         self.schedule(ctx, self.promise.until().max(ctx.now + RANK_DELAY));
@@ -311,37 +322,36 @@ impl Authority {
         let me = ctx.me.id();
         let rank_delay = RANK_DELAY * rank::place(&self.table, ctx.members, &me);
         // A board that is drained or leaving lets all others try first.
-        let last = if self.table.is_draining_or_leaving(&me) { RETRY_MIN } else { Duration::ZERO };
-        let last = last + self.sickness_delay(ctx);
-        last + rank_delay + JITTER / 256 * (ctx.rng.next_u32() >> 24)
+        let drain_delay =
+            if self.table.is_draining_or_leaving(&me) { RETRY_MIN } else { Duration::ZERO };
+        let jitter = JITTER / 256 * (ctx.rng.next_u32() >> 24);
+        drain_delay + self.sickness_delay(ctx) + rank_delay + jitter
     }
 
+    /// Leaves the voters enough time to write their votes (rule `retry-after-fsync`).
     fn schedule_retry(&mut self, ctx: &mut CallContext<'_>) {
         let wait = RETRY_MIN.max(self.slow_disk * 4).min(RETRY_MAX);
         self.schedule(ctx, ctx.now + wait);
     }
 
+    /// Writes the term and the vote. The stored length of the lease never shrinks.
     fn persist_term(&mut self, ctx: &mut CallContext<'_>, lease_ms: u32) {
-        let remembered = VoterState {
-            term: self.term,
-            vote: self.vote,
-            lease_ms: lease_ms.max(self.stored.lease_ms),
-        };
+        let (term, vote) = (self.term, self.vote);
+        let lease_ms = lease_ms.max(self.stored.lease_ms);
+
         self.persisting_since.get_or_insert(ctx.now);
-        let record = Record::Term {
-            term: remembered.term,
-            vote: remembered.vote,
-            lease_ms: remembered.lease_ms,
-        };
-        ctx.persist(record, Purpose::Authority(DurableVote::Term(remembered)));
+        let stored = DurableVote::Term(VoterState { term, vote, lease_ms });
+        ctx.persist(Record::Term { term, vote, lease_ms }, Purpose::Authority(stored));
     }
 
+    /// Writes the newest table. Its voters count from now on, although it may not be chosen yet (rule `joint-majority`).
     fn persist_table(&mut self, ctx: &mut CallContext<'_>) {
         self.persisting_since.get_or_insert(ctx.now);
         self.end_partner_wait();
         self.holders.follow(&self.table);
         ctx.set_own_voters(&self.table.voters);
         ctx.directory.set_own_pair(&self.table);
+
         let record = Record::Table(Box::new(self.table.clone()));
         ctx.persist(record, Purpose::Authority(DurableVote::Table(self.table.version)));
     }

@@ -20,7 +20,7 @@ use crate::state::holdings::{Holdings, INCARNATION_SHIFT};
 use crate::state::links::Links;
 use crate::state::members::Members;
 use crate::state::specs::Specs;
-use crate::state::table::{CheckpointId, Row, Voters};
+use crate::state::table::{CheckpointId, Row, Table, Voters};
 use crate::state::voters::SignedTable;
 use crate::trust::effective_time::EffectiveTime;
 use crate::trust::myself::OwnIdentity;
@@ -57,6 +57,11 @@ impl CallContext<'_> {
             self.out.push(Effect::Send { to, message: message.into() });
         }
         usable
+    }
+
+    /// The newest table that was announced.
+    pub(crate) fn table(&self) -> Option<&Table> {
+        self.directory.newest().map(|newest| &newest.table)
     }
 
     /// A state number above those that earlier processes of this board have counted from.
@@ -229,7 +234,6 @@ pub(crate) mod samples {
     use crate::service::order::samples::{ticket, ticket_with};
     use crate::state::directory::Announcement;
     use crate::state::members::Member;
-    use crate::state::table::Table;
     use crate::trust::health::{Health, Sickness};
     use crate::trust::record::{Admission, Board};
     use crate::trust::ticket::{Address, Role, Ticket};

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::leadership::Leadership;
 use super::{Authority, Role};
 use crate::base::id::{NodeId, Term};
+use crate::base::promises::millis;
 use crate::parts::call_context::CallContext;
 use crate::wire::Message;
 use crate::wire::authority::{PreVote, PreVoteOk, Vote, VoteOk};
@@ -22,11 +23,14 @@ impl Authority {
         self.table.electorate().contains(&ctx.me.id()) && ctx.me.record().board.durable
     }
 
+    /// Begins an election with a PreVote for the next term. The term itself rises only when a majority agrees.
     pub(super) fn ask_for_votes(&mut self, ctx: &mut CallContext<'_>) {
         self.schedule_retry(ctx);
         self.role = Role::PreCandidate(BTreeSet::from([ctx.me.id()]));
+
         let term = Term(self.term.0 + 1);
         let question = PreVote { term, last: self.durable };
+        // The partner is no voter, but it may have a table that this board has forgotten (rule `voter-asks-partner`).
         if let Some(partner) = self.awaited_partner(ctx.me.id(), ctx.members, ctx.now) {
             self.want(ctx, partner);
             ctx.send(partner, question);
@@ -35,6 +39,7 @@ impl Authority {
         self.count_pre_votes(ctx);
     }
 
+    /// Handles the answer to a PreVote. A refusal carries the term of the voter, and a grant the term that was asked for.
     pub(crate) fn on_pre_vote_ok(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -45,6 +50,7 @@ impl Authority {
             return;
         }
         let Role::PreCandidate(granted) = &mut self.role else { return };
+
         if !ok.granted && ok.term > self.term {
             return self.enter_term(ctx, ok.term);
         }
@@ -54,6 +60,7 @@ impl Authority {
         }
     }
 
+    /// Handles the answer to a request for a vote.
     pub(crate) fn on_vote_ok(&mut self, ctx: &mut CallContext<'_>, from: NodeId, ok: VoteOk) {
         if !self.is_answer_to_us(ctx, from, ok.term) {
             return;
@@ -61,6 +68,7 @@ impl Authority {
         if ok.term > self.term {
             return self.enter_term(ctx, ok.term);
         }
+
         let Role::Candidate(votes) = &mut self.role else { return };
         if ok.granted && ok.term == self.term {
             votes.insert(from);
@@ -76,12 +84,13 @@ impl Authority {
         }
     }
 
+    /// Begins the next term and asks for real votes, if enough boards have granted the PreVote.
     fn count_pre_votes(&mut self, ctx: &mut CallContext<'_>) {
         let Role::PreCandidate(granted) = &self.role else { return };
         let partner = self.awaited_partner(ctx.me.id(), ctx.members, ctx.now);
-        let has_enough = self.table.is_majority(|node| granted.contains(node))
-            && partner.is_none_or(|partner| granted.contains(&partner));
-        if !has_enough || !self.may_ask_for_votes(ctx) {
+        let has_majority = self.table.is_majority(|node| granted.contains(node));
+        let partner_agrees = partner.is_none_or(|partner| granted.contains(&partner));
+        if !has_majority || !partner_agrees || !self.may_ask_for_votes(ctx) {
             return;
         }
 
@@ -97,23 +106,24 @@ impl Authority {
         self.schedule_retry(ctx);
         // Also makes the length of this node's own future lease durable, so that it stays silent for that
         // long after a restart.
-        let lease_ms = u32::try_from(self.preset.lease.as_millis()).unwrap_or(u32::MAX);
-        self.persist_term(ctx, lease_ms);
+        self.persist_term(ctx, millis(self.preset.lease));
     }
 
+    /// Becomes master if this candidate has won.
     fn count_votes(&mut self, ctx: &mut CallContext<'_>) {
         let Role::Candidate(votes) = &self.role else { return };
+        let me = ctx.me.id();
+        // The own vote is among them only when it is durable (rule `durable-before-sent`).
+        let has_won = votes.contains(&me) && self.table.is_majority(|node| votes.contains(node));
         // The votes may have been in transit for long, so this node checks its own promise again.
         let is_held = self.promise.binds(ctx.now) && !self.is_successor();
-        if !self.table.is_majority(|node| votes.contains(node)) || is_held {
+        if !has_won || is_held {
             return;
         }
-        let me = ctx.me.id();
-        if !votes.contains(&me) {
-            return;
-        }
+
         self.role = Role::Leader(Box::new(Leadership::new(me, ctx.now, self.preset.lease)));
         self.master = Some(me);
+
         // The placement table that this node has inherited must be committed again in the new term before the node
         // decides anything.
         self.table.version.term = self.term;

@@ -30,10 +30,12 @@ impl ChangeOf {
     /// The rows that the change affects, and for each row whether its epoch changes.
     fn moves(&self, table: &Table) -> Vec<Moving> {
         let holder = |row: &Row| (row.active, row.epoch, row.retiring);
-        let moving = |(instance, _, row): (&Instance, _, Option<&Row>)| {
-            (instance.clone(), table.row(instance).map(holder) != row.map(holder))
-        };
-        self.rows().into_iter().map(moving).collect()
+        let rows = self.rows().into_iter();
+        rows.map(|(instance, _, next)| {
+            let moves = table.row(instance).map(holder) != next.map(holder);
+            (instance.clone(), moves)
+        })
+        .collect()
     }
 }
 
@@ -48,8 +50,8 @@ impl Change {
 impl Authority {
     /// Asks for a change. [`Authority::take_verdicts`] returns the result.
     pub(crate) fn submit(&mut self, ctx: &mut CallContext<'_>, change: Change) {
-        let full = self.waiting.len() >= CHANGES_MAX;
-        if full || self.leadership(ctx.now).is_none() {
+        let is_full = self.waiting.len() >= CHANGES_MAX;
+        if is_full || self.leadership(ctx.now).is_none() {
             self.verdicts.push((change.id, Verdict::Unknown));
             return;
         }
@@ -59,6 +61,7 @@ impl Authority {
             self.verdicts.push((change.id, Verdict::Conflict));
             return;
         }
+
         self.waiting.push(change);
         self.propose_waiting(ctx);
     }
@@ -93,14 +96,16 @@ impl Authority {
 
     /// Puts all waiting changes into one new version, if no other version is being chosen.
     pub(super) fn propose_waiting(&mut self, ctx: &mut CallContext<'_>) {
-        let settled = self.committed == self.table.version && self.table.incoming.is_none();
-        if self.waiting.is_empty() || !settled || self.leadership(ctx.now).is_none() {
+        if self.waiting.is_empty() || !self.is_settled() || self.leadership(ctx.now).is_none() {
             return;
         }
+
         let mut table = self.table.clone();
         let unix = ctx.time.for_orders(ctx.now);
+        // An expired order is refused anyway, so the table need not remember it.
         table.orders.retain(|(_, expires)| *expires > unix);
         let has_extensions = ctx.members.below(WIRE_EXTENSIONS).next().is_none();
+
         for change in core::mem::take(&mut self.waiting) {
             let moving = change.what.moves(&table);
             let ordered = change.ordered_rows(&table);
@@ -109,16 +114,19 @@ impl Authority {
             } else {
                 apply(&mut table, ctx.specs, &change, unix)
             };
-            if applied.is_ok() && has_extensions {
+
+            if let Err(verdict) = applied {
+                self.verdicts.push((change.id, verdict));
+                continue;
+            }
+            if has_extensions {
                 for before in &ordered {
                     table.record_trial(before, ctx.specs, ctx.directory);
                 }
             }
-            match applied {
-                Ok(()) => self.in_flight.push((change.id, moving)),
-                Err(verdict) => self.verdicts.push((change.id, verdict)),
-            }
+            self.in_flight.push((change.id, moving));
         }
+
         if !self.in_flight.is_empty() {
             table.forget_finished_trials(ctx.directory);
             if has_extensions {
@@ -143,7 +151,9 @@ impl Authority {
     }
 }
 
+/// Makes one change in `table`, or returns why it is refused.
 fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result<(), Verdict> {
+    // The table remembers recent orders, so that each is carried out once, whichever board is master.
     if let Some((nonce, _)) = change.order
         && table.orders.iter().any(|(known, _)| *known == nonce)
     {
@@ -152,6 +162,7 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
     if change.order.is_some() && !order_id::has_capacity(&table.orders, unix) {
         return Err(Verdict::Full);
     }
+
     match &change.what {
         ChangeOf::Row { .. } | ChangeOf::Rows(_) => change_rows(table, specs, &change.what)?,
         ChangeOf::Job { service, epoch, step } => {
@@ -171,26 +182,30 @@ fn apply(table: &mut Table, specs: &Specs, change: &Change, unix: u64) -> Result
         ChangeOf::Drain { node, drained } => list(&mut table.drained, *node, *drained)?,
         ChangeOf::Leave { node, leaving } => list(&mut table.leaving, *node, *leaving)?,
     }
+
     if let Some(order) = change.order {
         order_id::record(&mut table.orders, order, unix);
     }
     Ok(())
 }
 
+/// Changes all rows of `change`, or none: every check comes before the first write.
 fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<(), Verdict> {
     let rows = change.rows();
     for (instance, base_revision, row) in &rows {
         let revision = table.row(instance).map(|known| known.revision);
-        if revision != *base_revision || (revision.is_none() && row.is_none()) {
+        let removes_nothing = revision.is_none() && row.is_none();
+        if revision != *base_revision || removes_nothing {
             return Err(Verdict::Conflict);
         }
     }
-    let added = rows.iter().filter(|(_, base_revision, _)| base_revision.is_none()).count();
+
     let job_of = |row: Option<&Row>| specs.get(&row?.spec)?.later.job.as_ref();
     let is_new_job = |(instance, _, row): &&(&Instance, _, _)| {
         job_of(*row).is_some() && table.job(&instance.service).is_none()
     };
     let jobs = table.jobs.len() + rows.iter().filter(is_new_job).count();
+
     let scaling_of = |row: Option<&Row>| specs.get(&row?.spec)?.later.scaling.as_ref();
     let is_new_scale = |(instance, _, row): &(&Instance, _, _)| {
         instance.ordinal == 0
@@ -198,32 +213,17 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
             && table.scale(&instance.service).is_none()
     };
     let scales = table.scales.len() + usize::from(rows.iter().any(is_new_scale));
+
+    let added = rows.iter().filter(|(_, base_revision, _)| base_revision.is_none()).count();
     if table.rows.len() + added > ROWS_MAX || jobs > JOBS_MAX || scales > SCALES_MAX {
         return Err(Verdict::Full);
     }
+
     for (instance, _, row) in rows {
         let before = job_of(table.row(instance));
-        let is_other_order = table.row(instance).map(|it| it.spec) != row.map(|it| it.spec);
-        match (table.place_of(instance), row.cloned()) {
-            (Ok(at), Some(row)) => {
-                // An epoch that returns to the table skips the revisions that its active may know.
-                let known = &table.rows[at];
-                let least = if row.epoch > known.epoch { row.revision } else { 0 };
-                let revision = least.max(known.revision + 1);
-                if row.epoch > known.next_epoch(row.generation) {
-                    // The first epoch of a new service follows from this number, and must exceed all earlier ones.
-                    let used = row.epoch.0.saturating_sub(row.generation.first_epoch().0);
-                    table.version.number = table.version.number.max(used);
-                }
-                table.rows[at] = Row { revision, ..row };
-            }
-            (Ok(at), None) => {
-                table.rows.remove(at);
-                table.forget_weight(instance);
-            }
-            (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
-            (Err(_), None) => {}
-        }
+        let is_other_order = table.row(instance).map(|old| old.spec) != row.map(|new| new.spec);
+        put_row(table, instance, row.cloned());
+
         // The job and scaling records stay unchanged if the master lacks the order of their row.
         if instance.ordinal == 0 && row.is_none_or(|row| specs.get(&row.spec).is_some()) {
             let could_read = table.job(&instance.service).is_none_or(|job| job.reads_any());
@@ -240,6 +240,31 @@ fn change_rows(table: &mut Table, specs: &Specs, change: &ChangeOf) -> Result<()
         table.follow_retirement(&instance.service);
     }
     Ok(())
+}
+
+/// Replaces, adds or removes the row of an instance, and gives it its next revision.
+fn put_row(table: &mut Table, instance: &Instance, row: Option<Row>) {
+    match (table.place_of(instance), row) {
+        (Ok(at), Some(row)) => {
+            // An epoch that returns to the table skips the revisions that its active may know.
+            let known = &table.rows[at];
+            let least = if row.epoch > known.epoch { row.revision } else { 0 };
+            let revision = least.max(known.revision + 1);
+
+            if row.epoch > known.next_epoch(row.generation) {
+                // The first epoch of a new service follows from this number, and must exceed all earlier ones.
+                let used = row.epoch.0.saturating_sub(row.generation.first_epoch().0);
+                table.version.number = table.version.number.max(used);
+            }
+            table.rows[at] = Row { revision, ..row };
+        }
+        (Ok(at), None) => {
+            table.rows.remove(at);
+            table.forget_weight(instance);
+        }
+        (Err(at), Some(row)) => table.rows.insert(at, Row { revision: 1, ..row }),
+        (Err(_), None) => {}
+    }
 }
 
 /// Puts a board on the list of drained or leaving boards, or takes it off.

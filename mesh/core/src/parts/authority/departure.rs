@@ -33,39 +33,43 @@ impl Authority {
         intent: Intent,
     ) -> Option<Clearance> {
         self.leadership(ctx.now)?;
-        let listed = self.table.is_leaving(&node);
+        let is_listed = self.table.is_leaving(&node);
         // An uncommitted change may still change the voters. And a newly elected master does not know yet which boards
         // answer.
-        let settled = self.committed == self.table.version
-            && self.table.incoming.is_none()
-            && self.waiting.is_empty();
+        let is_idle = self.is_settled() && self.waiting.is_empty();
         let Role::Leader(leadership) = &self.role else { return None };
+
         if intent == Intent::Stays {
             // The board may repeat this message many times. One change is enough.
-            if listed && settled {
+            if is_listed && is_idle {
                 self.record_departure(ctx, node, false);
             }
             return None;
         }
-        if !settled || ctx.now.since(leadership.since()) < self.preset.heartbeat * 2 {
+
+        let is_new_master = ctx.now.since(leadership.since()) < self.preset.heartbeat * 2;
+        if !is_idle || is_new_master {
             return Some(Clearance::Wait);
         }
-        let votes = self.table.voters.contains(&node);
+
+        let is_voter = self.table.voters.contains(&node);
         let replacing = self.new_voters(ctx).next().is_some();
-        if votes && !self.can_do_without(ctx, &node) {
+        if is_voter && !self.can_do_without(ctx, &node) {
             // A voter that has restarted may defer the newest table for a moment (rule `voters-extend-lease`).
             let catches_up = self.has_majority_without(ctx, &node, Version::default());
             return Some(if replacing || catches_up { Clearance::Wait } else { Clearance::Needed });
         }
+
         if intent == Intent::Asks {
             return Some(Clearance::Go);
         }
-        if !listed {
+        if !is_listed {
             self.record_departure(ctx, node, true);
             return Some(Clearance::Wait);
         }
+
         // A master never removes itself: it first steps down, and another board becomes master.
-        let waits = node == ctx.me.id() || (votes && replacing);
+        let waits = node == ctx.me.id() || (is_voter && replacing);
         Some(if waits { Clearance::Wait } else { Clearance::Go })
     }
 
@@ -78,28 +82,27 @@ impl Authority {
         let me = ctx.me.id();
         let Role::Leader(leadership) = &self.role else { return false };
         let recent = ctx.now - self.preset.heartbeat * 2;
-        let is_responsive = |other: &NodeId| {
-            let peer = leadership.peer(other);
-            *other == me || (peer.durable >= durable && peer.answered_at > Some(recent))
-        };
+        let is_responsive =
+            |other: &NodeId| *other == me || leadership.peer(other).keeps_up(durable, recent);
         let stays = |other: &NodeId| {
             !self.table.is_draining_or_leaving(other)
-                && !has_left(ctx, other)
+                && !ctx.members.has_left(other)
                 && ctx.members.fault(other).is_none()
         };
+
         self.table.is_majority(|other| other != node && is_responsive(other) && stays(other))
     }
 
     /// Removes boards from the lists of drained and leaving boards, if they have left or have died while leaving.
     pub(super) fn forget_departed(&mut self, ctx: &mut CallContext<'_>) -> bool {
-        let drained = self.table.drained.iter().filter(|node| has_left(ctx, node));
-        let leaving = self.table.leaving.iter();
-        let leaving = leaving.filter(|node| has_left(ctx, node) || self.has_died(ctx, node));
-        let drained: Vec<NodeId> = drained.copied().collect();
-        let leaving: Vec<NodeId> = leaving.copied().collect();
+        let has_left = |node: &NodeId| ctx.members.has_left(node);
+        let is_gone = |node: &NodeId| has_left(node) || self.has_died(ctx, node);
+        let drained: Vec<NodeId> = self.table.drained.iter().copied().filter(has_left).collect();
+        let leaving: Vec<NodeId> = self.table.leaving.iter().copied().filter(is_gone).collect();
         if drained.is_empty() && leaving.is_empty() {
             return false;
         }
+
         self.propose(ctx, |table| {
             table.drained.retain(|node| !drained.contains(node));
             table.leaving.retain(|node| !leaving.contains(node));
@@ -109,20 +112,15 @@ impl Authority {
 
     /// Whether a leaving board is down for so long that it no longer counts, and is no voter.
     fn has_died(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
-        let down = |member: &Member| {
-            let long = ctx.now.since(member.since) >= self.preset.voter_grace;
-            member.standing == Liveness::Down && long
+        let is_down = |member: &Member| {
+            let is_long = ctx.now.since(member.since) >= self.preset.voter_grace;
+            member.standing == Liveness::Down && is_long
         };
-        !self.table.electorate().contains(node) && ctx.members.get(node).is_some_and(down)
+        !self.table.electorate().contains(node) && ctx.members.get(node).is_some_and(is_down)
     }
 
     fn record_departure(&mut self, ctx: &mut CallContext<'_>, node: NodeId, leaving: bool) {
         let what = ChangeOf::Leave { node, leaving };
         self.submit(ctx, Change { id: NO_REQUEST, what, order: None });
     }
-}
-
-/// Whether the board has left by its own signed message, or was revoked.
-fn has_left(ctx: &CallContext<'_>, node: &NodeId) -> bool {
-    ctx.members.has_left(node)
 }

@@ -67,11 +67,8 @@ impl Authority {
         let me = ctx.me.id();
         let is_awaited = self.awaited_partner(me, ctx.members, ctx.now) == Some(from);
         let is_own = table.electorate().into_iter().eq([me]);
-        if is_awaited
-            && is_own
-            && self.lacks_as_sole_voter(ctx, table.version)
-            && self.is_plausible(ctx, from, table.version.term)
-        {
+        let is_forgotten = is_own && self.lacks_as_sole_voter(ctx, table.version);
+        if is_awaited && is_forgotten && self.is_plausible(ctx, from, table.version.term) {
             self.take_forgotten_table(ctx, table);
         }
     }

@@ -50,7 +50,8 @@ impl Progress {
 impl Authority {
     /// As master: how good a board is as a voter. It may be this board.
     pub(super) fn fitness(&self, ctx: &CallContext<'_>, node: &NodeId) -> Fitness {
-        let is_stuck = matches!(&self.role, Role::Leader(it) if it.progress(node).is_stuck());
+        let is_stuck =
+            matches!(&self.role, Role::Leader(leadership) if leadership.progress(node).is_stuck());
         if is_stuck || ctx.members.fault(node).is_some() {
             Fitness::Unfit
         } else if ctx.members.is_sick(node) {
@@ -64,12 +65,12 @@ impl Authority {
     pub(super) fn step_down_if_unfit(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let me = ctx.me.id();
         let is_healthy = |node: &NodeId| self.fitness(ctx, node) == Fitness::Healthy;
-        if self.fitness(ctx, &me) != Fitness::Unfit
-            || !self.can_do_without(ctx, &me)
-            || !self.table.voters.iter().any(is_healthy)
-        {
+        let can_be_replaced =
+            self.can_do_without(ctx, &me) && self.table.voters.iter().any(is_healthy);
+        if self.fitness(ctx, &me) != Fitness::Unfit || !can_be_replaced {
             return false;
         }
+
         // A handover needs a durable vote. An election needs nothing from this board.
         let can_write = ctx.members.can_write(&me) && self.durable >= self.committed;
         if !(can_write && self.hand_over(ctx)) {
@@ -82,9 +83,11 @@ impl Authority {
     /// the votes of the others, and never wins. So it waits for longer than they do between two attempts.
     pub(super) fn sickness_delay(&self, ctx: &CallContext<'_>) -> Duration {
         let me = ctx.me.id();
-        let is_stuck = self.persisting_since.is_some_and(|it| ctx.now.since(it) >= OWN_VOTE_MAX);
-        let mut others = self.table.voters.iter().filter(|it| **it != me);
-        if !others.any(|it| ctx.members.fault(it).is_none()) {
+        let is_stuck =
+            self.persisting_since.is_some_and(|since| ctx.now.since(since) >= OWN_VOTE_MAX);
+        let mut others = self.table.voters.iter().filter(|node| **node != me);
+
+        if !others.any(|node| ctx.members.fault(node).is_none()) {
             Duration::ZERO
         } else if is_stuck || ctx.members.fault(&me).is_some() {
             RETRY_MAX

@@ -8,7 +8,7 @@ use super::fitness::Progress;
 use super::{Authority, Role};
 use crate::base::id::{Incarnation, NodeId, Signature};
 use crate::base::machine::Time;
-use crate::base::promises::{Preset, lease_end};
+use crate::base::promises::{Preset, lease_end, millis};
 use crate::interface::io::Event;
 use crate::parts::call_context::CallContext;
 use crate::policy::lease_times::LinkDelays;
@@ -37,10 +37,13 @@ pub(super) struct Leadership {
     /// The latest end of any lease that this master had. It binds this board after it steps down (rule
     /// `issued-lease-binds`).
     issued: Time,
-    /// The lease that heartbeats ask for, and the time of its last change.
-    asked: (Duration, Option<Time>),
-    /// The longest lease that an active has asked for lately, and until when that counts.
-    covered: (Duration, Time),
+    /// The lease that heartbeats ask for.
+    asked: Duration,
+    /// When `asked` has changed last.
+    asked_since: Option<Time>,
+    /// The longest lease that an active has asked for lately. It counts until `covered_until`.
+    covered: Duration,
+    covered_until: Time,
     pub(super) peers: BTreeMap<NodeId, Peer>,
     own_progress: Progress,
     /// Since when this board is listed as drained or leaving.
@@ -86,6 +89,12 @@ impl Peer {
         self.acked.map(|acked| acked - self.shortfall)
     }
 
+    /// Whether the peer has stored the table `version`, and has answered after `recent`.
+    pub(super) fn keeps_up(&self, version: Version, recent: Time) -> bool {
+        self.durable >= version && self.answered_at > Some(recent)
+    }
+
+    /// Counts the answer to a heartbeat. A late answer shortens no promise that is counted already.
     fn confirm(&mut self, sent: Time, shortfall: Duration) {
         let from = self.counted_from().unwrap_or_default().max(sent - shortfall);
         let acked = self.acked.unwrap_or_default().max(sent);
@@ -94,10 +103,9 @@ impl Peer {
 
     /// The signature of this statement.
     fn signature(&self, confirmation: &Confirmation) -> Option<Signature> {
-        let of = |signed: &Signed| {
-            (signed.version, signed.open) == (confirmation.version, confirmation.open)
-        };
-        self.signed.filter(of).map(|signed| signed.signature)
+        let signed = self.signed?;
+        let is_same = signed.version == confirmation.version && signed.open == confirmation.open;
+        is_same.then_some(signed.signature)
     }
 }
 
@@ -110,8 +118,10 @@ impl Leadership {
             next: now,
             deadline: now + lease * 2,
             issued: now,
-            asked: (lease, None),
-            covered: (Duration::ZERO, now),
+            asked: lease,
+            asked_since: None,
+            covered: Duration::ZERO,
+            covered_until: now,
             peers: BTreeMap::new(),
             own_progress: Progress::default(),
             drained_or_leaving_since: None,
@@ -123,21 +133,23 @@ impl Leadership {
 
     /// Chooses the times of the next heartbeats: those of the slowest voter, or the longest if one is late.
     fn adapt(&mut self, table: &Table, preset: Preset, now: Time) -> Preset {
-        let recent = now - preset.for_lease(self.asked.0).heartbeat * 2;
+        let recent = now - preset.for_lease(self.asked).heartbeat * 2;
         let voters = self.peers.iter_mut().filter(|(node, _)| table.voters.contains(node));
-        let all = voters.map(|(_, peer)| {
+        let voter_times = voters.map(|(_, peer)| {
             peer.delays.record(now.since(self.next), now);
             if peer.acked < Some(recent) {
                 peer.delays.restart();
             }
             peer.delays.times(preset, now)
         });
-        let times =
-            all.max_by_key(|it| it.lease).filter(|_| table.incoming.is_none()).unwrap_or(preset);
-        let covered = if now < self.covered.1 { self.covered.0 } else { Duration::ZERO };
-        let times = preset.for_lease(times.lease.max(covered));
-        if times.lease != self.asked.0 {
-            self.asked = (times.lease, Some(now));
+        let slowest = voter_times.max_by_key(|times| times.lease);
+        let needed = slowest.filter(|_| table.incoming.is_none()).unwrap_or(preset);
+
+        // A grant ends with the master's own lease (rule `nested-lease`).
+        let covered = if now < self.covered_until { self.covered } else { Duration::ZERO };
+        let times = preset.for_lease(needed.lease.max(covered));
+        if times.lease != self.asked {
+            (self.asked, self.asked_since) = (times.lease, Some(now));
         }
         times
     }
@@ -165,6 +177,7 @@ impl Leadership {
             let age = now.since(*since);
             age < grace + SLOW_LEARNER && (age >= grace || learners.contains(node))
         });
+
         for node in &learners {
             self.learning_since.entry(*node).or_insert(now);
         }
@@ -188,29 +201,26 @@ impl Leadership {
     /// The end of the lease that the voters of `table` have confirmed. While the voters change, it is the
     /// earlier end of both sides.
     pub(super) fn lease_end(&self, table: &Table, now: Time, lease: Duration) -> Option<Time> {
-        let end = |side: &Voters| {
-            let acked = |node: &NodeId| match *node == self.me {
-                true => Some(now),
-                false => self.peer(node).counted_from(),
-            };
-            let mut sent: Vec<Option<Time>> = side.iter().map(acked).collect();
+        let acked = |node: &NodeId| {
+            if *node == self.me { Some(now) } else { self.peer(node).counted_from() }
+        };
+        let end_among = |voters: &Voters| {
+            let mut sent: Vec<Option<Time>> = voters.iter().map(acked).collect();
             lease_end(&mut sent, lease)
         };
-        let voters = end(&table.voters)?;
-        match &table.incoming {
-            None => Some(voters),
-            Some(incoming) => Some(voters.min(end(incoming)?)),
-        }
+
+        let end = end_among(&table.voters)?;
+        let Some(incoming) = &table.incoming else { return Some(end) };
+        Some(end.min(end_among(incoming)?))
     }
 }
 
 impl Authority {
     /// An active asks for a lease. A grant ends with the master's own lease, so that one must be as long.
     pub(crate) fn cover_lease(&mut self, lease: Duration, now: Time) {
-        if let Role::Leader(it) = &mut self.role
-            && (lease >= it.covered.0 || now >= it.covered.1)
-        {
-            it.covered = (lease, now + self.preset.lease);
+        let Role::Leader(leadership) = &mut self.role else { return };
+        if lease >= leadership.covered || now >= leadership.covered_until {
+            (leadership.covered, leadership.covered_until) = (lease, now + self.preset.lease);
         }
     }
 
@@ -218,20 +228,24 @@ impl Authority {
     pub(super) fn lead(&mut self, ctx: &mut CallContext<'_>) {
         self.update_peers(ctx);
         self.record_issued(ctx);
+
         let Role::Leader(leadership) = &mut self.role else { return };
         let end = leadership.lease_end(&self.table, ctx.now, self.preset.lease).unwrap_or_default();
         if ctx.now >= end.max(leadership.deadline) {
             return self.step_down(ctx, "a majority of the voters has not answered in time");
         }
+
         if ctx.now < leadership.next {
             return;
         }
+
         let times = leadership.adapt(&self.table, self.preset, ctx.now);
         // The answers to this heartbeat count as those before a change, so the next one follows soon.
-        let times =
-            if leadership.asked.1 == Some(ctx.now) { self.preset.shortest() } else { times };
+        let has_changed = leadership.asked_since == Some(ctx.now);
+        let times = if has_changed { self.preset.shortest() } else { times };
         (leadership.last, leadership.next) = (ctx.now, ctx.now + times.heartbeat);
         leadership.own_progress.observe(self.durable, self.committed, ctx.now);
+
         self.want_specs(ctx);
         self.govern(ctx);
         // These changes may wait because the master had no lease when the version before was chosen.
@@ -239,6 +253,7 @@ impl Authority {
         self.send_heartbeats(ctx);
     }
 
+    /// Handles the answer to a heartbeat. It may extend the lease, and may get the newest table chosen.
     pub(crate) fn on_app_ok(&mut self, ctx: &mut CallContext<'_>, from: NodeId, ok: AppOk) {
         if !self.is_answer_to_us(ctx, from, ok.term) {
             return;
@@ -246,6 +261,7 @@ impl Authority {
         if ok.term > self.term {
             return self.enter_term(ctx, ok.term);
         }
+
         let Role::Leader(leadership) = &mut self.role else { return };
         if ok.term < self.term {
             return;
@@ -254,12 +270,18 @@ impl Authority {
         if Time(ok.sent) > ctx.now || ok.durable > self.table.version {
             return ctx.misbehaved(from, "an answer to a heartbeat that was never sent");
         }
+
         peer.answered_at = Some(ctx.now);
         peer.durable = peer.durable.max(ok.durable);
         peer.progress.observe(peer.durable, self.committed, ctx.now);
+
+        // An answer with `sent == 0` reports only the table, and confirms no lease.
         if ok.sent != 0 {
-            let ((asked, changed), sent) = (leadership.asked, Time(ok.sent));
-            let promised = if Some(sent) > changed { asked } else { self.preset.shortest().lease };
+            // The lease counts from the request, not from this answer (rule `lease-from-request`).
+            let sent = Time(ok.sent);
+            // An earlier heartbeat may have asked for a shorter lease (rule `measured-lease`).
+            let is_current = Some(sent) > leadership.asked_since;
+            let promised = if is_current { leadership.asked } else { self.preset.shortest().lease };
             // The first answer of a term waits for the disk.
             if peer.acked.is_some() {
                 peer.delays.record(ctx.now.since(sent), ctx.now);
@@ -267,6 +289,7 @@ impl Authority {
             peer.confirm(sent, self.preset.lease.saturating_sub(promised));
             peer.life = ctx.incarnation_of(&from);
         }
+
         self.record_issued(ctx);
         self.count_acks(ctx);
     }
@@ -278,13 +301,13 @@ impl Authority {
         if signs.version != self.table.version || self.committed >= signs.version {
             return;
         }
+
         let confirmation = Confirmation::of(&self.table, ctx.me.id(), ctx.members);
         // A voter that does not know yet that another voter was updated signs a different confirmation. The voter signs
         // again with the next heartbeat.
         if confirmation.is_signed(&from, &signs.signature) {
-            let (version, open, signature) =
-                (confirmation.version, confirmation.open, signs.signature);
-            peer.signed = Some(Signed { version, open, signature });
+            let Confirmation { version, open, .. } = confirmation;
+            peer.signed = Some(Signed { version, open, signature: signs.signature });
             self.count_acks(ctx);
         }
     }
@@ -293,9 +316,11 @@ impl Authority {
     fn signatures(&self, ctx: &CallContext<'_>, confirmation: &Confirmation) -> Signatures {
         let Role::Leader(leadership) = &self.role else { return Signatures::default() };
         let me = ctx.me.id();
-        let signature = |node: &NodeId| match *node == me {
-            true => Some(confirmation.sign(ctx.me.keypair())),
-            false => leadership.peer(node).signature(confirmation),
+        let signature = |node: &NodeId| {
+            if *node == me {
+                return Some(confirmation.sign(ctx.me.keypair()));
+            }
+            leadership.peer(node).signature(confirmation)
         };
         let voters = self.table.electorate().into_iter();
         Signatures::capped(voters.filter_map(|node| Some((node, signature(&node)?))))
@@ -309,19 +334,21 @@ impl Authority {
         if self.committed >= version {
             return;
         }
+
         let signing = can_sign(ctx.members, &me);
         let confirmation = Confirmation::of(&self.table, me, ctx.members);
-        let durable = |node: &NodeId| match *node == me {
-            true => self.durable >= version,
-            false => {
-                let peer = leadership.peer(node);
-                let must_sign = signing && can_sign(ctx.members, node);
-                peer.durable >= version && (!must_sign || peer.signature(&confirmation).is_some())
+        let has_confirmed = |node: &NodeId| {
+            if *node == me {
+                return self.durable >= version;
             }
+            let peer = leadership.peer(node);
+            let must_sign = signing && can_sign(ctx.members, node);
+            peer.durable >= version && (!must_sign || peer.signature(&confirmation).is_some())
         };
-        if !self.table.is_majority(durable) {
+        if !self.table.is_majority(has_confirmed) {
             return;
         }
+
         let has_partner = leadership.partner.is_some();
         self.committed = version;
         ctx.event(Event::TableChosen {
@@ -329,19 +356,21 @@ impl Authority {
             number: version.number,
             voters: u16::try_from(self.table.voters.len()).unwrap_or(u16::MAX),
         });
+
         let announcement = Announcement { master: me, table: self.table.clone() };
-        let announced = match signing {
-            true => SignedTable {
-                announcement,
-                open: confirmation.open,
-                by: self.signatures(ctx, &confirmation),
-            },
-            false => announcement.into(),
+        let announced = if signing {
+            let by = self.signatures(ctx, &confirmation);
+            SignedTable { announcement, open: confirmation.open, by }
+        } else {
+            announcement.into()
         };
+
         // The signed table that authorizes the next voters must be durable before the first table of these voters.
         ctx.follow(&announced);
         self.announcement = Some(announced);
         self.settle_changes();
+
+        // The partner gets a table only when it is durable here, so it has not got this one yet.
         if has_partner {
             self.send_heartbeats(ctx);
         }
@@ -359,29 +388,32 @@ impl Authority {
         self.send_heartbeats(ctx);
     }
 
+    /// Asks each peer for the lease. A peer that lacks the newest table gets it with the heartbeat.
     fn send_heartbeats(&mut self, ctx: &mut CallContext<'_>) {
         let Role::Leader(leadership) = &mut self.role else { return };
-        let lease_ms = u32::try_from(leadership.asked.0.as_millis()).unwrap_or(u32::MAX);
+        let lease_ms = millis(leadership.asked);
         for (node, peer) in &mut leadership.peers {
             ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
+
             // Only a board that has stored the last version gets the next version at once. So tables do not queue up at
             // a slow disk.
-            let due = peer.table_sent.is_none_or(|(version, sent)| {
+            let is_due = peer.table_sent.is_none_or(|(version, sent)| {
                 peer.durable >= version || ctx.now.since(sent) >= RESEND
             });
             // If a power cut left the last table of a move only with the former voter, neither board could be elected.
             let is_early = leadership.partner == Some(*node) && self.durable < self.table.version;
-            let lacks = peer.durable < self.table.version && due && !is_early;
-            if lacks && ctx.links.is_usable(node) {
+            let sends_table = peer.durable < self.table.version && is_due && !is_early;
+            if sends_table && ctx.links.is_usable(node) {
                 peer.table_sent = Some((self.table.version, ctx.now));
             }
+
             let app = App {
                 generation: self.table.version.generation,
                 term: self.term,
                 sent: ctx.now.0,
                 lease_ms,
                 committed: self.committed,
-                table: lacks.then(|| Box::new(self.table.clone())),
+                table: sends_table.then(|| Box::new(self.table.clone())),
             };
             ctx.send(*node, app);
         }
@@ -394,17 +426,21 @@ impl Authority {
     /// Keeps one entry for each voter and each learner, and for no other board.
     fn update_peers(&mut self, ctx: &CallContext<'_>) {
         let me = ctx.me.id();
-        let (mut wanted, partner) = (self.table.electorate(), self.partner(ctx));
+        let partner = self.partner(ctx);
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.partner = partner;
+
+        let mut wanted = self.table.electorate();
         wanted.extend(leadership.learners.iter().copied().chain(partner));
         wanted.remove(&me);
+
         leadership.peers.retain(|node, _| wanted.contains(node));
         for node in wanted {
             leadership.peers.entry(node).or_default();
         }
     }
 
+    /// Remembers the end of the present lease, which binds this board after it steps down (rule `issued-lease-binds`).
     pub(super) fn record_issued(&mut self, ctx: &CallContext<'_>) {
         let lease = self.preset.lease;
         let Role::Leader(leadership) = &mut self.role else { return };

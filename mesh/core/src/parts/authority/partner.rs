@@ -21,8 +21,9 @@ impl Authority {
         if self.table.voters[..] != [me] || self.table.incoming.is_some() {
             return None;
         }
+
         let mut others =
-            ctx.members.up().filter(|(node, it)| **node != me && it.record.board.durable);
+            ctx.members.up().filter(|(node, member)| **node != me && member.record.board.durable);
         let (node, member) = others.next()?;
         let is_able = member.record.board.runs_services() && ctx.both_speak(node, WIRE_PAIRS);
         // Operators drain a board that must not get the orders of all services.
@@ -34,14 +35,16 @@ impl Authority {
     pub(crate) fn give_vote_away(&mut self, ctx: &mut CallContext<'_>) -> bool {
         // A drained board does not store the last table of its move.
         let announced = ctx.directory.newest().map(|newest| &newest.table);
-        let is_over =
-            announced.is_some_and(|it| it.version > self.table.version && it.incoming.is_none());
+        let is_over = announced
+            .is_some_and(|table| table.version > self.table.version && table.incoming.is_none());
         if is_over || !ctx.members.can_write(&ctx.me.id()) {
             return false;
         }
+
         if let Some(pair) = self.table.moving_vote() {
             return pair.iter().all(|node| *node == ctx.me.id() || ctx.links.is_usable(node));
         }
+
         let is_fit = |node: &NodeId| self.could_inherit(ctx, node) && ctx.links.is_usable(node);
         let Some(partner) = self.partner(ctx).filter(is_fit) else { return false };
         if self.can_move_vote(ctx, &partner) {
@@ -54,12 +57,10 @@ impl Authority {
     fn can_move_vote(&self, ctx: &CallContext<'_>, partner: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
         let is_idle = self.committed == self.table.version && self.waiting.is_empty();
-        is_idle
-            && self.leadership(ctx.now).is_some()
-            && !self.inherits(ctx.now)
-            && !self.supports_any(ctx.now)
-            && self.supports(ctx, partner)
-            && leadership.peer(partner).durable >= self.table.version
+        let has_no_other_leases = !self.inherits(ctx.now) && !self.supports_any(ctx.now);
+        let has_table = leadership.peer(partner).durable >= self.table.version;
+        let is_ready = has_table && self.supports(ctx, partner);
+        is_idle && self.leadership(ctx.now).is_some() && has_no_other_leases && is_ready
     }
 
     /// The board to which the vote of this board is moving.

@@ -50,13 +50,13 @@ impl Rank {
 /// The place of `node` among the voters; the board at place 0 asks for votes first.
 pub fn place(table: &Table, members: &Members, node: &NodeId) -> u32 {
     let Some(mine) = members.get(node).map(Rank::of) else { return 0 };
-    let drained = table.is_draining_or_leaving(node);
-    let better = |other: &NodeId| match (table.is_draining_or_leaving(other), drained) {
+    let is_drained = table.is_draining_or_leaving(node);
+    let is_ahead = |other: &NodeId| match (table.is_draining_or_leaving(other), is_drained) {
         (false, true) => true,
         (true, false) => false,
-        _ => members.get(other).is_some_and(|m| Rank::of(m) < mine),
+        _ => members.get(other).is_some_and(|member| Rank::of(member) < mine),
     };
-    u32::try_from(table.electorate().iter().filter(|other| better(other)).count()).unwrap_or(0)
+    u32::try_from(table.electorate().iter().filter(|other| is_ahead(other)).count()).unwrap_or(0)
 }
 
 #[cfg(test)]

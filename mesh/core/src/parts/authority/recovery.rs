@@ -44,8 +44,8 @@ impl Authority {
         if self.is_bound(ctx) || self.leadership(ctx.now).is_some() {
             return Err(NotRecovered::MasterKnown);
         }
-        let announced =
-            ctx.directory.newest().map(|newest| newest.table.clone()).unwrap_or_default();
+
+        let announced = ctx.table().cloned().unwrap_or_default();
         let newest =
             if announced.version > self.table.version { announced } else { self.table.clone() };
         if newest.voters.is_empty() {
@@ -54,23 +54,28 @@ impl Authority {
         if newest.is_majority(|node| !dead.contains(node)) {
             return Err(NotRecovered::EnoughLive);
         }
+
         // This board may know of a recovery whose table has not arrived yet.
         let last = newest.version.generation.max(ctx.directory.voters().generation());
         let generation = last.next(&signed.hash());
         // Boards that require signatures need an order that names this board and the generation.
         let must_match = alone.is_some() || !ctx.directory.voters().is_open();
-        if must_match && (*begins, *alone) != (generation.number(), Some(ctx.me.id())) {
+        let is_for_this_board = *begins == generation.number() && *alone == Some(ctx.me.id());
+        if must_match && !is_for_this_board {
             return Err(NotRecovered::OtherState);
         }
+
         // The signed recovery order must be durable before the table.
         if ctx.directory.recover(signed, order) {
             ctx.remember_voters();
         }
+
         let number = newest.version.number.saturating_add(1);
         let version = Version { generation, term: self.term, number };
-        let from = newest.version;
+        self.continues_from = newest.version;
         self.adopt(ctx, newest.recovered(version, ctx.me.id()));
-        (self.gathers_tables, self.continues_from) = (true, from);
+        self.gathers_tables = true;
+
         // Leases that a lost master may have granted must run out first.
         let wait = promised(self.preset.lease.min(LEASE_MAX)).max(GATHER_TIME);
         self.promise.hold_until(ctx.now + wait);
@@ -84,9 +89,11 @@ impl Authority {
         self.take_offered(ctx);
         let Some(newest) = ctx.directory.newest() else { return };
         let (known, announced) = (self.table.version.generation, newest.table.version.generation);
+
         if self.gathers_tables && announced < known && matches!(self.role, Role::Follower) {
             return self.gather(ctx);
         }
+
         if !self.table.voters.is_empty() && announced > known {
             let table = newest.table.clone();
             if announced.number() == known.number() {
@@ -103,6 +110,7 @@ impl Authority {
         if newest.table.version <= self.continues_from {
             return;
         }
+
         self.continues_from = newest.table.version;
         let Version { generation, term, number } = self.table.version;
         let number = number.max(newest.table.version.number).saturating_add(1);
@@ -116,6 +124,7 @@ impl Authority {
         if !matches!(self.role, Role::Follower) {
             self.step_down(ctx, "the mesh was recovered by force");
         }
+
         self.master = None;
         self.pending_ack = None;
         self.gathers_tables = false;

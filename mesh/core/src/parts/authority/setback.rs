@@ -22,17 +22,17 @@ impl Authority {
     /// Stores the announced table again, if it proves that this board has forgotten a table.
     pub(crate) fn recall_signed_table(&mut self, ctx: &mut CallContext<'_>) {
         let Some(signed) = ctx.directory.newest_signed() else { return };
-        let (me, master, table) =
-            (ctx.me.id(), signed.announcement.master, &signed.announcement.table);
+        let me = ctx.me.id();
+        let (master, table) = (signed.announcement.master, &signed.announcement.table);
         let has_signed = |node: &NodeId| signed.by.iter().any(|(by, _)| by == node);
+
         // A master signs before its own disk has the table, if the others are a majority.
-        let was_durable = master != me || !table.is_majority(|it| *it != me && has_signed(it));
-        let proves_nothing =
-            table.version <= self.table.version || !has_signed(&me) || !was_durable;
-        if proves_nothing && !self.lacks_as_sole_voter(ctx, table.version) {
-            return;
+        let others_are_majority = table.is_majority(|node| *node != me && has_signed(node));
+        let was_durable = master != me || !others_are_majority;
+        let proves_loss = table.version > self.table.version && has_signed(&me) && was_durable;
+        if proves_loss || self.lacks_as_sole_voter(ctx, table.version) {
+            self.take_forgotten_table(ctx, table.clone());
         }
-        self.take_forgotten_table(ctx, table.clone());
     }
 
     /// Replaces the stored table by a chosen one.
@@ -42,6 +42,7 @@ impl Authority {
             self.enter_term(ctx, table.version.term);
             self.persist_term(ctx, 0);
         }
+
         if self.durable > table.version {
             self.durable = Version::default();
         }
@@ -56,11 +57,10 @@ impl Authority {
     /// other board counts on a table of the only voter before it is committed, so a lower version may replace it.
     pub(super) fn lacks_as_sole_voter(&self, ctx: &CallContext<'_>, chosen: Version) -> bool {
         let own = self.table.version;
-        own.generation == chosen.generation
-            && (own < chosen || (own.term > chosen.term && own.number <= chosen.number))
-            && self.committed < chosen
-            && !ctx.directory.voters().is_open()
-            && self.table.electorate().into_iter().eq([ctx.me.id()])
+        let is_only_voter = self.table.electorate().into_iter().eq([ctx.me.id()]);
+        let has_diverged = own.term > chosen.term && own.number <= chosen.number;
+        let lacks_it = own.generation == chosen.generation && (own < chosen || has_diverged);
+        is_only_voter && lacks_it && self.committed < chosen && !ctx.directory.voters().is_open()
     }
 
     /// Enters the next term if another board than `master` has announced a table in this one. Returns whether it has.

@@ -56,6 +56,7 @@ impl Authority {
         let Some(successor) = self.successor(ctx) else { return false };
         self.record_issued(ctx);
         self.step_down(ctx, &format!("it hands its role over to {}", ctx.name_of(&successor)));
+
         self.term.0 += 1;
         self.vote = Some(successor);
         self.succession.handed_over = Some((self.term, self.table.version));
@@ -68,14 +69,16 @@ impl Authority {
     pub(super) fn successor(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
         let Role::Leader(leadership) = &self.role else { return None };
         self.leadership(ctx.now)?;
+
         if let Some(receiver) = self.vote_receiver(ctx) {
             // Only that board can end the move, even if it has become unfit since.
-            return (self.committed == self.table.version && self.supports(ctx, &receiver))
-                .then_some(receiver);
+            let can_lead = self.committed == self.table.version && self.supports(ctx, &receiver);
+            return can_lead.then_some(receiver);
         }
-        if self.committed != self.table.version || self.table.incoming.is_some() {
+        if !self.is_settled() {
             return None;
         }
+
         let me = ctx.me.id();
         let is_ready = |node: &&NodeId| {
             self.could_inherit(ctx, node)
@@ -83,12 +86,19 @@ impl Authority {
                 && leadership.peer(node).durable >= self.table.version
                 && self.table.is_majority(|voter| *voter == me || voter == *node)
         };
-        let order = |node: &NodeId| {
+
+        let preference = |node: &NodeId| {
             let rank = Rank::of(ctx.members.get(node)?);
             let stands_by = self.table.rows.iter().filter(|row| row.standby == Some(*node));
             Some((ctx.members.is_sick(node), rank.path(), stands_by.count(), rank, *node))
         };
-        self.table.voters.iter().filter(is_ready).filter_map(order).min().map(|(.., node)| node)
+        self.table
+            .voters
+            .iter()
+            .filter(is_ready)
+            .filter_map(preference)
+            .min()
+            .map(|(.., node)| node)
     }
 
     /// Whether `node` may become the successor.
@@ -124,9 +134,11 @@ impl Authority {
         if !follows || !is_current || !is_eligible {
             return;
         }
+
         let until = ctx.now + promised(Duration::from_millis(u64::from(vote.binds_ms)));
         self.succession.inherited_until = self.succession.inherited_until.max(until);
         self.promise.hold_until(until);
+
         self.enter_term(ctx, vote.term);
         self.succession.successor_in = Some(vote.term);
         self.become_candidate(ctx, BTreeSet::from([from]));

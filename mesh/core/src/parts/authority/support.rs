@@ -58,17 +58,20 @@ impl Authority {
         want: WantSupport,
     ) -> Option<Support> {
         let WantSupport { instance, epoch, sent, lease_ms } = want;
-        let row = self.table.row(&instance).filter(|it| !ctx.seems_deaf(it, self.preset.lease))?;
-        let votes = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
+        let row =
+            self.table.row(&instance).filter(|row| !ctx.seems_deaf(row, self.preset.lease))?;
+
+        let is_voter = self.table.incoming.is_none() && self.table.voters.contains(&ctx.me.id());
         let is_active = row.active == from && row.epoch == epoch && !row.lost;
         // A table that waits for the promises to end must not wait forever. The table no longer counts if its master
         // has died.
         let is_awaited = self.offered.is_some() && ctx.now < self.master_due;
         // After a power cut, this voter knows only from its disk which tables it must defer.
         let is_durable = self.durable >= self.holders.since;
-        if !votes || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
+        if !is_voter || !is_active || !is_durable || is_awaited || self.has_master(ctx.now) {
             return None;
         }
+
         // The silence after a restart lasts only as long as the longest lease that is durable.
         let lease_ms = lease_ms.min(self.stored.lease_ms);
         self.supported.retain(|_, promise| promise.binds(ctx.now));
@@ -97,12 +100,17 @@ impl Authority {
     /// Whether a promise forbids that this row of the written table becomes `next`.
     pub(super) fn must_keep(&self, row: &Row, next: Option<&Row>, now: Time) -> bool {
         // A late table of an old term may have an earlier epoch.
-        let stays = |next: &Row| match next.active == row.active {
-            true => next.epoch >= row.epoch,
-            false => next.epoch > row.epoch && next.given_up_by() == Some(row.active),
+        let is_harmless = |next: &Row| {
+            if next.active == row.active {
+                return next.epoch >= row.epoch;
+            }
+            next.epoch > row.epoch && next.given_up_by() == Some(row.active)
         };
-        let binds = || self.supported.get(&row.instance()).is_some_and(|it| it.binds(now));
-        !next.is_some_and(stays) && (now < self.restart_wait_until || binds())
+        let promise = self.supported.get(&row.instance());
+        // During the silence after a restart, a voter acts as if it had promised every active.
+        let binds =
+            now < self.restart_wait_until || promise.is_some_and(|promise| promise.binds(now));
+        binds && !next.is_some_and(is_harmless)
     }
 
     /// Whether a promise, remembered or forgotten, forbids writing this table now.
@@ -112,9 +120,8 @@ impl Authority {
         // The next voters know nothing of the promises.
         let has_other_voters = (&next.voters, &next.incoming) != (&table.voters, &table.incoming);
         let must_keep_row = |row: &Row| self.must_keep(row, next.row(&row.instance()), now);
-        may_bind
-            && table.voters.contains(&ctx.me.id())
-            && !table.rows.is_empty()
-            && (has_other_voters || table.rows.iter().any(must_keep_row))
+
+        let has_duties = table.voters.contains(&ctx.me.id()) && !table.rows.is_empty();
+        may_bind && has_duties && (has_other_voters || table.rows.iter().any(must_keep_row))
     }
 }

@@ -22,6 +22,7 @@ const ASKED_MAX: usize = 8;
 const WANTED_AT_ONCE: usize = 8;
 
 impl Authority {
+    /// Tells a board whether it would get this vote. The question changes neither the term nor the vote.
     pub(crate) fn on_pre_vote(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -32,18 +33,20 @@ impl Authority {
         {
             return;
         }
+
         let newer_here = question.last < self.table.version;
         if newer_here {
             self.return_table(ctx, from);
         }
 
-        let free = !self.is_bound(ctx);
-        let granted = free && !newer_here && question.term > self.term;
+        let is_free = !self.is_bound(ctx);
+        let granted = is_free && !newer_here && question.term > self.term;
         // A refusal contains this board's own term. Otherwise a candidate that is behind would ask for the same term
         // forever.
         let term = if granted { question.term } else { self.term };
         ctx.send(from, PreVoteOk { term, granted });
-        if free && newer_here && self.may_ask_for_votes(ctx) {
+
+        if is_free && newer_here && self.may_ask_for_votes(ctx) {
             // The other board cannot win, so this one asks for votes soon; otherwise both would wait for each
             // other (rule `election-timer-reset`). It keeps to the order of rank: the other board asks
             // several voters, and if all of them became candidates at the same moment, they would split the
@@ -52,10 +55,12 @@ impl Authority {
         }
     }
 
+    /// Answers a request for a vote. A vote is sent only when it is durable.
     pub(crate) fn on_vote(&mut self, ctx: &mut CallContext<'_>, from: NodeId, request: Vote) {
         if !self.may_lead(ctx, from, request.last) || !self.is_plausible(ctx, from, request.term) {
             return;
         }
+
         if self.is_bound(ctx) || request.term < self.term {
             ctx.send(from, VoteOk { term: self.term, granted: false });
             return;
@@ -63,49 +68,58 @@ impl Authority {
         if request.term > self.term {
             self.enter_term(ctx, request.term);
         }
+
+        // Every chosen table is on a majority, so at least one voter refuses an old candidate (rule `newest-table-wins`).
         let newer_here = request.last < self.table.version;
-        if newer_here || self.vote.is_some_and(|vote| vote != from) {
+        let has_voted_for_another = self.vote.is_some_and(|vote| vote != from);
+        if newer_here || has_voted_for_another {
             ctx.send(from, VoteOk { term: self.term, granted: false });
             return;
         }
+
         self.vote = Some(from);
         self.schedule_retry(ctx);
         if self.stored.term == self.term && self.stored.vote == self.vote {
             ctx.send(from, VoteOk { term: self.term, granted: true });
         } else {
+            // `on_term_stored` sends the vote.
             self.persist_term(ctx, 0);
         }
     }
 
+    /// Handles the heartbeat of a master: promises the lease, takes the table, and answers.
     pub(crate) fn on_app(&mut self, ctx: &mut CallContext<'_>, from: NodeId, app: App) {
         let lease = Duration::from_millis(u64::from(app.lease_ms));
-        if lease > LEASE_MAX || app.table.as_ref().is_some_and(|t| t.version.term > app.term) {
+        let has_future_table =
+            app.table.as_ref().is_some_and(|table| table.version.term > app.term);
+        if lease > LEASE_MAX || has_future_table {
             return ctx.misbehaved(from, "a heartbeat that contradicts the protocol");
         }
+
         if !self.may_lead(ctx, from, app.committed) || !self.is_plausible(ctx, from, app.term) {
             return;
         }
+
         let generation = self.table.version.generation;
         if !self.table.voters.is_empty() && app.generation != generation {
             // A master of an earlier generation learns by gossip that its mesh was recovered by force. A
             // master of a later one counts here as soon as its placement table has come.
-            return match app.table {
-                Some(table) if app.generation > generation => {
-                    match ctx.directory.voters().are_those_of(&table) {
-                        true => self.adopt(ctx, *table),
-                        false => ctx.request_voter_changes([from]),
-                    }
-                }
-                _ => {}
-            };
+            let Some(table) = app.table.filter(|_| app.generation > generation) else { return };
+            if !ctx.directory.voters().are_those_of(&table) {
+                return ctx.request_voter_changes([from]);
+            }
+            return self.adopt(ctx, *table);
         }
+
         if app.term < self.term {
+            // The newer term in this answer makes that master step down.
             ctx.send(from, AppOk { term: self.term, sent: 0, durable: self.durable });
             return;
         }
         if app.term > self.term {
             self.enter_term(ctx, app.term);
         }
+
         match &self.role {
             Role::Leader(_) => return ctx.misbehaved(from, "a second master in one term"),
             Role::PreCandidate(_) | Role::Candidate(_) => self.role = Role::Follower,
@@ -114,11 +128,13 @@ impl Authority {
         if self.leave_shared_term(ctx, from) {
             return;
         }
+
         self.master = Some(from);
         self.master_due = ctx.now + lease / 4;
         self.promise.extend(ctx.now, lease);
         self.schedule(ctx, self.promise.until());
         self.keep_links(ctx);
+
         if let Some(table) = app.table {
             self.offered = Some((app.term, table));
         }
@@ -126,19 +142,21 @@ impl Authority {
         if self.table.version >= app.committed {
             self.committed = self.committed.max(app.committed);
         }
+
         // After a restart this voter may have forgotten a promise to another master. Until that promise is
         // over, its answer must not count for a lease.
         let sent = if ctx.now < self.restart_wait_until { 0 } else { app.sent };
         if self.stored.term < self.term || self.stored.lease_ms < app.lease_ms {
             // The first heartbeat of a term, or a longer lease than ever before. A restart must not forget
             // either, so the answer waits for the disk.
-            let in_progress = self.pending_ack.is_some();
+            let is_writing = self.pending_ack.is_some();
             self.pending_ack = Some(PendingAck { to: from, sent, lease_ms: app.lease_ms });
-            if !in_progress {
+            if !is_writing {
                 self.persist_term(ctx, app.lease_ms);
             }
             return;
         }
+
         self.want_specs(ctx);
         self.confirm(ctx, from, sent);
     }
@@ -148,13 +166,16 @@ impl Authority {
         if stored.term != self.term {
             return;
         }
+
         if let Some(pending_ack) = self.pending_ack {
             if stored.lease_ms < pending_ack.lease_ms {
+                // A heartbeat has asked for a longer lease during the write.
                 return self.persist_term(ctx, pending_ack.lease_ms);
             }
             self.pending_ack = None;
             return self.confirm(ctx, pending_ack.to, pending_ack.sent);
         }
+
         let Some(candidate) = stored.vote.filter(|vote| Some(*vote) == self.vote) else { return };
         if candidate == ctx.me.id() {
             self.on_own_vote(ctx);
@@ -179,13 +200,14 @@ impl Authority {
         let durable = self.complete(ctx);
         let me = ctx.me.id();
         // A table of an earlier term had another master. The master of this term proposes it again.
-        let asked =
-            durable == self.table.version && durable > self.committed && durable.term == self.term;
-        if asked && can_sign(ctx.members, &me) && can_sign(ctx.members, &master) {
+        let is_in_flight = durable == self.table.version && durable > self.committed;
+        let can_both_sign = can_sign(ctx.members, &me) && can_sign(ctx.members, &master);
+        if is_in_flight && durable.term == self.term && can_both_sign {
             let confirmation = Confirmation::of(&self.table, master, ctx.members);
             let signature = confirmation.sign(ctx.me.keypair());
             ctx.send(master, Signs { version: durable, signature });
         }
+
         ctx.send(master, AppOk { term: self.term, sent, durable });
     }
 
@@ -197,6 +219,7 @@ impl Authority {
             *term == self.term && table.version > self.table.version
         };
         let Some((term, table)) = self.offered.take().filter(is_current) else { return };
+
         // This board must know the voters of the table. Otherwise, if the master dies, nobody can prove to the
         // other boards that these are the voters (rule `signed-tables`).
         if !ctx.directory.voters().are_those_of(&table) {
@@ -213,6 +236,7 @@ impl Authority {
             self.offered = Some((term, table));
             return;
         }
+
         self.table = *table;
         self.persist_table(ctx);
     }
@@ -236,11 +260,13 @@ impl Authority {
         let me = ctx.me.id();
         let missing = self.tables().flat_map(|table| ctx.specs.missing(table));
         let missing: BTreeSet<_> = missing.take(WANTED_AT_ONCE).collect();
-        let (now, again) = (ctx.now, self.preset.heartbeat / 2);
-        self.wanted.retain(|hash, at| missing.contains(hash) && now.since(*at) < again);
-        let due: Vec<_> =
-            missing.iter().filter(|hash| !self.wanted.contains_key(*hash)).copied().collect();
-        self.wanted.extend(due.iter().map(|hash| (*hash, now)));
+
+        let retry_after = self.preset.heartbeat / 2;
+        self.wanted.retain(|hash, at| missing.contains(hash) && ctx.now.since(*at) < retry_after);
+        let mut due = missing;
+        due.retain(|hash| !self.wanted.contains_key(hash));
+        self.wanted.extend(due.iter().map(|hash| (*hash, ctx.now)));
+
         for hash in due {
             let row = self.tables().flat_map(|table| &table.rows).find(|row| row.spec == hash);
             let named = row.into_iter().flat_map(|row| [Some(row.active), row.standby]);
@@ -248,6 +274,7 @@ impl Authority {
             asked.extend(named.chain([self.master]).flatten());
             asked.extend(ctx.links.usable().take(ASKED_MAX));
             asked.remove(&me);
+
             for node in asked {
                 self.want(ctx, node);
                 ctx.send(node, WantSpec { hash });
@@ -258,14 +285,15 @@ impl Authority {
     /// Whether `node` may be master, as far as this board knows (rule `signed-tables`). If not, and `node` has a newer
     /// table, this board asks for the signed tables that prove the change of voters. `node` repeats its message.
     fn may_lead(&self, ctx: &mut CallContext<'_>, node: NodeId, table: Version) -> bool {
-        let announced = ctx.directory.newest().map(|newest| newest.table.electorate());
-        let may = ctx.directory.voters().may_vote(&node)
+        let announced = ctx.table().map(Table::electorate);
+        let is_known_voter = ctx.directory.voters().may_vote(&node)
             || self.table.electorate().contains(&node)
             || announced.is_some_and(|voters| voters.contains(&node));
-        if !may && table > self.table.version {
+
+        if !is_known_voter && table > self.table.version {
             ctx.request_voter_changes([node]);
         }
-        may
+        is_known_voter
     }
 
     /// Whether elections can have led to this term. If a board accepted any number, one wrong message could
@@ -291,19 +319,16 @@ impl Authority {
         from: NodeId,
         term: Term,
     ) -> bool {
-        let asked = self.is_learner(&from)
+        let was_asked = self.is_learner(&from)
             || self.table.electorate().contains(&from)
             || self.awaited_partner(ctx.me.id(), ctx.members, ctx.now) == Some(from);
-        asked && self.is_plausible(ctx, from, term)
+        was_asked && self.is_plausible(ctx, from, term)
     }
 
     /// Whether this node may not vote now: it is master itself, it promised a lease to a master, or it may
     /// have forgotten such a promise.
     pub(super) fn is_bound(&self, ctx: &CallContext<'_>) -> bool {
-        let leading = match &self.role {
-            Role::Leader(leadership) => ctx.now < leadership.issued(),
-            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => false,
-        };
-        leading || self.promise.binds(ctx.now)
+        let is_leading = matches!(&self.role, Role::Leader(leader) if ctx.now < leader.issued());
+        is_leading || self.promise.binds(ctx.now)
     }
 }

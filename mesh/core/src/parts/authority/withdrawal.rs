@@ -31,6 +31,7 @@ impl Authority {
         // Every voter records the announcement, since any voter may be master in a moment.
         self.withdrawn.retain(|_, (_, until)| ctx.now < *until);
         self.withdrawn.insert(from, (withdraw.life, ctx.now + WITHDRAWN_FOR));
+
         let Role::Leader(leadership) = &mut self.role else { return };
         leadership.advance_heartbeat(self.preset.heartbeat / HEARTBEAT_SPEEDUP);
         let verdict = self.judge_withdrawal(ctx, &from);
@@ -44,9 +45,14 @@ impl Authority {
             let stays = |voter: &NodeId| !self.withdraws(ctx, voter) && counts(voter);
             self.table.is_majority(|voter| voter != node && (*voter == me || stays(voter)))
         };
-        if !self.table.electorate().contains(node) || has_majority(&|it| self.supports(ctx, it)) {
+
+        let is_confirming = |voter: &NodeId| self.supports(ctx, voter);
+        // A voter that is connected but silent may have just restarted, and will confirm the lease soon.
+        let is_connected = |voter: &NodeId| ctx.links.is_usable(voter) && ctx.members.is_up(voter);
+
+        if !self.table.electorate().contains(node) || has_majority(&is_confirming) {
             Clearance::Go
-        } else if has_majority(&|it| ctx.links.is_usable(it) && ctx.members.is_up(it)) {
+        } else if has_majority(&is_connected) {
             Clearance::Wait
         } else {
             Clearance::Needed
@@ -56,10 +62,9 @@ impl Authority {
     /// Whether the present process of that voter has confirmed this master's lease lately.
     pub(super) fn supports(&self, ctx: &CallContext<'_>, node: &NodeId) -> bool {
         let Role::Leader(leadership) = &self.role else { return false };
-        let (peer, recent) = (leadership.peer(node), ctx.now - self.preset.heartbeat * 2);
-        peer.acked > Some(recent)
-            && peer.life == ctx.incarnation_of(node)
-            && ctx.links.is_usable(node)
+        let peer = leadership.peer(node);
+        let is_recent = peer.acked > Some(ctx.now - self.preset.heartbeat * 2);
+        is_recent && peer.life == ctx.incarnation_of(node) && ctx.links.is_usable(node)
     }
 
     /// Whether that board has announced its stop, and has not restarted since.

@@ -12,9 +12,8 @@ impl Authority {
     /// Whether the witness among the voters stays away, while both boards answer. With one vote, either of them can
     /// reboot again.
     pub(super) fn has_lost_witness(&self, ctx: &CallContext<'_>) -> bool {
-        self.table.voters.iter().any(|it| {
-            ctx.members.is_witness(it) && self.is_gone(ctx, it) && self.can_do_without(ctx, it)
-        })
+        let mut witnesses = self.table.voters.iter().filter(|node| ctx.members.is_witness(node));
+        witnesses.any(|witness| self.is_gone(ctx, witness) && self.can_do_without(ctx, witness))
     }
 
     /// If this master is a witness, hands its role to a healthy board. Returns whether it has.
@@ -26,6 +25,7 @@ impl Authority {
         let is_better = |node: NodeId| {
             !ctx.members.is_witness(&node) && self.fitness(ctx, &node) == Fitness::Healthy
         };
+
         ctx.me.record().board.is_witness()
             && is_idle
             && self.successor(ctx).is_some_and(is_better)
@@ -35,5 +35,5 @@ impl Authority {
 
 /// Whether `node` would be the second witness among `voters`. The boards would then have no majority of their own.
 pub(super) fn is_second_witness(ctx: &CallContext<'_>, voters: &[NodeId], node: &NodeId) -> bool {
-    ctx.members.is_witness(node) && voters.iter().any(|it| ctx.members.is_witness(it))
+    ctx.members.is_witness(node) && voters.iter().any(|voter| ctx.members.is_witness(voter))
 }
