@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::base::bounded::List;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
+use crate::base::promises::millis;
 use crate::interface::io::{FsyncNeed, LogReport};
 use crate::interface::lineage::Position;
 use crate::node::Node;
@@ -140,6 +141,7 @@ impl Ledger {
     pub fn on_progress(&mut self, progress: &Progress, now: Time) {
         let first = || Server { ticket: progress.answered, ..Server::default() };
         let server = self.server.get_or_insert_with(first);
+
         let end = match progress.end {
             LogEnd::Broken => None,
             LogEnd::Sendable(end) => Some(end),
@@ -152,26 +154,17 @@ impl Ledger {
                 None
             }
         };
+
         if let Some(end) = end {
-            let is_new = core::mem::replace(&mut server.cut, end.state) != end.state;
-            let at_cut = if is_new { progress.changes } else { server.changes.start };
-            server.changes = at_cut..progress.changes;
-            let unlogged = server.waiting.iter_mut().rev().take_while(|it| it.at.is_none());
-            unlogged.for_each(|it| it.at = Some(Position::new(end.state, 0)));
-            if server.end != Some(end) {
-                server.track_unconfirmed(end, now);
-            }
+            server.on_logged(end, progress.changes, now);
         }
         server.end = end;
         if progress.ticket > server.ticket {
-            server.ticket = progress.ticket;
-            let is_full = server.waiting.len() >= ENTRIES_MAX;
-            let joined = is_full.then(|| server.waiting.pop_back()).flatten();
-            let since = joined.map_or(now, |it| it.since);
-            server.waiting.push_back(Waiting { ticket: progress.ticket, at: end, since });
+            server.on_fsync(progress.ticket, now);
         }
+
         // The server itself answers an fsync that has failed.
-        let ended = server.waiting.partition_point(|it| it.ticket <= progress.answered);
+        let ended = server.waiting.partition_point(|fsync| fsync.ticket <= progress.answered);
         server.waiting.drain(..ended);
     }
 
@@ -188,9 +181,12 @@ impl Ledger {
             self.state_advanced.remove(&from);
             return self.set_stuck(from, None);
         };
-        if self.receipts.insert(from, receipt).is_some_and(|before| before < receipt) {
+
+        let before = self.receipts.insert(from, receipt);
+        if before.is_some_and(|before| before < receipt) {
             self.advanced.insert(from, now);
         }
+
         if let (Some(server), Some(least)) = (&mut self.server, self.receipts.values().min()) {
             let confirmed = server.unconfirmed.partition_point(|(end, _)| end <= least);
             server.unconfirmed.drain(..confirmed);
@@ -215,16 +211,16 @@ impl Ledger {
     /// stays true: it tells what a takeover loses.
     pub fn adjust_lags(&self, instance: &Instance, report: &mut LogReport, node: &Node, now: Time) {
         // A service that keeps running in isolation has local fsyncs.
-        let order =
-            node.ordered(instance).filter(|(it, _)| it.on_isolation != OnIsolation::KeepRunning);
-        let fsync = order.and_then(|(spec, _)| spec.later.log);
-        let row = node.directory().newest().and_then(|it| it.table.row(instance));
-        if let (Some(Fsync::Standby | Fsync::Strict), Some(row)) = (fsync, row) {
-            report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
-                let is_ready = row.ready && row.standby == Some(board);
-                (board, if is_ready { ms } else { self.lag_to_join(&board, ms, now) })
-            }));
-        }
+        let order = node.ordered(instance).map(|(spec, _)| spec);
+        let order = order.filter(|spec| spec.on_isolation != OnIsolation::KeepRunning);
+        let fsync = order.and_then(|spec| spec.later.log);
+        let row = node.directory().newest().and_then(|newest| newest.table.row(instance));
+        let (Some(Fsync::Standby | Fsync::Strict), Some(row)) = (fsync, row) else { return };
+
+        report.behind = List::capped(report.behind.iter().map(|&(board, ms)| {
+            let is_ready = row.ready && row.standby == Some(board);
+            (board, if is_ready { ms } else { self.lag_to_join(&board, ms, now) })
+        }));
     }
 
     /// The lag that decides whether a board may join. During an upload, the true lag never falls below the time for one
@@ -248,17 +244,20 @@ impl Ledger {
     pub fn take_answer(&mut self) -> Option<u64> {
         let Self { need, server, receipts, .. } = self;
         let Server { waiting, cut, .. } = server.as_mut()?;
+
         // A state that was made without a cut says nothing about the log.
         let receipt = |board: &NodeId| receipts.get(board).filter(|has| has.state <= *cut);
-        let is_safe = |waiting: &&Waiting| match need {
-            FsyncNeed::Wait => false,
-            FsyncNeed::Nobody => true,
-            FsyncNeed::Boards(boards) => waiting.at.is_some_and(|at| {
-                boards.iter().all(|board| receipt(board).is_some_and(|has| *has >= at))
-            }),
+        let has_reached = |board, at| receipt(board).is_some_and(|has| *has >= at);
+        let is_safe = |fsync: &&Waiting| match (&*need, fsync.at) {
+            (FsyncNeed::Nobody, _) => true,
+            (FsyncNeed::Boards(boards), Some(at)) => {
+                boards.iter().all(|board| has_reached(board, at))
+            }
+            (FsyncNeed::Boards(_), None) | (FsyncNeed::Wait, _) => false,
         };
+
         let count = waiting.iter().take_while(is_safe).count();
-        waiting.drain(..count).next_back().map(|it| it.ticket)
+        waiting.drain(..count).next_back().map(|fsync| fsync.ticket)
     }
 
     /// Whether a file server is connected.
@@ -273,7 +272,7 @@ impl Ledger {
 
     /// The position up to which the streams may send.
     pub fn sendable_end(&self) -> Option<Position> {
-        self.open_bypass().map(|it| it.from).or(self.end())
+        self.open_bypass().map(|bypass| bypass.from).or(self.end())
     }
 
     /// Whether the open segment has a bypass.
@@ -284,13 +283,14 @@ impl Ledger {
     /// The open segment, if it has a bypass whose state must be captured now.
     pub fn due_bypass(&self, now: Time) -> Option<CheckpointId> {
         let Bypass { from, since } = self.open_bypass()?;
-        let is_awaited = self.server.as_ref()?.waiting.back().is_some_and(|it| it.at > Some(from));
+        let newest = self.server.as_ref()?.waiting.back();
+        let is_awaited = newest.is_some_and(|fsync| fsync.at > Some(from));
         (is_awaited || now.since(since) >= BYPASS_DELAY).then_some(from.state)
     }
 
     fn open_bypass(&self) -> Option<Bypass> {
         let open = self.end()?.state;
-        self.server.as_ref()?.bypass.filter(|it| it.from.state == open)
+        self.server.as_ref()?.bypass.filter(|bypass| bypass.from.state == open)
     }
 
     /// The oldest segment that one of these boards may ask for. None if that is unknown.
@@ -302,43 +302,40 @@ impl Ledger {
     /// The report for the node.
     pub fn report(&self, now: Time) -> LogReport {
         let Some(server) = &self.server else { return LogReport::default() };
-        // 0 means "none".
-        let age_ms =
-            |since: Time| u32::try_from(now.since(since).as_millis()).unwrap_or(u32::MAX).max(1);
+
         let is_ahead = |has: &Position| has.state > server.cut;
         let follows = |(board, has): &(&NodeId, &Position)| {
             server.end.is_some() && !self.is_stuck(server, board, **has, now) && !is_ahead(has)
         };
-        let behind = self.receipts.iter().filter(follows).map(|(board, has)| {
-            let oldest = server.unconfirmed.iter().find(|(end, _)| end > has);
-            let unknown = if Some(*has) < server.end { u32::MAX } else { 0 };
-            (*board, oldest.map_or(unknown, |(_, since)| age_ms(*since)))
-        });
-        LogReport {
-            wants_state: server.end.is_none_or(|end| self.is_long(end))
-                || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
-                || self.due_bypass(now).is_some()
-                || self.receipts.values().any(is_ahead),
-            waits_ms: server.waiting.front().map_or(0, |it| age_ms(self.stalled_since(it, now))),
-            behind: List::capped(behind),
-            off: false,
-        }
+        let followers = self.receipts.iter().filter(follows);
+        let behind = List::capped(followers.map(|(board, has)| (*board, server.lag_ms(*has, now))));
+
+        // Only a new state continues a broken log, and it bounds the replay at a takeover.
+        let wants_state = server.end.is_none_or(|end| self.is_long(end))
+            || server.changes.end.saturating_sub(server.changes.start) > SEGMENT_CHANGES
+            || self.due_bypass(now).is_some()
+            || self.receipts.values().any(is_ahead);
+
+        let stalled_since = server.waiting.front().map(|fsync| self.stalled_since(fsync, now));
+        let waits_ms = stalled_since.map_or(0, |since| age_ms(since, now));
+        LogReport { wants_state, waits_ms, behind, off: false }
     }
 
     /// Whether a board has dropped out of the log. The state after a bypass counts as a part of the log, unless it does
     /// not come: the node must then find out which board is at fault.
     fn is_stuck(&self, server: &Server, board: &NodeId, has: Position, now: Time) -> bool {
-        match self.is_behind_bypass(board) {
-            true => server.waiting.front().is_some_and(|it| {
-                now.since(it.since) >= SLOW_WAIT_MAX || now > self.grace_end(board, it)
-            }),
-            false => self.stuck.get(board).is_some_and(|at| has <= *at),
+        if !self.is_behind_bypass(board) {
+            return self.stuck.get(board).is_some_and(|at| has <= *at);
         }
+        let Some(oldest) = server.waiting.front() else { return false };
+        now.since(oldest.since) >= SLOW_WAIT_MAX || now > self.grace_end(board, oldest)
     }
 
+    /// Whether the board still lacks the state after the newest bypass.
     fn is_behind_bypass(&self, board: &NodeId) -> bool {
         let bypass = self.server.as_ref().and_then(|server| server.bypass);
-        bypass.zip(self.receipts.get(board)).is_some_and(|(it, has)| has.state <= it.from.state)
+        let receipt = self.receipts.get(board);
+        bypass.zip(receipt).is_some_and(|(bypass, has)| has.state <= bypass.from.state)
     }
 
     fn last_progress(&self, board: &NodeId) -> Option<Time> {
@@ -350,6 +347,7 @@ impl Ledger {
         self.last_progress(board).map_or(fsync.since, |at| at.max(fsync.since)) + PROGRESS_GRACE
     }
 
+    /// Whether the open segment is long enough for a new state. During a burst, the state waits for the boards that lag.
     fn is_long(&self, end: Position) -> bool {
         let lags = |has: &Position| has.state < end.state || has.offset + LAG_BYTES < end.offset;
         let burst = BURST_BYTES_MAX.min(self.free_bytes / BURST_DISK_DIVISOR);
@@ -369,8 +367,10 @@ impl Ledger {
             _ if self.is_behind_bypass(board) => Some(now.min(self.grace_end(board, fsync))),
             _ => self.advanced.get(board).copied(),
         };
-        let advanced = boards.iter().filter(lacks).map(advanced).min();
-        let advanced = advanced.flatten().filter(|_| now.since(fsync.since) < SLOW_WAIT_MAX);
+
+        // The board that has waited longest decides. `None` sorts first: that board has made no progress at all.
+        let slowest = boards.iter().filter(lacks).map(advanced).min().flatten();
+        let advanced = slowest.filter(|_| now.since(fsync.since) < SLOW_WAIT_MAX);
         advanced.map_or(fsync.since, |at| fsync.since.max(at))
     }
 }
@@ -400,15 +400,47 @@ impl Position {
 }
 
 impl Server {
+    /// The log ends at `end` now, after this many changes. Call it before `self.end` advances.
+    fn on_logged(&mut self, end: Position, changes: u64, now: Time) {
+        let is_new_segment = core::mem::replace(&mut self.cut, end.state) != end.state;
+        let at_cut = if is_new_segment { changes } else { self.changes.start };
+        self.changes = at_cut..changes;
+
+        // The changes that were in no log are in the state at which this segment begins.
+        let unlogged = self.waiting.iter_mut().rev().take_while(|fsync| fsync.at.is_none());
+        unlogged.for_each(|fsync| fsync.at = Some(Position::new(end.state, 0)));
+
+        if self.end != Some(end) {
+            self.track_unconfirmed(end, now);
+        }
+    }
+
+    /// The fsyncs up to `ticket` wait for the present end of the log.
+    fn on_fsync(&mut self, ticket: u64, now: Time) {
+        self.ticket = ticket;
+        // In a full list, they are merged with the newest entry, which keeps its age.
+        let merged = if self.waiting.len() >= ENTRIES_MAX { self.waiting.pop_back() } else { None };
+        let since = merged.map_or(now, |fsync| fsync.since);
+        self.waiting.push_back(Waiting { ticket, at: self.end, since });
+    }
+
+    /// The age of the oldest change that a board with this receipt lacks.
+    fn lag_ms(&self, has: Position, now: Time) -> u32 {
+        let oldest = self.unconfirmed.iter().find(|(end, _)| *end > has);
+        let unknown = if Some(has) < self.end { u32::MAX } else { 0 };
+        oldest.map_or(unknown, |(_, since)| age_ms(*since, now))
+    }
+
     /// Call it before `end` advances.
     fn on_bypass(&mut self, segment: CheckpointId, now: Time) {
-        if self.bypass.is_none_or(|it| it.from.state != segment) {
+        if self.bypass.is_none_or(|bypass| bypass.from.state != segment) {
             let from =
                 self.end.filter(|end| end.state == segment).unwrap_or(Position::new(segment, 0));
             self.bypass = Some(Bypass { from, since: now });
         }
     }
 
+    /// Remembers when the log has reached `end`.
     fn track_unconfirmed(&mut self, end: Position, now: Time) {
         let is_full = self.unconfirmed.len() >= ENTRIES_MAX;
         match self.unconfirmed.back_mut() {
@@ -422,6 +454,11 @@ impl Server {
             }
         }
     }
+}
+
+/// An age for a report. It is at least 1, because 0 means "none".
+fn age_ms(since: Time, now: Time) -> u32 {
+    millis(now.since(since)).max(1)
 }
 
 #[cfg(test)]

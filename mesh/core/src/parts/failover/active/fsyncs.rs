@@ -125,7 +125,7 @@ impl Log {
     }
 
     pub(super) fn behind_ms(&self, node: NodeId) -> Option<u32> {
-        self.report.behind.iter().find(|(it, _)| *it == node).map(|(_, ms)| *ms)
+        self.report.behind.iter().find(|(board, _)| *board == node).map(|(_, ms)| *ms)
     }
 
     pub(super) fn is_close(&self, node: NodeId) -> bool {
@@ -136,18 +136,18 @@ impl Log {
         matches!(self.fsync, Some(Fsync::Standby | Fsync::Strict)) && !self.report.off
     }
 
+    /// Skips this board for a time, which doubles if it stalls again soon. A stall during that time changes nothing.
     fn record_stall(&mut self, node: NodeId, now: Time) {
-        let before = self.stall.filter(|it| it.node == node);
-        if before.is_none_or(|it| now >= it.backoff_until) {
-            let before = before.filter(|it| now < it.backoff_until + BACKOFF_RESET_AFTER);
-            let backoff_exponent =
-                before.map_or(0, |it| BACKOFF_EXPONENT_MAX.min(it.backoff_exponent + 1));
-            self.stall = Some(Stall {
-                node,
-                backoff_until: now + BACKOFF_MIN * (1 << backoff_exponent),
-                backoff_exponent,
-            });
+        let last = self.stall.filter(|last| last.node == node);
+        if last.is_some_and(|last| now < last.backoff_until) {
+            return;
         }
+
+        let recent = last.filter(|last| now < last.backoff_until + BACKOFF_RESET_AFTER);
+        let backoff_exponent =
+            recent.map_or(0, |last| BACKOFF_EXPONENT_MAX.min(last.backoff_exponent + 1));
+        let backoff_until = now + BACKOFF_MIN * (1 << backoff_exponent);
+        self.stall = Some(Stall { node, backoff_until, backoff_exponent });
     }
 }
 
@@ -160,7 +160,7 @@ impl Assignment {
     /// Whether this epoch continues the log that follows `state`. After a takeover, a state from before the previous
     /// epoch is only inherited: an operator may have restored it (rule `restore-drops-the-tail`).
     fn continues_log_of(&self, state: CheckpointId) -> bool {
-        self.row.is_taken_over() && state.epoch == self.row.previous || self.log.is_recovered
+        (self.row.is_taken_over() && state.epoch == self.row.previous) || self.log.is_recovered
     }
 
     /// Whether the base state is incomplete without this board's log, so that no other board may start from it (rule
@@ -176,7 +176,7 @@ impl Assignment {
 
     /// Whether no fsync can depend on another board: there was no log under this epoch, or the process runs without it.
     fn is_plain(&self) -> bool {
-        !self.log.is_used || self.log.report.off && self.may_write()
+        !self.log.is_used || (self.log.report.off && self.may_write())
     }
 
     /// Whether the row marks the standby as ready, or a claim in transit may still do so.
@@ -187,21 +187,27 @@ impl Assignment {
     /// The boards that fsyncs wait for (rules `alone-only-when-unready`, `both-while-switching`).
     fn fsync_need(&self, fsync: Fsync) -> FsyncNeed {
         let (row, log) = (&self.row, &self.log);
+        // The writes of a trial may be dropped anyway.
         if fsync == Fsync::Local || self.trial.is_pending() {
             return FsyncNeed::Nobody;
         }
+
         // Until the start is durable, a power cut would make this board replace the folder with a stored state (rule
         // `began-before-fsync`).
         if self.durable.began != Some(row.epoch) {
             return FsyncNeed::Wait;
         }
+
+        // An fsync needs every board that could take over, by this row or by one that may still be chosen.
         let switches = self.is_switching() || self.is_recording_switch(row.revision);
-        let joins = |node: &NodeId| log.joining.is_some_and(|it| it.node == *node);
+        let joins = |node: &NodeId| log.joining.is_some_and(|joining| joining.node == *node);
         let standby = row.standby.filter(|node| self.standby_may_take() || joins(node));
         let next_standby = row.fill.filter(|node| switches || joins(node));
         if standby.or(next_standby).is_some() {
             return FsyncNeed::Boards(List::capped(standby.into_iter().chain(next_standby)));
         }
+
+        // No board could take over. Only a strict fsync still waits: for any target that follows, and best for a close one.
         if fsync == Fsync::Standby {
             return FsyncNeed::Nobody;
         }
@@ -217,14 +223,16 @@ impl Assignment {
         // A service that starts or stops is captured only if one of its fsyncs waits for the capture.
         let is_blocked = log.report.waits_ms > 0 && !self.is_unused() && !self.trial.is_pending();
         let wants_state = logs && log.report.wants_state;
-        let catch_up = log.joining.filter(|it| it.state.is_none()).map(|_| log.joins);
+        let catch_up = log.joining.filter(|joining| joining.state.is_none()).map(|_| log.joins);
+
         log.is_used.then(|| HostedLog {
             need: log.fsync.map_or(FsyncNeed::Nobody, |fsync| self.fsync_need(fsync)),
             is_followed: logs && self.row.targets().all(|node| log.behind_ms(node).is_some()),
             wants_state,
             holds_fsyncs: wants_state && log.report.waits_ms > 0,
             catch_up,
-            captures_anyway: wants_state && is_blocked || catch_up.is_some() && self.is_at_rest(),
+            captures_anyway: (wants_state && is_blocked)
+                || (catch_up.is_some() && self.is_at_rest()),
         })
     }
 
@@ -240,9 +248,11 @@ impl Assignment {
         if self.row.retiring {
             return self.holds_last_copy(ctx, node);
         }
-        let state = self.log.joining.filter(|it| it.node == node).and_then(|it| it.state);
+
+        let joining = self.log.joining.filter(|joining| joining.node == node);
+        let catch_up_state = joining.and_then(|joining| joining.state);
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
-        self.is_plain() || state.is_some() && held >= state
+        self.is_plain() || (catch_up_state.is_some() && held >= catch_up_state)
     }
 
     /// Whether a claim may make the standby ready. The journal must ensure that this board, even after a restart,
@@ -259,22 +269,30 @@ impl Assignment {
     ) -> bool {
         let (row, log) = (&self.row, &self.log);
         let Some(standby) = row.standby.filter(|_| self.standby_may_take()) else { return false };
+
         // A strict service gains nothing by giving a ready standby up. It would only wait for another one.
-        let may = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
-        let is_dead =
-            !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
-        let reboots =
-            || ctx.members.get(&standby).is_some_and(|it| it.record.power().reboot_began.is_some());
-        let is_dead = is_dead
-            || ctx.disk_fault(&standby).is_some()
-            || !ctx.links.is_usable(&standby) && reboots()
-            || self.lease.is_overdue(&standby, preset, ctx.now);
+        let gains = log.waits_for_boards() && (log.fsync == Some(Fsync::Standby) || !row.ready);
+        // If this board could answer no fsync alone, any standby is the better chance.
+        let can_answer_alone = !ctx.has_failed_disk(&ctx.me.id()) && !self.is_giving_way();
+
         // The fsync may have waited for other boards, and may have its answer by now.
         let is_fresh = log.reported_at >= log.need_since + preset.heartbeat * 2;
         let is_late = is_fresh && self.is_fsync_late(ctx.now, preset);
-        // This board could answer no fsync alone, and any standby is the better chance.
-        let may = may && !ctx.has_failed_disk(&ctx.me.id()) && !self.is_giving_way();
-        may && self.may_write() && (is_late || is_dead && log.report.waits_ms > 0)
+        // An idle service keeps even a dead standby ready.
+        let waits_for_dead = log.report.waits_ms > 0 && self.seems_dead(ctx, standby, preset);
+
+        gains && can_answer_alone && self.may_write() && (is_late || waits_for_dead)
+    }
+
+    /// Whether no receipt is to be expected from the standby.
+    fn seems_dead(&self, ctx: &CallContext<'_>, standby: NodeId, preset: &Preset) -> bool {
+        let is_down =
+            !ctx.members.is_up(&standby) && !self.has_recent_grant(standby, ctx.now, preset);
+        let reboot =
+            ctx.members.get(&standby).and_then(|member| member.record.power().reboot_began);
+        let is_rebooting = reboot.is_some() && !ctx.links.is_usable(&standby);
+        let is_overdue = self.lease.is_overdue(&standby, preset, ctx.now);
+        is_down || is_rebooting || is_overdue || ctx.disk_fault(&standby).is_some()
     }
 
     fn has_recent_grant(&self, standby: NodeId, now: Time, preset: &Preset) -> bool {
@@ -298,24 +316,26 @@ impl Assignment {
 
     /// The board that is to become ready next, if it must join for that.
     fn candidate(&self, ctx: &CallContext<'_>) -> Option<NodeId> {
-        let row = &self.row;
-        row.fill
-            .or(row.standby.filter(|_| !row.ready))
-            .filter(|node| self.should_run() && !self.is_plain() && ctx.disk_fault(node).is_none())
+        let node = self.row.fill.or(self.row.standby.filter(|_| !self.row.ready))?;
+        let must_join = self.should_run() && !self.is_plain();
+        (must_join && ctx.disk_fault(&node).is_none()).then_some(node)
     }
 
     /// Stops waiting for a board that is no candidate any more, or that stalls fsyncs.
     fn end_joining(&mut self, ctx: &CallContext<'_>, preset: &Preset) {
         let Some(Joining { node, .. }) = self.log.joining else { return };
-        let (log, takeover) = (&self.log, preset.lease + preset.grace);
-        let stalls = !log.is_close(node) && log.waits() >= takeover
-            || !self.row.ready && log.waits() >= takeover * 2;
+        let log = &self.log;
+
+        let takeover = preset.lease + preset.grace;
+        let lags_for_long = !log.is_close(node) && log.waits() >= takeover;
+        let blocks_for_long = !self.row.ready && log.waits() >= takeover * 2;
         // Strict fsyncs wait for a ready standby that lags until this board has replaced it.
         let is_blocked_anyway = log.fsync == Some(Fsync::Strict)
             && self.row.ready
-            && self.row.standby.is_some_and(|it| it != node && !log.is_close(it));
-        let stalls = stalls && !is_blocked_anyway;
+            && self.row.standby.is_some_and(|standby| standby != node && !log.is_close(standby));
+        let stalls = (lags_for_long || blocks_for_long) && !is_blocked_anyway;
         let has_left = log.report.waits_ms > 0 && log.behind_ms(node).is_none();
+
         if stalls {
             self.log.record_stall(node, ctx.now);
             self.record_failed_join(node, ctx.now);
@@ -330,15 +350,18 @@ impl Assignment {
         let Some(node) = self.candidate(ctx).filter(|_| self.log.joining.is_none()) else { return };
         let held = ctx.holdings.confirmed(&self.row.instance(), &node);
         let held = held.filter(|id| self.belongs_to_epoch(ctx.holdings, *id));
-        let log = &self.log;
+
         let is_backing_off =
-            log.stall.is_some_and(|it| it.node == node && ctx.now < it.backoff_until);
-        let is_due = match self.may_write() {
-            _ if self.is_unused() => held.is_some(),
-            true if log.waits_for_boards() => log.is_close(node) && held.is_some(),
-            true => held.is_some(),
-            false => ctx.members.is_up(&node),
+            self.log.stall.is_some_and(|stall| stall.node == node && ctx.now < stall.backoff_until);
+        let is_due = if self.is_unused() {
+            held.is_some()
+        } else if self.may_write() {
+            held.is_some() && (self.log.is_close(node) || !self.log.waits_for_boards())
+        } else {
+            // A service that does not run is captured as it is.
+            ctx.members.is_up(&node)
         };
+
         if is_due && !is_backing_off {
             // No fsync is acknowledged before the instance has begun, so the base state is complete.
             self.log.joining = Some(Joining { node, state: held.filter(|_| self.is_unused()) });
@@ -350,7 +373,9 @@ impl Assignment {
     fn persist_ready_intent(&mut self, ctx: &mut CallContext<'_>) {
         let (row, revision) = (&self.row, self.row.revision);
         let is_joined = |node| !row.ready && self.has_all_fsyncs(ctx, node);
-        let is_due = self.lost || row.fill.is_none() && row.standby.is_some_and(is_joined);
+        // The claim `Lost` makes the standby ready, too.
+        let is_due = self.lost || (row.fill.is_none() && row.standby.is_some_and(is_joined));
+
         let promise = Purpose::Promise(DurablePromise::Vouched(row.instance(), revision));
         if is_due && !self.may_claim_ready() && !ctx.ops.any(|open| *open == promise) {
             ctx.persist(Record::Vouched { instance: row.instance(), revision }, promise);
@@ -364,6 +389,7 @@ impl Assignment {
             self.may_write() && (!self.log.waits_for_boards() || self.trial.is_pending());
         // A board that becomes ready from now on needs a newer state.
         let is_unready = !self.standby_may_take() && !self.is_recording_switch(self.row.revision);
+
         let log = &mut self.log;
         let behind = self.row.standby.and_then(|node| log.behind_ms(node));
         let behind = behind.map(|ms| Duration::from_millis(u64::from(ms)));
@@ -441,25 +467,29 @@ impl Failover {
         report: LogReport,
     ) {
         let assignment = self.assignments.get_mut(instance);
-        let Some(it) = assignment.filter(|it| it.row.epoch == epoch) else { return };
-        let gave_up = it.gives_standby_up(ctx, &self.preset);
-        it.log.was_off |= report.off;
-        (it.log.report, it.log.reported_at) = (report, ctx.now);
-        if !it.may_write() {
-            it.log.forget_waiting();
+        let Some(assignment) = assignment.filter(|known| known.row.epoch == epoch) else { return };
+        let gave_up = assignment.gives_standby_up(ctx, &self.preset);
+
+        assignment.log.was_off |= report.off;
+        (assignment.log.report, assignment.log.reported_at) = (report, ctx.now);
+        if !assignment.may_write() {
+            assignment.log.forget_waiting();
         }
-        if it.log.report.waits_ms > 0 {
-            if it.run == Run::Stopping && it.log.fsync.is_none() {
+
+        if assignment.log.report.waits_ms > 0 {
+            if assignment.run == Run::Stopping && assignment.log.fsync.is_none() {
                 // A former agent has started this process, by a specification that is gone.
-                (it.log.fsync, it.log.is_used) = (Some(Fsync::Standby), true);
+                (assignment.log.fsync, assignment.log.is_used) = (Some(Fsync::Standby), true);
             }
-            if matches!(it.run, Run::Starting | Run::Stopping) {
+            if matches!(assignment.run, Run::Starting | Run::Stopping) {
                 // The start of the service, or a stop during that start, may be blocked by this fsync.
-                it.record_began(ctx, instance);
+                assignment.record_began(ctx, instance);
             }
         }
-        if !gave_up && it.gives_standby_up(ctx, &self.preset) {
-            it.claim_at = ctx.now;
+
+        if !gave_up && assignment.gives_standby_up(ctx, &self.preset) {
+            // Fsyncs wait until the row has changed, so the claim `Unready` is sent at once.
+            assignment.claim_at = ctx.now;
         }
         self.advance_log(ctx, instance);
     }
@@ -467,9 +497,9 @@ impl Failover {
     /// The folder holds the base state and the replayed log. From now on the folder is the valid state, even if the
     /// service never starts here.
     pub(super) fn on_replayed(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
-        let assignment = self.assignments.get_mut(instance);
-        if let Some(it) = assignment.filter(|it| it.may_write() && it.log.is_used) {
-            it.record_began(ctx, instance);
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
+        if assignment.may_write() && assignment.log.is_used {
+            assignment.record_began(ctx, instance);
             self.notify_copies(instance);
         }
     }
@@ -478,13 +508,13 @@ impl Failover {
     pub(crate) fn on_catch_up(
         &mut self,
         instance: &Instance,
-        catch_up: (Epoch, u64),
+        (epoch, joins): (Epoch, u64),
         id: CheckpointId,
     ) {
-        let Some(it) = self.assignments.get_mut(instance) else { return };
-        if let Some(joining) = &mut it.log.joining
-            && catch_up == (it.row.epoch, it.log.joins)
-        {
+        let Some(Assignment { row, log, .. }) = self.assignments.get_mut(instance) else { return };
+        // The capture may have been for an earlier join.
+        let is_current = epoch == row.epoch && joins == log.joins;
+        if is_current && let Some(joining) = &mut log.joining {
             joining.state = Some(id);
         }
     }
@@ -495,29 +525,35 @@ impl Failover {
         ctx: &mut CallContext<'_>,
         instance: &Instance,
     ) {
-        let Some(it) = self.assignments.get_mut(instance) else { return };
+        let Some(assignment) = self.assignments.get_mut(instance) else { return };
         // A process that stops may have been started by the specification before.
-        let keeps_setting = it.run == Run::Stopping && it.log.fsync.is_some();
-        if let Some(spec) = ctx.specs.get(&it.order_or_noted(ctx)).filter(|_| !keeps_setting) {
-            it.log.follow(spec);
+        let keeps_setting = assignment.run == Run::Stopping && assignment.log.fsync.is_some();
+        let spec = ctx.specs.get(&assignment.order_or_noted(ctx));
+        if let Some(spec) = spec.filter(|_| !keeps_setting) {
+            assignment.log.follow(spec);
         }
-        it.follow_earlier(ctx.now);
-        it.observe_delays(ctx, self.disk_stall, &self.preset);
-        if !it.log.is_used {
+
+        assignment.follow_earlier(ctx.now);
+        assignment.observe_delays(ctx, self.disk_stall, &self.preset);
+        if !assignment.log.is_used {
             return;
         }
-        if let Some(standby) = it.row.standby.filter(|_| it.gives_standby_up(ctx, &self.preset)) {
-            it.log.record_stall(standby, ctx.now);
+
+        let gives_up = assignment.gives_standby_up(ctx, &self.preset);
+        if gives_up && let Some(standby) = assignment.row.standby {
+            assignment.log.record_stall(standby, ctx.now);
         }
-        it.end_joining(ctx, &self.preset);
-        it.begin_joining(ctx);
-        it.persist_ready_intent(ctx);
-        let hosted = it.hosted_log();
+        assignment.end_joining(ctx, &self.preset);
+        assignment.begin_joining(ctx);
+        assignment.persist_ready_intent(ctx);
+
+        let hosted = assignment.hosted_log();
         let need = |log: &Option<HostedLog>| log.as_ref().map(|log| log.need.clone());
-        if need(&hosted) != need(&it.log.reported) {
-            it.log.need_since = ctx.now;
+        if need(&hosted) != need(&assignment.log.reported) {
+            assignment.log.need_since = ctx.now;
         }
-        if core::mem::replace(&mut it.log.reported, hosted) != it.log.reported {
+        let before = core::mem::replace(&mut assignment.log.reported, hosted);
+        if before != assignment.log.reported {
             self.notify_copies(instance);
         }
     }
