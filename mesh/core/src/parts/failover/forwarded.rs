@@ -36,7 +36,7 @@ impl Failover {
                 let is_trial = matches!(order.action, Action::Run(_));
                 let must_be_fast = is_trial && !ctx.speaks(&from, WIRE_GRACEFUL);
                 let pace = if must_be_fast { Pace::Fast } else { pass.order.pace() };
-                self.execute(ctx, snapshot, (&order, pace), pass.epoch)
+                self.execute(ctx, snapshot, &order, pace, pass.epoch)
             }
             Err(error) => Progress::Failed(CommandError::Refused(error.to_string())),
         };
@@ -49,7 +49,8 @@ impl Failover {
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
-        (order, pace): (&Order, Pace),
+        order: &Order,
+        pace: Pace,
         epoch: Epoch,
     ) -> Progress {
         let action = &order.action;

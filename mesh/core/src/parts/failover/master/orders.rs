@@ -17,7 +17,7 @@ use super::order_decisions::{
     decide_drain, decide_job_run, decide_route, decide_rows, executor_of, is_forwarded,
 };
 use super::provision::decide_policy;
-use super::run_decisions::{Basis, decide_run, decide_scale, decide_start};
+use super::run_decisions::{Basis, Searched, decide_run, decide_scale, decide_start};
 use crate::base::bounded::Text;
 use crate::base::id::{NodeId, OpId};
 use crate::interface::io::{Effect, Reply};
@@ -87,7 +87,7 @@ pub(in crate::parts::failover) fn report_progress(
 /// other board gives it the specification (rule `orders-for-their-boards`).
 fn give_spec(ctx: &mut CallContext<'_>, to: NodeId, action: &Action) {
     let Action::Recover { service, .. } = action else { return };
-    let row = ctx.directory.newest().and_then(|newest| newest.table.find(service));
+    let row = ctx.table().and_then(|table| table.find(service));
     if let Some(order) = row.and_then(|row| ctx.specs.order(&row.spec)).cloned() {
         ctx.send(to, Spec { order });
     }
@@ -111,12 +111,47 @@ fn all_can_read(ctx: &CallContext<'_>, order: &Order, signed: &SignedOrder) -> A
         Action::Forget { node, .. } => return all_can_forget(ctx, node),
         _ => return Ok(()),
     };
-    let below: Vec<&str> = ctx.members.below(wire).map(|member| &*member.record.name).collect();
-    if below.is_empty() {
+
+    let too_old = ctx.members.below(wire).map(|member| (*member.record.name).to_owned());
+    let too_old: Vec<String> = too_old.collect();
+    if too_old.is_empty() {
         return Ok(());
     }
-    let names = below.into_iter().map(str::to_owned).collect();
-    Err(CommandError::UpdateFirst(service.to_string(), names))
+    Err(CommandError::UpdateFirst(service.to_string(), too_old))
+}
+
+/// The change of the table that an action asks for. `hash` names its order.
+fn change_for(
+    ctx: &mut CallContext<'_>,
+    basis: Basis<'_>,
+    action: &Action,
+    hash: SpecHash,
+) -> Searched {
+    match action {
+        Action::Run(spec) => decide_run(ctx, basis, spec, hash),
+        Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
+        Action::Start(name) => decide_start(ctx, basis, name).map(Some),
+        Action::Stop(name) => {
+            decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
+        }
+        Action::Remove { service, force } => decide_rows(ctx, service, |row| {
+            (!force).then_some(Row { retiring: true, removing: true, ..row })
+        })
+        .map(Some),
+        Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
+        Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
+        Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy).map(Some),
+        Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
+        Action::Forget { node, .. } => Ok(Some(ChangeOf::Drain { node: *node, drained: false })),
+        // The board that carries out such an order gets it from `pass`.
+        Action::Move(_)
+        | Action::MoveTo { .. }
+        | Action::Checkpoint(_)
+        | Action::Restore { .. }
+        | Action::Recover { .. }
+        | Action::Power { .. }
+        | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
+    }
 }
 
 impl Failover {
@@ -154,11 +189,10 @@ impl Failover {
         answer: &Submitted,
     ) {
         let Some(open) = self.order_queue.open.get_mut(&answer.seq) else { return };
+        let is_not_master = !answer.done && *answer.code == *CommandError::NotMaster.code();
         match &open.stage {
             Stage::WithMaster(to, _) if *to != from => return,
-            Stage::WithMaster(_, signed)
-                if !answer.done && *answer.code == *CommandError::NotMaster.code() =>
-            {
+            Stage::WithMaster(_, signed) if is_not_master => {
                 // The mesh elects another master.
                 open.stage = Stage::Waiting(signed.clone());
                 open.not_before = ctx.now + ORDER_RETRY;
@@ -169,6 +203,7 @@ impl Failover {
             Stage::WithBoard(in_flight) if in_flight.passed.by == from && !answer.done => {}
             _ => return,
         }
+
         let error = || CommandError::from_remote(&answer.code, &answer.text);
         let verdict = if answer.done { Ok(()) } else { Err(error()) };
         match open.stage {
@@ -191,14 +226,8 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         hash: &SpecHash,
     ) {
-        let waiting: Vec<u64> = self
-            .order_queue
-            .open
-            .iter()
-            .filter(|(_, open)| matches!(&open.stage, Stage::Storing(_, kept) if kept == hash))
-            .map(|(id, _)| *id)
-            .collect();
-        for id in waiting {
+        let is_stored = |stage: &Stage| matches!(stage, Stage::Storing(_, kept) if kept == hash);
+        for id in self.order_queue.ids_in(is_stored) {
             self.decide_now(ctx, snapshot, id);
         }
         self.start_what_waits_for(ctx, hash);
@@ -211,11 +240,13 @@ impl Failover {
             return;
         };
         let (order, hash) = (order.clone(), *hash);
+
         // The operator may have been revoked while the order waited (rule `operators-end`).
         if ctx.specs.order(&hash).is_some_and(|signed| is_revoked(ctx.members, signed)) {
             let error = CommandError::Refused(OrderError::Revoked.to_string());
             return self.order_queue.close(ctx, id, Err(error));
         }
+
         open.stage = Stage::Deciding(order.clone(), hash);
         self.decide(ctx, snapshot, id, &order, hash);
     }
@@ -232,6 +263,7 @@ impl Failover {
             open.stage = Stage::DecideAgain(order.clone(), *hash);
             return;
         }
+
         let answer = match verdict {
             Verdict::Chosen | Verdict::Repeated => Ok(()),
             Verdict::Conflict => Err(CommandError::Conflict(Conflict::Once)),
@@ -241,6 +273,7 @@ impl Failover {
         self.order_queue.close(ctx, id, answer);
     }
 
+    /// Checks an order. A master decides about it, and any other board sends it to the master.
     fn take_order(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -248,15 +281,17 @@ impl Failover {
         requester: Requester,
         signed: SignedOrder,
     ) {
-        let again = matches!(requester, Requester::Board(..))
+        let is_repeated = matches!(requester, Requester::Board(..))
             && self.order_queue.open.values().any(|open| open.asked_by == requester);
-        if again {
+        if is_repeated {
             // This order is open already and will be answered.
             return;
         }
         if self.order_queue.open.len() >= ORDERS_OPEN_MAX {
             return send_answer(ctx, requester, Err(CommandError::Busy));
         }
+
+        // Only the master's clock decides whether an order has expired (rule `master-dates-orders`).
         let judged = match snapshot.reign {
             Some(_) => ctx.timely(&signed),
             None => ctx.authorised(&signed),
@@ -270,6 +305,7 @@ impl Failover {
         if let Err(refusal) = all_can_read(ctx, &order, &signed) {
             return send_answer(ctx, requester, Err(refusal));
         }
+
         if snapshot.reign.is_some() {
             return self.store_and_decide(ctx, snapshot, requester, order, &signed);
         }
@@ -283,24 +319,22 @@ impl Failover {
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
     ) {
-        if snapshot.reign.is_none() && snapshot.master.is_some_and(|it| it != ctx.me.id()) {
+        if snapshot.reign.is_none() && snapshot.master.is_some_and(|master| master != ctx.me.id()) {
             self.order_queue.return_new_versions(ctx);
         }
+
         if ctx.now >= self.order_queue.retry_at {
             self.order_queue.retry_at = ctx.now + ORDER_RETRY;
             self.forward_again(ctx, snapshot);
-            for id in self.order_queue.open.keys().copied().collect::<Vec<_>>() {
+            for id in self.order_queue.ids_in(|_| true) {
                 self.ask_to_prepare(ctx, id);
                 self.prepare_move_target(ctx, snapshot, id);
             }
-            let again = |(id, open): (&u64, &Open)| {
-                matches!(open.stage, Stage::DecideAgain(..)).then_some(*id)
-            };
-            let again: Vec<u64> = self.order_queue.open.iter().filter_map(again).collect();
-            for id in again {
+            for id in self.order_queue.ids_in(|stage| matches!(stage, Stage::DecideAgain(..))) {
                 self.decide_now(ctx, snapshot, id);
             }
         }
+
         if snapshot.reign.is_some() {
             return self.decide_waiting_orders(ctx, snapshot);
         }
@@ -336,7 +370,7 @@ impl Failover {
         ctx: &mut CallContext<'_>,
     ) {
         for (id, passed) in self.order_queue.passed() {
-            match ctx.directory.newest().and_then(|newest| newest.table.row(&passed.instance)) {
+            match ctx.table().and_then(|table| table.row(&passed.instance)) {
                 Some(row) if row.epoch == passed.epoch => self.order_queue.record_row(id, row),
                 Some(row) if passed.is_done(row) || passed.has_given_way(ctx, row) => {
                     self.order_queue.close(ctx, id, Ok(()))
@@ -365,11 +399,14 @@ impl Failover {
         if passed.done == Done::MovedTo(passed.by) {
             return send_answer(ctx, requester, Ok(()));
         }
+
         let is_trial = matches!(order.action, Action::Run(_));
         let done = if is_trial { Done::Tried(signed.hash()) } else { passed.done };
         let passed = Forwarded { done, ..passed };
         let (by, epoch) = (passed.by, passed.epoch);
+        // The target of a move must first become the standby.
         let is_due = !matches!(passed.done, Done::MovedTo(_));
+
         let mut seq = u64::default();
         if matches!(order.action, Action::Checkpoint(_)) {
             send_answer(ctx, requester, Ok(()));
@@ -379,10 +416,11 @@ impl Failover {
                 Stage::WithBoard(InFlight { passed, order, signed, was_named: false, is_due });
             seq = self.order_queue.open(ctx, requester, stage);
         }
+
         if !is_due {
             self.prepare_move_target(ctx, snapshot, seq);
         } else if by == ctx.me.id() {
-            let progress = self.execute(ctx, snapshot, (order, signed.pace()), epoch);
+            let progress = self.execute(ctx, snapshot, order, signed.pace(), epoch);
             self.order_queue.on_progress(ctx, seq, progress);
         } else {
             ctx.links.want_until(by, ctx.now + ORDER_TIMEOUT, ctx.now);
@@ -395,10 +433,11 @@ impl Failover {
     fn ask_to_prepare(&mut self, ctx: &mut CallContext<'_>, seq: u64) {
         let Some(open) = self.order_queue.open.get_mut(&seq) else { return };
         let Stage::Preparing(board, _, hash) = open.stage else { return };
-        let Some(order) = ctx.specs.order(&hash).filter(|_| ctx.now >= open.not_before).cloned()
-        else {
+        if ctx.now < open.not_before {
             return;
-        };
+        }
+        let Some(order) = ctx.specs.order(&hash).cloned() else { return };
+
         open.not_before = ctx.now + PREPARE_POLL_INTERVAL;
         if board == ctx.me.id() {
             return self.prepare(ctx, (board, seq), &order);
@@ -414,28 +453,24 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         id: u64,
     ) {
-        let Some(Stage::WithBoard(in_flight)) = self.order_queue.open.get(&id).map(|it| &it.stage)
-        else {
-            return;
-        };
-        let row =
-            ctx.directory.newest().and_then(|newest| newest.table.row(&in_flight.passed.instance));
-        let (Done::MovedTo(to), Some(row), Some(_)) = (in_flight.passed.done, row, snapshot.reign)
-        else {
-            return;
-        };
-        if in_flight.is_due {
+        let stage = self.order_queue.open.get(&id).map(|open| &open.stage);
+        let Some(Stage::WithBoard(in_flight)) = stage else { return };
+        let Done::MovedTo(to) = in_flight.passed.done else { return };
+        if in_flight.is_due || snapshot.reign.is_none() {
             return;
         }
+        let row = ctx.table().and_then(|table| table.row(&in_flight.passed.instance));
+        let Some(row) = row else { return };
+
         let mut was_named = in_flight.was_named;
-        let progress = match self.make_standby(ctx, snapshot, (row, to), &mut was_named) {
+        let progress = match self.make_standby(ctx, snapshot, row, to, &mut was_named) {
             Ok(true) => Progress::Silent,
             Ok(false) => Progress::Working,
             Err(error) => Progress::Failed(error),
         };
-        if let Some(Stage::WithBoard(in_flight)) =
-            self.order_queue.open.get_mut(&id).map(|it| &mut it.stage)
-        {
+
+        let stage = self.order_queue.open.get_mut(&id).map(|open| &mut open.stage);
+        if let Some(Stage::WithBoard(in_flight)) = stage {
             in_flight.was_named = was_named;
             in_flight.is_due = matches!(progress, Progress::Silent);
             ctx.links.want_until(in_flight.passed.by, ctx.now + ORDER_TIMEOUT, ctx.now);
@@ -449,24 +484,19 @@ impl Failover {
         let mut mine = Vec::new();
         for (seq, open) in &self.order_queue.open {
             let Stage::WithBoard(in_flight) = &open.stage else { continue };
-            if !in_flight.is_due {
-                continue;
-            }
-            if in_flight.passed.by == me {
-                mine.push((
-                    *seq,
-                    in_flight.order.clone(),
-                    in_flight.signed.pace(),
-                    in_flight.passed.epoch,
-                ));
+            let InFlight { passed, order, signed, is_due: true, .. } = in_flight else { continue };
+
+            let (by, epoch) = (passed.by, passed.epoch);
+            if by == me {
+                mine.push((*seq, order.clone(), signed.pace(), epoch));
             } else {
-                let (order, epoch) = ((*in_flight.signed).clone(), in_flight.passed.epoch);
-                give_spec(ctx, in_flight.passed.by, &in_flight.order.action);
-                ctx.send(in_flight.passed.by, Pass { seq: *seq, order, epoch });
+                give_spec(ctx, by, &order.action);
+                ctx.send(by, Pass { seq: *seq, order: (**signed).clone(), epoch });
             }
         }
+
         for (seq, order, pace, epoch) in mine {
-            let progress = self.execute(ctx, snapshot, (&order, pace), epoch);
+            let progress = self.execute(ctx, snapshot, &order, pace, epoch);
             self.order_queue.on_progress(ctx, seq, progress);
         }
     }
@@ -481,21 +511,24 @@ impl Failover {
         signed: &SignedOrder,
     ) {
         if is_forwarded(&order.action) {
-            let newest = ctx.directory.newest();
-            if newest.is_some_and(|newest| newest.table.orders.contains(&order_id(&order))) {
+            // The table names each order that was carried out, so a repeated one is only answered.
+            if ctx.table().is_some_and(|table| table.orders.contains(&order_id(&order))) {
                 return send_answer(ctx, requester, Ok(()));
             }
             return self.pass(ctx, snapshot, requester, &order, signed);
         }
+
         if let Action::Forget { node, incarnation } = order.action {
             if let Err(refusal) = may_forget(ctx, &self.pending(snapshot), node, incarnation) {
                 return send_answer(ctx, requester, Err(refusal));
             }
             self.notices.push(Notice::Forget(Box::new(signed.clone())));
         }
+
         let hash = signed.hash();
-        let keeps = matches!(order.action, Action::Run(_)) && ctx.specs.get(&hash).is_none();
-        if keeps {
+        let must_store = matches!(order.action, Action::Run(_)) && ctx.specs.get(&hash).is_none();
+        if must_store {
+            // `on_spec_durable` continues.
             self.order_queue.open(ctx, requester, Stage::Storing(Box::new(order), hash));
             let record = Record::Spec(Box::new(signed.clone()));
             ctx.persist(record, Purpose::Spec(Box::new(signed.clone())));
@@ -511,13 +544,16 @@ impl Failover {
         &mut self,
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
-        (id, order, hash): (u64, &Order, SpecHash),
+        id: u64,
+        order: &Order,
+        hash: SpecHash,
         error: CommandError,
     ) {
         let lacks_capacity = matches!(error, CommandError::NoRoom(_)) && snapshot.reign.is_some();
         if !lacks_capacity || !self.wakes_for_order(ctx, snapshot, &order.action) {
             return self.order_queue.close(ctx, id, Err(error));
         }
+
         if let Some(open) = self.order_queue.open.get_mut(&id) {
             open.stage = Stage::DecideAgain(Box::new(order.clone()), hash);
             open.search = Default::default();
@@ -540,61 +576,42 @@ impl Failover {
             self.skipped_boards.retain(|instance, _| instance.service != spec.name);
             self.future_standbys.retain(|instance, _| instance.service != spec.name);
         }
+
         if let Action::Power { node, verb } = order.action {
             let order = Some(order_id(order));
-            return match self.decide_power(ctx, snapshot, (node, verb)) {
+            return match self.decide_power(ctx, snapshot, node, verb) {
                 Ok(what) => self.notices.push(Notice::Change(Box::new(Change { id, what, order }))),
                 Err(error) => self.order_queue.close(ctx, id, Err(error)),
             };
         }
+
         let pending = self.pending(snapshot);
         let Some(open) = self.order_queue.open.get_mut(&id) else { return };
         let basis = Basis { pending, suspected: &snapshot.suspected, search: &mut open.search };
-        let decided = match &order.action {
-            Action::Run(spec) => decide_run(ctx, basis, spec, hash),
-            Action::Scale { service, count } => decide_scale(ctx, basis, service, *count),
-            Action::Start(name) => decide_start(ctx, basis, name).map(Some),
-            Action::Stop(name) => {
-                decide_rows(ctx, name, |row| Some(Row { retiring: true, ..row })).map(Some)
-            }
-            Action::Remove { service, force } => decide_rows(ctx, service, |row| {
-                (!force).then_some(Row { retiring: true, removing: true, ..row })
-            })
-            .map(Some),
-            Action::RunJob(name) => decide_job_run(ctx, name).map(Some),
-            Action::Route { service, steering } => decide_route(ctx, service, steering).map(Some),
-            Action::ScaleBy { service, policy } => decide_policy(ctx, service, policy).map(Some),
-            Action::Drain { node, drained } => decide_drain(ctx, *node, *drained).map(Some),
-            Action::Forget { node, .. } => {
-                Ok(Some(ChangeOf::Drain { node: *node, drained: false }))
-            }
-            // The board that carries out such an order gets it from `pass`.
-            Action::Move(_)
-            | Action::MoveTo { .. }
-            | Action::Checkpoint(_)
-            | Action::Restore { .. }
-            | Action::Recover { .. }
-            | Action::Power { .. }
-            | Action::RecoverMesh { .. } => Err(CommandError::NotHere),
-        };
-        let what = match decided {
+
+        let what = match change_for(ctx, basis, &order.action, hash) {
             Ok(Some(what)) => what,
+            // The search for boards is still in progress.
             Ok(None) => return open.stage = Stage::DecideAgain(Box::new(order.clone()), hash),
-            Err(error) => return self.refuse_or_wait(ctx, snapshot, (id, order, hash), error),
+            Err(error) => return self.refuse_or_wait(ctx, snapshot, id, order, hash, error),
         };
-        if let Some(board) =
-            who_prepares(ctx, order, &what).into_iter().find(|it| !open.prepared_on.contains(it))
-        {
+
+        // A running service is stopped only for a version that could start (rule `prepare-before-stop`).
+        let mut preparers = who_prepares(ctx, order, &what).into_iter();
+        if let Some(board) = preparers.find(|board| !open.prepared_on.contains(board)) {
             open.stage = Stage::Preparing(board, Box::new(order.clone()), hash);
             open.not_before = ctx.now;
             return self.ask_to_prepare(ctx, id);
         }
+
+        // The new version is tried on the standby, so the active carries the order out as a planned move.
         if needs_move(ctx, order, &what) {
-            let (requester, signed) = (open.asked_by, ctx.specs.order(&hash).cloned());
-            let Some(signed) = signed else { return };
+            let requester = open.asked_by;
+            let Some(signed) = ctx.specs.order(&hash).cloned() else { return };
             self.order_queue.open.remove(&id);
             return self.pass(ctx, snapshot, requester, order, &signed);
         }
+
         let order = Some(order_id(order));
         self.notices.push(Notice::Change(Box::new(Change { id, what, order })));
     }

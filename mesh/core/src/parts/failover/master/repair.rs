@@ -63,7 +63,8 @@ impl Failover {
         &mut self,
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
-        (row, to): (&Row, NodeId),
+        row: &Row,
+        to: NodeId,
         was_named: &mut bool,
     ) -> Result<bool, CommandError> {
         let (instance, board) = (row.instance(), ctx.name_of(&to));
@@ -139,7 +140,7 @@ impl Failover {
             return;
         };
         let to = repair.shift.to;
-        let is_ready = self.make_standby(ctx, snapshot, (&row, to), &mut repair.was_named);
+        let is_ready = self.make_standby(ctx, snapshot, &row, to, &mut repair.was_named);
         if is_ready.is_err() || ctx.now >= repair.until {
             return self.skip_with_backoff(ctx, &row, to, SkipReason::Failed);
         }
@@ -276,7 +277,7 @@ mod tests {
         for (to, is_tried) in [(old, false), (new, true)] {
             bench.act(0, |failover, ctx, snapshot| {
                 let mut was_named = false;
-                let is_ready = failover.make_standby(ctx, snapshot, (&row, to), &mut was_named);
+                let is_ready = failover.make_standby(ctx, snapshot, &row, to, &mut was_named);
                 assert_eq!((is_ready.ok(), was_named), (Some(false), is_tried));
             });
         }

@@ -44,41 +44,37 @@ struct Wanted<'a> {
     initial_states: &'a [(u16, CheckpointId)],
 }
 
+/// The change of rows for the order `run`: a new service, or a new version of one.
 pub(in crate::parts::failover) fn decide_run(
     ctx: &mut CallContext<'_>,
     basis: Basis<'_>,
     spec: &ServiceSpec,
     hash: SpecHash,
 ) -> Searched {
-    let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
+    let table = committed_table(ctx)?;
     check_endpoints(ctx, table, spec)?;
+
     let rows = table.rows_of(&spec.name);
     if rows.first().is_some_and(|first| first.removing) {
         return Err(CommandError::BeingRemoved(spec.name.to_string()));
     }
     for row in rows {
-        let before = ctx.specs.get(&row.spec);
-        if before.is_some_and(|before| before.state.is_some() != spec.state.is_some()) {
-            return Err(CommandError::StateChanged(spec.name.to_string(), spec.state.is_some()));
-        }
-        if before.is_some_and(|before| before.may_run_alone() && !spec.may_run_alone()) {
-            return Err(CommandError::Refused(format!(
-                "`{}` was tied to one board, which may still run it alone. Start that board, and give the order with its version of \
-                 Hedgerow. If the board is gone for good, remove the service by force first",
-                spec.name
-            )));
+        if let Some(before) = ctx.specs.get(&row.spec) {
+            check_update(before, spec)?;
         }
         keeps_memory(row, spec, ctx.members)?;
     }
+
     // The same version again changes nothing, so the instances that run it are not restarted. But the order of a revoked
     // operator is replaced (rule `operators-end`).
     let is_same = |known: &SpecHash| {
-        let revoked = ctx.specs.order(known).is_some_and(|old| is_revoked(ctx.members, old));
-        ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec)) && !revoked
+        ctx.specs.get(known).is_some_and(|known| known.is_same_version(spec))
+            && !is_order_revoked(ctx, known)
     };
     let order = rows.iter().map(|row| row.spec).find(is_same).unwrap_or(hash);
     let initial_states =
         ctx.specs.order(&hash).map(SignedOrder::uploaded_states).unwrap_or_default();
+
     let mut count = spec.later.placement.instances();
     if spec.later.scaling.is_some() {
         // The count is kept, because autoscaling has set it and each shard has data. After `stop`, the rows still show
@@ -87,9 +83,27 @@ pub(in crate::parts::failover) fn decide_run(
         let last = rows.iter().rfind(|row| !row.removing && (is_stopped || !row.retiring));
         count = count.max(last.map_or(0, |row| row.ordinal + 1));
     }
+
     resize(ctx, basis, Wanted { spec, order, count, initial_states: &initial_states })
 }
 
+/// Checks that a service may change from one version to the other.
+fn check_update(before: &ServiceSpec, spec: &ServiceSpec) -> Result<(), CommandError> {
+    if before.state.is_some() != spec.state.is_some() {
+        return Err(CommandError::StateChanged(spec.name.to_string(), spec.state.is_some()));
+    }
+    // Rule `sole-board-runs-on`.
+    if before.may_run_alone() && !spec.may_run_alone() {
+        return Err(CommandError::Refused(format!(
+            "`{}` was tied to one board, which may still run it alone. Start that board, and give the order with its version of \
+             Hedgerow. If the board is gone for good, remove the service by force first",
+            spec.name
+        )));
+    }
+    Ok(())
+}
+
+/// The change of rows that gives the present version of a service `count` instances.
 pub(super) fn decide_scale(
     ctx: &mut CallContext<'_>,
     basis: Basis<'_>,
@@ -107,42 +121,42 @@ pub(super) fn check_scale(
     service: &Name,
     count: u16,
 ) -> Result<(ServiceSpec, SpecHash), CommandError> {
-    let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
-    let (rows, name) = (table.rows_of(service), service.to_string());
+    let table = committed_table(ctx)?;
+    let rows = table.rows_of(service);
+    let name = service.to_string();
     let Some(first) = rows.first() else {
-        let hint =
-            |row: &Row| format!("`{name}` is one instance of a service: scale `{}`", row.service);
-        return Err(table
-            .find(service)
-            .map(hint)
-            .map_or(CommandError::NoService(name.clone()), CommandError::Refused));
+        let Some(row) = table.find(service) else { return Err(CommandError::NoService(name)) };
+        let why = format!("`{name}` is one instance of a service: scale `{}`", row.service);
+        return Err(CommandError::Refused(why));
     };
+
     if first.removing {
         return Err(CommandError::BeingRemoved(name));
     }
     if rows.iter().all(|row| row.retiring) {
         return Err(CommandError::Stopped(name));
     }
+
     let order = first.spec;
     let spec = ctx.specs.get(&order).ok_or(CommandError::Busy)?.clone();
     let refused =
         |why: &dyn Display| CommandError::Refused(format!("`{name}` stays as it is: {why}"));
     spec.check_count(count).map_err(|why| refused(&why))?;
+
     let serving = serves(ctx, first);
     if serving.is_none() && rows.iter().any(|row| !row.retiring && row.spec != order) {
         return Err(refused(&"its new version does not serve yet. Wait, or run a file that works"));
     }
+
     // Only the active knows whether an image asks for a volume. A file with `replicas` or `scale` says that each may have its own.
-    let has_volume = spec.state.is_some() && serving.is_some_and(|it| !it.later.without_data);
-    if has_volume
-        && count > 1
-        && rows.len() == 1
-        && spec.later.placement.count <= 1
-        && !spec.later.placement.is_sharded
-        && spec.later.scaling.is_none()
-    {
+    let has_volume =
+        spec.state.is_some() && serving.is_some_and(|report| !report.later.without_data);
+    let placement = &spec.later.placement;
+    let allows_many = placement.count > 1 || placement.is_sharded || spec.later.scaling.is_some();
+    if has_volume && !allows_many && count > 1 && rows.len() == 1 {
         return Err(refused(&PlacementError::ReplicasWithData));
     }
+
     match clashing_name(table, pending, Wanted { spec: &spec, order, count, initial_states: &[] }) {
         Some(name) => Err(CommandError::NameClash(name)),
         None => Ok((spec, order)),
@@ -155,11 +169,12 @@ pub(super) fn decide_start(
     mut basis: Basis<'_>,
     name: &Name,
 ) -> Result<ChangeOf, CommandError> {
-    let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
+    let table = committed_table(ctx)?;
     let found = table.find(name).ok_or_else(|| CommandError::NoService(name.to_string()))?;
     if found.removing {
         return Err(CommandError::BeingRemoved(name.to_string()));
     }
+
     let is_service_name = found.service == *name;
     let rows = if is_service_name { table.rows_of(name) } else { core::slice::from_ref(found) };
     let mut changes = Vec::new();
@@ -167,18 +182,16 @@ pub(super) fn decide_start(
         let started = Row { retiring: false, ..row.clone() };
         if row.retiring {
             // Rule `operators-end`.
-            if ctx.specs.order(&row.spec).is_some_and(|order| is_revoked(ctx.members, order)) {
+            if is_order_revoked(ctx, &row.spec) {
                 let why = format!("a revoked operator has ordered `{name}`: run its file again");
                 return Err(CommandError::Refused(why));
             }
+
             let spec = ctx.specs.get(&row.spec).ok_or(CommandError::Busy)?;
             check_endpoints(ctx, table, spec)?;
-            check_stay(
-                ctx,
-                &basis,
-                row,
-                Wanted { spec, order: row.spec, count: row.ordinal + 1, initial_states: &[] },
-            )?;
+            let count = row.ordinal + 1;
+            let wanted = Wanted { spec, order: row.spec, count, initial_states: &[] };
+            check_stay(ctx, &basis, row, wanted)?;
             basis.pending.push(started.clone());
         }
         if row.retiring || changes.is_empty() {
@@ -188,17 +201,33 @@ pub(super) fn decide_start(
     Ok(changes.into())
 }
 
+fn committed_table<'a>(ctx: &'a CallContext<'_>) -> Result<&'a Table, CommandError> {
+    ctx.table().ok_or(CommandError::NoMaster)
+}
+
+fn is_order_revoked(ctx: &CallContext<'_>, hash: &SpecHash) -> bool {
+    ctx.specs.order(hash).is_some_and(|order| is_revoked(ctx.members, order))
+}
+
 /// Checks that no other service has a published port or a floating address of this one.
 fn check_endpoints(
     ctx: &CallContext<'_>,
     table: &Table,
     spec: &ServiceSpec,
 ) -> Result<(), CommandError> {
-    if let Some((port, other)) = port_of_another(ctx, table, spec) {
-        return Err(CommandError::PortTaken(port, other));
+    // A stopped service has no ports and no addresses.
+    let others = table.rows.iter().filter(|row| row.service != spec.name && !row.retiring);
+    let others = others.filter_map(|row| ctx.specs.get(&row.spec));
+
+    for other in others.clone() {
+        if let Some(port) = taken_port(spec, other).or_else(|| taken_port(other, spec)) {
+            return Err(CommandError::PortTaken(port, other.name.to_string()));
+        }
     }
-    if let Some((address, other)) = address_of_another(ctx, table, spec) {
-        return Err(CommandError::AddressTaken(address, other));
+    for other in others {
+        if let Some(address) = shared_address(spec, other) {
+            return Err(CommandError::AddressTaken(address, other.name.to_string()));
+        }
     }
     Ok(())
 }
@@ -206,11 +235,13 @@ fn check_endpoints(
 /// Gives the service its instances. A new version goes to the first one and to those that do not run; [`super::rolling`] brings
 /// it to the others.
 fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -> Searched {
-    let table = &ctx.directory.newest().ok_or(CommandError::NoMaster)?.table;
+    let table = committed_table(ctx)?;
     let (rows, version) = (table.rows_of(&wanted.spec.name).to_vec(), table.version);
     if let Some(name) = clashing_name(table, &basis.pending, wanted) {
         return Err(CommandError::NameClash(name));
     }
+
+    // The existing rows come first, so that their needs count when boards are chosen for new instances.
     let mut changes = Vec::new();
     for row in &rows {
         let changed = resized(ctx, row, wanted)?;
@@ -223,15 +254,16 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
         let counted = counted(ctx, &basis.pending, changed, wanted);
         basis.pending.push(counted);
     }
+
     basis.search.needs(usize::from(wanted.count).saturating_sub(rows.len()));
     let mut added = Vec::new();
-    for ordinal in
-        (0..wanted.count).filter(|ordinal| rows.iter().all(|row| row.ordinal != *ordinal))
-    {
+    let is_missing = |ordinal: &u16| rows.iter().all(|row| row.ordinal != *ordinal);
+    for ordinal in (0..wanted.count).filter(is_missing) {
         let instance = Instance { service: wanted.spec.name.clone(), ordinal };
         let Some(active) = find_active(ctx, &mut basis, &instance, wanted)? else {
             return Ok(None);
         };
+
         let mut row = first_row(instance, active, wanted.order, version);
         if let Some((_, state)) = wanted.initial_states.iter().find(|(of, _)| *of == ordinal) {
             row.base = *state;
@@ -243,6 +275,7 @@ fn resize(ctx: &mut CallContext<'_>, mut basis: Basis<'_>, wanted: Wanted<'_>) -
         basis.pending.push(row.clone());
         added.push(row);
     }
+
     for mut row in added {
         give_standby(ctx, &basis, &mut row, wanted.spec);
         basis.pending.push(row.clone());
@@ -258,15 +291,17 @@ fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, 
         let is_shard = ctx.specs.get(&row.spec).is_none_or(|spec| spec.later.placement.is_sharded);
         return Ok(Row { retiring: true, removing: row.removing || !is_shard, ..row.clone() });
     }
+
     if row.removing {
         return Err(CommandError::BeingRemoved(row.instance().to_string()));
     }
+
     // Version and state change in one step, so that neither version starts on the data of the other.
     if let Some((_, state)) = wanted.initial_states.iter().find(|(of, _)| *of == row.ordinal) {
-        let generation =
-            ctx.directory.newest().ok_or(CommandError::NoMaster)?.table.version.generation;
+        let generation = committed_table(ctx)?.version.generation;
         return Ok(Row { retiring: false, spec: wanted.order, ..row.restored(generation, *state) });
     }
+
     let order = if row.ordinal == 0 || row.retiring { wanted.order } else { row.spec };
     Ok(Row { retiring: false, ..row.with_order(order) })
 }
@@ -275,8 +310,9 @@ fn resized(ctx: &CallContext<'_>, row: &Row, wanted: Wanted<'_>) -> Result<Row, 
 /// `capacity-for-takeovers`).
 fn counted(ctx: &CallContext<'_>, pending: &[Row], changed: Row, wanted: Wanted<'_>) -> Row {
     // Until the update reaches an instance, it needs what its present version asks for.
-    let shrinks =
-        |it: &ServiceSpec| asks_for_more(it, wanted.spec) && !asks_for_more(wanted.spec, it);
+    let shrinks = |present: &ServiceSpec| {
+        asks_for_more(present, wanted.spec) && !asks_for_more(wanted.spec, present)
+    };
     let spec =
         if ctx.specs.get(&changed.spec).is_some_and(shrinks) { changed.spec } else { wanted.order };
     // An uncommitted change may give the instance other boards.
@@ -285,8 +321,11 @@ fn counted(ctx: &CallContext<'_>, pending: &[Row], changed: Row, wanted: Wanted<
 }
 
 fn asks_for_more(spec: &ServiceSpec, than: &ServiceSpec) -> bool {
-    let (one, other) = (Need::of(spec, 0), Need::of(than, 0));
-    one.reserved_mib > other.reserved_mib || one.is_heavy && !other.is_heavy
+    exceeds(&Need::of(spec, 0), &Need::of(than, 0))
+}
+
+fn exceeds(need: &Need, other: &Need) -> bool {
+    need.reserved_mib > other.reserved_mib || (need.is_heavy && !other.is_heavy)
 }
 
 /// Checks that an instance can run the wanted version on its board, or can move to a board that meets its conditions.
@@ -300,23 +339,25 @@ fn check_stay(
     if row.spec == wanted.order && !row.retiring {
         return Ok(());
     }
+
     let placer = placer_for(ctx, basis, &instance, wanted.spec)?;
     if !placer.is_fit(wanted.spec, &row.active) {
         placer.active((&instance, wanted.spec), &BTreeSet::new(), Spare::Kept)?;
     }
+
     let running = ctx.specs.get(&row.spec).filter(|_| !row.retiring);
-    let (before, after) =
-        (running.map(|spec| Need::of(spec, 0)).unwrap_or_default(), Need::of(wanted.spec, 0));
+    let before = running.map(|spec| Need::of(spec, 0)).unwrap_or_default();
     // Only what a file asks for can keep a service from its board. A measurement stops nothing.
-    if after.reserved_mib > before.reserved_mib || after.is_heavy && !before.is_heavy {
-        let lacks = |it: NoCapacity| {
-            CommandError::NoRoomThere(instance.to_string(), ctx.name_of(&row.active), it.reasons)
+    if exceeds(&Need::of(wanted.spec, 0), &before) {
+        let lacks = |NoCapacity { reasons }| {
+            CommandError::NoRoomThere(instance.to_string(), ctx.name_of(&row.active), reasons)
         };
         placer.check_capacity(row, wanted.spec).map_err(lacks)?;
     }
     Ok(())
 }
 
+/// The board for a new instance. `None` while the search is in progress.
 fn find_active(
     ctx: &mut CallContext<'_>,
     basis: &mut Basis<'_>,
@@ -328,12 +369,10 @@ fn find_active(
         let mut placer =
             placer(ctx, pending).ok_or(NoCapacity { reasons: "no table is known".to_owned() })?;
         placer.keep_spare_for(wanted.spec);
-        placer.active(
-            (instance, wanted.spec),
-            &suspected.union(unreached_boards).copied().collect(),
-            Spare::Kept,
-        )
+        let excluded = suspected.union(unreached_boards).copied().collect();
+        placer.active((instance, wanted.spec), &excluded, Spare::Kept)
     });
+
     found.map_err(|NoCapacity { reasons }| match instance.ordinal {
         0 => CommandError::NoRoom(reasons),
         fit => CommandError::NoRoom(format!(
@@ -369,59 +408,45 @@ fn placer_for<'a>(
 /// A name that would mean both a service and an instance of another one. The two would share a folder.
 fn clashing_name(table: &Table, pending: &[Row], wanted: Wanted<'_>) -> Option<String> {
     let name = &wanted.spec.name;
-    let as_instance = Instance::with_ordinal(name).filter(|it| it.ordinal > 0);
+    let as_instance = Instance::with_ordinal(name).filter(|instance| instance.ordinal > 0);
+    let is_ours =
+        |other: Instance| other.service == *name && (1..wanted.count).contains(&other.ordinal);
+
     table.rows.iter().chain(pending).find_map(|row| {
-        let is_instance = as_instance
+        // Either the new name is that of an instance, or a new instance would have the name of a service.
+        if as_instance
             .as_ref()
-            .is_some_and(|it| (&it.service, it.ordinal) == (&row.service, row.ordinal));
-        let is_ours = |it: Instance| it.service == *name && (1..wanted.count).contains(&it.ordinal);
+            .is_some_and(|own| own.service == row.service && own.ordinal == row.ordinal)
+        {
+            return Some(name.to_string());
+        }
         let is_service = row.service.starts_with(&**name)
             && Instance::with_ordinal(&row.service).is_some_and(is_ours);
-        is_instance.then(|| name.to_string()).or(is_service.then(|| row.service.to_string()))
+        is_service.then(|| row.service.to_string())
     })
 }
 
-/// A port that this specification and another service both want on every board, and that service.
-fn port_of_another(
-    ctx: &CallContext<'_>,
-    table: &Table,
-    spec: &ServiceSpec,
-) -> Option<(u16, String)> {
-    // A stopped service has no ports.
-    let others = table.rows.iter().filter(|row| row.service != spec.name && !row.retiring);
-    others.filter_map(|row| ctx.specs.get(&row.spec)).find_map(|other| {
-        // A published port is taken on all boards, and a fixed one on the board that runs its service.
-        let clash = |one: &ServiceSpec, two: &ServiceSpec| {
-            let wanted = one.later.publish.iter().map(|port| port.port);
-            let wanted =
-                wanted.chain(one.port_ranges().into_iter().flatten().take(RANGE_PORTS_MAX));
-            let ranges = two.port_ranges();
-            // With addresses of their own, two services can publish the same number.
-            let apart = !one.later.addresses.is_empty() && !two.later.addresses.is_empty();
-            let has = |port: &u16| {
-                two.ports.iter().any(|it| it.port == *port)
-                    || !apart && two.later.publish.iter().any(|it| it.port == *port)
-                    || !apart && ranges.iter().any(|it| it.contains(port))
-            };
-            wanted.into_iter().find(has)
-        };
-        let port = clash(spec, other).or_else(|| clash(other, spec))?;
-        Some((port, other.name.to_string()))
-    })
+/// A port that `spec` publishes, and that `other` has too. A published port is taken on all boards, and a fixed one on
+/// the board that runs its service.
+fn taken_port(spec: &ServiceSpec, other: &ServiceSpec) -> Option<u16> {
+    // With addresses of their own, two services can publish the same number.
+    let are_apart = !spec.later.addresses.is_empty() && !other.later.addresses.is_empty();
+    let ranges = other.port_ranges();
+    let is_fixed = |port: &u16| other.ports.iter().any(|fixed| fixed.port == *port);
+    let is_published = |port: &u16| {
+        other.later.publish.iter().any(|published| published.port == *port)
+            || ranges.iter().any(|range| range.contains(port))
+    };
+
+    let single = spec.later.publish.iter().map(|published| published.port);
+    let in_ranges = spec.port_ranges().into_iter().flatten().take(RANGE_PORTS_MAX);
+    single.chain(in_ranges).find(|port| is_fixed(port) || (!are_apart && is_published(port)))
 }
 
-/// A floating address that this specification and another service both want, and that service.
-fn address_of_another(
-    ctx: &CallContext<'_>,
-    table: &Table,
-    spec: &ServiceSpec,
-) -> Option<(IpAddr, String)> {
-    let others = table.rows.iter().filter(|row| row.service != spec.name && !row.retiring);
-    others.filter_map(|row| ctx.specs.get(&row.spec)).find_map(|other| {
-        let wanted = spec.later.addresses.iter().map(|address| address.ip);
-        let has = |ip: &IpAddr| other.later.addresses.iter().any(|address| address.ip == *ip);
-        Some((wanted.into_iter().find(has)?, other.name.to_string()))
-    })
+/// A floating address that both services want.
+fn shared_address(spec: &ServiceSpec, other: &ServiceSpec) -> Option<IpAddr> {
+    let is_taken = |ip: &IpAddr| other.later.addresses.iter().any(|address| address.ip == *ip);
+    spec.later.addresses.iter().map(|address| address.ip).find(is_taken)
 }
 
 /// The first row of an instance. Its epoch is higher than that of any older instance with this name, since

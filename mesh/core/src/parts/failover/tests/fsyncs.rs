@@ -215,7 +215,7 @@ fn the_base_of_a_takeover_makes_no_board_ready_but_the_replayed_folder_does() {
 fn execute(bench: &mut Fixture, ms: u64, signed: &SignedOrder) -> Vec<Effect> {
     let order = signed.order.peek().unwrap();
     bench.act(ms, |f, ctx, snapshot| {
-        f.execute(ctx, snapshot, (&order, Pace::Graceful), Epoch(3));
+        f.execute(ctx, snapshot, &order, Pace::Graceful, Epoch(3));
     })
 }
 

@@ -190,6 +190,11 @@ impl OrderQueue {
         self.next
     }
 
+    /// The numbers of the open orders in these stages.
+    pub(super) fn ids_in(&self, is_wanted: impl Fn(&Stage) -> bool) -> Vec<u64> {
+        self.open.iter().filter(|(_, open)| is_wanted(&open.stage)).map(|(id, _)| *id).collect()
+    }
+
     /// The orders that other boards carry out.
     pub(super) fn passed(&self) -> Vec<(u64, Forwarded)> {
         let passed = |(id, open): (&u64, &Open)| match &open.stage {

@@ -20,7 +20,8 @@ impl Failover {
         &self,
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
-        (node, verb): (NodeId, PowerVerb),
+        node: NodeId,
+        verb: PowerVerb,
     ) -> Decided {
         let member = ctx.members.get(&node).filter(|it| it.standing != Liveness::Left);
         let member = member.ok_or(CommandError::NoBoard(node))?;
