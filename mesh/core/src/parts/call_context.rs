@@ -64,6 +64,11 @@ impl CallContext<'_> {
         self.directory.newest().map(|newest| &newest.table)
     }
 
+    /// Whether the service of this row has a state. A service whose order is missing here may have one.
+    pub(crate) fn has_state(&self, row: &Row) -> bool {
+        self.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some())
+    }
+
     /// A state number above those that earlier processes of this board have counted from.
     pub(crate) fn first_of_process(&self) -> u64 {
         self.me.record().incarnation.0 << INCARNATION_SHIFT

@@ -70,6 +70,8 @@ const SETTLED_AFTER: Duration = Duration::from_secs(60);
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between checks for a missing disk.
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The limits of restarts while the order of an instance is missing here.
+const DEFAULT_RESTART: Restart = Restart { max: 3, within_ms: 60_000 };
 
 impl Failover {
     /// Adopts rows that name this board as active, and drops those that do not any more. Returns whether
@@ -77,48 +79,47 @@ impl Failover {
     pub(super) fn follow_active_rows(&mut self, ctx: &mut CallContext<'_>) -> bool {
         let me = ctx.me.id();
         let Some(newest) = ctx.directory.newest() else { return false };
-        let mine: Vec<Row> = newest.table.rows.iter().filter(|r| r.active == me).cloned().collect();
-        let gone: Vec<Instance> = self
-            .assignments
-            .keys()
-            .chain(self.found.keys())
-            .filter(|instance| match newest.table.row(instance) {
-                None => true,
-                // Other boards may send a restarted board a table that is older than the row in its journal.
-                Some(row) => {
-                    let known = self.assignments.get(*instance).map(|a| a.row.age());
-                    row.active != me && known.is_none_or(|age| age < row.age())
-                }
-            })
-            .cloned()
-            .collect();
+        let mine = newest.table.rows.iter().filter(|row| row.active == me);
+        let mine: Vec<Row> = mine.take(INSTANCES_MAX).cloned().collect();
+
+        let is_gone = |instance: &&Instance| {
+            let Some(row) = newest.table.row(instance) else { return true };
+            // Other boards may send a restarted board a table that is older than the row in its journal.
+            let known = self.assignments.get(*instance).map(|known| known.row.age());
+            row.active != me && known.is_none_or(|age| age < row.age())
+        };
+        let here = self.assignments.keys().chain(self.found.keys());
+        let gone: Vec<Instance> = here.filter(is_gone).cloned().collect();
+
         let mut changed = !gone.is_empty();
         for instance in gone {
             self.drop_assignment(ctx, &instance);
         }
-        for row in mine.into_iter().take(INSTANCES_MAX) {
+        for row in mine {
             changed |= self.assign(ctx, row);
         }
         changed
     }
 
+    /// Stops an instance that no row gives to this board any more, and forgets it.
     fn drop_assignment(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let found = self.found.remove(instance).filter(|ran| ran.exit.is_none());
         self.record_split(ctx, instance);
         let assigned = self.assignments.remove(instance);
-        if let Some(ran) = assigned.as_ref().filter(|it| !it.is_unused() && !it.is_released()) {
+        if let Some(ran) = assigned.as_ref().filter(|ran| !ran.is_unused() && !ran.is_released()) {
             report_forced_loss(ctx, &ran.row);
         }
 
         let assigned = assigned.filter(Assignment::has_shim);
-        let alive = found.map(|ran| ran.found.epoch).or(assigned.map(|it| it.workload.epoch));
-        if let Some(epoch) = alive {
+        let alive_epoch =
+            found.map(|ran| ran.found.epoch).or(assigned.map(|ran| ran.workload.epoch));
+        if let Some(epoch) = alive_epoch {
             self.ending.insert(instance.clone(), epoch);
         }
+
         ctx.persist(Record::Unassigned(instance.clone()), Purpose::Memory);
         // A removed service may shut down gracefully. A service that belongs to another board now must stop at once.
-        let kill =
-            ctx.directory.newest().is_some_and(|newest| newest.table.row(instance).is_some());
+        let kill = ctx.table().is_some_and(|table| table.row(instance).is_some());
         ctx.out.push(Effect::Stop { instance: instance.clone(), kill });
         self.notices.push(Notice::NotHosting(instance.clone()));
     }
@@ -127,18 +128,19 @@ impl Failover {
     /// another board got a newer epoch: both copies may have written.
     fn record_split(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get(instance) else { return };
-        let Some(newest) = ctx.directory.newest() else { return };
-        let Some(row) = newest.table.row(instance) else { return };
+        let Some(row) = ctx.table().and_then(|table| table.row(instance)) else { return };
+
         let until = assignment.lease.granted_until();
-        let alone = assignment.run == Run::Running && until <= ctx.now;
-        let keeps = ctx.specs.get(&assignment.row.spec).is_some_and(|spec| {
+        let ran_alone = assignment.run == Run::Running && until <= ctx.now;
+        let keeps_running = ctx.specs.get(&assignment.row.spec).is_some_and(|spec| {
             spec.on_isolation == OnIsolation::KeepRunning && spec.state.is_some()
         });
         let (old, new) = (assignment.row.epoch, row.epoch);
         let was_sole = assignment.lease.until() > ctx.now && row.active != assignment.row.active;
-        if !alone || !(keeps || was_sole) || new <= old {
+        if !ran_alone || !(keeps_running || was_sole) || new <= old {
             return;
         }
+
         let for_ms = u64::try_from(ctx.now.since(until).as_millis()).unwrap_or(u64::MAX);
         let event =
             Event::SplitRan { instance: instance.to_string(), old: old.0, new: new.0, for_ms };
@@ -150,6 +152,7 @@ impl Failover {
     pub(crate) fn reload(&mut self, ctx: &mut CallContext<'_>, known: KnownAssignment) {
         let instance = known.row.instance();
         let mut assignment = Assignment::new(known.row, ctx.now);
+
         assignment.durable.assigned = Some(assignment.row.epoch);
         (assignment.data.began, assignment.durable.began) = (known.began, known.began);
         assignment.data.resumed = known.began == Some(assignment.row.epoch);
@@ -159,6 +162,7 @@ impl Failover {
         assignment.log.vouched = known.vouched;
         assignment.log.is_recovered = self.recoveries.has_led_to(&assignment.row);
         assignment.trial = Trial::reload(known.failed_trial, &assignment.row);
+
         // This board does not remember what a former standby granted to the earlier process.
         assignment.switch.old_lease_until =
             self.restart_wait_until.max(ctx.now + self.preset.lease);
@@ -170,33 +174,36 @@ impl Failover {
 
     /// Adopts a row that names this board as active. Returns whether the row is new.
     fn assign(&mut self, ctx: &mut CallContext<'_>, row: Row) -> bool {
-        let (instance, row) = (row.instance(), self.with_known_origin(row));
+        let instance = row.instance();
+        let row = self.with_known_origin(row);
         let (ran, now) = (self.found.remove(&instance), ctx.now);
         let known = self.assignments.get(&instance).map(|assignment| assignment.row.clone());
         if known.as_ref().is_some_and(|known| known.age() >= row.age()) {
             return false;
         }
-        let kept = DurablePromise::Assigned(instance.clone(), row.epoch);
-        ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(kept));
+
+        // Nothing starts under a new epoch before this record is durable (rule `epoch-durable-first`).
+        let promise = DurablePromise::Assigned(instance.clone(), row.epoch);
+        ctx.persist(Record::Assigned(Box::new(row.clone())), Purpose::Promise(promise));
         self.record_split(ctx, &instance);
-        let moved = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
+        let is_new_epoch = known.as_ref().is_none_or(|known| known.epoch != row.epoch);
         let is_recovered = self.recoveries.has_led_to(&row);
-        if moved && is_recovered {
+        if is_new_epoch && is_recovered {
             record_recovery(ctx, &row);
         }
-        let assignment = self
-            .assignments
-            .entry(instance.clone())
-            .or_insert_with(|| Assignment::new(row.clone(), now));
-        let changed = known.as_ref().is_some_and(|known| known.spec != row.spec);
-        assignment.sole.on_row(known.as_ref(), changed);
-        let was_saving = (changed || row.retiring) && assignment.save_again();
-        let standby_spec = self.abilities.get(&instance).map(|it| it.spec);
-        assignment.update_trial(ctx, &row, moved, standby_spec);
-        if changed {
+
+        let entry = self.assignments.entry(instance.clone());
+        let assignment = entry.or_insert_with(|| Assignment::new(row.clone(), now));
+        let is_new_order = known.as_ref().is_some_and(|known| known.spec != row.spec);
+        assignment.sole.on_row(known.as_ref(), is_new_order);
+        let was_saving = (is_new_order || row.retiring) && assignment.save_again();
+        let standby_spec = self.abilities.get(&instance).map(|ability| ability.spec);
+        assignment.update_trial(ctx, &row, is_new_epoch, standby_spec);
+        if is_new_order {
             assignment.forget_failures();
         }
-        if moved {
+
+        if is_new_epoch {
             assignment.reset_for_epoch(row.clone(), now);
             assignment.log.is_recovered = is_recovered;
             assignment.moves.home = self.returns.inherited(&row, now);
@@ -205,18 +212,19 @@ impl Failover {
             assignment.reload_captures(ctx.holdings, &instance);
             ctx.event(Event::Appointed { instance: instance.to_string(), epoch: row.epoch.0 });
         }
-        // A handover that has killed the service, or has been persisted, is not cancelled.
-        let before = &assignment.row;
-        let ends = |it: &mut Handover| it.can_be_undone() && !it.outlasts(before, &row);
+
         let was_stopped = assignment.row.retiring && !row.retiring;
-        let thaws = assignment.handover.take_if(ends).is_some() || was_stopped || was_saving;
+        let thaws = cancel_handover(assignment, &row) || was_stopped || was_saving;
+
         assignment.count_replaced_targets(ctx, &row);
         assignment.row = row;
         assignment.follow_protection(ctx, known.as_ref());
         assignment.forget_last_copy();
         assignment.plan_trial(ctx);
         (assignment.learnt, assignment.lease.renew_at, assignment.claim_at) = (now, now, now);
-        let stops = assignment.has_shim() && (moved || changed || assignment.row.retiring);
+
+        let stops =
+            assignment.has_shim() && (is_new_epoch || is_new_order || assignment.row.retiring);
         if let Some(epoch) = self.ending.remove(&instance) {
             // The instance was here before, and has not ended yet. The next start must wait for that.
             (assignment.run, assignment.workload.epoch) = (Run::Stopping, epoch);
@@ -228,10 +236,12 @@ impl Failover {
             }
             return true;
         }
+
         if thaws {
             self.notices.push(Notice::Close(instance.clone(), false));
         }
-        if stops && moved {
+        // The process of an earlier epoch is killed. For a new order or a stop, it may end gracefully.
+        if stops && is_new_epoch {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance: instance.clone(), kill: true });
         } else if stops {
@@ -247,17 +257,15 @@ impl Failover {
 
     /// A restored row only guesses from which state its epoch has begun. This board knows it.
     fn with_known_origin(&self, row: Row) -> Row {
-        match self.assignments.get(&row.instance()).map(|it| &it.row) {
-            Some(known) if known.epoch == row.epoch && row.revision >= UNDONE_CHANGES_MAX => {
-                let base = if known.previous == row.previous {
-                    known.base.max(row.base)
-                } else {
-                    known.base
-                };
-                Row { previous: known.previous, base, ..row }
-            }
-            _ => row,
-        }
+        let known = self.assignments.get(&row.instance()).map(|assignment| &assignment.row);
+        let is_restored = row.revision >= UNDONE_CHANGES_MAX;
+        let Some(known) = known.filter(|known| known.epoch == row.epoch && is_restored) else {
+            return row;
+        };
+
+        let has_same_origin = known.previous == row.previous;
+        let base = if has_same_origin { known.base.max(row.base) } else { known.base };
+        Row { previous: known.previous, base, ..row }
     }
 
     /// A shim that was found after a restart runs this instance.
@@ -270,35 +278,41 @@ impl Failover {
         }
     }
 
+    /// Continues with a process that an earlier agent has started, or stops it if the row wants something else.
     fn adopt(&mut self, ctx: &mut CallContext<'_>, instance: Instance, found: Found) {
         let Some(assignment) = self.assignments.get_mut(&instance) else { return };
         assignment.workload.epoch = found.epoch;
         if assignment.save_again() {
             self.notices.push(Notice::Close(instance.clone(), false));
         }
+
         let has_failed = matches!(assignment.trial, Trial::Failed { .. });
         if assignment.row.epoch != found.epoch || !assignment.should_run() || has_failed {
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance, kill: true });
             return;
         }
+
         assignment.proof = Proof::Settled;
         assignment.record_began(ctx, &instance);
         // The former agent may have died during a handover: the service may still be frozen.
         ctx.out.push(Effect::Thaw { instance: instance.clone() });
+
         let spec = ctx.specs.get(&assignment.row.spec);
         assignment.workload.stop_grace = spec.map_or(Duration::ZERO, ServiceSpec::stop_grace);
         let wanted = spec.map(ServiceSpec::digest);
         if spec.is_some_and(|spec| spec.later.job.is_some()) && found.spec == wanted {
             assignment.job.enter(Phase::Found);
         }
-        if found.spec.is_some() && wanted.is_some() && found.spec != wanted {
+        let runs_other_spec = found.spec.is_some() && wanted.is_some() && found.spec != wanted;
+        if runs_other_spec {
             // The former agent died after it learnt of another specification, and before it restarted the
             // service.
             assignment.run = Run::Stopping;
             ctx.out.push(Effect::Stop { instance: instance.clone(), kill: false });
             return self.notify_copies(&instance);
         }
+
         spec.into_iter().for_each(|spec| assignment.log.follow(spec));
         assignment.skip_trial(ctx);
         assignment.run = Run::Running;
@@ -306,6 +320,7 @@ impl Failover {
         assignment.workload.runs_since = ctx.now;
         assignment.workload.started_by = assignment.row.spec;
         assignment.workload.found_ports = Some(found.ports.clone());
+
         ctx.event(Event::Adopted { instance: instance.to_string(), epoch: found.epoch.0 });
         self.announce_serving(ctx, &instance, &found.ports);
         self.notify_copies(&instance);
@@ -313,18 +328,15 @@ impl Failover {
 
     /// Renews leases that are due, tells the master what needs a change, and starts what may start.
     pub(super) fn run_actives(&mut self, ctx: &mut CallContext<'_>, snapshot: &AuthoritySnapshot) {
-        let due: Vec<Instance> = self
-            .assignments
-            .iter()
-            .filter(|(_, assignment)| assignment.due() <= ctx.now)
-            .map(|(instance, _)| instance.clone())
-            .collect();
+        let due = self.assignments.iter().filter(|(_, assignment)| assignment.due() <= ctx.now);
+        let due: Vec<Instance> = due.map(|(instance, _)| instance.clone()).collect();
         for instance in due {
             if let Some(assignment) = self.assignments.get_mut(&instance)
                 && matches!(assignment.run, Run::Waiting(until) if until <= ctx.now)
             {
                 assignment.run = Run::Idle;
             }
+
             self.renew(ctx, snapshot, &instance);
             self.start_if_allowed(ctx, &instance);
             self.hand_over(ctx, &instance);
@@ -339,14 +351,16 @@ impl Failover {
         let bound_to = self.promised_to(ctx, instance);
         let silent = ctx.now < self.restart_wait_until;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let kept = assignment.durable.assigned == Some(assignment.row.epoch);
-        let idle =
-            kept && !self.is_closed && assignment.run == Run::Idle && !assignment.is_moving();
+
+        // Rule `epoch-durable-first`.
+        let is_durable = assignment.durable.assigned == Some(assignment.row.epoch);
+        let is_idle = !self.is_closed && assignment.run == Run::Idle && !assignment.is_moving();
         // Twice the kill bound: once to kill the service, and once as a useful time to run.
-        let lease_until = assignment.lease.until();
-        if !idle || !assignment.should_run() || lease_until < ctx.now + self.preset.kill_bound * 2 {
+        let has_lease = assignment.lease.until() >= ctx.now + self.preset.kill_bound * 2;
+        if !is_durable || !is_idle || !has_lease || !assignment.should_run() {
             return;
         }
+
         // Own-vote rule: a promise of this board to a former active, remembered or forgotten, is a vote against this
         // start. There are two exceptions: the promise to the board that gave this epoch up (that board is the standby
         // now), and an epoch under which the service has run here already. A promise to an earlier active still binds,
@@ -356,21 +370,24 @@ impl Failover {
         if !resumes && (bound || (silent && !assignment.row.released)) {
             return;
         }
+
         if assignment.proof != Proof::Settled || assignment.sole.has_other_order {
             return;
         }
         if self.keys.wait(ctx, &assignment.row) {
             return;
         }
+
         let hash = assignment.row.spec;
         let Some(spec) = ctx.specs.get(&hash) else {
-            let row = assignment.row.clone();
-            return want_spec(ctx, &row);
+            return want_spec(ctx, &assignment.row);
         };
         // The name is checked so that a signed order for another service is not run in place of this one.
         if spec.name != instance.service {
             return;
         }
+
+        // A job starts only to prepare its order, or for a run that it has claimed.
         let phase = spec.later.job.as_ref().map(|_| assignment.job.next_phase(&hash, ctx.now));
         let Some(phase) = phase.unwrap_or(Some(Phase::Idle)) else { return };
         let spec = Box::new(spec.clone());
@@ -392,10 +409,10 @@ impl Failover {
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         assignment.log.follow(&spec);
-        let has_log = assignment.log.is_used;
         let resumes = assignment.data.began == Some(assignment.row.epoch);
         // A service that commits relies on copies, not on its own syncs.
         let commits = spec.replicate.commit == Commit::Standby;
+
         let begin = match (spec.state.is_some(), ctx.holdings.start_of(&assignment.row)) {
             (false, _) => Begin::Empty { anew: false },
             // This board captured states, and has none now, while the standby has a copy: the store of this
@@ -404,10 +421,7 @@ impl Failover {
                 assignment.lost = true;
                 return;
             }
-            (true, own) if resumes => {
-                let after_power_cut = own.filter(|_| commits);
-                Begin::GoOn { after_power_cut }
-            }
+            (true, own) if resumes => Begin::GoOn { after_power_cut: own.filter(|_| commits) },
             (true, Some(id)) => Begin::From(id),
             // The driver fetches the state that an operator has uploaded (rule `given-state-or-no-start`).
             (true, None) if assignment.row.base.is_given() => return,
@@ -420,6 +434,7 @@ impl Failover {
                 return;
             }
         };
+
         assignment.run = Run::Starting;
         assignment.workload.epoch = assignment.row.epoch;
         assignment.workload.started_by = assignment.row.spec;
@@ -427,6 +442,7 @@ impl Failover {
         assignment.workload.stop_grace = spec.stop_grace();
         assignment.starts += 1;
         assignment.data.capture_fault.clear();
+
         ctx.out.push(Effect::Start {
             instance: instance.clone(),
             epoch: assignment.row.epoch,
@@ -435,22 +451,23 @@ impl Failover {
             spec,
             begin,
         });
-        if phase != Phase::Idle || has_log {
+        if phase != Phase::Idle || assignment.log.is_used {
             self.notify_copies(instance);
         }
     }
 
     /// Continues with the instances that waited for this specification.
     pub(super) fn start_what_waits_for(&mut self, ctx: &mut CallContext<'_>, hash: &SpecHash) {
-        for assignment in self.assignments.values_mut().filter(|it| it.row.spec == *hash) {
+        for assignment in self.assignments.values_mut().filter(|waiting| waiting.row.spec == *hash)
+        {
             assignment.plan_trial(ctx);
         }
-        let waiting: Vec<Instance> = self
+
+        let waiting = self
             .assignments
             .iter()
-            .filter(|(_, assignment)| assignment.row.spec == *hash && assignment.run == Run::Idle)
-            .map(|(instance, _)| instance.clone())
-            .collect();
+            .filter(|(_, assignment)| assignment.row.spec == *hash && assignment.run == Run::Idle);
+        let waiting: Vec<Instance> = waiting.map(|(instance, _)| instance.clone()).collect();
         for instance in waiting {
             self.notify_copies(&instance);
             self.start_if_allowed(ctx, &instance);
@@ -470,6 +487,7 @@ impl Failover {
         {
             self.ending.remove(instance);
         }
+
         match report {
             Report::Found(found) => self.on_found(ctx, instance.clone(), found),
             // A late report about an earlier epoch says nothing about this one.
@@ -539,15 +557,18 @@ impl Failover {
         if ctx.has_failed_disk(&ctx.me.id()) {
             assignment.data.missing_since = None;
         }
+
         let since = *assignment.data.missing_since.get_or_insert(ctx.now);
         let row = &assignment.row;
-        let able = row.ready && row.able != Some(false);
-        let can_take_over = able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
+        let is_able = row.ready && row.able != Some(false);
+        let can_take_over =
+            is_able && row.standby.is_some_and(|standby| ctx.members.is_up(&standby));
         assignment.lost |= can_take_over && ctx.now.since(since) >= DISK_TIMEOUT;
         assignment.run = Run::Waiting(ctx.now + DISK_POLL_INTERVAL);
         // Nothing was started.
         assignment.starts = assignment.starts.saturating_sub(1);
         assignment.claim_at = ctx.now;
+
         let exit = Exit::Failed { why };
         let is_changed = assignment.last_exit.as_ref() != Some(&exit);
         assignment.last_exit = Some(exit);
@@ -573,12 +594,14 @@ impl Failover {
         let is_passing =
             ports.is_some() && assignment.has_shim() && assignment.pass_trial(ctx, ports);
         let ports = ports.filter(|_| !is_passing);
+
         let is_ready_now =
             assignment.run == Run::Running && !assignment.workload.serves && ports.is_some();
         if is_ready_now {
             assignment.workload.serves = true;
             return self.announce_serving(ctx, instance, ports.unwrap_or(&List::new()));
         }
+
         // If a stop was asked for meanwhile, the next report is about the end.
         if assignment.run != Run::Starting {
             return;
@@ -589,6 +612,7 @@ impl Failover {
         assignment.failures.count = 0;
         assignment.data.missing_since = None;
         assignment.record_began(ctx, instance);
+
         let epoch = assignment.row.epoch.0;
         if !assignment.job.has_program() {
             ctx.event(Event::Runs { instance: instance.to_string(), epoch });
@@ -597,6 +621,7 @@ impl Failover {
         self.notify_copies(instance);
     }
 
+    /// The instance has ended. It starts again, at once or after a backoff, unless another board should try.
     pub(super) fn on_ended(&mut self, ctx: &mut CallContext<'_>, instance: &Instance, exit: Exit) {
         if let Some(assignment) = self.assignments.get_mut(instance) {
             (assignment.workload.is_paused, assignment.workload.can_pause) = (false, false);
@@ -606,17 +631,15 @@ impl Failover {
         if self.on_job_ended(ctx, instance, &exit) {
             return;
         }
+
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let restart = ctx
-            .specs
-            .get(&assignment.row.spec)
-            .map_or(Restart { max: 3, within_ms: 60_000 }, |spec| spec.restart_after(&exit));
+        let spec = ctx.specs.get(&assignment.row.spec);
+        let restart = spec.map_or(DEFAULT_RESTART, |spec| spec.restart_after(&exit));
         let stopping = assignment.run == Run::Stopping;
-        let ran = assignment.run == Run::Running;
-        let served = ran && assignment.workload.serves;
+        let served = assignment.run == Run::Running && assignment.workload.serves;
+
         assignment.moves.has_settled |=
             served && ctx.now.since(assignment.workload.runs_since) >= SETTLED_AFTER;
-        let why = exit.to_string();
         assignment.workload.address_fault.clear();
         assignment.data.capture_fault.clear();
         assignment.workload.finishes_clients = false;
@@ -625,26 +648,29 @@ impl Failover {
         assignment.failures.count +=
             u32::from(matches!(exit, Exit::Failed { .. }) && !exit.is_refused_update());
         assignment.last_exit = Some(exit.clone());
-        if !stopping && exit != Exit::Fenced {
-            assignment.fail_trial(&exit);
-        }
+
         // Being stopped or fenced is not a failure of the service: the next start need not wait.
-        assignment.run = match stopping || exit == Exit::Fenced {
-            true => Run::Idle,
-            false => Run::Waiting(assignment.record_end(ctx.now, restart)),
-        };
+        if stopping || exit == Exit::Fenced {
+            assignment.run = Run::Idle;
+        } else {
+            assignment.fail_trial(&exit);
+            assignment.run = Run::Waiting(assignment.record_end(ctx.now, restart));
+        }
+
         let captured = ctx.holdings.own(instance).any(|id| id.epoch == assignment.row.epoch);
         // With the write log, the folder may hold answered fsyncs that no state has.
         assignment.data.only_base_state_left =
             assignment.has_unusable_folder(ctx) && !captured && !assignment.log.is_used;
+
         let must_resign = !stopping && assignment.should_resign(restart);
         let epoch = assignment.row.epoch.0;
-        ctx.event(Event::Ended { instance: instance.to_string(), epoch, why });
+        ctx.event(Event::Ended { instance: instance.to_string(), epoch, why: exit.to_string() });
         self.announce_serving(ctx, instance, &List::new());
         self.notify_copies(instance);
         if let Some(assignment) = self.assignments.get_mut(instance) {
             assignment.claim_at = ctx.now;
         }
+
         if must_resign {
             self.resign(ctx, instance);
         }
@@ -661,9 +687,9 @@ impl Failover {
     /// Gives each instance that runs here its stop signal.
     pub(crate) fn stop_all(&mut self, ctx: &mut CallContext<'_>) {
         let mut running = Vec::new();
-        for (instance, it) in &mut self.assignments {
-            if matches!(it.run, Run::Starting | Run::Running) {
-                it.learnt = ctx.now;
+        for (instance, assignment) in &mut self.assignments {
+            if matches!(assignment.run, Run::Starting | Run::Running) {
+                assignment.learnt = ctx.now;
                 running.push(instance.clone());
             }
         }
@@ -674,17 +700,16 @@ impl Failover {
     /// first finishes its open connections (rule `clients-finish-first`).
     pub(super) fn ask_to_end(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let rows = ctx.directory.newest().map(|newest| newest.table.rows_of(&instance.service));
+        let rows = ctx.table().map(|table| table.rows_of(&instance.service));
         let takes_clients = |row: &Row| {
             let serving = ctx.directory.serving(&row.instance());
-            let serves = serving.is_some_and(|it| it.runs && !it.endpoints.is_empty());
-            row.ordinal != instance.ordinal
-                && !row.retiring
-                && ctx.members.is_up(&row.active)
-                && serves
+            let serves = serving.is_some_and(|report| report.runs && !report.endpoints.is_empty());
+            let is_sibling = row.ordinal != instance.ordinal && !row.retiring;
+            is_sibling && serves && ctx.members.is_up(&row.active)
         };
         let has_clients = assignment.run == Run::Running && assignment.workload.serves;
         let finishes = has_clients && rows.into_iter().flatten().any(takes_clients);
+
         assignment.run = Run::Stopping;
         if finishes {
             assignment.workload.finishes_clients = true;
@@ -695,45 +720,49 @@ impl Failover {
 
     /// Whether an instance that is asked to end gets time for its clients first.
     pub(crate) fn finishes_clients(&self, instance: &Instance) -> bool {
-        self.assignments.get(instance).is_some_and(|it| it.workload.finishes_clients)
+        self.assignments.get(instance).is_some_and(|active| active.workload.finishes_clients)
     }
 
     /// Whether an instance has its stop signal, and may still save its data.
     pub(crate) fn is_saving(&self, now: Time) -> bool {
-        self.assignments.values().any(|it| it.is_saving(now))
+        self.assignments.values().any(|active| active.is_saving(now))
     }
 
     /// Tells the `copies` part what to capture, which boards get it, and which boards must confirm it.
     pub(super) fn notify_copies(&mut self, instance: &Instance) {
-        let proven = self.assignments.get(instance).filter(|it| it.proof == Proof::Settled);
+        let proven = self.assignments.get(instance).filter(|active| active.proof == Proof::Settled);
         let Some(assignment) = proven else { return };
         let row = &assignment.row;
+
         // Both boards must confirm from the moment when both hold everything, even while the switch is still
         // being persisted: otherwise an acknowledged write might be on the former standby alone. If that
         // standby was not ready, nothing is acknowledged before the switch is durable: after a power cut,
         // nothing would show that there were acknowledged writes.
         let recording = row.ready && assignment.is_recording_switch(row.revision);
         let switches = assignment.is_switching() || recording;
-        let required = match switches {
-            true => row.standby.into_iter().chain(row.fill).collect(),
-            false => row.standby.filter(|_| row.ready).into_iter().collect(),
+        let required = if switches {
+            row.standby.into_iter().chain(row.fill).collect()
+        } else {
+            row.standby.filter(|_| row.ready).into_iter().collect()
         };
+
         let offers_base = assignment.data.only_base_state_left
             || assignment.cannot_begin()
             || assignment.is_stopped()
             || assignment.handover.is_some();
+        let is_base_complete = assignment.has_base_only() && !assignment.base_lacks_tail();
+        // A trial is not captured, so that no board gets a state with a half-finished migration.
+        let runs = assignment.run == Run::Running && !assignment.trial.is_pending();
+
         let hosting = Hosting {
             epoch: row.epoch,
             spec: row.spec,
-            base: (offers_base && assignment.has_base_only() && !assignment.base_lacks_tail())
-                .then_some(row.base),
+            base: (offers_base && is_base_complete).then_some(row.base),
             targets: row.targets().collect(),
             successor: row.fill.filter(|_| row.ready && !switches),
             required,
             restoring: assignment.data.restoring.map(|(at, _)| at),
-            // A trial is not captured, so that no board gets a state with a half-finished migration.
-            runs: assignment.run == Run::Running && !assignment.trial.is_pending()
-                || assignment.rests(),
+            runs: runs || assignment.rests(),
             rests: assignment.rests(),
             began_is_durable: assignment.data.began == assignment.durable.began,
             resumed: assignment.data.resumed,
@@ -741,6 +770,15 @@ impl Failover {
         };
         self.notices.push(Notice::Hosting(instance.clone(), hosting));
     }
+}
+
+/// Cancels the handover if `row` ends it, and returns whether it has. A handover that has killed the service, or has
+/// been persisted, is not cancelled.
+fn cancel_handover(assignment: &mut Assignment, row: &Row) -> bool {
+    let before = &assignment.row;
+    let ends =
+        |handover: &mut Handover| handover.can_be_undone() && !handover.outlasts(before, row);
+    assignment.handover.take_if(ends).is_some()
 }
 
 #[cfg(test)]

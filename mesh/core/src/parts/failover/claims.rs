@@ -41,30 +41,22 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         instance: &Instance,
     ) {
-        let heartbeat = self.preset.heartbeat;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         if ctx.now < assignment.claim_at {
             return;
         }
-        assignment.claim_at = next_beat(ctx.now, heartbeat);
+        assignment.claim_at = next_beat(ctx.now, self.preset.heartbeat);
         if assignment.awaits_proof() {
             return;
         }
         assignment.report_protection(ctx);
+
         let row = assignment.row.clone();
-        let is_cooldown_over = ctx.now >= assignment.moves.not_before;
-        // A drained standby would hand the instance back at once, and so on forever.
-        let moves = ctx.directory.newest().is_some_and(|newest| {
-            let drained = |node: &NodeId| newest.table.is_draining_or_leaving(node);
-            drained(&ctx.me.id()) && !row.standby.is_some_and(|standby| drained(&standby))
-        });
-        let moves = moves || assignment.should_move_for_health(ctx);
-        // A job finishes its run first.
-        let moves = moves && !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
-        if is_cooldown_over && (moves || assignment.standby_should_try(ctx.now)) {
+        if should_hand_over(ctx, assignment) {
             // An error means that no other board is ready to continue yet. It is tried again.
             let _ = self.begin_handover(ctx, instance, Pace::Graceful);
         }
+
         self.advance_log(ctx, instance);
         self.advance_giving_way(ctx, snapshot, instance);
         self.advance_last_copy(ctx, instance);
@@ -72,6 +64,7 @@ impl Failover {
         self.advance_job(ctx, snapshot, instance);
         self.announce_delays(ctx, instance);
         self.request_return(ctx, snapshot, instance);
+
         let Some(assignment) = self.assignments.get(instance) else { return };
         // An operator removes a service in order to make a full disk work again.
         let frees_disk =
@@ -83,6 +76,7 @@ impl Failover {
         }
     }
 
+    /// The most urgent claim that is true for this instance, if there is one.
     fn claim_of(
         &self,
         ctx: &CallContext<'_>,
@@ -93,20 +87,21 @@ impl Failover {
         // The successor knows nothing of the grants of the former standby, and may use another preset (rule
         // `former-standby-ignored`).
         let has_switched = assignment.is_switching() && !assignment.depends_on_former(ctx.now);
+        let has_given_up = !has_switched && assignment.gives_standby_up(ctx, &self.preset);
+        let is_outdated = assignment.outdated_standby.is_some() && !assignment.lost;
         // An older master does not know that claim, but it can replace the standby.
         let is_understood = master.is_none_or(|master| !ctx.lacks_log(&master));
-        if !has_switched && is_understood && assignment.gives_standby_up(ctx, &self.preset) {
+        if is_understood && (has_given_up || is_outdated) {
             return Some(Claimed::Unready);
         }
-        if is_understood && assignment.outdated_standby.is_some() && !assignment.lost {
-            return Some(Claimed::Unready);
-        }
+
         // A stopped instance goes back too, once it has ended.
-        if let Some(order) = assignment.trial.goes_back_to(row)
-            && !(row.removing || row.retiring && assignment.run == Run::Stopping)
-        {
+        let is_stopping = row.retiring && assignment.run == Run::Stopping;
+        let may_go_back = !row.removing && !is_stopping;
+        if may_go_back && let Some(order) = assignment.trial.goes_back_to(row) {
             return Some(Claimed::Revert(order));
         }
+
         if row.retiring && !row.removing && assignment.names_forgotten {
             return match row.fill {
                 Some(_) => Some(Claimed::AbortFill),
@@ -114,18 +109,20 @@ impl Failover {
             };
         }
         if assignment.is_stopped() {
-            return match assignment.is_switching() {
-                true => has_switched.then_some(Claimed::Filled),
-                false => self.claim_about_copies(ctx, assignment),
-            };
+            if assignment.is_switching() {
+                return has_switched.then_some(Claimed::Filled);
+            }
+            return self.claim_about_copies(ctx, assignment);
         }
+
         if row.retiring {
             // The shim of an earlier process may not have been found yet. After `old_lease_until` its lease is
             // over.
-            let found = ctx.now >= assignment.switch.old_lease_until;
-            let has_ended = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && found;
+            let would_be_found = ctx.now >= assignment.switch.old_lease_until;
+            let has_ended = matches!(assignment.run, Run::Idle | Run::Waiting(_)) && would_be_found;
             return (row.removing && has_ended).then_some(Claimed::Stopped);
         }
+
         if let Some((epoch, to, last)) = assignment.released
             && epoch == row.epoch
         {
@@ -135,12 +132,14 @@ impl Failover {
             let is_done = assignment.handover.is_none() && !assignment.job.is_busy();
             return is_done.then_some(Claimed::Release { to, last });
         }
+
         if let Some((at, _)) = assignment.data.restoring.filter(|(_, until)| ctx.now < *until) {
             return Some(Claimed::Restore(at));
         }
         if assignment.lost {
             return assignment.may_claim_ready().then_some(Claimed::Lost);
         }
+
         if (assignment.cannot_begin() || assignment.data.only_base_state_left)
             && let Some(start) = ctx.holdings.start_of(row)
             && start > row.base
@@ -149,6 +148,7 @@ impl Failover {
             // Other boards are given the state that the row names, no other one.
             return Some(Claimed::Begins(start));
         }
+
         if assignment.is_switching() {
             return has_switched.then_some(Claimed::Filled);
         }
@@ -162,73 +162,83 @@ impl Failover {
         assignment: &Assignment,
     ) -> Option<Claimed> {
         let row = &assignment.row;
-        let instance = row.instance();
         if assignment.is_giving_way() {
             return None;
         }
+        if row.fill.is_some() {
+            return self.should_abort_fill(ctx, assignment).then_some(Claimed::AbortFill);
+        }
+
+        let standby = row.standby?;
+        let could_be_ready = !row.ready && holds_state(ctx, assignment, standby);
+        if could_be_ready && assignment.has_all_fsyncs(ctx, standby) {
+            return assignment.may_claim_ready().then_some(Claimed::Ready);
+        }
+        if self.has_useless_standby(ctx, assignment) {
+            return Some(Claimed::NeedStandby);
+        }
+
+        let is_healthy = !ctx.members.is_sick(&ctx.me.id());
+        let needs_another = !row.retiring && is_healthy && assignment.needs_another(ctx.now);
+        needs_another.then_some(Claimed::NeedAnother)
+    }
+
+    /// Whether the future standby is of no use, or is no longer needed.
+    fn should_abort_fill(&self, ctx: &CallContext<'_>, assignment: &Assignment) -> bool {
+        let row = &assignment.row;
+        let Some(next_standby) = row.fill else { return false };
+
+        // If the standby is usable again, its replacement is aborted. The future standby may never catch up, if
+        // states are captured faster than it fetches them.
+        let is_back = row.standby.is_some_and(|standby| holds_state(ctx, assignment, standby))
+            && !self.has_useless_standby(ctx, assignment)
+            && assignment.could_join(ctx.now, &self.preset);
+        // A healthy board is better than one that recovers (rule `sick-board-gets-no-work`).
+        let is_sick = |node| ctx.members.is_sick(&node);
+        let is_as_healthy = !row.standby.is_some_and(is_sick) || is_sick(next_standby);
+        let keeps_standby = is_back && is_as_healthy && !row.ready && row.able != Some(false);
+
+        let is_down = !ctx.members.is_up(&next_standby);
+        let is_gone = (is_down && self.is_silent(ctx, assignment, assignment.learnt))
+            || ctx.members.has_left(&next_standby)
+            || is_draining_or_leaving(ctx, next_standby);
+
+        keeps_standby || is_gone || takes_no_copies(ctx, assignment, next_standby)
+    }
+
+    /// Whether the row names a standby that another board should replace.
+    fn has_useless_standby(&self, ctx: &CallContext<'_>, assignment: &Assignment) -> bool {
+        let row = &assignment.row;
+        let Some(standby) = row.standby else { return false };
+
+        let silent_since = |since| self.is_silent(ctx, assignment, since);
+        let is_silent = match ctx.members.get(&standby).filter(|_| row.retiring) {
+            // A stopped instance asks for no leases.
+            Some(member) => {
+                !ctx.protection().is_available(row, &standby) && silent_since(member.since)
+            }
+            None => silent_since(assignment.lease.sent(&standby).unwrap_or_default()),
+        };
+        // A board that left on purpose does not come back: there is no silence to wait for.
+        let is_gone = is_silent || ctx.members.has_left(&standby);
+        // A drained former active stays the standby until the instance has begun here: perhaps no other
+        // board can start it.
+        let is_drained = is_draining_or_leaving(ctx, standby) && !assignment.is_unused();
+        let is_too_old = assignment.needs_followers() && ctx.lacks_log(&standby);
+
+        is_gone || is_drained || is_too_old || takes_no_copies(ctx, assignment, standby)
+    }
+
+    /// Whether a target that was last heard at `since` has been silent for too long.
+    fn is_silent(&self, ctx: &CallContext<'_>, assignment: &Assignment, since: Time) -> bool {
         // If only this board has lost contact with the standby, this board's own link may be broken. So it waits twice
         // as long as for a standby that was declared down. A standby that is not ready protects nothing, and is
         // replaced sooner.
+        let is_down = assignment.row.standby.is_some_and(|standby| !ctx.members.is_up(&standby));
         let takeover = self.preset.lease + self.preset.grace;
-        let dead = row.standby.is_some_and(|standby| !ctx.members.is_up(&standby));
-        let timeout = match row.ready {
-            true if dead => takeover,
-            true => takeover * 2,
-            false => self.preset.heartbeat * 4,
-        };
-        let silent = |since: Time| ctx.now.since(since.max(assignment.learnt)) > timeout;
-        let unable = |node: &NodeId| takes_no_copies(ctx, assignment, *node);
-        // A board that left on purpose does not come back: there is no silence to wait for.
-        let left = |node: &NodeId| ctx.members.has_left(node);
-        let standby = row.standby;
-        let granted =
-            standby.and_then(|standby| assignment.lease.sent(&standby)).unwrap_or_default();
-        let useless = |node: &NodeId| {
-            let drained =
-                ctx.directory.newest().is_some_and(|n| n.table.is_draining_or_leaving(node));
-            // A drained former active stays the standby until the instance has begun here: perhaps no other
-            // board can start it.
-            let drained = drained && !assignment.is_unused();
-            let is_too_old = assignment.needs_followers() && ctx.lacks_log(node);
-            let is_silent = match ctx.members.get(node).filter(|_| row.retiring) {
-                // A stopped instance asks for no leases.
-                Some(member) => !ctx.protection().is_available(row, node) && silent(member.since),
-                None => silent(granted),
-            };
-            is_silent || drained || unable(node) || left(node) || is_too_old
-        };
-        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
-        let holds = |node: &NodeId| {
-            let id = ctx.holdings.confirmed(&instance, node);
-            stateless || id.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
-        };
-        if let Some(next_standby) = row.fill {
-            // If the standby is usable again, its replacement is aborted. The future standby may never catch up, if
-            // states are captured faster than it fetches them.
-            let back = standby.is_some_and(|standby| holds(&standby) && !useless(&standby));
-            let back = back && !row.ready && row.able != Some(false);
-            let back = back && assignment.could_join(ctx.now, &self.preset);
-            // A healthy board is better than one that recovers (rule `sick-board-gets-no-work`).
-            let is_sick = |node| ctx.members.is_sick(&node);
-            let back = back && (!standby.is_some_and(is_sick) || is_sick(next_standby));
-            let silent = !ctx.members.is_up(&next_standby) && silent(assignment.learnt);
-            let is_draining_or_leaving = ctx
-                .directory
-                .newest()
-                .is_some_and(|n| n.table.is_draining_or_leaving(&next_standby));
-            let gone = silent || left(&next_standby) || is_draining_or_leaving;
-            return (gone || back || unable(&next_standby)).then_some(Claimed::AbortFill);
-        }
-        let standby = standby?;
-        if !row.ready && holds(&standby) && assignment.has_all_fsyncs(ctx, standby) {
-            return assignment.may_claim_ready().then_some(Claimed::Ready);
-        }
-        let useless = useless(&standby);
-        let is_healthy = !ctx.members.is_sick(&ctx.me.id());
-        if !useless && !row.retiring && is_healthy && assignment.needs_another(ctx.now) {
-            return Some(Claimed::NeedAnother);
-        }
-        useless.then_some(Claimed::NeedStandby)
+        let if_ready = if is_down { takeover } else { takeover * 2 };
+        let timeout = if assignment.row.ready { if_ready } else { self.preset.heartbeat * 4 };
+        ctx.now.since(since.max(assignment.learnt)) > timeout
     }
 
     /// Switches to the future standby, if that board holds everything that the standby holds and the master also grants
@@ -240,46 +250,40 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         instance: &Instance,
     ) {
-        let kill_bound = self.preset.kill_bound;
-        let heartbeat = self.preset.heartbeat;
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
         let row = &assignment.row;
         let sheds = assignment.sheds_standby(ctx);
         let Some(standby) = row.standby.filter(|_| row.fill.is_some() || sheds) else { return };
+
         let is_stopped = row.retiring && !assignment.needs_lease(ctx.now);
-        let is_kept = assignment.should_run() || assignment.is_stopped() || sheds && is_stopped;
-        let idle = assignment.handover.is_none() && is_kept;
-        if !idle
-            || assignment.switching == Some(row.revision)
-            || assignment.is_recording_switch(row.revision)
-        {
+        let is_kept = assignment.should_run() || assignment.is_stopped() || (sheds && is_stopped);
+        let has_begun = assignment.is_switching() || assignment.is_recording_switch(row.revision);
+        if assignment.handover.is_some() || !is_kept || has_begun {
             return;
         }
-        let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
+
         let is_of_this_epoch = |id: &CheckpointId| assignment.belongs_to_epoch(ctx.holdings, *id);
-        let filled = row
-            .fill
-            .and_then(|next_standby| ctx.holdings.confirmed(instance, &next_standby))
-            .filter(is_of_this_epoch);
+        let confirmed = |node| ctx.holdings.confirmed(instance, &node).filter(is_of_this_epoch);
         let filled =
-            filled.filter(|_| row.fill.is_some_and(|it| assignment.has_all_fsyncs(ctx, it)));
-        let held = ctx.holdings.confirmed(instance, &standby).filter(is_of_this_epoch);
+            row.fill.filter(|node| assignment.has_all_fsyncs(ctx, *node)).and_then(confirmed);
         // A restarted active does not know what the standby had confirmed. It was at most what this board
         // held then (rule `filled-holds-as-much`).
-        let held = held.or(assignment.data.newest_at_restart);
-        let by_master = assignment.lease.until_without(&standby);
-        let has_master_lease =
-            by_master > ctx.now + kill_bound + heartbeat || snapshot.master == Some(standby);
-        let blank = assignment.is_blank();
-        if (filled.is_some() && filled >= held || stateless || blank || sheds)
-            && (has_master_lease || is_stopped)
-        {
+        let held = confirmed(standby).or(assignment.data.newest_at_restart);
+        let is_copied = filled.is_some() && filled >= held;
+        let needs_no_copy = !ctx.has_state(row) || assignment.is_blank() || sheds;
+
+        // The grants of the standby stop counting, so the instance must be able to run on those of the master.
+        let needed_until = ctx.now + self.preset.kill_bound + self.preset.heartbeat;
+        let has_master_lease = assignment.lease.until_without(&standby) > needed_until
+            || snapshot.master == Some(standby);
+
+        if (is_copied || needs_no_copy) && (has_master_lease || is_stopped) {
             let revision = row.revision;
             assignment.switch.recording_for = Some(revision);
             self.notify_copies(instance);
-            let instance = instance.clone();
+            let promise = DurablePromise::Switching(instance.clone(), revision);
             let record = Record::Switching { instance: instance.clone(), revision };
-            ctx.persist(record, Purpose::Promise(DurablePromise::Switching(instance, revision)));
+            ctx.persist(record, Purpose::Promise(promise));
         }
     }
 
@@ -291,12 +295,9 @@ impl Failover {
         row: &Row,
         claimed: Claimed,
     ) {
-        let claim = Claim {
-            instance: row.instance(),
-            epoch: row.epoch,
-            revision: row.revision,
-            claim: claimed,
-        };
+        let Row { epoch, revision, .. } = *row;
+        let claim = Claim { instance: row.instance(), epoch, revision, claim: claimed };
+
         for master in snapshot.masters() {
             if master == ctx.me.id() {
                 self.on_claim(ctx, snapshot, master, claim.clone());
@@ -308,14 +309,38 @@ impl Failover {
     }
 }
 
+/// Whether the instance should move to its standby, without an order.
+fn should_hand_over(ctx: &CallContext<'_>, assignment: &Assignment) -> bool {
+    // A drained standby would hand the instance back at once, and so on forever.
+    let is_drained = |node| is_draining_or_leaving(ctx, node);
+    let must_leave = is_drained(ctx.me.id()) && !assignment.row.standby.is_some_and(is_drained);
+    let wants_to_move = must_leave || assignment.should_move_for_health(ctx);
+    // A job finishes its run first.
+    let may_move = !assignment.standby_gave_it_back(ctx.now) && !assignment.job.is_busy();
+
+    let is_cooldown_over = ctx.now >= assignment.moves.not_before;
+    is_cooldown_over && ((wants_to_move && may_move) || assignment.standby_should_try(ctx.now))
+}
+
+fn is_draining_or_leaving(ctx: &CallContext<'_>, node: NodeId) -> bool {
+    ctx.table().is_some_and(|table| table.is_draining_or_leaving(&node))
+}
+
+/// Whether a target has confirmed a state of this epoch, or needs none.
+fn holds_state(ctx: &CallContext<'_>, assignment: &Assignment, node: NodeId) -> bool {
+    let held = ctx.holdings.confirmed(&assignment.row.instance(), &node);
+    !ctx.has_state(&assignment.row)
+        || held.is_some_and(|id| assignment.belongs_to_epoch(ctx.holdings, id))
+}
+
 /// Whether a target reports a fault, cannot store states, or makes no progress.
 fn takes_no_copies(ctx: &CallContext<'_>, assignment: &Assignment, node: NodeId) -> bool {
     let since = ctx.holdings.unable_since(&assignment.row.instance(), &node);
     let is_new =
         assignment.row.fill == Some(node) && ctx.now.since(assignment.learnt) < FAULTY_FILL_DELAY;
-    ctx.members.fault(&node).is_some() && !is_new
-        || since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_TIMEOUT)
-        || assignment.is_stalled(ctx, node)
+    let has_fault = ctx.members.fault(&node).is_some() && !is_new;
+    let cannot_store = since.is_some_and(|since| ctx.now.since(since) > UNSTORABLE_TIMEOUT);
+    has_fault || cannot_store || assignment.is_stalled(ctx, node)
 }
 
 #[cfg(test)]

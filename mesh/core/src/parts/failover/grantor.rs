@@ -9,10 +9,11 @@ use core::time::Duration;
 use super::{AuthoritySnapshot, Failover};
 use crate::base::id::{Epoch, NodeId};
 use crate::base::machine::Time;
-use crate::base::promises::{Promise, nested};
+use crate::base::promises::{Promise, millis, nested};
 use crate::parts::call_context::CallContext;
 use crate::service::order::Instance;
 use crate::state::holdings::INSTANCES_MAX;
+use crate::state::table::Row;
 use crate::wire::WIRE_GRACEFUL;
 use crate::wire::failover::{Grant, Renew};
 
@@ -56,8 +57,8 @@ impl Granted {
     /// Whether `renew` starts a new series of grants. It does for another active or epoch. It also does when
     /// the promise has been over for so long that the standby had its chance to take over.
     fn starts_new_series(&self, renew: &Renew, from: NodeId, now: Time, lease: Duration) -> bool {
-        let other = self.to != from || self.epoch != renew.epoch;
-        other || self.is_returned || now >= self.promise.until() + lease
+        let is_other_holder = self.to != from || self.epoch != renew.epoch;
+        is_other_holder || self.is_returned || now >= self.promise.until() + lease
     }
 }
 
@@ -73,8 +74,9 @@ impl Failover {
         self.restore_undone_epoch(ctx, snapshot, from, &renew);
         let me = ctx.me.id();
         let Some(row) = self.row(ctx, &renew.instance) else { return };
-        let entitled = row.active == from && row.epoch == renew.epoch;
-        if !entitled || row.lost {
+
+        let is_entitled = row.active == from && row.epoch == renew.epoch;
+        if !is_entitled || row.lost {
             // The active may not know yet that it was replaced.
             if row.epoch > renew.epoch && snapshot.reign.is_some() {
                 self.notices.push(super::Notice::Tell(from));
@@ -85,13 +87,16 @@ impl Failover {
             }
             return;
         }
+
         if renew.lease_ms == 0 {
             return self.on_return(ctx, from, &renew);
         }
+
         let heartbeat = self.granted_times(&row).heartbeat;
         if let Some(watch) = self.standby_watches.get_mut(&renew.instance) {
             watch.on_renew(heartbeat, ctx.now);
         }
+
         let asked = Duration::from_millis(u64::from(renew.lease_ms)).min(self.preset.lease);
         // The epoch may be about to change. Then no board gets a longer lease for the old one (rule
         // `batched-changes`).
@@ -103,50 +108,63 @@ impl Failover {
         if self.preset.is_measured() && !stays_standby {
             self.lease_to_cover = self.lease_to_cover.max(Some(asked));
         }
+
         let (lease, as_master) = match snapshot.reign {
             // This agent is about to stop, and a new master may need longer for its first grant than a short lease lasts.
             _ if stays_standby && self.needs_long_leases && self.preset.is_measured() => {
                 (self.preset.lease, false)
             }
             _ if stays_standby => (asked, false),
+            // A master's grant never outlives its own lease (rule `nested-lease`).
             Some((_, until)) if !moves => (asked.min(nested(until.since(ctx.now))), true),
             _ if is_standby => (asked, false),
             _ => return,
         };
-        let silent =
-            ctx.now < self.restart_wait_until && is_standby && !self.still_binds(ctx, &renew);
-        let full =
-            self.granted.len() >= INSTANCES_MAX && !self.granted.contains_key(&renew.instance);
-        if lease < self.preset.shortest().heartbeat.min(asked) || silent || full {
+        let is_too_short = lease < self.preset.shortest().heartbeat.min(asked);
+        if is_too_short || !self.may_promise(ctx, &row, &renew) {
             return;
         }
-        let is_first = self
-            .granted
-            .get(&renew.instance)
-            .is_none_or(|it| it.starts_new_series(&renew, from, ctx.now, self.preset.lease));
-        if is_first && ctx.seems_deaf(&row, self.preset.lease) {
-            return;
-        }
+
         // If the active is too old for rule `master-confirms-dataless`, each request counts as confirmed. Its next
         // agent may be newer.
-        let confirmed = if ctx.speaks(&from, WIRE_GRACEFUL) { renew.confirmed } else { renew.sent };
+        let confirms_dataless = ctx.speaks(&from, WIRE_GRACEFUL);
+        let confirmed = if confirms_dataless { renew.confirmed } else { renew.sent };
         let renew = Renew { confirmed, ..renew };
         if !self.accept(ctx.now, row.given_up_by(), from, &renew, lease) {
             return;
         }
-        let lease_ms = u32::try_from(lease.as_millis()).unwrap_or(u32::MAX);
+
         let confirmed = match snapshot.reign {
-            _ if as_master || !ctx.speaks(&from, WIRE_GRACEFUL) => 0,
+            _ if as_master || !confirms_dataless => 0,
             Some(_) if !moves => renew.sent,
             _ => self.granted.get(&renew.instance).map_or(0, |granted| granted.confirmed),
         };
+
         let Renew { instance, epoch, sent, .. } = renew;
-        let grant = Grant { instance, epoch, sent, lease_ms, as_master, confirmed };
+        let grant = Grant { instance, epoch, sent, lease_ms: millis(lease), as_master, confirmed };
         if from == me {
             self.on_grant(ctx, snapshot, from, &grant);
         } else {
             ctx.send(from, grant);
         }
+    }
+
+    /// Whether this board may promise the active of `row` anything now.
+    fn may_promise(&self, ctx: &CallContext<'_>, row: &Row, renew: &Renew) -> bool {
+        // A restarted standby may only renew the promise that it has forgotten (rule `promise-outlives-restart`).
+        let has_forgotten = ctx.now < self.restart_wait_until && row.standby == Some(ctx.me.id());
+        let is_silent = has_forgotten && !self.still_binds(ctx, renew);
+
+        let granted = self.granted.get(&renew.instance);
+        let is_full = granted.is_none() && self.granted.len() >= INSTANCES_MAX;
+
+        // A first grant has no proof that the active hears it (rule `round-trip-proof`).
+        let lease = self.preset.lease;
+        let is_first =
+            granted.is_none_or(|last| last.starts_new_series(renew, row.active, ctx.now, lease));
+        let is_deaf = is_first && ctx.seems_deaf(row, lease);
+
+        !is_silent && !is_full && !is_deaf
     }
 
     /// The active has killed its instance, and returns its lease (rule `returned-lease-is-void`).
@@ -155,7 +173,9 @@ impl Failover {
         // After a reboot, the times of two processes cannot be compared.
         let is_current = ctx.incarnation_of(&from).is_some_and(|known| known <= returned.life);
         let is_holder = (granted.to, granted.epoch) == (from, returned.epoch);
-        if is_holder && is_current && granted.sent <= returned.sent && !granted.is_returned {
+
+        let returns_all = granted.sent <= returned.sent;
+        if is_holder && is_current && returns_all && !granted.is_returned {
             granted.promise.end(ctx.now);
             granted.is_returned = true;
             if let Some(watch) = self.standby_watches.get_mut(&returned.instance) {
@@ -190,17 +210,23 @@ impl Failover {
                 self.granted.entry(renew.instance.clone()).or_insert(granted)
             }
         };
-        if granted.to != from && granted.promise.binds(now) && Some(granted.to) != given_up_by {
+
+        // A promise to another board binds, unless that board has given its epoch up (rule `own-vote`).
+        let is_promised_to_another = granted.to != from && granted.promise.binds(now);
+        if is_promised_to_another && Some(granted.to) != given_up_by {
             return false;
         }
+
         if granted.starts_new_series(renew, from, now, limit) {
             let promise = if granted.to == from { granted.promise } else { Promise::default() };
             *granted = Granted::begin(renew, from, now, promise);
         } else if renew.acked > granted.acked {
             (granted.acked, granted.heard) = (renew.acked, now);
         } else if now.since(granted.heard) > limit {
+            // The active has acknowledged nothing for a whole lease, so it does not hear the grants.
             return false;
         }
+
         // After a longer silence the active may have rebooted, and then its clock has begun again.
         if renew.confirmed != 0 || !granted.promise.binds(now) {
             granted.confirmed = renew.confirmed;
@@ -228,6 +254,12 @@ impl Failover {
             is_returned: false,
         };
         self.granted.insert(instance.clone(), granted);
+    }
+
+    /// When no promise for this instance, remembered or forgotten, binds this board any more.
+    pub(super) fn promises_end(&self, instance: &Instance) -> Time {
+        let remembered = self.granted.get(instance).map(|granted| granted.promise.until());
+        remembered.unwrap_or_default().max(self.restart_wait_until)
     }
 
     /// Own-vote rule: the other board to which a promise for this instance binds this one.

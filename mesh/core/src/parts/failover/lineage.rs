@@ -6,6 +6,7 @@
 use core::time::Duration;
 
 use super::Failover;
+use super::active::Assignment;
 use super::active::proof::Proof;
 use crate::base::id::{Epoch, NodeId};
 use crate::interface::lineage::{Position, Preserve};
@@ -25,7 +26,7 @@ impl Failover {
     pub(crate) fn require_proofs(&mut self, ctx: &mut CallContext<'_>) {
         self.awaits_first_table = true;
         for (instance, assignment) in &mut self.assignments {
-            if has_state(ctx, &assignment.row) {
+            if ctx.has_state(&assignment.row) {
                 assignment.proof = Proof::Awaited(None);
                 ctx.holdings.lineage(instance);
             }
@@ -35,30 +36,39 @@ impl Failover {
     /// Follows a newer table. Call it after [`Self::on_table`].
     pub(crate) fn follow_lineages(&mut self, ctx: &mut CallContext<'_>) {
         let is_first_table = core::mem::take(&mut self.awaits_first_table);
-        let (me, Some(newest)) = (ctx.me.id(), ctx.directory.newest()) else { return };
-        for it in self.assignments.values_mut() {
-            it.outdated_standby.take_if(|node| !it.row.ready || it.row.standby != Some(*node));
+        let me = ctx.me.id();
+        let Some(newest) = ctx.directory.newest() else { return };
+
+        for Assignment { row, outdated_standby, .. } in self.assignments.values_mut() {
+            outdated_standby.take_if(|node| !row.ready || row.standby != Some(*node));
         }
+
         ctx.holdings.lineages.retain(|instance, _| newest.table.row(instance).is_some());
         for row in &newest.table.rows {
-            let (instance, has_role) = (row.instance(), row.boards().any(|it| it == me));
+            let instance = row.instance();
+            let has_role = row.boards().any(|board| board == me);
             let has_data = ctx.holdings.own(&instance).next().is_some();
-            if !(has_data || has_role && has_state(ctx, row)) {
+            let needs_lineage = has_data || (has_role && ctx.has_state(row));
+            if !needs_lineage {
                 ctx.holdings.lineages.remove(&instance);
                 continue;
             }
+
             let from = ctx.holdings.extent(&instance).end;
             let Some(lineage) = ctx.holdings.lineage(&instance) else { continue };
-            if core::mem::replace(&mut lineage.has_role, has_role) && !has_role {
+            let had_role = core::mem::replace(&mut lineage.has_role, has_role);
+            if had_role && !has_role {
                 // The active may have resumed while this board was cut off.
                 lineage.compared.clear();
             }
+
             let is_unchecked =
                 row.active == me && !core::mem::replace(&mut lineage.is_checked, true);
             if is_unchecked && row.is_taken_over() && !is_first_table {
                 lineage.fork(Fork::TakenOver { by: me, from, ended: row.previous });
             }
         }
+
         // The locks must be set before `copies` follows the table.
         for instance in Vec::from_iter(ctx.holdings.lineages.keys().cloned()) {
             if let Some(row) = self.row(ctx, &instance) {
@@ -69,7 +79,7 @@ impl Failover {
 
     /// Decides proofs, and asks for the comparisons that are missing. Returns whether to call it at the next heartbeat.
     pub(crate) fn advance_lineages(&mut self, ctx: &mut CallContext<'_>) -> bool {
-        let unproven = self.assignments.iter().filter(|(_, it)| it.proof != Proof::Settled);
+        let unproven = self.assignments.iter().filter(|(_, active)| active.proof != Proof::Settled);
         for instance in Vec::from_iter(unproven.map(|(instance, _)| instance.clone())) {
             self.advance_proof(ctx, &instance);
         }
@@ -104,16 +114,20 @@ impl Failover {
         if ctx.holdings.lineage(instance).is_none() {
             return;
         }
+
         update(ctx, &row);
-        let has_news = match row.active == from {
-            true => check_own_copy(ctx, &row, theirs),
-            false => self.check_other_copy(ctx, from, theirs),
+        let has_news = if row.active == from {
+            check_own_copy(ctx, &row, theirs)
+        } else {
+            self.check_other_copy(ctx, from, theirs)
         };
+
         if let Some(lineage) = ctx.holdings.lineages.get_mut(instance) {
             lineage.compared.insert(from, theirs.extent);
         }
         self.advance_proof(ctx, instance);
         update(ctx, &row);
+
         // A fork must reach the peer before the first state that follows it.
         let asks_again = uncompared(ctx, &row).contains(&from);
         if has_news || asks_again || !theirs.is_answer {
@@ -131,16 +145,20 @@ impl Failover {
         let (instance, state) = (&theirs.instance, theirs.extent.state);
         let Some(assignment) = self.assignments.get_mut(instance) else { return false };
         if theirs.is_outdated && assignment.row.standby == Some(from) {
+            // Rule `old-standby-is-not-ready`.
             ctx.holdings.forget_confirmed(instance);
             assignment.outdated_standby = assignment.row.ready.then_some(from);
             assignment.claim_at = ctx.now;
         }
+
         // The names of the forgotten states may go beyond those that the fork has skipped.
         let floor = ctx.holdings.floor(instance, state.epoch);
-        let is_beyond = state.epoch == assignment.row.epoch
-            && assignment.proof == Proof::Settled
-            && floor.is_some_and(|floor| state.seq > floor)
-            && ctx.holdings.lineages.get(instance).is_some_and(|it| state > it.note.captured);
+        let lineage = ctx.holdings.lineages.get(instance);
+        let is_running_epoch =
+            state.epoch == assignment.row.epoch && assignment.proof == Proof::Settled;
+        let is_forgotten = lineage.is_some_and(|lineage| state > lineage.note.captured);
+        let is_beyond =
+            is_running_epoch && is_forgotten && floor.is_some_and(|floor| state.seq > floor);
         if is_beyond {
             assignment.fork(ctx, state.seq);
         }
@@ -153,10 +171,13 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
     let (me, instance) = (ctx.me.id(), &theirs.instance);
     let own = ctx.holdings.extent(instance);
     let Some(lineage) = ctx.holdings.lineages.get_mut(instance) else { return false };
-    let mut unknown = theirs.forks.iter().filter(|it| !lineage.note.forks.contains(it));
+
+    // Data that a new fork has left out is set aside before it is replaced (rule `newer-copy-is-kept`).
+    let mut unknown = theirs.forks.iter().filter(|fork| !lineage.note.forks.contains(fork));
     let left_out = unknown.find_map(|fork| lineage.left_out_by(fork, &own));
     lineage.note.forks = theirs.forks.clone();
     lineage.note.preserve = lineage.note.preserve.or(left_out.map(|(what, _)| what));
+
     // Only the first extent of a process is exact. Later, receipts leave before the node learns of them.
     let is_first = !core::mem::replace(&mut lineage.is_checked, true);
     let is_due = is_first && row.standby == Some(me) && theirs.confirmed.state.epoch == row.epoch;
@@ -165,6 +186,7 @@ fn check_own_copy(ctx: &mut CallContext<'_>, row: &Row, theirs: &Comparison) -> 
         lineage.note.lacks = Some(theirs.confirmed);
         ctx.holdings.record_setback(Setback::Own, ctx.now);
     }
+
     if let Some((Preserve::NewerCopy(_) | Preserve::NewerFolder(_), by)) = left_out {
         let setback = Setback::LostWrites { instance: instance.clone(), by: ctx.name_of(&by) };
         ctx.holdings.record_setback(setback, ctx.now);
@@ -191,9 +213,10 @@ pub(super) fn record_recovery(ctx: &mut CallContext<'_>, row: &Row) {
 /// This board takes over from an active that has lost its data, although it was not ready. A strict fsync may then be only
 /// on the board that was being filled, which must keep its copy (rule `newer-copy-is-kept`).
 pub(super) fn record_unready_takeover(ctx: &mut CallContext<'_>, row: &Row) {
-    let is_strict = ctx.specs.get(&row.spec).is_some_and(|it| it.fsync() == Some(Fsync::Strict));
-    if let Some(newest) = ctx.directory.newest().filter(|_| is_strict) {
-        let epoch = row.next_epoch(newest.table.version.generation);
+    let is_strict =
+        ctx.specs.get(&row.spec).is_some_and(|spec| spec.fsync() == Some(Fsync::Strict));
+    if let Some(table) = ctx.table().filter(|_| is_strict) {
+        let epoch = row.next_epoch(table.version.generation);
         record_unproven_start(ctx, &row.instance(), epoch);
     }
 }
@@ -211,10 +234,12 @@ fn record_unproven_start(ctx: &mut CallContext<'_>, instance: &Instance, epoch: 
 /// operator has forced that, and no ready standby had the data (rule `forced-loss-is-reported`).
 pub(super) fn report_forced_loss(ctx: &mut CallContext<'_>, own: &Row) {
     let instance = own.instance();
-    let Some(row) = ctx.directory.newest().and_then(|it| it.table.row(&instance)) else { return };
+    let Some(row) = ctx.directory.newest().and_then(|newest| newest.table.row(&instance)) else {
+        return;
+    };
 
     let is_forced = row.generation > own.generation || row.is_rewound();
-    let has_data = has_state(ctx, own) && row.base != CheckpointId::default();
+    let has_data = ctx.has_state(own) && row.base != CheckpointId::default();
     if !is_forced || !has_data {
         return;
     }
@@ -233,9 +258,11 @@ pub(super) fn report_forced_loss(ctx: &mut CallContext<'_>, own: &Row) {
 fn update(ctx: &mut CallContext<'_>, row: &Row) {
     let (instance, is_active) = (row.instance(), row.active == ctx.me.id());
     let own = ctx.holdings.extent(&instance);
-    let stored = row.standby.and_then(|it| Some((it, ctx.holdings.confirmed(&instance, &it)?)));
+    let confirmed_by = |standby| Some((standby, ctx.holdings.confirmed(&instance, &standby)?));
+    let stored = row.standby.and_then(confirmed_by);
     let is_compared = uncompared(ctx, row).is_empty();
     let Some(lineage) = ctx.holdings.lineages.get_mut(&instance) else { return };
+
     let note = &mut lineage.note;
     if is_active && own.state.epoch == row.epoch {
         note.captured = note.captured.max(own.state);
@@ -243,7 +270,9 @@ fn update(ctx: &mut CallContext<'_>, row: &Row) {
     if let Some((standby, state)) = stored.filter(|_| is_active) {
         note.confirm(standby, Position::new(state, 0));
     }
+
     note.lacks.take_if(|lacks| *lacks <= own.end || lacks.state.epoch < row.epoch);
+    // A copy is not replaced before it has been compared, and set aside if need be (rule `newer-copy-is-kept`).
     lineage.is_locked = !is_active && (!is_compared || note.preserve.is_some());
 }
 
@@ -252,12 +281,15 @@ fn uncompared(ctx: &CallContext<'_>, row: &Row) -> Vec<NodeId> {
     let Some(lineage) = ctx.holdings.lineages.get(&row.instance()) else { return Vec::new() };
     let mut peers =
         if row.active == ctx.me.id() { row.targets().collect() } else { vec![row.active] };
-    peers.retain(|it| !lineage.compared.contains_key(it) && ctx.both_speak(it, WIRE_COMPARES));
+    peers
+        .retain(|peer| !lineage.compared.contains_key(peer) && ctx.both_speak(peer, WIRE_COMPARES));
     peers
 }
 
 fn send_comparison(ctx: &mut CallContext<'_>, instance: &Instance, to: NodeId, is_answer: bool) {
-    let Some(note) = ctx.holdings.lineages.get(instance).map(|it| &it.note) else { return };
+    let Some(note) = ctx.holdings.lineages.get(instance).map(|lineage| &lineage.note) else {
+        return;
+    };
     let confirmed = note.confirmed.filter(|(by, _)| *by == to);
     let comparison = Comparison {
         instance: instance.clone(),
@@ -270,8 +302,4 @@ fn send_comparison(ctx: &mut CallContext<'_>, instance: &Instance, to: NodeId, i
     if let Some(message) = Direct::Comparison(comparison).wrap() {
         ctx.send(to, message);
     }
-}
-
-fn has_state(ctx: &CallContext<'_>, row: &Row) -> bool {
-    ctx.specs.get(&row.spec).is_none_or(|spec| spec.state.is_some())
 }

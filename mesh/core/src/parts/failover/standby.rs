@@ -67,42 +67,41 @@ impl Failover {
         let Some(newest) = ctx.directory.newest() else { return false };
         // A service is only removed when its standby says that it promises nothing any more.
         let is_standby = |row: &Row| row.standby == Some(me) && (!row.retiring || row.removing);
+
         let before = self.standby_watches.len();
         self.standby_watches
             .retain(|instance, _| newest.table.row(instance).is_some_and(is_standby));
         let mut changed = self.standby_watches.len() != before;
+
         let mut lacking: Vec<Row> = Vec::new();
         for row in newest.table.rows.iter().filter(|row| is_standby(row)) {
-            let known =
-                self.standby_watches.get_mut(&row.instance()).filter(|v| v.epoch == row.epoch);
-            match known {
+            let known = self.standby_watches.get_mut(&row.instance());
+            if let Some(watch) = known.filter(|watch| watch.epoch == row.epoch) {
                 // The row has changed: perhaps this board may take over now.
-                Some(watch) => {
-                    watch.poll_at = ctx.now;
-                    if !row.lost {
-                        watch.was_ready = row.ready;
-                    }
+                watch.poll_at = ctx.now;
+                if !row.lost {
+                    watch.was_ready = row.ready;
                 }
-                None => {
-                    if ctx.specs.get(&row.spec).is_none() {
-                        lacking.push(row.clone());
-                    }
-                    let watch = StandbyWatch {
-                        epoch: row.epoch,
-                        learnt: ctx.now,
-                        poll_at: ctx.now,
-                        was_ready: row.ready && !row.lost,
-                        asked: None,
-                        renewed_at: None,
-                        silences: LinkDelays::default(),
-                    };
-                    self.standby_watches.insert(row.instance(), watch);
-                    changed = true;
-                }
+                continue;
             }
+
+            if ctx.specs.get(&row.spec).is_none() {
+                lacking.push(row.clone());
+            }
+            let watch = StandbyWatch {
+                epoch: row.epoch,
+                learnt: ctx.now,
+                poll_at: ctx.now,
+                was_ready: row.ready && !row.lost,
+                asked: None,
+                renewed_at: None,
+                silences: LinkDelays::default(),
+            };
+            self.standby_watches.insert(row.instance(), watch);
+            changed = true;
         }
-        let is_future_standby = |row: &Row| row.fill == Some(me);
-        changed |= newest.table.rows.iter().any(is_future_standby);
+
+        changed |= newest.table.rows.iter().any(|row| row.fill == Some(me));
         for row in lacking {
             want_spec(ctx, &row);
         }
@@ -115,53 +114,58 @@ impl Failover {
         ctx: &mut CallContext<'_>,
         snapshot: &AuthoritySnapshot,
     ) {
-        let due: Vec<Instance> = self
-            .standby_watches
-            .iter()
-            .filter(|(_, watch)| watch.poll_at <= ctx.now)
-            .map(|(instance, _)| instance.clone())
-            .collect();
+        let due = self.standby_watches.iter().filter(|(_, watch)| watch.poll_at <= ctx.now);
+        let due: Vec<Instance> = due.map(|(instance, _)| instance.clone()).collect();
         for instance in due {
             let Some(row) = self.row(ctx, &instance) else { continue };
             if let Some(master) = snapshot.master.filter(|master| *master != ctx.me.id()) {
                 // The link must be ready when the active dies, since connecting to the master takes time.
                 ctx.links.want_until(master, ctx.now + LINK_HOLD_TIME, ctx.now);
             }
+
             if row.removing {
                 self.claim_stopped(ctx, snapshot, &row);
-                continue;
+            } else if let Some(from) = self.prepare_takeover(ctx, &row) {
+                self.claim(ctx, snapshot, &row, Claimed::Take { from });
             }
-            let free_at = self.may_take_at(&row);
-            let stateless = ctx.specs.get(&row.spec).is_some_and(|spec| spec.state.is_none());
-            let own = ctx.holdings.take_from(&row);
-            let own = own.filter(|_| row.lost || !ctx.holdings.is_outdated(&row));
-            let from = if stateless { Some(CheckpointId::default()) } else { own };
-            let heartbeat = self.granted_times(&row).heartbeat;
-            let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
-            if ctx.now < free_at {
-                watch.poll_at = free_at;
-                continue;
-            }
-            watch.poll_at = ctx.now + heartbeat;
-            if ctx.specs.get(&row.spec).is_none() {
-                want_spec(ctx, &row);
-            }
-            let may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
-            let waits = may_return && self.unable(&instance).is_some();
-            // This board could neither start the service nor pass it on, and the active may come back.
-            let waits = waits || ctx.has_failed_disk(&ctx.me.id());
-            let Some(from) = from.filter(|_| row.ready && !waits) else { continue };
-            let Some(watch) = self.standby_watches.get_mut(&instance) else { continue };
-            if watch.asked.replace(ctx.now).is_none() {
-                let epoch = row.epoch.0;
-                ctx.event(Event::Takes { instance: instance.to_string(), epoch });
-                keep_folder_with_tail(ctx, &row, from);
-                if !watch.was_ready {
-                    record_unready_takeover(ctx, &row);
-                }
-            }
-            self.claim(ctx, snapshot, &row, Claimed::Take { from });
         }
+    }
+
+    /// Returns the state to start from, if this board should ask for the instance now. Also sets the next check.
+    fn prepare_takeover(&mut self, ctx: &mut CallContext<'_>, row: &Row) -> Option<CheckpointId> {
+        let instance = row.instance();
+        let free_at = self.may_take_at(row);
+        let heartbeat = self.granted_times(row).heartbeat;
+        let is_unable = self.unable(&instance).is_some();
+        let watch = self.standby_watches.get_mut(&instance)?;
+        if ctx.now < free_at {
+            watch.poll_at = free_at;
+            return None;
+        }
+
+        watch.poll_at = ctx.now + heartbeat;
+        if ctx.specs.get(&row.spec).is_none() {
+            want_spec(ctx, row);
+        }
+
+        // A copy that went back in time counts only if the active has lost its own (rule `old-standby-is-not-ready`).
+        let own =
+            ctx.holdings.take_from(row).filter(|_| row.lost || !ctx.holdings.is_outdated(row));
+        let from = if ctx.has_state(row) { own } else { Some(CheckpointId::default()) };
+        let active_may_return = !row.lost && ctx.now < free_at + UNABLE_DELAY;
+        // With a failed disk, this board could neither start the service nor pass it on, and the active may come back.
+        let waits = (is_unable && active_may_return) || ctx.has_failed_disk(&ctx.me.id());
+        let from = from.filter(|_| row.ready && !waits)?;
+
+        let is_first_claim = watch.asked.replace(ctx.now).is_none();
+        if is_first_claim {
+            ctx.event(Event::Takes { instance: instance.to_string(), epoch: row.epoch.0 });
+            keep_folder_with_tail(ctx, row, from);
+            if !watch.was_ready {
+                record_unready_takeover(ctx, row);
+            }
+        }
+        Some(from)
     }
 
     /// Whether this board has asked to take an instance over, and may still get it.
@@ -178,8 +182,8 @@ impl Failover {
         row: &Row,
     ) {
         let instance = row.instance();
-        let promise = self.granted.get(&instance).map_or(Time::default(), |g| g.promise.until());
-        let free_at = promise.max(self.restart_wait_until);
+        let free_at = self.promises_end(&instance);
+
         if let Some(watch) = self.standby_watches.get_mut(&instance) {
             watch.poll_at = free_at.max(ctx.now + self.preset.heartbeat);
         }
@@ -199,33 +203,36 @@ impl Failover {
     fn last_contact(&self, row: &Row) -> Time {
         let instance = row.instance();
         let learnt = self.standby_watches.get(&instance).map_or(Time::NEVER, |watch| watch.learnt);
-        let granted = self.granted.get(&instance);
-        let mine = granted.filter(|g| g.to == row.active && g.epoch == row.epoch && !g.is_returned);
-        mine.map_or(learnt, |granted| granted.heard.max(learnt))
+        let to_active = self.granted.get(&instance).filter(|granted| {
+            granted.to == row.active && granted.epoch == row.epoch && !granted.is_returned
+        });
+        to_active.map_or(learnt, |granted| granted.heard.max(learnt))
     }
 
     /// The times of the last grant to the active.
     pub(super) fn granted_times(&self, row: &Row) -> Preset {
-        let granted = self.granted.get(&row.instance()).filter(|it| it.epoch == row.epoch);
-        granted.map_or(self.preset, |it| self.preset.for_lease(it.lease))
+        let granted = self.granted.get(&row.instance()).filter(|last| last.epoch == row.epoch);
+        granted.map_or(self.preset, |last| self.preset.for_lease(last.lease))
     }
 
     /// When this board may ask for the instance. The active must have been silent for the lease time plus the grace
     /// time, counted from the last contact or from when this board became its standby. No promise of this board,
     /// remembered or forgotten, may still bind.
     fn may_take_at(&self, row: &Row) -> Time {
-        let granted = self.granted.get(&row.instance());
-        let times = self.granted_times(row);
-        // The lease of a former standby may be the longest one.
         let watch = self.standby_watches.get(&row.instance());
-        let learnt = watch.map_or(Time::NEVER, |it| it.learnt);
+        let times = self.granted_times(row);
         let contact = self.last_contact(row);
-        let is_expected = row.lost || granted.is_some_and(|it| it.is_returned);
-        let extra =
-            watch.filter(|_| !is_expected).map(|it| it.silences.extra_grace(times, contact));
-        let silence = (contact + times.lease + times.grace + extra.unwrap_or_default())
-            .max(learnt + self.preset.lease + self.preset.grace);
-        let promise = granted.map_or(Time::default(), |granted| granted.promise.until());
-        silence.max(promise).max(self.restart_wait_until)
+
+        // An active that was slow lately gets more time, unless it has announced its silence (rule `measured-lease`).
+        let is_returned = self.granted.get(&row.instance()).is_some_and(|last| last.is_returned);
+        let unexpected = watch.filter(|_| !row.lost && !is_returned);
+        let extra_grace = unexpected.map(|watch| watch.silences.extra_grace(times, contact));
+        let after_contact = contact + times.lease + times.grace + extra_grace.unwrap_or_default();
+
+        // The lease of a former standby may be the longest one.
+        let learnt = watch.map_or(Time::NEVER, |watch| watch.learnt);
+        let after_former_standby = learnt + self.preset.lease + self.preset.grace;
+
+        after_contact.max(after_former_standby).max(self.promises_end(&row.instance()))
     }
 }

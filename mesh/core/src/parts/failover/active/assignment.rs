@@ -274,16 +274,15 @@ impl Assignment {
         let row = &self.row;
         let is_settled =
             |standby| row.fill.is_none() && (row.ready || !ctx.members.is_up(&standby));
+
         // An instance that does not run well here goes back to that standby.
-        let since = self.learnt.max(self.workload.runs_since);
-        let (runs, since) = match self.is_prepared_job() {
-            true => (true, self.learnt),
-            false => (self.run == Run::Running, since),
-        };
+        let runs = self.is_prepared_job() || self.run == Run::Running;
+        let runs_since = self.learnt.max(self.workload.runs_since);
+        let since = if self.is_prepared_job() { self.learnt } else { runs_since };
         let has_waited = !row.retiring && runs && ctx.now.since(since) >= SHED_AFTER;
-        (has_waited || ctx.is_forgotten(row.standby))
-            && row.standby.is_some_and(is_settled)
-            && !ctx.keeps_standby(row)
+
+        let is_due = has_waited || ctx.is_forgotten(row.standby);
+        is_due && row.standby.is_some_and(is_settled) && !ctx.keeps_standby(row)
     }
 
     /// Whether the instance may run for longer by the grants of a former standby than by those of the master.
@@ -360,9 +359,9 @@ impl Assignment {
     /// standby.
     pub(in crate::parts::failover) fn standby_gave_it_back(&self, now: Time) -> bool {
         let row = &self.row;
-        let unused = row.base.epoch < row.previous && row.base != CheckpointId::default();
-        let back = row.standby.is_some() && row.standby == self.moves.handed_over_by;
-        row.released && unused && back && now.since(self.appointed) < KEPT_FOR
+        let was_unused = row.base.epoch < row.previous && row.base != CheckpointId::default();
+        let is_same_board = row.standby.is_some() && row.standby == self.moves.handed_over_by;
+        row.released && was_unused && is_same_board && now.since(self.appointed) < KEPT_FOR
     }
 
     /// Whether a handover has brought the instance here, and it has not run well since. Two boards must not
@@ -370,8 +369,9 @@ impl Assignment {
     /// back to the former one occasionally.
     pub(super) fn was_just_handed_over(&self, now: Time) -> bool {
         let failed = matches!(self.last_exit, Some(Exit::Failed { .. }));
-        let back = self.row.standby == self.moves.handed_over_by;
-        let may_move_on = failed && (!back || now.since(self.appointed) >= HAND_BACK_DELAY);
+        let would_go_back = self.row.standby == self.moves.handed_over_by;
+        let may_move_on =
+            failed && (!would_go_back || now.since(self.appointed) >= HAND_BACK_DELAY);
         self.row.released && !self.moves.has_settled && !may_move_on
     }
 
@@ -390,7 +390,7 @@ impl Assignment {
         if matches!(self.proof, Proof::Yielding(_)) {
             return false;
         }
-        self.should_run() || self.row.retiring && self.is_saving(now)
+        self.should_run() || (self.row.retiring && self.is_saving(now))
     }
 
     /// Whether the instance was asked to end, and may still take its time. If the request is lost, the end of the lease ends the
@@ -410,17 +410,16 @@ impl Assignment {
         clients + STOP_MAX + self.workload.stop_grace
     }
 
+    /// When the next renewal, claim or restart is due.
     pub(in crate::parts::failover) fn due(&self) -> Time {
         if self.row.retiring && !self.is_saving(self.lease.renew_at) {
             return self.claim_at;
         }
+
         let renew =
             if self.needs_lease(self.lease.renew_at) { self.lease.renew_at } else { Time::NEVER };
         let due = renew.min(self.claim_at);
-        match self.run {
-            Run::Waiting(until) => until.min(due),
-            Run::Idle | Run::Starting | Run::Running | Run::Stopping => due,
-        }
+        if let Run::Waiting(until) = self.run { until.min(due) } else { due }
     }
 
     /// Records that the instance has ended, and returns when to restart it. After `restart.max` exits within
@@ -430,10 +429,12 @@ impl Assignment {
         while self.failures.recent_exits.front().is_some_and(|at| now.since(*at) > within) {
             self.failures.recent_exits.pop_front();
         }
+
         let recent = self.failures.recent_exits.len();
         if recent <= usize::from(restart.max) {
             self.failures.recent_exits.push_back(now);
         }
+
         if recent >= usize::from(restart.max) {
             return now + BACKOFF_MAX;
         }
@@ -467,8 +468,8 @@ impl Assignment {
         let epoch = self.row.epoch;
         self.data.newest_at_restart = holdings.own(instance).filter(|id| id.epoch == epoch).max();
         if self.data.newest_at_restart.is_some() {
-            (self.data.began, self.durable.began, self.data.resumed) =
-                (Some(epoch), Some(epoch), true);
+            (self.data.began, self.durable.began) = (Some(epoch), Some(epoch));
+            self.data.resumed = true;
         }
     }
 

@@ -57,28 +57,31 @@ impl Assignment {
     /// The next stage of an open proof. `None`: the instance resumes without proof.
     fn next_proof(&self, ctx: &CallContext<'_>) -> Option<Proof> {
         let (row, instance) = (&self.row, self.row.instance());
-        let standby = row.standby.filter(|it| ctx.both_speak(it, WIRE_COMPARES));
+        let standby = row.standby.filter(|node| ctx.both_speak(node, WIRE_COMPARES));
         let Some(lineage) = ctx.holdings.lineages.get(&instance) else {
             return Some(Proof::Settled);
         };
+
         let own = ctx.holdings.extent(&instance);
         let has_table = ctx.directory.newest().is_some();
         // A store that has lost states says nothing about the age of the folder.
         let is_damaged = lineage.note.captured > own.state;
-        if is_damaged || has_table && standby.is_none() {
+        if is_damaged || (has_table && standby.is_none()) {
             return Some(Proof::Settled);
         }
         if row.standby.is_none() && self.lease.until() > self.lease.granted_until() {
             // No board answers, and the row names none with a copy (rule `sole-board-runs-on`).
             return None;
         }
-        let copy = standby.and_then(|it| lineage.compared.get(&it));
-        let is_expected = standby
-            .is_none_or(|it| ctx.members.is_up(&it) || row.ready && !ctx.members.has_left(&it));
+
+        let copy = standby.and_then(|node| lineage.compared.get(&node));
+        let may_come = |node| row.ready && !ctx.members.has_left(&node);
+        let is_expected = standby.is_none_or(|node| ctx.members.is_up(&node) || may_come(node));
         let deadline = ctx.now + STANDBY_TIMEOUT;
         // A journal that went back in time may have forgotten that the epoch has begun.
         let went_back = ctx.holdings.setbacks.contains_key(&Setback::Own);
         let is_new = self.is_unused() && !went_back;
+
         match (copy.map(|copy| own.loss(copy, row.epoch)), self.proof) {
             (Some(Loss::Certain), _) => Some(Proof::Failed),
             _ if row.lost => Some(self.proof),
@@ -103,10 +106,12 @@ impl Assignment {
         let from = ctx.holdings.extent(&instance);
         // Without a ready standby, a strict fsync relies on any board that follows the log.
         let fsync = ctx.specs.get(&self.row.spec).and_then(ServiceSpec::fsync);
-        let was_protected =
-            self.is_protected(ctx) || fsync == Some(Fsync::Strict) && !self.row.ready;
+        let relies_on_any = fsync == Some(Fsync::Strict) && !self.row.ready;
+        let was_protected = self.is_protected(ctx) || relies_on_any;
+
         let first = ctx.first_of_process();
         let Some(lineage) = ctx.holdings.lineages.get_mut(&instance) else { return };
+
         let own = if from.state.epoch == epoch { from.state.seq } else { 0 };
         let used = seen.max(own).max(first).max(lineage.floor(epoch).unwrap_or(0));
         let skipped = INCARNATIONS_SKIPPED + ctx.rng.next_u32() % INCARNATIONS_SKIPPED;
@@ -128,11 +133,14 @@ impl Failover {
         if matches!(assignment.proof, Proof::Settled | Proof::Failed) {
             return;
         }
+
         let next = assignment.next_proof(ctx);
         if next.is_none() {
+            // The instance resumes without proof. A board that has more must find that out later.
             assignment.fork(ctx, 0);
         }
         assignment.proof = next.unwrap_or(Proof::Settled);
+
         match assignment.proof {
             Proof::Awaited(_) | Proof::Yielding(_) => {}
             Proof::Settled => {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::{Assignment, Run};
 use crate::base::id::{Incarnation, NodeId};
 use crate::base::machine::Time;
-use crate::base::promises::{Preset, lease_end};
+use crate::base::promises::{Preset, lease_end, millis};
 use crate::interface::io::Effect;
 use crate::parts::call_context::CallContext;
 use crate::parts::failover::master::without_data::{CONFIRM_INTERVAL, CONFIRMED_FOR};
@@ -36,8 +36,9 @@ const UNANSWERED_MIN: u32 = 4;
 #[derive(Debug)]
 pub struct Lease {
     grants: BTreeMap<NodeId, Granted>,
-    /// Until when each of these voters supports the instance.
-    supports: (Voters, BTreeMap<NodeId, Time>),
+    /// The voters whose support adds up, and until when each of them supports the instance.
+    voters: Voters,
+    supports: BTreeMap<NodeId, Time>,
     /// Until when a majority of the voters supports the instance (rule `voters-extend-lease`).
     supported_until: Time,
     /// The end of the lease that this board has given itself (rule `sole-board-runs-on`).
@@ -68,7 +69,8 @@ impl Lease {
     pub(in crate::parts::failover) fn new(now: Time) -> Self {
         Self {
             grants: BTreeMap::new(),
-            supports: Default::default(),
+            voters: Voters::default(),
+            supports: BTreeMap::new(),
             supported_until: Time::default(),
             own_until: Time::default(),
             asked: Duration::MAX,
@@ -97,12 +99,15 @@ impl Lease {
 
     /// Counts the promise of one of these voters.
     fn add_support(&mut self, voters: &Voters, from: NodeId, until: Time) {
-        if self.supports.0 != *voters {
-            self.supports = (voters.clone(), BTreeMap::new());
+        // Only the support among the same voters adds up.
+        if self.voters != *voters {
+            self.voters = voters.clone();
+            self.supports.clear();
         }
-        let known = self.supports.1.entry(from).or_default();
+        let known = self.supports.entry(from).or_default();
         *known = until.max(*known);
-        let mut ends: Vec<_> = voters.iter().map(|it| self.supports.1.get(it).copied()).collect();
+
+        let mut ends: Vec<_> = voters.iter().map(|node| self.supports.get(node).copied()).collect();
         let majority = lease_end(&mut ends, Duration::ZERO).unwrap_or_default();
         self.supported_until = self.supported_until.max(majority);
     }
@@ -121,12 +126,11 @@ impl Lease {
     /// With the preset `auto`: whether this grantor has been silent for twice the lease and grace of its last grant.
     /// A grant from before the present link does not count: a restarted board grants nothing at first, but stores the log.
     pub(super) fn is_overdue(&self, grantor: &NodeId, preset: &Preset, now: Time) -> bool {
-        self.grants.get(grantor).filter(|_| preset.is_measured()).is_some_and(|it| {
-            let times = preset.for_lease(it.until.since(it.sent));
-            now.since(it.sent) > (times.lease + times.grace) * 2
-                && it.unanswered >= UNANSWERED_MIN
-                && self.linked <= Some(it.sent)
-        })
+        let Some(last) = self.grants.get(grantor) else { return false };
+        let times = preset.for_lease(last.until.since(last.sent));
+        let is_silent = now.since(last.sent) > (times.lease + times.grace) * 2;
+        let is_same_link = self.linked <= Some(last.sent);
+        preset.is_measured() && is_silent && is_same_link && last.unanswered >= UNANSWERED_MIN
     }
 
     /// Whether the grants of the standby are valid only for a limited time after the last grant of a master (rule
@@ -135,8 +139,8 @@ impl Lease {
         if self.lacks_data.is_none_or(|(order, _)| order != row.spec) {
             self.lacks_data = ctx.specs.get(&row.spec).map(|spec| (row.spec, spec.may_lack_data()));
         }
-        let is_new = row.standby.is_some_and(|standby| ctx.speaks(&standby, WIRE_GRACEFUL));
-        is_new && self.lacks_data.is_some_and(|(_, lacks)| lacks)
+        let knows_rule = row.standby.is_some_and(|standby| ctx.speaks(&standby, WIRE_GRACEFUL));
+        knows_rule && self.lacks_data.is_some_and(|(_, lacks)| lacks)
     }
 
     /// Whether the service of the order that was checked last has data for sure.
@@ -157,10 +161,8 @@ impl Lease {
     /// Whether the service has no data, and has stopped because no master answers.
     pub(crate) fn waits_for_master(&self, now: Time) -> bool {
         let lacks_data = self.lacks_data.is_some_and(|(_, lacks)| lacks);
-        lacks_data
-            && self.own_until <= now
-            && self.confirmed.is_some()
-            && self.is_unconfirmed(now, CONFIRMED_FOR)
+        let has_expired = self.confirmed.is_some() && self.is_unconfirmed(now, CONFIRMED_FOR);
+        lacks_data && has_expired && self.own_until <= now
     }
 
     /// Whether this standby has a new link and has granted nothing since. Perhaps it was restarted, and does
@@ -194,12 +196,13 @@ impl Failover {
         if !assignment.needs_lease(ctx.now) || ctx.now < assignment.lease.renew_at {
             return;
         }
-        if (!assignment.has_shim() || assignment.is_paused())
-            && awaits_grantor(ctx, &assignment.row)
-        {
+
+        let would_begin = !assignment.has_shim() || assignment.is_paused();
+        if would_begin && awaits_grantor(ctx, &assignment.row) {
             assignment.lease.renew_at = ctx.now + self.preset.heartbeat / 4;
             return;
         }
+
         let times = self.measure_times(ctx, instance).unwrap_or(self.preset);
         self.request_lease(ctx, snapshot, instance, times);
         self.extend_alone(ctx, instance);
@@ -212,42 +215,49 @@ impl Failover {
 
     /// Whether a running instance, or the active of this standby, still waits for that lease.
     pub(crate) fn has_short_lease(&self, now: Time) -> bool {
-        let mut running = self.assignments.values().filter(|it| it.run == Run::Running);
-        let mut granted = self.standby_watches.keys().filter_map(|it| self.granted.get(it));
+        let mut running = self.assignments.values().filter(|active| active.run == Run::Running);
+        let mut granted = self.standby_watches.keys().filter_map(|name| self.granted.get(name));
         let is_short = |until: Time| until <= now + self.preset.lease / 2;
         self.preset.is_measured()
-            && (running.any(|it| is_short(it.lease.until()))
-                || granted.any(|it| it.promise.binds(now) && is_short(it.promise.until())))
+            && (running.any(|active| is_short(active.lease.until()))
+                || granted.any(|last| last.promise.binds(now) && is_short(last.promise.until())))
     }
 
     /// With the preset `auto`: the times for a pair that works.
     fn measure_times(&mut self, ctx: &CallContext<'_>, instance: &Instance) -> Option<Preset> {
         let is_measured = self.preset.is_measured() && !self.needs_long_leases;
-        let it =
-            self.assignments.get(instance).filter(|it| is_measured && it.workload.can_pause)?;
-        let standby = it.row.standby.filter(|node| ctx.speaks(node, WIRE_SHORT_LEASES))?;
-        let (due, last) = (it.lease.renew_at, self.preset.for_lease(it.lease.asked));
-        let sent = it.lease.sent(&standby).filter(|sent| due.since(*sent) <= last.heartbeat * 2)?;
+        let assignment = self.assignments.get(instance)?;
+        // A run that cannot be paused is killed when its lease ends, so it asks for the longest one.
+        let may_shorten = is_measured && assignment.workload.can_pause;
+        let (row, lease) = (&assignment.row, &assignment.lease);
+        let standby =
+            row.standby.filter(|node| may_shorten && ctx.speaks(node, WIRE_SHORT_LEASES))?;
+
+        // After two missing answers, the next request is for the longest lease.
+        let (due, silence_max) = (lease.renew_at, self.preset.for_lease(lease.asked).heartbeat * 2);
+        let sent = lease.sent(&standby).filter(|sent| due.since(*sent) <= silence_max)?;
+
         let delays = self.link_delays.entry(standby).or_default();
         if let Some(at) = self.needless_takeover_at {
             delays.record_earlier(self.preset.lease, at, ctx.now);
         }
         delays.record(ctx.now.since(due), ctx.now);
-        let is_settled = it.run == Run::Running && it.row.ready && it.row.fill.is_none();
+
+        let is_settled = assignment.run == Run::Running && row.ready && row.fill.is_none();
         // Dropping the standby needs a long grant of the master.
-        let is_settled = is_settled && !it.sheds_standby(ctx);
-        (is_settled && it.handover.is_none() && ctx.now.since(sent) <= last.heartbeat * 2)
-            .then(|| delays.times(self.preset, ctx.now))
+        let is_settled = is_settled && !assignment.sheds_standby(ctx);
+        let works = assignment.handover.is_none() && ctx.now.since(sent) <= silence_max;
+        (is_settled && works).then(|| delays.times(self.preset, ctx.now))
     }
 
     /// Rule `sole-board-runs-on`. Grants come first, because an own lease delays a first standby.
     fn extend_alone(&mut self, ctx: &mut CallContext<'_>, instance: &Instance) {
-        let Some(it) = self.assignments.get_mut(instance) else { return };
-        let (before, until) = (it.lease.until(), ctx.now + self.preset.lease);
-        let is_needed = it.lease.granted_until() + self.preset.heartbeat * 2 < until;
-        if is_needed && !it.is_giving_way() && it.may_run_alone(ctx, self.started_at) {
-            (it.lease.own_until, it.sole.ungranted_until) = (until, until);
-            ctx.directory.put_sole_row(&it.row);
+        let Some(active) = self.assignments.get_mut(instance) else { return };
+        let (before, until) = (active.lease.until(), ctx.now + self.preset.lease);
+        let is_needed = active.lease.granted_until() + self.preset.heartbeat * 2 < until;
+        if is_needed && !active.is_giving_way() && active.may_run_alone(ctx, self.started_at) {
+            (active.lease.own_until, active.sole.ungranted_until) = (until, until);
+            ctx.directory.put_sole_row(&active.row);
             self.use_lease(ctx, instance, before);
         }
     }
@@ -255,19 +265,21 @@ impl Failover {
     /// What `why` says about the length of a lease, on the boards of the pair.
     pub(crate) fn explain_lease(&self, row: &Row, now: Time) -> Option<String> {
         let here = self.assignments.get(&row.instance());
-        if here.is_some_and(|it| it.lease.own_until > now.max(it.lease.granted_until())) {
-            return Some(
-                "no other board may take it, so this board extends the lease itself".to_owned(),
-            );
+        let own_lease = here.map(|active| &active.lease).filter(|lease| lease.own_until > now);
+        if own_lease.is_some_and(|lease| lease.own_until > lease.granted_until()) {
+            let reason = "no other board may take it, so this board extends the lease itself";
+            return Some(reason.to_owned());
         }
+
         let standby =
             row.standby.filter(|_| self.preset.is_measured() && row.ready && !row.retiring)?;
         let (times, reason) = match here {
-            Some(it) => {
-                let (times, delays) =
-                    (self.preset.for_lease(it.lease.asked), self.link_delays.get(&standby));
-                let reason = match delays {
-                    _ if !it.workload.can_pause => "this run cannot be paused quickly".to_owned(),
+            Some(active) => {
+                let times = self.preset.for_lease(active.lease.asked);
+                let reason = match self.link_delays.get(&standby) {
+                    _ if !active.workload.can_pause => {
+                        "this run cannot be paused quickly".to_owned()
+                    }
                     Some(delays) if delays.times(self.preset, now).lease >= times.lease => {
                         delays.reason(now)
                     }
@@ -283,6 +295,7 @@ impl Failover {
         Some(format!("its leases last {} ms (preset `auto`): {reason}", times.lease.as_millis()))
     }
 
+    /// Asks the standby for a lease of these times, and the master and the voters if they are needed.
     fn request_lease(
         &mut self,
         ctx: &mut CallContext<'_>,
@@ -291,39 +304,44 @@ impl Failover {
         times: Preset,
     ) {
         let Some(assignment) = self.assignments.get_mut(instance) else { return };
-        let last =
-            self.preset.for_lease(core::mem::replace(&mut assignment.lease.asked, times.lease));
+        let last = self.preset.for_lease(assignment.lease.asked);
+        assignment.lease.asked = times.lease;
         let heartbeat = last.heartbeat;
-        let standby = assignment.row.standby.filter(|_| !assignment.is_switching());
-        let is_urgent =
-            standby.is_some_and(|node| assignment.lease.is_urgent(&node, ctx.now, heartbeat));
-        let is_urgent = is_urgent || assignment.depends_on_former(ctx.now);
+        let standby = assignment.counted_standby();
         let left = assignment.lease.until().since(ctx.now);
         let is_short = !left.is_zero() && left < last.lease / 2;
+
         // A master with a short lease grants a shorter one than this board asks for.
         let pause = self.preset.for_lease(left).heartbeat.min(times.heartbeat);
-        assignment.lease.renew_at = match is_urgent || is_short {
-            true => ctx.now + pause.min(heartbeat / 4),
-            false => next_beat(ctx.now, pause),
+        assignment.lease.renew_at = if is_short || assignment.is_renewal_urgent(ctx.now, heartbeat)
+        {
+            ctx.now + pause.min(heartbeat / 4)
+        } else {
+            next_beat(ctx.now, pause)
         };
+
         // An instance that is being given up needs no lease, and no board is to promise one.
-        if assignment.is_giving_way() || assignment.handover.is_some_and(|it| !it.can_be_undone()) {
+        let is_leaving = assignment.handover.is_some_and(|handover| !handover.can_be_undone());
+        if assignment.is_giving_way() || is_leaving {
             return;
         }
+
+        // A service without data needs the grant of a master from time to time (rule `master-confirms-dataless`).
         let needs_master = assignment.lease.needs_master(ctx, &assignment.row);
         let is_overdue = |rounds| {
             needs_master && assignment.lease.is_unconfirmed(ctx.now, CONFIRM_INTERVAL * rounds)
         };
         let row = &assignment.row;
-        let fresh = |node: &NodeId, within: Duration| {
+        let has_granted = |node: &NodeId, within: Duration| {
             assignment.lease.sent(node).is_some_and(|sent| ctx.now.since(sent) <= within)
         };
         let mut grantors: Vec<NodeId> = standby.into_iter().collect();
+
         // Normally the pair needs no master. It needs one if the standby has been silent for two heartbeats
         // or is about to be replaced, or if there is no lease yet.
-        let pair_holds = standby.is_some_and(|node| fresh(&node, heartbeat * 2));
-        let granting = snapshot.master.filter(|master| fresh(master, heartbeat * 3));
-        let needs_voters = is_short || !pair_holds && granting.is_none();
+        let pair_holds = standby.is_some_and(|node| has_granted(&node, heartbeat * 2));
+        let granting = snapshot.master.filter(|master| has_granted(master, heartbeat * 3));
+        let needs_voters = is_short || (!pair_holds && granting.is_none());
         let needs_grant = !pair_holds || row.fill.is_some() || assignment.sheds_standby(ctx);
         if needs_grant || is_overdue(2) {
             // The known master, or all boards that might be master if it does not grant.
@@ -331,32 +349,35 @@ impl Failover {
         } else if is_overdue(1) {
             grantors.extend(snapshot.master);
         }
+
         // The master makes its own lease as long as the longest request, and its death then delays each takeover.
         let depends_on_master = needs_grant && !assignment.may_run_alone(ctx, self.started_at);
         let renew = |grantor: NodeId| {
             let is_standby = standby == Some(grantor);
-            let lease = match is_standby || depends_on_master {
-                _ if !ctx.speaks(&grantor, WIRE_SHORT_LEASES) => self.preset.lease,
-                true => times.lease,
-                false => self.preset.shortest().lease,
+            let needed =
+                if is_standby || depends_on_master { times } else { self.preset.shortest() };
+            let lease = if ctx.speaks(&grantor, WIRE_SHORT_LEASES) {
+                needed.lease
+            } else {
+                self.preset.lease
             };
             (grantor, assignment.request(ctx, grantor, lease, needs_master && is_standby))
         };
         let (epoch, lease_ms) = (row.epoch, millis(times.lease));
         let renews: Vec<(NodeId, Renew)> = grantors.into_iter().map(renew).collect();
+
         if let Some(granted) = standby.and_then(|node| assignment.lease.grants.get_mut(&node)) {
             granted.unanswered = granted.unanswered.saturating_add(1);
         }
+        // The standby may be among the masters too, and is asked only once.
         for (at, (grantor, renew)) in renews.iter().enumerate() {
             if renews[..at].iter().all(|(asked, _)| asked != grantor) {
                 self.send_renew(ctx, snapshot, *grantor, renew.clone());
             }
         }
         if needs_voters {
-            self.ask_voters(
-                ctx,
-                WantSupport { instance: instance.clone(), epoch, sent: ctx.now.0, lease_ms },
-            );
+            let want = WantSupport { instance: instance.clone(), epoch, sent: ctx.now.0, lease_ms };
+            self.ask_voters(ctx, want);
         }
     }
 
@@ -368,11 +389,12 @@ impl Failover {
         snapshot: &AuthoritySnapshot,
         instance: &Instance,
     ) {
-        let Some(it) = self.assignments.get(instance) else { return };
-        let Some(discarded_at) = it.lease.discarded_at else { return };
+        let Some(assignment) = self.assignments.get(instance) else { return };
+        let Some(discarded_at) = assignment.lease.discarded_at else { return };
+        // A request for no time returns all grants up to `sent`.
         let returned = Renew {
             instance: instance.clone(),
-            epoch: it.row.epoch,
+            epoch: assignment.row.epoch,
             sent: discarded_at.0,
             acked: 0,
             left_ms: 0,
@@ -380,8 +402,9 @@ impl Failover {
             lease_ms: 0,
             confirmed: 0,
         };
+
         let masters = snapshot.masters();
-        let standby = it.row.standby.filter(|node| !masters.contains(node));
+        let standby = assignment.row.standby.filter(|node| !masters.contains(node));
         for grantor in masters.into_iter().chain(standby) {
             self.send_renew(ctx, snapshot, grantor, returned.clone());
         }
@@ -405,9 +428,9 @@ impl Failover {
     fn ask_voters(&mut self, ctx: &mut CallContext<'_>, want: WantSupport) {
         // Support keeps a service alive. The first start under an epoch needs the standby or the master, since they know
         // their promises to earlier actives.
-        let has_begun =
-            self.assignments.get(&want.instance).is_some_and(|it| it.has_shim() || !it.is_unused());
-        let voters = ctx.directory.newest().map(|newest| newest.table.voters.clone());
+        let assignment = self.assignments.get(&want.instance);
+        let has_begun = assignment.is_some_and(|active| active.has_shim() || !active.is_unused());
+        let voters = ctx.table().map(|table| table.voters.clone());
         for voter in voters.filter(|_| has_begun).into_iter().flatten() {
             if voter == ctx.me.id() {
                 self.notices.push(Notice::WantSupport(want.clone()));
@@ -426,15 +449,17 @@ impl Failover {
         support: &Support,
     ) {
         let Some(assignment) = self.assignments.get_mut(&support.instance) else { return };
-        let voters = ctx.directory.newest().map(|newest| &newest.table.voters);
+        let voters = ctx.table().map(|table| &table.voters);
         let counts = voters == Some(&support.voters) && support.voters.contains(&from);
         if assignment.row.epoch != support.epoch || !assignment.needs_lease(ctx.now) || !counts {
             return;
         }
+
         let sent = Time(support.sent);
         if sent > ctx.now {
             return ctx.misbehaved(from, "support for a request that was never made");
         }
+
         let lease = Duration::from_millis(u64::from(support.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
         assignment.lease.add_support(&support.voters, from, sent + lease);
@@ -445,9 +470,10 @@ impl Failover {
     /// lasts, so it is asked at once and often.
     pub(crate) fn on_linked(&mut self, peer: NodeId, now: Time) {
         let heartbeat = self.preset.heartbeat;
-        self.link_delays.entry(peer).and_modify(|it| it.restart());
+        self.link_delays.entry(peer).and_modify(|delays| delays.restart());
         // The restart of an agent says nothing about the link.
-        self.standby_watches.values_mut().for_each(|it| it.renewed_at = None);
+        self.standby_watches.values_mut().for_each(|watch| watch.renewed_at = None);
+
         for assignment in self.assignments.values_mut() {
             // A peer that connects repeatedly is not asked each time.
             let is_throttled =
@@ -469,11 +495,12 @@ impl Failover {
         let Some(assignment) = self.assignments.get_mut(&grant.instance) else { return };
         // A grant of a former standby must not prolong the lease: the new standby counts the silence (rule
         // `former-standby-ignored`).
-        let standby = assignment.row.standby == Some(from) && !assignment.is_switching();
-        let counts = standby || (grant.as_master && snapshot.masters().contains(&from));
+        let is_standby = assignment.counted_standby() == Some(from);
+        let counts = is_standby || (grant.as_master && snapshot.masters().contains(&from));
         if assignment.row.epoch != grant.epoch || !assignment.needs_lease(ctx.now) || !counts {
             return;
         }
+
         let sent = Time(grant.sent);
         if sent > ctx.now {
             return ctx.misbehaved(from, "a grant of a request that was never made");
@@ -482,11 +509,13 @@ impl Failover {
         if Some(sent) <= assignment.lease.discarded_at || sent < self.started_at {
             return;
         }
+
         let lease = Duration::from_millis(u64::from(grant.lease_ms)).min(self.preset.lease);
         let before = assignment.lease.until();
-        if standby {
+        if is_standby {
             self.link_delays.entry(from).or_default().record(ctx.now.since(sent), ctx.now);
         }
+
         // While the standby is too old for `master-confirms-dataless`, its grants count as confirmations. So the rule
         // starts from the last such grant.
         let confirms = grant.as_master || !ctx.speaks(&from, WIRE_GRACEFUL);
@@ -494,15 +523,18 @@ impl Failover {
         if confirmed.0 != 0 && confirmed <= sent {
             assignment.lease.confirmed = assignment.lease.confirmed.max(Some(confirmed));
         }
-        let longest = match assignment.lease.needs_master(ctx, &assignment.row) {
-            true => assignment.lease.confirmed.map_or(Time::default(), |at| at + CONFIRMED_FOR),
-            false => Time::NEVER,
-        };
+
+        let needs_master = assignment.lease.needs_master(ctx, &assignment.row);
+        let confirmed_until = assignment.lease.confirmed.map(|at| at + CONFIRMED_FOR);
+        let longest = if needs_master { confirmed_until.unwrap_or_default() } else { Time::NEVER };
+
+        // The lease counts from the request, not from this answer (rule `lease-from-request`).
         let granted = assignment.lease.grants.entry(from).or_default();
         (granted.sent, granted.unanswered) = (granted.sent.max(sent), 0);
         granted.until = granted.until.max(longest.min(sent + lease));
-        let (now, kept) = (ctx.now, self.preset.lease * GRANTS_KEPT);
-        assignment.lease.grants.retain(|_, granted| now.since(granted.sent) < kept);
+        let kept_for = self.preset.lease * GRANTS_KEPT;
+        assignment.lease.grants.retain(|_, granted| ctx.now.since(granted.sent) < kept_for);
+
         if grant.as_master && assignment.row.fill.is_some() {
             // The replacement of the standby may wait for this grant.
             assignment.claim_at = ctx.now;
@@ -517,6 +549,7 @@ impl Failover {
         if until <= before || until <= ctx.now + self.preset.kill_bound {
             return;
         }
+
         match assignment.run {
             Run::Stopping if !assignment.is_saving(ctx.now) => {}
             Run::Starting | Run::Running | Run::Stopping => {
@@ -531,6 +564,17 @@ impl Failover {
 }
 
 impl Assignment {
+    /// The standby, as long as its grants count (rule `former-standby-ignored`).
+    fn counted_standby(&self) -> Option<NodeId> {
+        self.row.standby.filter(|_| !self.is_switching())
+    }
+
+    /// Whether the next request should not wait for a whole heartbeat.
+    fn is_renewal_urgent(&self, now: Time, heartbeat: Duration) -> bool {
+        let has_new_link = |standby| self.lease.is_urgent(&standby, now, heartbeat);
+        self.counted_standby().is_some_and(has_new_link) || self.depends_on_former(now)
+    }
+
     /// `keeps_confirmation`: the grantor is to remember the last grant of a master.
     fn request(
         &self,
@@ -545,15 +589,11 @@ impl Assignment {
             sent: ctx.now.0,
             acked: self.lease.sent(&grantor).map_or(0, |sent| sent.0),
             left_ms: millis(self.lease.left(&grantor, ctx.now)),
-            life: ctx.members.get(&grantor).map_or(Incarnation(0), |it| it.incarnation()),
+            life: ctx.members.get(&grantor).map_or(Incarnation(0), |peer| peer.incarnation()),
             lease_ms: millis(lease),
             confirmed: self.lease.confirmed.filter(|_| keeps_confirmation).map_or(0, |at| at.0),
         }
     }
-}
-
-fn millis(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Whether a board that may grant leases to another board with this key has yet to admit this one (rule
@@ -564,11 +604,13 @@ fn awaits_grantor(ctx: &mut CallContext<'_>, row: &Row) -> bool {
     if !is_new || ctx.me.record().board.boot().is_none() {
         return false;
     }
+
     let may_grant =
         |node: &NodeId| row.standby == Some(*node) || ctx.directory.voters().may_vote(node);
     let others = ctx.members.up().map(|(node, _)| *node).filter(|node| *node != ctx.me.id());
     let grantors = others.filter(may_grant).take(GRANTORS_MAX);
     let missing: Vec<NodeId> = grantors.filter(|node| !ctx.links.is_usable(node)).collect();
+
     for node in &missing {
         ctx.links.want_until(*node, ctx.now + LINK_HOLD_TIME, ctx.now);
     }

@@ -163,7 +163,7 @@ fn a_standby_that_is_able_now_is_not_skipped_any_more() {
     board.set_table(1, vec![row.clone()]);
     let able = |failover: &mut Failover, board: &mut TestBoard| {
         let ctx = board.ctx(2_000);
-        failover.judge_ability(&ctx, &AuthoritySnapshot::default(), &row, (standby, true));
+        failover.judge_ability(&ctx, &AuthoritySnapshot::default(), &row, standby, true);
         failover.skipped_boards[&row.instance()].keys().copied().collect::<BTreeSet<_>>()
     };
     let mut failover = Failover::new(Preset::LAN, 0, at(0));

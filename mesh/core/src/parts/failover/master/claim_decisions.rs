@@ -36,9 +36,12 @@ impl Failover {
         if snapshot.reign.is_none() || snapshot.changing.contains_key(&claim.instance) {
             return;
         }
-        let Some(newest) = ctx.directory.newest() else { return };
-        let generation = newest.table.version.generation;
-        let Some(row) = newest.table.row(&claim.instance).cloned() else { return };
+
+        let Some(table) = ctx.table() else { return };
+        let generation = table.version.generation;
+        let Some(row) = table.row(&claim.instance).cloned() else { return };
+
+        // A claim is a fact about one revision of the row. A board that is behind gets the newest table.
         let claimed = (row.generation, claim.epoch, claim.revision);
         if row.age() != claimed {
             if row.age() > claimed && from != ctx.me.id() {
@@ -46,15 +49,14 @@ impl Failover {
             }
             return;
         }
+
         // A new epoch is above the one that it follows, and above all epochs of earlier generations.
         let epoch = row.next_epoch(generation);
         let next = Row { epoch, fill: None, released: false, able: None, ..row.clone() };
         let changed = match claim.claim {
-            // The board repeats its claim.
+            // A lease of an earlier master may still run (rule `heir-inherits-promises`). The board repeats its claim.
             Claimed::Take { .. } | Claimed::Recover(_) if snapshot.inherits => None,
-            Claimed::Take { from: base } => {
-                self.judge_take(ctx, snapshot, &row, (from, base), next)
-            }
+            Claimed::Take { from: base } => self.judge_take(ctx, snapshot, &row, from, base, next),
             Claimed::Recover(base) => self.judge_recovery(from, next, base),
             Claimed::Stopped => {
                 let has_ended = from == row.active || self.is_unbound(ctx, snapshot, &row, from);
@@ -63,16 +65,18 @@ impl Failover {
                 }
                 None
             }
-            Claimed::Able(able) => self.judge_ability(ctx, snapshot, &row, (from, able)),
+            Claimed::Able(able) => self.judge_ability(ctx, snapshot, &row, from, able),
+            // Only the active makes the claims below.
             _ if row.active != from => {
                 return ctx.misbehaved(from, "a claim for an instance that it does not run");
             }
-            Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, (to, last))),
+            Claimed::Release { to, last } => Some(self.judge_release(ctx, &row, next, to, last)),
             Claimed::Revert(old) => trial::revert(ctx, &row, next, old),
             Claimed::Restore(base) => Some(row.restored(generation, base)),
-            Claimed::NeedStandby if row.fill.is_none() => self
-                .choose(ctx, snapshot, &row)
-                .map(|next_standby| Row { fill: Some(next_standby), ..row.clone() }),
+            Claimed::NeedStandby if row.fill.is_none() => {
+                let next_standby = self.choose(ctx, snapshot, &row);
+                next_standby.map(|node| Row { fill: Some(node), ..row.clone() })
+            }
             Claimed::AbortFill => {
                 self.skip_if_unusable(ctx, &row, row.fill);
                 Some(Row { fill: None, ..row.clone() })
@@ -98,14 +102,12 @@ impl Failover {
             Claimed::NeedAnother if row.fill.is_none() => self.judge_need(ctx, snapshot, &row),
             Claimed::NeedStandby | Claimed::NeedAnother | Claimed::Begins(_) => None,
         };
-        if let Some(changed) = changed.filter(|changed| *changed != row) {
-            let newest = ctx.directory.newest();
-            let unix = ctx.time.for_orders(ctx.now);
-            let has_capacity =
-                newest.is_some_and(|newest| has_capacity(&newest.table.orders, unix));
-            let order = self.order_queue.order_behind(&row, &changed).filter(|_| has_capacity);
-            self.change_by(order, &row, Some(changed));
-        }
+
+        let Some(changed) = changed.filter(|changed| *changed != row) else { return };
+        let unix = ctx.time.for_orders(ctx.now);
+        let can_record = ctx.table().is_some_and(|table| has_capacity(&table.orders, unix));
+        let order = self.order_queue.order_behind(&row, &changed).filter(|_| can_record);
+        self.change_by(order, &row, Some(changed));
     }
 
     /// Whether no process of an instance can run any more, whatever its active reports. The standby `by` must report
@@ -117,14 +119,10 @@ impl Failover {
         row: &Row,
         by: NodeId,
     ) -> bool {
-        let granted = self.granted.get(&row.instance());
-        let binds = granted.is_some_and(|granted| granted.promise.binds(ctx.now));
-        let silent = ctx.now < self.restart_wait_until;
-        !sole::may_be_alone(ctx, row)
-            && row.standby.unwrap_or(ctx.me.id()) == by
-            && !binds
-            && !silent
-            && !snapshot.inherits
+        let is_second_vote = row.standby.unwrap_or(ctx.me.id()) == by;
+        let is_bound = ctx.now < self.promises_end(&row.instance()) || snapshot.inherits;
+        // An active that extends its own lease needs no promise (rule `sole-board-runs-on`).
+        is_second_vote && !is_bound && !sole::may_be_alone(ctx, row)
     }
 
     /// The master's vote about a takeover. The claim itself is the vote of the standby.
@@ -133,19 +131,23 @@ impl Failover {
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
         row: &Row,
-        (from, base): (NodeId, CheckpointId),
+        from: NodeId,
+        base: CheckpointId,
         next: Row,
     ) -> Option<Row> {
-        let bound = self.granted.get(&row.instance()).is_some_and(|g| g.promise.binds(ctx.now));
-        let silent = ctx.now < self.restart_wait_until;
-        if row.standby != Some(from) || !row.ready || row.retiring || bound || silent {
+        let may_take = row.standby == Some(from) && row.ready && !row.retiring;
+        // The active may still run on a lease of this board (rule `votes-decide`).
+        let is_promised = ctx.now < self.promises_end(&row.instance());
+        if !may_take || is_promised {
             return None;
         }
+
         // Rule `wake-before-takeover`.
-        let power = ctx.directory.newest().and_then(|it| it.table.power_of(&row.active));
+        let power = ctx.table().and_then(|table| table.power_of(&row.active));
         if power.is_some_and(PowerRecord::is_waking) {
             return None;
         }
+
         // The new active starts with at least the state that it has now. If it loses that state before the
         // start, it must not begin with an older one. Newer states may still come (rule
         // `newest-state-at-start`).
@@ -159,28 +161,26 @@ impl Failover {
             ..next
         };
         let next = trial::without_open_trial(ctx, row, next);
-        let stateless = ctx.specs.get(&next.spec).is_some_and(|spec| spec.state.is_none());
-        let next = Row { ready: stateless, ..next };
+        let next = Row { ready: !ctx.has_state(&next), ..next };
+
         // The silent board is most likely dead, and commits would wait for it. So a future standby is named at once.
         // Only the new active can make that board the standby. If the master did so here, the board could take over
         // from an active that never learnt of its epoch.
-        let able = row.able != Some(false) || row.lost;
-        let next_standby = match able {
-            true => self.choose(ctx, snapshot, &next),
+        let is_able = row.able != Some(false) || row.lost;
+        let next_standby = if is_able {
+            self.choose(ctx, snapshot, &next)
+        } else {
             // A standby that cannot start the service takes over only to pass it on. Without a third board,
             // it is better to wait for the former active.
-            false => {
-                let unable = Row { able: row.able, ..next.clone() };
-                Some(self.choose_untried(ctx, snapshot, &unable, |_| true)?)
-            }
+            let unable = Row { able: row.able, ..next.clone() };
+            Some(self.choose_untried(ctx, snapshot, &unable, |_| true)?)
         };
         Some(Row { fill: next_standby, ..next })
     }
 
     /// The future standby has its first copy, and becomes the standby.
     fn decide_switch(&mut self, ctx: &CallContext<'_>, row: &Row) -> Row {
-        let next_standby =
-            self.future_standbys.get(&row.instance()).filter(|f| row.fill == Some(f.node));
+        let next_standby = self.future_standby_of(row);
         let able = next_standby.and_then(|next_standby| next_standby.able);
         if !next_standby.is_some_and(|next_standby| next_standby.optional) {
             self.skip_if_unusable(ctx, row, row.standby);
@@ -188,6 +188,11 @@ impl Failover {
         // An instance that never ran has no state that the new standby could hold.
         let ready = row.ready || !row.is_first();
         Row { standby: row.fill, fill: None, ready, able, ..row.clone() }
+    }
+
+    /// What this master knows about the future standby that the row names.
+    fn future_standby_of(&self, row: &Row) -> Option<&FutureStandby> {
+        self.future_standbys.get(&row.instance()).filter(|known| row.fill == Some(known.node))
     }
 
     /// Neither the active nor its standby could start the instance: chooses a board that was not tried yet.
@@ -201,8 +206,8 @@ impl Failover {
         // program.
         let unable = Row { able: Some(false), ..row.clone() };
         let node = self.choose_untried(ctx, snapshot, &unable, |_| true)?;
-        self.future_standbys
-            .insert(row.instance(), FutureStandby { node, optional: true, able: None });
+        let next_standby = FutureStandby { node, optional: true, able: None };
+        self.future_standbys.insert(row.instance(), next_standby);
         Some(Row { fill: Some(node), ..row.clone() })
     }
 
@@ -213,39 +218,43 @@ impl Failover {
         ctx: &CallContext<'_>,
         row: &Row,
         next: Row,
-        (to, last): (NodeId, CheckpointId),
+        to: NodeId,
+        last: CheckpointId,
     ) -> Row {
         if last != CheckpointId::default() && last.epoch < row.epoch {
             // Nothing has begun under this epoch.
             self.skip_with_backoff(ctx, row, row.active, SkipReason::Failed);
         }
-        let blank = row.is_first() && !row.ready && last == CheckpointId::default();
+
+        let is_blank = row.is_first() && !row.ready && last == CheckpointId::default();
         // The next epoch must not begin with a state that is older than the base of the row.
         let base = last.max(row.base);
-        let previous = if blank { Epoch::default() } else { row.epoch };
+        let previous = if is_blank { Epoch::default() } else { row.epoch };
         let next = trial::without_open_trial(ctx, row, Row { previous, base, ..next });
+
         // The newest message of the standby counts: the active may not know it yet.
-        let able = row.able != Some(false);
-        if (row.ready || blank) && able && row.standby == Some(to) {
+        let is_able = row.able != Some(false);
+        if (row.ready || is_blank) && is_able && row.standby == Some(to) {
             // Forgets the promise to the board that gives its epoch up. A promise to an earlier active still
             // binds: that board may rely on it.
             let instance = row.instance();
             self.granted.retain(|of, granted| *of != instance || granted.to != row.active);
             let next = Row { spec: self.order_queue.update_of(row).unwrap_or(next.spec), ..next };
-            let (standby, ready) = (Some(row.active), row.ready);
-            return Row { active: to, standby, ready, released: true, ..next };
+            let standby = Some(row.active);
+            return Row { active: to, standby, ready: row.ready, released: true, ..next };
         }
+
         // `to` holds the last state. So the row stays ready if `to` is still its standby, or if there is no
         // state.
-        let kept = row.standby == Some(to) || last == CheckpointId::default();
-        Row { ready: row.ready && row.standby.is_some() && kept, ..next }
+        let standby_has_last = row.standby == Some(to) || last == CheckpointId::default();
+        Row { ready: row.ready && row.standby.is_some() && standby_has_last, ..next }
     }
 
     /// An operator wants this board to start the state that it has, since the boards with newer states are
     /// gone permanently.
     fn judge_recovery(&self, from: NodeId, next: Row, base: CheckpointId) -> Option<Row> {
-        let wanted = self.order_queue.recovers(&next.instance(), &from);
-        wanted.then_some(Row {
+        let is_ordered = self.order_queue.recovers(&next.instance(), &from);
+        is_ordered.then_some(Row {
             previous: Epoch::default(),
             base,
             active: from,
@@ -273,9 +282,11 @@ impl Failover {
             self.appoint_at = if interrupted { ctx.now + APPOINT_INTERVAL } else { Time::NEVER };
             return;
         }
+
         self.appoint_at = ctx.now + APPOINT_INTERVAL;
         self.replace_lost_pairs(ctx, snapshot);
         self.revoke_jobs(ctx);
+
         let Some(newest) = ctx.directory.newest() else { return };
         let has_ended =
             |row: &&Row| row.removing && self.is_unbound(ctx, snapshot, row, ctx.me.id());
@@ -283,15 +294,13 @@ impl Failover {
         for row in has_ended.iter().filter(|row| !snapshot.changing.contains_key(&row.instance())) {
             self.change(row, None);
         }
+
         if newest.table.has_finished_trials(ctx.directory) {
             // Each new version of the table drops them. No row changes, so no handover is cancelled.
-            let what = ChangeOf::Rows(Vec::new());
-            self.notices.push(Notice::Change(Box::new(Change {
-                id: NO_REQUEST,
-                what,
-                order: None,
-            })));
+            let change = Change { id: NO_REQUEST, what: ChangeOf::Rows(Vec::new()), order: None };
+            self.notices.push(Notice::Change(Box::new(change)));
         }
+
         self.replace_sick_standbys(ctx, snapshot);
         self.find_better_standbys(ctx, snapshot);
         self.find_first_standbys(ctx, snapshot);
@@ -307,11 +316,13 @@ impl Failover {
         ctx: &CallContext<'_>,
         snapshot: &AuthoritySnapshot,
         row: &Row,
-        (from, able): (NodeId, bool),
+        from: NodeId,
+        able: bool,
     ) -> Option<Row> {
         if ![row.standby, row.fill].contains(&Some(from)) {
             return None;
         }
+
         let skipped = self.skipped_boards.entry(row.instance()).or_default();
         let skip = skipped.get(&from).copied();
         if able {
@@ -322,24 +333,21 @@ impl Failover {
         } else if skip.is_none_or(|skip| skip.until <= ctx.now || skip.why == SkipReason::Silent) {
             self.skip_with_backoff(ctx, row, from, SkipReason::Unable);
         }
-        let next_standby = self
-            .future_standbys
-            .get(&row.instance())
-            .filter(|next_standby| row.fill == Some(next_standby.node));
-        let optional = next_standby.is_some_and(|next_standby| next_standby.optional);
+
+        let optional = self.future_standby_of(row).is_some_and(|known| known.optional);
         if row.standby == Some(from) {
             // The standby is able now: the board that was to replace it is not needed.
             let drops = optional && able && row.able == Some(false);
             let next_standby = row.fill.filter(|_| !drops);
             return Some(Row { able: Some(able), fill: next_standby, ..row.clone() });
         }
-        self.future_standbys
-            .insert(row.instance(), FutureStandby { node: from, optional, able: Some(able) });
+
+        let next_standby = FutureStandby { node: from, optional, able: Some(able) };
+        self.future_standbys.insert(row.instance(), next_standby);
         // If there is no other board, one that only keeps the state is better than none.
         // A standby that only wants to sleep stays instead (rule `sleep-keeps-spares`).
-        let table = ctx.directory.newest().map(|newest| &newest.table);
-        let optional =
-            optional || table.zip(row.standby).is_some_and(|(it, node)| it.is_resting(&node));
+        let is_resting = |standby| ctx.table().is_some_and(|table| table.is_resting(&standby));
+        let optional = optional || row.standby.is_some_and(is_resting);
         let drops =
             !able && (optional || self.choose_untried(ctx, snapshot, row, |_| true).is_some());
         drops.then(|| Row { fill: None, ..row.clone() })
@@ -350,14 +358,8 @@ impl Failover {
     }
 
     fn change_by(&mut self, order: Option<OrderId>, row: &Row, changed: Option<Row>) {
-        self.notices.push(Notice::Change(Box::new(Change {
-            id: NO_REQUEST,
-            what: ChangeOf::Row {
-                instance: row.instance(),
-                made_for: Some(row.revision),
-                row: changed,
-            },
-            order,
-        })));
+        let (instance, made_for) = (row.instance(), Some(row.revision));
+        let what = ChangeOf::Row { instance, made_for, row: changed };
+        self.notices.push(Notice::Change(Box::new(Change { id: NO_REQUEST, what, order })));
     }
 }
