@@ -4,7 +4,8 @@
 //! [`codec`]. The driver handles the length; [`encode`] and [`decode`] handle `kind + body`. A message of an
 //! unknown kind is skipped and counted, and a body may grow at its end ([`codec`]), so boards can be updated
 //! one by one. A mesh speaks the version of its oldest member:
-//! [`Members::below`](crate::state::members::Members::below).
+//! [`Members::below`](crate::state::members::Members::below). `wire/versions.rs` is the table of what each
+//! version can do.
 //!
 //! Peers cannot make a node allocate or loop without limit: every list and text in a message has a limit
 //! ([`List`](crate::base::bounded::List), [`Text`](crate::base::bounded::Text)), and so has a frame
@@ -18,6 +19,7 @@ pub mod gossip;
 pub mod hello;
 pub mod power;
 pub mod topics;
+mod versions;
 
 use self::authority::{
     App, AppOk, Depart, Departure, Handover, PreVote, PreVoteOk, Signs, Vote, VoteOk, Withdraw,
@@ -33,57 +35,13 @@ use self::gossip::{Answer, Ask, Entries, Facts, News, Probe, ProbeAck, Publicati
 use self::hello::{Hello, Refused, Welcome};
 use self::power::HookFailed;
 use self::topics::{ProfileData, TopicAck, TopicData, WantProfiles};
+pub use self::versions::*;
 pub use crate::base::codec;
 use crate::base::codec::CodecError;
 use crate::service::drill::DrillResult;
 
 /// The largest frame without its length field, bytes.
 pub const FRAME_BYTES_MAX: usize = codec::DECODE_BYTES_MAX;
-/// The wire version of this build. It also speaks every version from [`WIRE_VERSION_MIN`] on.
-pub const WIRE_VERSION: u16 = 5;
-/// The first wire version that has [`News`], and in which values may grow at their end.
-pub const WIRE_GROWS: u16 = 2;
-/// The first wire version that has [`Handover`] and [`Withdraw`].
-pub(crate) const WIRE_HANDS_OVER: u16 = 4;
-/// The first wire version in which an order may take long, and in which a service without data needs a master.
-pub(crate) const WIRE_GRACEFUL: u16 = 4;
-/// The first wire version with [`Support`], replicas, capacity by memory, and moves to a chosen board.
-pub const WIRE_PLACES: u16 = 4;
-/// From this version on, a master starts a stopped service without its file.
-pub const WIRE_STARTS: u16 = 4;
-/// The first wire version in which services share networks, and a tunnel tells the address of its client.
-pub const WIRE_NETWORKS: u16 = 4;
-/// The first wire version with jobs.
-pub const WIRE_JOBS: u16 = 4;
-/// The first wire version with weights, and with ports that speak HTTP.
-pub const WIRE_ROUTES: u16 = 4;
-/// The first wire version with the write log.
-pub const WIRE_LOG: u16 = 4;
-/// The first wire version in which services scale by a policy.
-pub const WIRE_SCALES: u16 = 4;
-/// The first wire version in which boards sleep.
-pub const WIRE_POWER: u16 = 4;
-/// The first version whose boards offer the data of removed services, and describe images.
-pub const WIRE_RESUMES: u16 = 5;
-/// The first wire version with [extensions](crate::base::extensions) in specifications, orders and placement tables.
-#[doc(hidden)]
-pub const WIRE_EXTENSIONS: u16 = 5;
-/// From this version on, an active fills a new standby of a stopped service.
-pub(crate) const WIRE_COPIES_STOPPED: u16 = 5;
-/// From this version on, an active can try a new version on its own board.
-pub const WIRE_TRIES_IN_PLACE: u16 = 5;
-/// The first version in which the uploaded states of a `run` order also replace the data of existing instances.
-pub const WIRE_REPLACES: u16 = 5;
-/// From this version on, boards compare their copies to notice an old image.
-pub(crate) const WIRE_COMPARES: u16 = 5;
-/// The first wire version with subscriptions, metadata, and streams of applications.
-pub const WIRE_TOPICS: u16 = 5;
-/// The first wire version in which the second of two boards takes the only vote.
-pub(crate) const WIRE_PAIRS: u16 = 5;
-/// The first wire version with [`Message::DrillResult`].
-pub(crate) const WIRE_DRILL_RESULTS: u16 = 5;
-/// The oldest wire version that this build speaks.
-pub const WIRE_VERSION_MIN: u16 = 1;
 
 macro_rules! messages {
     ($($(#[$doc:meta])* $kind:literal $name:ident,)*) => {

@@ -7,16 +7,12 @@ use hedgerow_core::base::machine::Time;
 use hedgerow_core::node::Node;
 use hedgerow_core::policy::paths::is_metered;
 use hedgerow_core::trust::record::NodeRecord;
+use hedgerow_core::wire::{WIRE_REMOVALS, WIRE_UPDATES};
 use hedgerow_network::swarm::Swarm;
 use hedgerow_sys::clock;
 use hedgerow_updates::{Fleet, Id, Member};
 
 use crate::notes::Trust;
-
-/// Older boards know no updates. No wave waits for them.
-const UPDATES_WIRE_VERSION: u16 = 3;
-/// Older boards ignore the removal of a package.
-const REMOVALS_WIRE_VERSION: u16 = 4;
 
 pub(crate) struct MeshSnapshot {
     pub(super) fleet: Fleet,
@@ -43,7 +39,7 @@ impl MeshSnapshot {
         for (id, member) in members.iter() {
             if members.has_left(id) {
                 fleet.gone.insert(Id(id.0));
-            } else if member.record.board.wire.1 >= UPDATES_WIRE_VERSION
+            } else if member.record.board.wire.1 >= WIRE_UPDATES
                 && member.record.board.runs_services()
             {
                 fleet.members.insert(Id(id.0), describe(&member.record, members.is_up(id)));
@@ -60,7 +56,7 @@ impl MeshSnapshot {
         let revoked = members.revocations().map(|(target, _)| *target).collect();
         Self {
             fleet,
-            outdated: members.below(REMOVALS_WIRE_VERSION).map(|it| Id(it.record.node.0)).collect(),
+            outdated: members.below(WIRE_REMOVALS).map(|it| Id(it.record.node.0)).collect(),
             trust: Trust {
                 root: node.root(),
                 revoked,

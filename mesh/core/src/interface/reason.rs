@@ -135,7 +135,9 @@ impl Gap {
     /// The wire version that all members must speak to close this gap.
     pub fn closed_by(self) -> u16 {
         match self {
-            Self::Table | Self::Environment | Self::Orders | Self::Admission | Self::Serving => 2,
+            Self::Table | Self::Environment | Self::Orders | Self::Admission | Self::Serving => {
+                crate::wire::WIRE_SIGNS
+            }
         }
     }
 }

@@ -18,7 +18,7 @@ pub const METERED_COST: u16 = 100;
 /// The `link_cost` of a board that needs a relay to reach boards behind other NATs.
 pub const RELAYED_COST: u16 = 10;
 /// The first wire version with relays, tunnels and metered boards.
-pub const PATHS_WIRE_VERSION: u16 = 3;
+pub const PATHS_WIRE_VERSION: u16 = crate::wire::WIRE_PATHS;
 /// The most members that a board tries as its relay.
 const CANDIDATES_MAX: usize = 8;
 

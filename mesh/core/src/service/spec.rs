@@ -390,8 +390,8 @@ impl ServiceSpec {
             later if later.job.is_some() => crate::wire::WIRE_JOBS,
             later if !later.routing.is_empty() => crate::wire::WIRE_ROUTES,
             later if later.is_empty() => 1,
-            later if *later == only_about => 2,
-            later if later.placement.is_empty() => 3,
+            later if *later == only_about => crate::wire::WIRE_GROWS,
+            later if later.placement.is_empty() => crate::wire::WIRE_CONTAINERS,
             _ => crate::wire::WIRE_PLACES,
         }
     }

@@ -17,7 +17,7 @@ use crate::service::order::{Action, Order, SignedOrder};
 use crate::trust::ticket::Revoked;
 
 /// The first wire version whose voters sign tables.
-pub const WIRE_SIGNS: u16 = 2;
+pub const WIRE_SIGNS: u16 = crate::wire::WIRE_SIGNS;
 /// Changes of the voters that are kept, for boards that were away.
 pub const CHANGES_MAX: usize = 32;
 /// Earlier generations whose voters are remembered while no forced recovery has led to a table.
