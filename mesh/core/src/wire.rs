@@ -17,6 +17,7 @@ pub(crate) mod direct;
 pub mod failover;
 pub mod gossip;
 pub mod hello;
+mod legacy;
 pub mod power;
 pub mod topics;
 mod versions;

@@ -5,7 +5,7 @@
 //!                            ▲──── forwarder ◀─┘
 //! ```
 
-mod flood;
+mod legacy;
 mod positions;
 mod profiles;
 mod publisher;
@@ -17,7 +17,8 @@ mod tree;
 use core::time::Duration;
 use std::sync::Arc;
 
-use self::flood::Flood;
+use self::legacy::Flood;
+pub use self::legacy::SEEN_MAX;
 use self::positions::Positions;
 use self::profiles::Profiles;
 use self::publisher::Publisher;
@@ -30,9 +31,6 @@ use crate::interface::io::{Effect, Event};
 use crate::interface::topics::{Delivery, TopicEffect};
 use crate::wire::gossip::Publication;
 use crate::wire::topics::{Batch, Body, Envelope, TopicData, TopicName};
-
-/// The most sequences of flooded messages that a board remembers.
-pub const SEEN_MAX: usize = 4096;
 
 /// The topics of one node.
 #[derive(Default, Debug)]

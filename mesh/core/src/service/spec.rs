@@ -1,14 +1,14 @@
 //! The specification of a service, as an operator writes it in a service file.
 
+mod legacy;
+
 use core::net::IpAddr;
 use core::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::address::{AddressError, FLOATING_MAX, FloatingAddress};
-use super::containers::{
-    CONTAINERS_BYTES_MAX, Container, Containers, ContainersError, VOLUMES, stop_grace,
-};
+use super::containers::{CONTAINERS_BYTES_MAX, Containers, ContainersError, VOLUMES, stop_grace};
 use super::exit::Exit;
 pub use super::fsync::Fsync;
 use super::health::{Health, HealthError};
@@ -42,14 +42,6 @@ pub const ABOUT_BYTES_MAX: usize = 200;
 pub const HISTORY_MAX: usize = 100;
 /// The longest name of a user or group, bytes.
 pub const USER_BYTES_MAX: usize = 32;
-
-/// The limits of wire version 3.
-const WIRE_3_PORTS_MAX: usize = 8;
-const WIRE_3_CONTAINERS_MAX: usize = 16;
-const WIRE_3_CONTAINERS_BYTES_MAX: usize = 24 * 1024;
-/// More would make the report of the active too long.
-const WIRE_3_BINDINGS_MAX: usize = 32;
-const WIRE_3_ORDER_BYTES_MAX: usize = 40 * 1024;
 
 /// The command of a service that is a part of the program of its board.
 pub const HOSTED_COMMAND: &str = "@hosted";
@@ -401,24 +393,6 @@ impl ServiceSpec {
         let containers = self.containers().unwrap_or_default().containers;
         let bindings = containers.iter().flat_map(|it| it.options().bindings);
         bindings.filter(|it| it.range().is_some()).map(|it| it.published()).collect()
-    }
-
-    /// Whether boards of wire version 3 could not read this, or would give a container a network that it must not have.
-    fn exceeds_wire_3(&self) -> bool {
-        let Later { publish, containers: json, secrets, access, .. } = &self.later;
-        let containers = self.containers().unwrap_or_default().containers;
-        let mut options = containers.iter().map(Container::options);
-        // The encrypted part has the description, too.
-        let secret_bytes = secrets.as_ref().map_or(0, |it| it.encrypted.len());
-        // The operator and the other fields of an order take less than this.
-        let is_long = |bytes: Vec<u8>| bytes.len() + 128 > WIRE_3_ORDER_BYTES_MAX;
-        !access.is_empty()
-            || self.ports.len().max(publish.len()) > WIRE_3_PORTS_MAX
-            || options.clone().map(|it| it.bindings.len()).sum::<usize>() > WIRE_3_BINDINGS_MAX
-            || containers.len() > WIRE_3_CONTAINERS_MAX
-            || (!json.is_empty() && json.len().max(secret_bytes) > WIRE_3_CONTAINERS_BYTES_MAX)
-            || codec::encode(self).is_ok_and(is_long)
-            || options.any(|it| it.no_network || it.network_of.is_some())
     }
 
     /// The containers of the service, if it has some.

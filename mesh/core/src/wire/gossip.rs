@@ -178,17 +178,6 @@ pub enum Fact {
     Forgotten(Box<SignedOrder>),
 }
 
-impl Fact {
-    /// This fact for a peer of wire version 1, if that version has this kind of fact.
-    pub fn for_version_1(self) -> Option<Self> {
-        match self {
-            Self::Table(signed) => Some(Self::Chosen(Box::new(signed.announcement))),
-            Self::Voters(_) | Self::Recovered(_) | Self::Forgotten(_) => None,
-            other => Some(other),
-        }
-    }
-}
-
 /// The number of kinds that this version knows. A new kind goes to the end, and is sent only to peers whose
 /// wire version has it.
 const FACT_KINDS: u8 = 12;

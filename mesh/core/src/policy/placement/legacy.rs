@@ -1,4 +1,4 @@
-//! Released functions. The node itself asks a `Placer`.
+//! Programs that were written for release 0.1.0 or later may call these functions. The node itself asks a `Placer`.
 
 use std::collections::BTreeSet;
 

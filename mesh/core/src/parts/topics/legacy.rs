@@ -1,10 +1,11 @@
-//! Topics from and to boards below wire version 5. Such a message has no signature, and travels over all links.
+//! Releases up to 0.3.1 need this: flooded topics, from and to boards below [`WIRE_TOPICS`].
+//!
+//! Such a message has no signature, and travels over all links.
 
 use std::collections::BTreeMap;
 
 use rand_chacha::rand_core::Rng;
 
-use super::SEEN_MAX;
 use crate::base::id::NodeId;
 use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
@@ -12,6 +13,8 @@ use crate::wire::WIRE_TOPICS;
 use crate::wire::gossip::{Liveness, Publication};
 use crate::wire::topics::{Body, TopicName};
 
+/// The most sequences of flooded messages that a board remembers.
+pub const SEEN_MAX: usize = 4096;
 /// Each process counts from a random number. So the numbers with equal higher bits are one sequence.
 const SEQUENCE_BITS: u32 = 32;
 
