@@ -5,7 +5,7 @@
 //! decoder here comes from peers. A decoder never panics, and never produces more than the caller allowed, whatever the input
 //! claims (no zstd bombs).
 //!
-//! `transfer/pieces.rs` chooses the encoding of each chunk.
+//! `legacy/transfer/pieces.rs` chooses the encoding of each chunk.
 
 use std::io;
 

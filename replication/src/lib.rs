@@ -101,16 +101,14 @@ pub mod log;
 pub mod manifest;
 pub mod path;
 pub mod place;
-pub mod receive;
 pub mod restore;
 pub mod store;
-pub mod transfer;
 pub mod vfs;
 mod wire;
 
 pub use capture::{CaptureOptions, Captured, capture};
 pub use chunk::ChunkId;
-pub use legacy::btrfs;
+pub use legacy::{btrfs, receive, transfer};
 pub use manifest::{CkptId, Layer, ManifestHash, SealedManifest};
 pub use receive::Receiver;
 pub use restore::restore;

@@ -1,7 +1,8 @@
-//! Captures a snapshot, and reads only what differs from the previous snapshot.
+//! Programs that were written for release 0.3.0 or later may call this. The agent makes no btrfs snapshots.
 //!
-//! Everything else comes from the manifest of the previous snapshot. So the work is proportional to the changes, also
-//! in a large file, and only that manifest must be kept.
+//! It captures a snapshot, and reads only what differs from the previous snapshot. Everything else comes from the
+//! manifest of the previous snapshot. So the work is proportional to the changes, also in a large file, and only that
+//! manifest must be kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
