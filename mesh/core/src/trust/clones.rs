@@ -5,15 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Board, EXTENSION_BYTES_MAX, NodeRecord};
+use super::record::{Board, EXTENSION_BYTES_MAX, ExtensionKind, NodeRecord};
 use super::ticket::Address;
 use crate::base::bounded::List;
 use crate::base::codec;
 use crate::base::id::{NodeId, PublicKey};
 use crate::wire::WIRE_EXTENSIONS;
 
-/// The extension of the node record.
-const STATEMENT: u16 = 6;
 /// The most clones that one record names.
 const NAMED_MAX: usize = 4;
 
@@ -60,10 +58,11 @@ impl Board {
 
 impl NodeRecord {
     pub(crate) fn statement(&self) -> Option<Statement> {
-        codec::decode(self.extension(STATEMENT)?).ok()
+        self.decode_extension(ExtensionKind::Statement)
     }
 
     pub(super) fn set_statement(&mut self, statement: Option<&Statement>) {
-        self.set_extension(STATEMENT, statement.and_then(|it| codec::encode(it).ok()));
+        let bytes = statement.and_then(|statement| codec::encode(statement).ok());
+        self.set_extension(ExtensionKind::Statement, bytes);
     }
 }

@@ -5,12 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::NodeRecord;
+use super::record::{ExtensionKind, NodeRecord};
 use crate::base::bounded::List;
 use crate::base::codec;
 
-/// The number of the extension.
-const FAILED_DRILLS: u16 = 8;
 /// This leaves space for later fields in the extension.
 const COPIES_MAX: usize = 48;
 
@@ -53,11 +51,11 @@ impl FailedDrills {
 impl NodeRecord {
     /// A board of an earlier release reports none.
     pub(crate) fn failed_drills(&self) -> FailedDrills {
-        self.extension(FAILED_DRILLS).and_then(|it| codec::decode(it).ok()).unwrap_or_default()
+        self.decode_extension(ExtensionKind::FailedDrills).unwrap_or_default()
     }
 
     pub(super) fn set_failed_drills(&mut self, failed: &FailedDrills) {
         let bytes = codec::encode(failed).ok().filter(|_| *failed != FailedDrills::default());
-        self.set_extension(FAILED_DRILLS, bytes);
+        self.set_extension(ExtensionKind::FailedDrills, bytes);
     }
 }

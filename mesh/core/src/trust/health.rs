@@ -4,13 +4,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::NodeRecord;
+use super::record::{ExtensionKind, NodeRecord};
 use crate::base::bounded::Text;
 use crate::base::codec;
 use crate::interface::health::HealthFault;
 
-/// The number of the extension.
-const HEALTH: u16 = 4;
 /// Two names must fit into one extension.
 const DISK_NAME_BYTES_MAX: usize = 112;
 
@@ -47,11 +45,11 @@ pub(crate) enum Warning {
 impl NodeRecord {
     /// A board of an older release counts as healthy.
     pub(crate) fn health(&self) -> Health {
-        self.extension(HEALTH).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
+        self.decode_extension(ExtensionKind::Health).unwrap_or_default()
     }
 
     pub(crate) fn set_health(&mut self, health: &Health) {
         let bytes = codec::encode(health).ok().filter(|_| *health != Health::default());
-        self.set_extension(HEALTH, bytes);
+        self.set_extension(ExtensionKind::Health, bytes);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{MEMORY_LIMIT_FAULT, NodeRecord};
+use super::record::{ExtensionKind, NodeRecord};
 use crate::service::spec::ServiceSpec;
 
 /// Why a board cannot enforce memory limits.
@@ -26,7 +26,7 @@ pub enum MemoryLimitFault {
 impl MemoryLimitFault {
     /// The fault that a board reports.
     pub fn of(record: &NodeRecord) -> Self {
-        match record.extension(MEMORY_LIMIT_FAULT).unwrap_or_default() {
+        match record.extension(ExtensionKind::MemoryLimitFault).unwrap_or_default() {
             [] | [0, ..] => Self::None,
             [1, ..] => Self::NoController,
             [2, ..] => Self::CgroupV1,

@@ -8,9 +8,7 @@ use super::failed_drills::FailedDrills;
 use super::health::Health;
 use super::memory_limits::MemoryLimitFault;
 use super::power::PowerClaims;
-use super::record::{
-    Admission, Board, Leave, MEMORY_LIMIT_FAULT, Name, NodeRecord, POWER, PROFILE, Reachability,
-};
+use super::record::{Admission, Board, ExtensionKind, Leave, Name, NodeRecord, Reachability};
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::List;
 use crate::base::codec;
@@ -153,7 +151,7 @@ impl OwnIdentity {
 
     /// Sets why memory limits have no effect here. Announce the record with a new incarnation then.
     pub(crate) fn set_memory_limit_fault(&mut self, fault: MemoryLimitFault) {
-        self.record.set_extension(MEMORY_LIMIT_FAULT, Some(vec![fault as u8]));
+        self.record.set_extension(ExtensionKind::MemoryLimitFault, Some(vec![fault as u8]));
         self.signed = seal(&self.config, &self.record);
     }
 
@@ -165,7 +163,7 @@ impl OwnIdentity {
 
     /// Sets the hash of the profile. Announce the record with a new incarnation then.
     pub(crate) fn set_profile(&mut self, digest: Digest16) {
-        self.record.set_extension(PROFILE, Some(digest.0.to_vec()));
+        self.record.set_extension(ExtensionKind::Profile, Some(digest.0.to_vec()));
         self.signed = seal(&self.config, &self.record);
     }
 
@@ -195,7 +193,7 @@ impl OwnIdentity {
             return false;
         }
         let bytes = codec::encode(claims).ok().filter(|_| *claims != PowerClaims::default());
-        self.record.set_extension(POWER, bytes);
+        self.record.set_extension(ExtensionKind::Power, bytes);
         self.signed = seal(&self.config, &self.record);
         true
     }

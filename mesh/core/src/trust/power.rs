@@ -4,9 +4,8 @@ use core::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{NodeRecord, POWER};
+use super::record::{ExtensionKind, NodeRecord};
 use crate::base::bounded::List;
-use crate::base::codec;
 
 /// The most boards whose power one board can switch. This number fits into one extension of a record.
 pub const SWITCHED_MAX: usize = 32;
@@ -73,12 +72,12 @@ impl PowerAbilities {
 impl NodeRecord {
     /// Whether the board says anything about power.
     pub(crate) fn has_power_claims(&self) -> bool {
-        self.extension(POWER).is_some()
+        self.extension(ExtensionKind::Power).is_some()
     }
 
     /// The power claims of the board. Unreadable claims count as absent.
     pub(crate) fn power(&self) -> PowerClaims {
-        self.extension(POWER).and_then(|bytes| codec::decode(bytes).ok()).unwrap_or_default()
+        self.decode_extension(ExtensionKind::Power).unwrap_or_default()
     }
 
     /// Whether the board has a hook that suspends it.
@@ -94,6 +93,7 @@ fn short_hash(name: &str) -> [u8; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::codec;
     use crate::trust::record::EXTENSION_BYTES_MAX;
 
     #[test]

@@ -4,10 +4,12 @@
 //! runs: the placement table does. It carries the board's incarnation, and a board refutes a suspicion by signing its
 //! record with a higher one.
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::ticket::{ADDRESSES_MAX, Address};
 use crate::base::bounded::{Blob, List, Text};
+use crate::base::codec;
 use crate::base::id::{CellId, Digest16, Domain, Incarnation, NodeId};
 use crate::base::signed::Signable;
 
@@ -15,8 +17,8 @@ use crate::base::signed::Signable;
 pub const NAME_BYTES_MAX: usize = 63;
 /// The most labels of one board.
 pub const LABELS_MAX: usize = 8;
-/// The most signed extensions (fields of later versions) of one record. All are in use, so a new field goes to the end of
-/// one of them.
+/// The most signed extensions (fields of later versions) of one record. All are in use. The limit cannot be raised, because
+/// released boards refuse a record with more.
 pub const EXTENSIONS_MAX: usize = 8;
 /// The largest extension, bytes.
 pub const EXTENSION_BYTES_MAX: usize = 256;
@@ -50,16 +52,46 @@ pub struct NodeRecord {
     pub extensions: List<(u16, Blob<EXTENSION_BYTES_MAX>), EXTENSIONS_MAX>,
 }
 
-/// The extension with the memory that programs other than Hedgerow and its services use: MiB as u32, little endian.
-const OTHER_MEMORY: u16 = 1;
-/// The extension with the board's [`PowerClaims`](super::power::PowerClaims).
-pub(super) const POWER: u16 = 2;
-/// The extension with the Git commit of the board's program, as ASCII.
-const COMMIT: u16 = 3;
-/// The extension with the board's [`MemoryLimitFault`](super::memory_limits::MemoryLimitFault), as one byte.
-pub(super) const MEMORY_LIMIT_FAULT: u16 = 5;
-/// The extension with the hash of the board's [`Profile`](crate::wire::topics::Profile).
-pub(super) const PROFILE: u16 = 7;
+/// Declares [`ExtensionKind`], and fails the build if a record cannot hold all kinds at once.
+macro_rules! extension_kinds {
+    ($($(#[$doc:meta])* $number:literal $name:ident,)*) => {
+        /// The extensions of a record that this build knows, with their numbers on the wire.
+        #[derive(Clone, Copy)]
+        pub(super) enum ExtensionKind {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        const _: () = assert!(
+            [$($number),*].len() <= EXTENSIONS_MAX,
+            "a record cannot hold another extension: see the comment above the list of kinds"
+        );
+    };
+}
+
+// This list is full. A new field can go to the end of `Power`, `Health` or `FailedDrills`: older boards ignore the further
+// bytes, and pass them on.
+//
+// For anything else, nest a tagged list (`base::extensions::Extensions`) at the next wire version. It can follow the four
+// bytes of `OtherMemory`, since readers take only those. The whole extension must still fit `EXTENSION_BYTES_MAX`.
+extension_kinds! {
+    /// The memory that programs other than Hedgerow and its services use: MiB as u32, little endian.
+    1 OtherMemory,
+    /// The board's [`PowerClaims`](super::power::PowerClaims).
+    2 Power,
+    /// The Git commit of the board's program, as ASCII.
+    3 Commit,
+    /// The board's [`Health`](super::health::Health).
+    4 Health,
+    /// The board's [`MemoryLimitFault`](super::memory_limits::MemoryLimitFault), as one byte.
+    5 MemoryLimitFault,
+    /// A [`Statement`](super::clones::Statement) about two boards with one key.
+    6 Statement,
+    /// The hash of the board's [`Profile`](crate::wire::topics::Profile).
+    7 Profile,
+    /// The board's [`FailedDrills`](super::failed_drills::FailedDrills).
+    8 FailedDrills,
+}
+
 /// The longest name of a commit, bytes.
 const COMMIT_BYTES_MAX: usize = 64;
 
@@ -68,38 +100,49 @@ impl NodeRecord {
     /// to print.
     pub fn commit(&self) -> Option<&str> {
         let is_safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-+.".contains(byte);
-        let bytes = self.extension(COMMIT)?;
+        let bytes = self.extension(ExtensionKind::Commit)?;
         let is_valid = (1..=COMMIT_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(is_safe);
         core::str::from_utf8(bytes).ok().filter(|_| is_valid)
     }
 
     pub(super) fn set_commit(&mut self, commit: &str) {
-        self.set_extension(COMMIT, Some(commit.bytes().take(COMMIT_BYTES_MAX).collect()));
+        let bytes = commit.bytes().take(COMMIT_BYTES_MAX).collect();
+        self.set_extension(ExtensionKind::Commit, Some(bytes));
     }
 
     /// The memory that other programs use on the board, MiB. 0 if the board does not say.
     pub fn other_memory_mib(&self) -> u32 {
-        self.extension(OTHER_MEMORY)
+        self.extension(ExtensionKind::OtherMemory)
             .and_then(|bytes| bytes.first_chunk().copied())
             .map_or(0, u32::from_le_bytes)
     }
 
     pub(super) fn set_other_memory(&mut self, mib: u32) {
-        self.set_extension(OTHER_MEMORY, Some(mib.to_le_bytes().to_vec()));
+        self.set_extension(ExtensionKind::OtherMemory, Some(mib.to_le_bytes().to_vec()));
     }
 
     pub(crate) fn profile(&self) -> Option<Digest16> {
-        self.extension(PROFILE)?.first_chunk().copied().map(Digest16)
+        self.extension(ExtensionKind::Profile)?.first_chunk().copied().map(Digest16)
     }
 
-    pub(super) fn extension(&self, kind: u16) -> Option<&[u8]> {
-        self.extensions.iter().find(|(known, _)| *known == kind).map(|(_, bytes)| &bytes[..])
+    pub(super) fn extension(&self, kind: ExtensionKind) -> Option<&[u8]> {
+        let (_, bytes) = self.extensions.iter().find(|(number, _)| *number == kind as u16)?;
+        Some(bytes)
     }
 
-    pub(super) fn set_extension(&mut self, kind: u16, bytes: Option<Vec<u8>>) {
-        let others = self.extensions.iter().filter(|(known, _)| *known != kind).cloned();
+    /// None if the extension is absent or unreadable.
+    pub(super) fn decode_extension<T: DeserializeOwned>(&self, kind: ExtensionKind) -> Option<T> {
+        codec::decode(self.extension(kind)?).ok()
+    }
+
+    /// Replaces or removes an extension of this board's own record. The caller keeps it within [`EXTENSION_BYTES_MAX`].
+    pub(super) fn set_extension(&mut self, kind: ExtensionKind, bytes: Option<Vec<u8>>) {
+        let others = self.extensions.iter().filter(|(number, _)| *number != kind as u16).cloned();
         let given = bytes.and_then(|bytes| Blob::try_from(bytes).ok());
-        self.extensions = List::capped(others.chain(given.map(|bytes| (kind, bytes))));
+        let all: Vec<_> = others.chain(given.map(|bytes| (kind as u16, bytes))).collect();
+
+        // An own record starts without extensions, and has each kind at most once.
+        self.extensions = all.try_into().expect("all kinds of extensions fit into a record");
     }
 }
 
@@ -265,6 +308,39 @@ impl Signable for Leave {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::parts::call_context::samples::board;
+
+    #[test]
+    fn a_record_holds_all_kinds_of_extensions_under_their_released_numbers() {
+        use ExtensionKind::*;
+        let mut record = board(1, |_| ()).record().clone();
+        let kinds = [
+            OtherMemory,
+            Power,
+            Commit,
+            Health,
+            MemoryLimitFault,
+            Statement,
+            Profile,
+            FailedDrills,
+        ];
+
+        // The second round replaces extensions of a full record.
+        for kind in kinds.repeat(2) {
+            record.set_extension(kind, Some(vec![0; EXTENSION_BYTES_MAX]));
+        }
+
+        assert!(record.extensions.iter().map(|(number, _)| *number).eq(1..=8));
+        assert!(record.extensions.is_full(), "released boards refuse a ninth extension");
+    }
+
+    #[test]
+    #[should_panic(expected = "all kinds of extensions fit")]
+    fn a_ninth_extension_is_not_dropped_silently() {
+        let mut record = board(1, |_| ()).record().clone();
+        record.extensions = List::capped((100..).map(|number| (number, Blob::default())));
+        record.set_commit("252f08d1");
+    }
 
     #[test]
     fn boards_of_the_paper_have_the_class_that_the_paper_gives_them() {
