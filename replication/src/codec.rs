@@ -1,18 +1,11 @@
-//! Compression: varints, changed runs, XOR, and zstd with limits.
+//! Compression: varints, and zstd with limits.
 //!
-//! These are pure functions, each with its inverse. A *run* is a range of a chunk that differs from the same range of the
-//! ancestor's chunk. Runs closer than [`RUN_GAP_MIN`] are joined, because each run costs about two bytes. The input of every
-//! decoder here comes from peers. A decoder never panics, and never produces more than the caller allowed, whatever the input
-//! claims (no zstd bombs).
-//!
-//! `legacy/transfer/pieces.rs` chooses the encoding of each chunk.
+//! These are pure functions, each with its inverse. The input of every decoder here comes from peers. A decoder never
+//! panics, and never produces more than the caller allowed, whatever the input claims (no zstd bombs).
 
 use std::io;
 
 use zstd::zstd_safe::{CParameter, DCtx};
-
-/// Two runs with fewer equal bytes between them are joined.
-const RUN_GAP_MIN: usize = 8;
 
 /// Appends `value` in LEB128.
 pub(crate) fn put_varint(out: &mut Vec<u8>, value: u32) {
@@ -80,44 +73,6 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The ranges in which two slices of one length differ, as (start, end), ascending.
-pub(crate) fn runs(old: &[u8], new: &[u8]) -> Vec<(usize, usize)> {
-    let mut all: Vec<(usize, usize)> = Vec::new();
-    let mut at = 0;
-    while let Some(start) = next_difference(old, new, at) {
-        let mut end = start + 1;
-        while end < new.len() && old[end] != new[end] {
-            end += 1;
-        }
-        match all.last_mut() {
-            Some(last) if start - last.1 < RUN_GAP_MIN => last.1 = end,
-            _ => all.push((start, end)),
-        }
-        at = end;
-    }
-    all
-}
-
-/// Skips equal bytes sixteen at a time.
-fn next_difference(old: &[u8], new: &[u8], from: usize) -> Option<usize> {
-    let (old, new) = (old.get(from..)?, new.get(from..)?);
-    let same = old
-        .as_chunks::<16>()
-        .0
-        .iter()
-        .zip(new.as_chunks::<16>().0)
-        .take_while(|(a, b)| u128::from_ne_bytes(**a) == u128::from_ne_bytes(**b))
-        .count()
-        * 16;
-    let rest = old[same..].iter().zip(&new[same..]).position(|(a, b)| a != b)?;
-    Some(from + same + rest)
-}
-
-/// XORs `mask` onto `bytes`, up to the end of the shorter slice.
-pub(crate) fn xor(bytes: &mut [u8], mask: &[u8]) {
-    bytes.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
-}
-
 /// Compresses as one zstd frame that records its length and no checksum (BLAKE3 covers it).
 ///
 /// `prefix` is content that the receiver has too. At levels 1 to 3, zstd silently ignores a prefix that is
@@ -160,15 +115,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_runs_are_joined_and_far_ones_are_not() {
-        let old = [0u8; 64];
-        let mut new = old;
-        (new[3], new[9], new[40]) = (1, 1, 1);
-        assert_eq!(runs(&old, &new), [(3, 10), (40, 41)]);
-        assert_eq!(runs(&old, &old), []);
-    }
-
-    #[test]
     fn a_bomb_is_refused_before_it_expands() {
         let bomb = pack(&vec![0; 10 << 20], &[], 3).unwrap();
         assert!(bomb.len() < 2048);
@@ -198,24 +144,6 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn runs_cover_exactly_the_difference(
-            old in proptest::collection::vec(0u8..3, 0..200),
-            flips in proptest::collection::vec((0usize..200, any::<u8>()), 0..20),
-        ) {
-            let mut new = old.clone();
-            for (at, value) in flips {
-                if let Some(byte) = new.get_mut(at) { *byte = value; }
-            }
-            let found = runs(&old, &new);
-            let mut rebuilt = old.clone();
-            for (start, end) in &found {
-                rebuilt[*start..*end].copy_from_slice(&new[*start..*end]);
-            }
-            prop_assert_eq!(rebuilt, new);
-            prop_assert!(found.windows(2).all(|two| two[0].1 + RUN_GAP_MIN <= two[1].0));
-        }
-
         #[test]
         fn varints_survive(value in any::<u32>()) {
             let mut bytes = Vec::new();

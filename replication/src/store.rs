@@ -50,6 +50,9 @@ use crate::manifest::{CkptId, SealedManifest};
 use crate::transfer::TransferHeader;
 use crate::vfs::{ReadOnlyVfs, Vfs};
 
+/// The file of an unfinished delta or transfer is synced after this many bytes. A crash loses at most that much.
+pub(crate) const PART_SYNC_BYTES: u64 = 4 << 20;
+
 /// How the store behaves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreConfig {

@@ -8,8 +8,7 @@ use super::frame::{FRAME_BYTES_MAX, Frame};
 use super::{ChunkStore, Decoder, DeltaError, Head};
 use crate::hash::ChunkId;
 use crate::manifest::SealedManifest;
-use crate::receive::{PART_SYNC_BYTES, store_chunk};
-use crate::store::{Disk, DiskFile, Draft, Durable, Store, StoreError};
+use crate::store::{Disk, DiskFile, Draft, Durable, PART_SYNC_BYTES, Store, StoreError};
 
 const LENGTH_BYTES: u64 = 4;
 
@@ -186,6 +185,6 @@ impl ChunkStore for NewPack<'_> {
     }
 
     fn save(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
-        store_chunk(&mut self.0, id, bytes)
+        self.0.put_verified(id, bytes)
     }
 }

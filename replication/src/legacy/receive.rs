@@ -13,7 +13,6 @@
 //! Memory: the header, one segment, and the manifests of both states. There is one transfer per instance: a
 //! new header replaces an unfinished one.
 
-use crate::chunk::ChunkSink;
 use crate::codec;
 use crate::hash::{ChunkId, SegmentId};
 use crate::manifest::SealedManifest;
@@ -22,7 +21,7 @@ use crate::transfer::pieces::{Novel, PieceReader, novel};
 use crate::transfer::{TransferError, TransferHeader, manifest_prefix};
 
 /// How many bytes of segments the sender may have to send again after a crash.
-pub const PART_SYNC_BYTES: u64 = 4 << 20;
+pub const PART_SYNC_BYTES: u64 = crate::store::PART_SYNC_BYTES;
 
 /// An incoming transfer. Dropping it loses nothing: open it again with the same header.
 #[derive(Debug)]
@@ -213,7 +212,7 @@ impl Receiver {
                 if ChunkId::of(&bytes) != chunk.id {
                     return Err(TransferError::ChunkMismatch { index, id: chunk.id });
                 }
-                store_chunk(draft, chunk.id, &bytes)?;
+                draft.put_verified(chunk.id, &bytes)?;
             }
             if !pieces.is_done() {
                 return Err(content("has bytes left over"));
@@ -290,21 +289,5 @@ impl Receiver {
     fn remove_files(&mut self, store: &mut Store) -> Result<(), StoreError> {
         self.part = None;
         store.drop_transfers(&self.instance)
-    }
-}
-
-/// Stores a verified chunk. If the store has the chunk already, it is written again only if that copy is damaged.
-pub(crate) fn store_chunk(
-    draft: &mut Draft<'_>,
-    id: ChunkId,
-    bytes: &[u8],
-) -> Result<(), StoreError> {
-    if !draft.holds(&id) {
-        return draft.put(id, bytes);
-    }
-    match draft.read_chunk(&id) {
-        Ok(_) => Ok(()),
-        Err(StoreError::ChunkRotten { .. } | StoreError::Io { .. }) => draft.put_again(id, bytes),
-        Err(other) => Err(other),
     }
 }

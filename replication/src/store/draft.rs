@@ -74,6 +74,20 @@ impl<'s> Draft<'s> {
         self.write(None)
     }
 
+    /// Stores a verified chunk. If the store has the chunk already, it is written again only if that copy is damaged.
+    pub(crate) fn put_verified(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
+        if !self.holds(&id) {
+            return self.put(id, bytes);
+        }
+        match self.read_chunk(&id) {
+            Ok(_) => Ok(()),
+            Err(StoreError::ChunkRotten { .. } | StoreError::Io { .. }) => {
+                self.put_again(id, bytes)
+            }
+            Err(other) => Err(other),
+        }
+    }
+
     /// Like [`ChunkSink::put`], although the chunk may be in the store already: a repair.
     pub(crate) fn put_again(&mut self, id: ChunkId, bytes: &[u8]) -> Result<(), StoreError> {
         match &mut self.writer {

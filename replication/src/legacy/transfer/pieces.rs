@@ -24,6 +24,8 @@ const RUNS: u8 = 1;
 const XOR: u8 = 2;
 /// Runs that need at most the chunk size divided by this number are used without trying the other forms.
 const SPARSE_PART: usize = 4;
+/// Two runs with fewer equal bytes between them are joined, because each run costs about two bytes.
+const RUN_GAP_MIN: usize = 8;
 /// Only for comparing forms; the segment is compressed with the caller's level.
 const TRIAL_LEVEL: i32 = 1;
 const HEAD_BYTES: usize = 12;
@@ -103,7 +105,7 @@ impl Pieces {
             return Ok(());
         }
         let mut xored = new.to_vec();
-        codec::xor(&mut xored, base);
+        xor(&mut xored, base);
         let cost = |bytes: &[u8]| Ok::<_, io::Error>(codec::pack(bytes, &[], TRIAL_LEVEL)?.len());
         let runs_cost = cost(&[ops.as_slice(), &literals].concat())?;
         let (raw_cost, xor_cost) = (cost(new)?, cost(&xored)?);
@@ -160,7 +162,7 @@ impl<'a> PieceReader<'a> {
             (RAW, _) => self.literals.bytes(len).map(<[u8]>::to_vec),
             (XOR, Some(base)) => {
                 let mut bytes = self.literals.bytes(len)?.to_vec();
-                codec::xor(&mut bytes, base);
+                xor(&mut bytes, base);
                 Some(bytes)
             }
             (RUNS, Some(base)) => self.runs(fit(base, len)),
@@ -196,7 +198,7 @@ fn fit(base: &[u8], len: usize) -> Vec<u8> {
 
 fn run_form(base: &[u8], new: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let number = |value: usize| u32::try_from(value).unwrap_or(u32::MAX);
-    let runs = codec::runs(base, new);
+    let runs = runs(base, new);
     let mut ops = vec![RUNS];
     let mut literals = Vec::new();
     put_varint(&mut ops, number(runs.len()));
@@ -208,6 +210,44 @@ fn run_form(base: &[u8], new: &[u8]) -> (Vec<u8>, Vec<u8>) {
         at = end;
     }
     (ops, literals)
+}
+
+/// The ranges in which two slices of one length differ, as (start, end), ascending.
+fn runs(old: &[u8], new: &[u8]) -> Vec<(usize, usize)> {
+    let mut all: Vec<(usize, usize)> = Vec::new();
+    let mut at = 0;
+    while let Some(start) = next_difference(old, new, at) {
+        let mut end = start + 1;
+        while end < new.len() && old[end] != new[end] {
+            end += 1;
+        }
+        match all.last_mut() {
+            Some(last) if start - last.1 < RUN_GAP_MIN => last.1 = end,
+            _ => all.push((start, end)),
+        }
+        at = end;
+    }
+    all
+}
+
+/// Skips equal bytes sixteen at a time.
+fn next_difference(old: &[u8], new: &[u8], from: usize) -> Option<usize> {
+    let (old, new) = (old.get(from..)?, new.get(from..)?);
+    let same = old
+        .as_chunks::<16>()
+        .0
+        .iter()
+        .zip(new.as_chunks::<16>().0)
+        .take_while(|(a, b)| u128::from_ne_bytes(**a) == u128::from_ne_bytes(**b))
+        .count()
+        * 16;
+    let rest = old[same..].iter().zip(&new[same..]).position(|(a, b)| a != b)?;
+    Some(from + same + rest)
+}
+
+/// XORs `mask` onto `bytes`, up to the end of the shorter slice.
+fn xor(bytes: &mut [u8], mask: &[u8]) {
+    bytes.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
 }
 
 #[cfg(test)]
@@ -254,7 +294,34 @@ mod tests {
         round_trip(&[1, 2, 3], None);
     }
 
+    #[test]
+    fn near_runs_are_joined_and_far_ones_are_not() {
+        let old = [0u8; 64];
+        let mut new = old;
+        (new[3], new[9], new[40]) = (1, 1, 1);
+        assert_eq!(runs(&old, &new), [(3, 10), (40, 41)]);
+        assert_eq!(runs(&old, &old), []);
+    }
+
     proptest! {
+        #[test]
+        fn runs_cover_exactly_the_difference(
+            old in proptest::collection::vec(0u8..3, 0..200),
+            flips in proptest::collection::vec((0usize..200, any::<u8>()), 0..20),
+        ) {
+            let mut new = old.clone();
+            for (at, value) in flips {
+                if let Some(byte) = new.get_mut(at) { *byte = value; }
+            }
+            let found = runs(&old, &new);
+            let mut rebuilt = old.clone();
+            for (start, end) in &found {
+                rebuilt[*start..*end].copy_from_slice(&new[*start..*end]);
+            }
+            prop_assert_eq!(rebuilt, new);
+            prop_assert!(found.windows(2).all(|two| two[0].1 + RUN_GAP_MIN <= two[1].0));
+        }
+
         #[test]
         fn pieces_survive(
             new in proptest::collection::vec(0u8..4, 1..400),
