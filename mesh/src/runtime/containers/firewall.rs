@@ -12,9 +12,11 @@
 //! | [`others`] | openings in iptables and firewalld |
 //! | [`obstacles`] | chains of other tables that drop the packets of containers |
 //! | [`examine`] | the check of `hedgerow doctor` |
+//! | [`legacy`] | what release 0.3.0 has left behind |
 
 mod examine;
 mod forwarding;
+mod legacy;
 mod obstacles;
 mod others;
 mod program;

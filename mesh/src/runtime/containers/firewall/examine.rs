@@ -3,7 +3,7 @@
 use hedgerow_containers::{EgressError, probe_egress};
 
 use super::ruleset::{Chain, Ruleset};
-use super::{forwarding, obstacles, others, table};
+use super::{forwarding, legacy, obstacles, others, table};
 use crate::board::faults::{Fault, as_root};
 
 /// Reads the firewall, and tries a connection through this board if it has rules for containers. Returns a sentence for
@@ -13,7 +13,7 @@ use crate::board::faults::{Fault, as_root};
 /// Containers reach no other computer, or that cannot be found out.
 pub fn examine_forwarding() -> Result<&'static str, Fault> {
     let rules = Ruleset::read()?;
-    if !rules.has(table::OURS) && !rules.has(table::OLD) && !forwarding::has_veths() {
+    if !rules.has(table::OURS) && !rules.has(legacy::TABLE) && !forwarding::has_veths() {
         let is_opened = |chain: &Chain| {
             chain.table() == others::FIREWALLD
                 || (chain.table() == others::IPTABLES && chain.name == others::FORWARD)

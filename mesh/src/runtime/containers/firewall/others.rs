@@ -5,7 +5,7 @@ use std::fs;
 
 use super::program::run;
 use super::ruleset::{Ruleset, Table};
-use super::{FirewallError, VETH_PREFIX};
+use super::{FirewallError, VETH_PREFIX, legacy};
 
 /// Docker and ufw drop forwarded packets in this table, if iptables uses nftables.
 pub(super) const IPTABLES: Table<'static> = ("ip", "filter");
@@ -14,8 +14,6 @@ pub(super) const FIREWALLD: Table<'static> = ("inet", "firewalld");
 /// Our rules, as `iptables -S` prints them.
 const RULES: [&str; 2] =
     ["-i hedge-+ -j ACCEPT", "-o hedge-+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"];
-/// The rules of release 0.3.0. Ours let its containers through, too.
-const OLD_RULES: [&str; 2] = ["-s 198.19.0.0/16 -j ACCEPT", "-d 198.19.0.0/16 -j ACCEPT"];
 /// A zone of our own would need a reload, which discards what others have set at run time.
 const ZONE: &str = "--zone=trusted";
 
@@ -70,7 +68,8 @@ fn set_iptables(rules: Option<&Ruleset>, wanted: &[&str]) -> Result<bool, Firewa
         let has =
             |rule: &str| listed.lines().any(|it| it.strip_prefix("-A FORWARD ") == Some(rule));
         let missing = wanted.iter().filter(|rule| !has(rule)).map(|rule| ("-I", rule));
-        let surplus = RULES.iter().chain(&OLD_RULES).filter(|it| has(it) && !wanted.contains(it));
+        let surplus =
+            RULES.iter().chain(&legacy::RULES).filter(|it| has(it) && !wanted.contains(it));
         for (action, rule) in missing.chain(surplus.map(|rule| ("-D", rule))) {
             let words: Vec<&str> =
                 ["-w", action, FORWARD].into_iter().chain(rule.split(' ')).collect();

@@ -8,7 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::forwarding::{Forwarding, has_veths};
 use super::ruleset::{Chain, Generation, Rule, Ruleset};
-use super::{FirewallError, obstacles, others, table};
+use super::{FirewallError, legacy, obstacles, others, table};
 use crate::board::faults::Fault;
 
 /// The polling interval for settings without a generation number, and the longest delay after an error.
@@ -84,13 +84,13 @@ impl Repairer {
     fn repair(&mut self) -> Result<Ruleset, FirewallError> {
         // Containers need the table even if `nft` cannot list the others.
         let mut rules = Ruleset::read().unwrap_or_default();
-        Forwarding::inherit(&rules)?;
+        legacy::inherit_forwarding(&rules)?;
         let forwarding = Forwarding::read();
         let text = table::text(&forwarding);
         let is_right = self.written.as_ref().is_some_and(|(written, listed)| {
             *written == text && *listed == ours(&rules) && rules.has(table::OURS)
         });
-        let must_write = !is_right || rules.has(table::OLD);
+        let must_write = !is_right || rules.has(legacy::TABLE);
         if must_write {
             table::replace(&text)?;
         }
@@ -108,7 +108,7 @@ impl Repairer {
 /// Whether an agent has left rules in this network.
 pub(super) fn has_traces() -> bool {
     Forwarding::read().is_ours()
-        || Ruleset::read().is_ok_and(|rules| rules.has(table::OURS) || rules.has(table::OLD))
+        || Ruleset::read().is_ok_and(|rules| rules.has(table::OURS) || rules.has(legacy::TABLE))
 }
 
 /// Removes everything, unless the containers of another agent need it.
@@ -118,7 +118,7 @@ pub(super) fn remove() -> Result<(), FirewallError> {
     }
     let _lock = lock_namespace();
     let rules = Ruleset::read().ok();
-    Forwarding::inherit(rules.as_ref().unwrap_or(&Ruleset::default()))?;
+    legacy::inherit_forwarding(rules.as_ref().unwrap_or(&Ruleset::default()))?;
     // Forwarding is turned off first: the guard chain must stay as long as packets are forwarded.
     Forwarding::read().turn_off()?;
     table::replace("")?;

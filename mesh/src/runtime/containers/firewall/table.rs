@@ -2,11 +2,9 @@
 
 use super::forwarding::Forwarding;
 use super::ruleset::{Ruleset, Table};
-use super::{ADDRESSES, FirewallError, VETH_PREFIX, program};
+use super::{ADDRESSES, FirewallError, VETH_PREFIX, legacy, program};
 
 pub(super) const OURS: Table<'static> = ("inet", "hedgerow");
-/// Each supervisor of release 0.3.0 writes this table when it starts. Ours does the same for its containers.
-pub(super) const OLD: Table<'static> = ("ip", "hedgerow");
 /// The board's end of every veth interface.
 const GATEWAY: &str = "198.19.0.1";
 /// The veth interfaces of routers. On the others, containers of release 0.3.0 reach each other through the board.
@@ -70,5 +68,5 @@ pub(super) fn replace(text: &str) -> Result<(), FirewallError> {
     // Only a table that exists can be deleted.
     let delete =
         |(family, name)| format!("add table {family} {name}\ndelete table {family} {name}\n");
-    program::run("nft", &[&(delete(OURS) + &delete(OLD) + text)]).map(drop)
+    program::run("nft", &[&(delete(OURS) + &delete(legacy::TABLE) + text)]).map(drop)
 }
