@@ -196,7 +196,8 @@ impl Node {
         settings: Settings,
         nat: NatSettings,
     ) -> Result<Self, StartError> {
-        let (hosts, policies) = (Hosts::new(Overrun::Continue), Default::default());
+        let hosts = Hosts::new(Overrun::Continue);
+        let policies = Default::default();
         let options =
             Options { hosts, installed: None, application: None, policies, is_gateway: true };
         let settings = Settings { shim: PathBuf::new(), mdns: false, ..settings };
@@ -229,29 +230,44 @@ impl Node {
         let home = Home::open(&settings.home)?;
         let lock = Arc::new(lock_with_timeout(&home).await?);
         let (journal, durable, identity) = open_journal(&home)?;
+
+        // A recording begins with all that the core starts from, so the core is built from that head.
         let config = config(&settings, identity.clone(), facts::read(&home, hardware));
         let (stores, held, dates) = services::open_stores(home.path()).await?;
-        let (now, version) = (Time(clock::now_ns()), recording::VERSION.to_owned());
+        let now = Time(clock::now_ns());
+        let version = recording::VERSION.to_owned();
         let head = Head { version, config, seed: *random_seed(), durable, held, now };
-        let (node, recorder) = (head.node()?, recorder(&settings, &head)?);
-        let (ips, published) = (publish::hosts_of(&settings.listen), publish::Faults::default());
+        let node = head.node()?;
+        let recorder = recorder(&settings, &head)?;
+
         let swarm_config = swarm_config(&settings, &head.config);
         let (swarm, swarm_events) =
             swarm::start(swarm_config.clone()).await.map_err(ListenError::from)?;
         let sensors = start_sensors(&settings).map_err(thread_error)?;
         let journal = journal.spawn(lock.clone(), sensors.home.clone()).map_err(thread_error)?;
         let (requests, request_queue) = mpsc::channel(REQUESTS_MAX);
-        let (id, stop, observer) = (identity.public(), Arc::new(Notify::new()), Observer::new());
+        let id = identity.public();
+        let stop = Arc::new(Notify::new());
+        let observer = Observer::new();
+
         #[cfg(feature = "net")]
         let hosts = options.hosts.clone();
-        let (data, places, board) = ((home.path(), &lock), observer.places(), &head.config.board);
+        let data = (home.path(), &lock);
+        let board = &head.config.board;
+        let places = observer.places();
         #[cfg_attr(not(feature = "net"), expect(unused_mut, reason = "there are no states"))]
         let mut services =
             Services::start(&settings, options, data, identity, stores, places, board)?;
-        let (places, supervisors) = (observer.places(), services::supervisors(home.path()));
+
+        let places = observer.places();
+        let supervisors = services::supervisors(home.path());
         let planner = Planner::new(&swarm, settings.announce, nat, places.clone(), supervisors);
+        let ips = publish::hosts_of(&settings.listen);
+        let published = publish::Faults::default();
         let publisher = publish::start(ips, places, published.clone(), planner.tunnels.clone());
-        let ((remote, calls), is_gateway) = (mpsc::channel(REQUESTS_MAX), services.is_gateway());
+
+        let (remote, calls) = mpsc::channel(REQUESTS_MAX);
+        let is_gateway = services.is_gateway();
         let client = Client {
             services: services.handle(),
             requests,
@@ -271,6 +287,7 @@ impl Node {
         services.connect(client.clone(), &swarm, &hosts);
         #[cfg(feature = "net")]
         client.begin_history(&lock, head.durable.incarnation.0 == 0).map_err(thread_error)?;
+
         let driver = Driver {
             node,
             swarm,
@@ -321,10 +338,7 @@ impl Node {
     /// # Errors
     /// Why it stopped.
     pub async fn stopped(&mut self) -> Result<(), RunError> {
-        match (&mut self.task).await {
-            Ok(result) => result,
-            Err(error) => Err(RunError::Bug(error.to_string())),
-        }
+        (&mut self.task).await.map_err(|error| RunError::Bug(error.to_string()))?
     }
 
     /// Stops the node: what was sent is flushed, peers see the connection close.
@@ -363,10 +377,10 @@ fn swarm_config(settings: &Settings, node: &Config) -> SwarmConfig {
 
 /// The boards of `Mesh::memory` measure nothing: a test must not depend on its computer.
 fn start_sensors(settings: &Settings) -> std::io::Result<Sensors> {
-    match settings.listen.iter().any(|address| address.starts_with("/memory/")) {
-        true => Ok(Sensors::default()),
-        false => Sensors::start(&settings.home, services::folders_with_states),
+    if settings.listen.iter().any(|address| address.starts_with("/memory/")) {
+        return Ok(Sensors::default());
     }
+    Sensors::start(&settings.home, services::folders_with_states)
 }
 
 fn thread_error(source: std::io::Error) -> StartError {
@@ -397,20 +411,18 @@ async fn lock_with_timeout(home: &Home) -> Result<HomeLock, HomeError> {
 fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> {
     let (mut journal, durable) = Journal::open(home.journal())?;
     let identity = home.identity(durable.identity)?;
+
     if let Some(fault) = faults::volatile(home.path()) {
         if needs_disk(&durable, identity.public()) {
             return Err(HomeError::Frozen(home.path().to_owned()).into());
         }
         tracing::warn!("{}", fault.text);
     }
+
     if durable.identity.is_none() {
         let first = [Record::Identity(identity.public())];
-        let path = home.journal();
-        journal.append(&first).map_err(|source| JournalError::Io {
-            what: "write",
-            path,
-            source,
-        })?;
+        let failed = |source| JournalError::Io { what: "write", path: home.journal(), source };
+        journal.append(&first).map_err(failed)?;
     }
     home.confirm_identity()?;
     Ok((journal, durable, identity))
@@ -419,21 +431,23 @@ fn open_journal(home: &Home) -> Result<(Journal, Durable, Keypair), StartError> 
 /// Whether the journal records a role that needs a persistent disk: one of several voters, or a service with a state.
 fn needs_disk(durable: &Durable, me: NodeId) -> bool {
     let voters = durable.table.as_ref().map(|table| table.electorate()).unwrap_or_default();
-    let orders = durable.assigned.values().filter_map(|it| durable.specs.get(&it.row.spec));
-    let mut actions = orders.filter_map(|it| Some(it.order.peek().ok()?.action));
-    voters.len() > 1 && voters.contains(&me)
-        || actions.any(|it| matches!(it, Action::Run(spec) if spec.state.is_some()))
+    let is_one_of_several_voters = voters.len() > 1 && voters.contains(&me);
+
+    let orders = durable.assigned.values().filter_map(|own| durable.specs.get(&own.row.spec));
+    let mut actions = orders.filter_map(|stored| Some(stored.order.peek().ok()?.action));
+    let has_state = |action| matches!(action, Action::Run(spec) if spec.state.is_some());
+
+    is_one_of_several_voters || actions.any(has_state)
 }
 
 impl From<SwarmError> for ListenError {
     fn from(error: SwarmError) -> Self {
+        let wants_other_address =
+            matches!(error, SwarmError::PortInUse { .. } | SwarmError::Listen { .. });
         Self {
             message: error.to_string(),
             advice: error.advice(),
-            wants_other_address: matches!(
-                error,
-                SwarmError::PortInUse { .. } | SwarmError::Listen { .. }
-            ),
+            wants_other_address,
             wants_no_mdns: matches!(error, SwarmError::Mdns(_)),
         }
     }

@@ -103,8 +103,9 @@ pub(crate) struct State {
 impl State {
     /// The driver gives the node these inputs first.
     pub(crate) fn beginning_with(mut inputs: Vec<Input>, home: &Home) -> Self {
-        let unmarked = (!home.is_clone()).then(|| home.clone());
-        inputs.extend(unmarked.is_none().then_some(Input::KnownClone));
+        let is_known_clone = home.is_clone();
+        inputs.extend(is_known_clone.then_some(Input::KnownClone));
+        let unmarked = (!is_known_clone).then(|| home.clone());
         Self { backlog: inputs.into(), unmarked, ..Self::default() }
     }
 }
@@ -114,10 +115,12 @@ impl Driver {
     pub(crate) async fn run(mut self) -> Result<(), RunError> {
         let mut timer = Timer::new().map_err(RunError::Timer)?;
         let mut poll = tokio::time::interval(POLL_INTERVAL);
+
         self.state.backlog.extend(self.services.first_inputs());
         self.state.backlog.extend(build_commit().map(Input::BuildCommit));
         self.state.backlog.extend(memory_limit_fault().map(Input::MemoryLimitFault));
         self.announce_addresses(Interfaces::read().await);
+
         loop {
             self.run_due_work();
             self.take_topics();
@@ -126,8 +129,12 @@ impl Driver {
                 self.swarm.shutdown().await;
                 return Err(RunError::Halted(why));
             }
+
             // The node is safe however late it is called.
-            timer.set(self.node.poll_timeout().map(|it| it.at.0)).map_err(RunError::Timer)?;
+            let wake_at = self.node.poll_timeout().map(|timeout| timeout.at.0);
+            timer.set(wake_at).map_err(RunError::Timer)?;
+
+            // Of several inputs that are ready, the first one in this list is taken.
             let has_swarm = !self.restart.is_running();
             tokio::select! {
                 biased;
@@ -139,9 +146,9 @@ impl Driver {
                 Some(sample) = self.sensors.next() => self.input(Input::Health(sample)),
                 woken = timer.wait() => woken.map_err(RunError::Timer)?,
                 event = self.services.next() => {
-                    let (input, moved) = self.services.on_event(event, &self.node, &self.swarm);
+                    let (input, has_moved) = self.services.on_event(event, &self.node, &self.swarm);
                     self.state.backlog.extend(input);
-                    self.state.members_changed |= moved;
+                    self.state.members_changed |= has_moved;
                 }
                 Some(started) = self.restart.finished() => {
                     (self.swarm, self.swarm_events) = started;
@@ -177,11 +184,13 @@ impl Driver {
         self.planner.read_interfaces();
         // Another board may have another address, too.
         self.state.members_changed = true;
+
         self.observer.log_summaries();
         self.services.clean_up(&self.node);
         self.feed.0.topics.clean_up();
     }
 
+    /// Gives the node what the application has published since the last round.
     fn take_topics(&mut self) {
         let inputs = self.feed.0.topics.take(&self.node);
         if !inputs.is_empty() {
@@ -196,37 +205,48 @@ impl Driver {
             while let Some(input) = self.state.backlog.pop_front() {
                 self.input(input);
             }
+
             let now = Time(clock::now_ns());
             if self.node.poll_timeout().is_none_or(|timeout| timeout.at > now) {
-                self.planner.plan(&self.node);
-                if self.services.is_passive() {
-                    return;
-                }
-                if std::mem::take(&mut self.state.members_changed)
-                    | self.observer.moved(self.node.moves())
-                {
-                    let everywhere = self.services.everywhere_ports();
-                    let ports = [self.node.published(), everywhere].concat();
-                    self.observer.published_ports(Places::new(ports, self.node.boards_up()));
-                    self.planner.on_moved(&self.node);
-                    self.feed.on_moved(&self.node);
-                }
-                self.services.watch(&self.node);
-                return;
+                break;
             }
             self.record(now, None);
             self.node.handle_timeout(now, &mut self.state.effects);
             self.execute_effects();
         }
+
+        self.planner.plan(&self.node);
+        if !self.services.is_passive() {
+            self.publish_moves();
+            self.services.watch(&self.node);
+        }
     }
 
+    /// If members or services have changed, tells the parts that route clients and calls.
+    fn publish_moves(&mut self) {
+        let members_changed = std::mem::take(&mut self.state.members_changed);
+        let services_moved = self.observer.moved(self.node.moves());
+        if !members_changed && !services_moved {
+            return;
+        }
+
+        let everywhere = self.services.everywhere_ports();
+        let ports = [self.node.published(), everywhere].concat();
+        self.observer.published_ports(Places::new(ports, self.node.boards_up()));
+        self.planner.on_moved(&self.node);
+        self.feed.on_moved(&self.node);
+    }
+
+    /// Gives the node one input, and executes the effects.
     fn input(&mut self, input: Input) {
         let now = Time(clock::now_ns());
         self.record(now, Some(&input));
+
         self.state.is_routine = self.services.take_routine(&input);
         if !self.state.is_routine {
             self.sensors.observe(&input);
         }
+
         self.node.handle_input(now, input, &mut self.state.effects);
         self.execute_effects();
         self.state.is_routine = false;
@@ -242,6 +262,7 @@ impl Driver {
         if let Some(recorder) = &mut self.recorder {
             recorder.effects(self.state.effects.as_slice());
         }
+
         let effects: Vec<Effect> = self.state.effects.drain().collect();
         for effect in effects {
             match effect {
@@ -268,6 +289,7 @@ impl Driver {
                 }
                 Effect::Event(event) => self.on_event(event),
                 Effect::Topics(effect) => self.state.members_changed |= self.feed.execute(effect),
+                // All other effects are about services, and a gateway does nothing for a service.
                 _ if self.services.is_gateway() => {}
                 effect => {
                     let refused = self.services.execute(effect, &self.node, &self.swarm);
@@ -285,12 +307,16 @@ impl Driver {
     }
 
     fn on_event(&mut self, event: Event) {
-        if matches!(event, Event::Left) || self.node.is_revoked() || self.node.is_clone() {
+        let is_no_member =
+            matches!(event, Event::Left) || self.node.is_revoked() || self.node.is_clone();
+        if is_no_member {
             self.services.stop_everywhere();
         }
+        // The mark tells later processes that this board is a clone.
         if let Some(home) = self.state.unmarked.take_if(|_| self.node.is_clone()) {
             spawn_blocking(move || home.mark_as_clone());
         }
+
         if let Event::Halted { why } = &event {
             self.state.halted = Some(why.clone());
         }
@@ -303,6 +329,7 @@ impl Driver {
                 | Event::MemberLeft { .. }
                 | Event::Power { .. }
         );
+
         let text = self.describe(&event);
         let is_planned = match event {
             Event::SteppedDown { .. } => self.node.authority().has_handed_over(),
@@ -325,24 +352,24 @@ impl Driver {
         }
     }
 
+    /// Sends the frames of this round, so that those for one peer share a packet.
     fn flush(&mut self) {
         while let Some(peer) = self.state.unflushed.pop_first() {
             self.swarm.flush(peer);
         }
     }
 
+    /// Gives the node a command. Its reply comes as an [`Effect::Reply`] with the same id.
     fn on_request(&mut self, command: Command, answer: oneshot::Sender<Reply<Reason>>) {
+        // Subscribers on this board may ask for its own messages, too.
         if let Command::Publish { topic, body } = &command
             && self.node.takes_part()
         {
-            let own = Delivery::new(
-                self.node.id(),
-                topic.clone(),
-                Time(clock::now_ns()),
-                vec![body.clone()],
-            );
+            let now = Time(clock::now_ns());
+            let own = Delivery::new(self.node.id(), topic.clone(), now, vec![body.clone()]);
             self.feed.0.topics.deliver(&own, true);
         }
+
         self.state.next_op += 1;
         let op = OpId(self.state.next_op);
         self.state.waiting.retain(|_, answer| !answer.is_closed());
@@ -355,10 +382,12 @@ impl Driver {
         for _ in 1..ROUND_FRAMES_MAX {
             let is_frame = matches!(event, SwarmEvent::Control { .. });
             self.on_swarm(event);
-            let is_due = self.node.poll_timeout().is_some_and(|it| it.at.0 <= clock::now_ns());
+
+            let is_due = self.node.poll_timeout().is_some_and(|due| due.at.0 <= clock::now_ns());
             if !is_frame || is_due || !self.state.backlog.is_empty() {
                 return;
             }
+
             let Ok(next) = self.swarm_events.try_recv() else { return };
             event = next;
         }
@@ -380,10 +409,7 @@ impl Driver {
                 self.state.connected.insert(peer);
                 self.input(Input::Connected { peer, address: Text::capped(&address) });
             }
-            SwarmEvent::Disconnected { peer, reason } => {
-                self.state.connected.remove(&peer);
-                self.input(Input::Disconnected { peer, why: reason });
-            }
+            SwarmEvent::Disconnected { peer, reason } => self.on_disconnected(peer, reason),
             SwarmEvent::DialFailed { peer, reason } => {
                 self.input(Input::DialFailed { peer, why: reason });
             }
@@ -404,6 +430,7 @@ impl Driver {
             }
             SwarmEvent::Paths(event) => self.input(Input::Paths(event)),
             SwarmEvent::Reachability => self.planner.read_interfaces(),
+            // A gateway or a witness accepts no streams of services.
             SwarmEvent::Tunnel { .. }
             | SwarmEvent::Bulk { .. }
             | SwarmEvent::Log { .. }
@@ -414,20 +441,23 @@ impl Driver {
             SwarmEvent::Remote { peer, stream } => self.remote.serve(peer, stream.for_tokio()),
             SwarmEvent::Client { peer, line } => {
                 // The node knows only boards, and would close a link that it does not need.
-                self.state.connected.remove(&peer);
-                self.input(Input::Disconnected { peer, why: "it is a client".to_owned() });
+                self.on_disconnected(peer, "it is a client".to_owned());
                 self.remote.serve_client(peer, line, &self.node, &self.swarm);
             }
             SwarmEvent::Bulk { .. }
             | SwarmEvent::Log { .. }
             | SwarmEvent::Updates { .. }
-            | SwarmEvent::Parts { .. } => {
-                self.services.on_stream(event);
-            }
+            | SwarmEvent::Parts { .. } => self.services.on_stream(event),
             SwarmEvent::Failed { reason } => self.restart_swarm(&reason),
         }
     }
 
+    fn on_disconnected(&mut self, peer: NodeId, why: String) {
+        self.state.connected.remove(&peer);
+        self.input(Input::Disconnected { peer, why });
+    }
+
+    /// Gives the node the message of a frame, or tells it that the frame is garbled.
     fn on_frame(&mut self, from: NodeId, frame: &[u8], on_hello_protocol: bool) {
         let what = match wire::decode(frame) {
             Ok(message) if is_hello(&message) == on_hello_protocol => {
@@ -437,6 +467,7 @@ impl Driver {
             Err(FrameError::Unknown(kind)) => return self.observer.skipped(from, kind),
             Err(error) => error.to_string(),
         };
+
         if !on_hello_protocol {
             self.swarm.note_garbled(from);
         }
@@ -446,8 +477,7 @@ impl Driver {
     fn restart_swarm(&mut self, reason: &str) {
         tracing::error!(reason, "the network layer failed; starting a new one");
         for peer in std::mem::take(&mut self.state.connected) {
-            let why = "the network layer failed".to_owned();
-            self.input(Input::Disconnected { peer, why });
+            self.on_disconnected(peer, "the network layer failed".to_owned());
         }
         self.restart.begin();
     }
