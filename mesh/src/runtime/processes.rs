@@ -36,6 +36,7 @@ impl Backend for Processes {
             state: spec.state.as_ref().map(ToString::to_string),
             path: path.map(|(_, path)| path.to_string()),
         };
+
         Some(Owner::find(&spec.later.user, &spec.later.group).map_err(StartError::from).and_then(
             |owner| {
                 // Without a tmpfs, the path of a socket may be too long.
@@ -51,8 +52,10 @@ impl Backend for Processes {
         let owner = Owner::find(&job.spec.later.user, &job.spec.later.group);
         let (state, owner) = state.needs(thread, job, owner)?;
         state.prepare(thread, job, owner.clone(), thread.launch())?;
+
         // A service with containers may have had this name.
         let _ = Folder::open(&job.folder).and_then(|folder| folder.remove_tree(CONTAINERS));
+
         let command = job.spec.command.iter().map(ToString::to_string).collect();
         let config = self.0.describe(job, run, command)?;
         let started = self.0.start(thread, (job, run), &config, owner)?;
@@ -71,13 +74,16 @@ impl Backend for Processes {
         let Some(shim) = shared.shim().filter(|_| !later.health.is_given()) else {
             return Vec::new();
         };
+
         let ports = shared.ports.get().into_iter().flat_map(|ports| ports.iter());
         let named: Vec<u16> = ports.clone().map(|(_, port)| *port).collect();
-        let published = ports.filter(|(name, _)| later.publish.iter().any(|it| it.name == *name));
+        let published =
+            ports.filter(|(name, _)| later.publish.iter().any(|port| port.name == *name));
         let published: Vec<u16> = published.map(|(_, port)| *port).collect();
+
         // Its ports were free at the start, so a listener whose owner is hidden is probably the service.
         let probable =
-            || sockets::in_network_of(shim).into_iter().filter(|it| named.contains(&it.port));
+            || sockets::in_network_of(shim).into_iter().filter(|open| named.contains(&open.port));
         let open = sockets::owned_by(shim).unwrap_or_else(|| probable().collect());
         vec![Part::new("its program", Sign::of_ports(&published, &named, &open))]
     }

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc as sync};
+use std::sync::{Arc, OnceLock, mpsc as sync};
 use std::time::Duration;
 
 use hedgerow_copies::error::FreezeError;
@@ -82,6 +82,7 @@ impl Thread {
         {
             let _ = gate.send(std::mem::replace(&mut report, Report::Prepares { epoch }));
         }
+
         // An error means that the driver is gone; the shim continues without it.
         let _ = self.reports.blocking_send((self.instance.clone(), report));
     }
@@ -137,16 +138,19 @@ impl Thread {
         let checks = Checks::start(tasks, &health, target, is_frozen.clone(), self.wake.clone());
         let stop_grace = stop_grace.max(STOP_GRACE);
         let mut state = ShimState { checks, is_frozen, stop_grace, ..ShimState::default() };
+
         let _first = self.shared.ports.set(ports.clone());
         self.shared.shim.store(handle.shim_pid(), Ordering::Relaxed);
         let _first = self.shared.extender.set(handle.connection().extender());
         // The answer says what this service can reach. If there is none, the shim is gone.
         let _ = handle.connection().send(Request::Status);
+
         loop {
             if let Err(error) = self.send_requests(&mut handle, &mut state) {
                 // If the shim is gone, the next report says so.
                 tracing::debug!(instance = %self.instance, %error, "the shim cannot be asked");
             }
+
             match state.checks.as_ref().and_then(Checks::verdict) {
                 Some(Verdict::Works) => {
                     self.report(Report::Started { epoch: self.epoch, ports: ports.clone() });
@@ -157,40 +161,21 @@ impl Thread {
                 }
                 None => {}
             }
+
             match handle.connection().receive() {
                 Ok(Some(Message::Notice(Notice::Exited(exit)))) => {
-                    if exit.cause == Cause::Stopped
-                        && matches!(exit.how, Termination::Signal(SIGKILL))
-                    {
-                        tracing::warn!(
-                            "service {} was killed, because it had not ended {stop_grace:?} after its stop signal",
-                            self.instance
-                        );
-                    }
-                    return match state.failure {
-                        Some(failure) if exit.cause == Cause::Killed => failure,
-                        _ => exit_of(&exit.how, exit.cause),
-                    };
+                    return self.on_exit(&mut state, &exit.how, exit.cause);
                 }
-                Ok(Some(Message::Notice(notice))) => {
-                    self.on_notice(&mut state, &notice);
-                    continue;
-                }
+                Ok(Some(Message::Notice(notice))) => self.on_notice(&mut state, &notice),
                 Ok(Some(Message::Reply { id, reply })) => {
-                    if let Reply::Status(status) = &reply {
-                        pauses::report_ability(self, handle.files(), status);
-                    }
-                    if self.on_reply(&mut state, id, &reply) {
-                        state.mark_thawed();
-                        let _ = handle.connection().send(Request::Thaw);
-                    }
-                    continue;
+                    self.on_reply(&mut handle, &mut state, id, &reply);
                 }
-                Ok(None) => {}
+                Ok(None) => {
+                    let timeout = state.pause.send(self, handle.connection());
+                    self.wait(handle.connection(), timeout);
+                }
                 Err(error) => return Exit::Failed { why: format!("its shim is gone: {error}") },
             }
-            let timeout = state.pause.send(self, handle.connection());
-            self.wait(handle.connection(), timeout);
         }
     }
 
@@ -199,20 +184,23 @@ impl Thread {
         let mut flags = PollFlags::IN;
         flags.set(PollFlags::OUT, connection.wants_write());
         let mut fds = [PollFd::new(connection, flags), PollFd::new(&self.wake, PollFlags::IN)];
-        let _ = poll(&mut fds, timeout.and_then(|it| it.try_into().ok()).as_ref());
-        let mut count = [0; 8];
-        let _ = rustix::io::read(&self.wake, &mut count);
+        let _ = poll(&mut fds, timeout.and_then(|timeout| timeout.try_into().ok()).as_ref());
+
+        // A read resets the counter, so that the next call sleeps again.
+        let _ = rustix::io::read(&self.wake, &mut [0; 8]);
     }
 
     /// Sends all new requests to the shim. The lease comes first.
     fn send_requests(&self, handle: &mut Handle, state: &mut ShimState) -> Result<(), ClientError> {
         let connection = handle.connection();
         connection.flush()?;
+
         let until = self.until();
         if until > self.shared.sent_until.load(Ordering::Relaxed) {
             connection.extend(until)?;
             self.shared.sent_until.fetch_max(until, Ordering::Relaxed);
         }
+
         while let Ok(order) = self.orders.try_recv() {
             match order {
                 Order::Freeze(answer) => match connection.send(Request::Freeze) {
@@ -252,26 +240,49 @@ impl Thread {
         Ok(())
     }
 
-    /// Returns true if the service is frozen now, but no caller waits for that any more.
-    fn on_reply(&self, state: &mut ShimState, id: u64, reply: &Reply) -> bool {
+    /// The exit to report for a service that has ended.
+    fn on_exit(&self, state: &mut ShimState, how: &Termination, cause: Cause) -> Exit {
+        if cause == Cause::Stopped && matches!(how, Termination::Signal(SIGKILL)) {
+            tracing::warn!(
+                "service {} was killed, because it had not ended {:?} after its stop signal",
+                self.instance,
+                state.stop_grace
+            );
+        }
+
+        // The shim knows only that it was told to kill the service, and not why.
+        match state.failure.take() {
+            Some(failure) if cause == Cause::Killed => failure,
+            _ => exit_of(how, cause),
+        }
+    }
+
+    fn on_reply(&self, handle: &mut Handle, state: &mut ShimState, id: u64, reply: &Reply) {
         if let Reply::Refused(refusal) = reply {
             tracing::debug!(instance = %self.instance, %refusal, "the shim refused");
         }
+
         if let Reply::Status(status) = reply {
+            pauses::report_ability(self, handle.files(), status);
             if !status.address_fault.is_empty() {
                 self.report_address(&status.address_fault);
             }
-            let exposed = (status.containment.exposure(), &self.shared.exposed);
-            for (why, cell) in [exposed, (status.unlimited(), &self.shared.unlimited)] {
-                if let Some(why) = why {
-                    tracing::warn!("service {}: {why}", self.instance);
-                    let _ = cell.set(why);
-                }
-            }
+            self.warn_and_keep(status.containment.exposure(), &self.shared.exposed);
+            self.warn_and_keep(status.unlimited(), &self.shared.unlimited);
         }
-        let Some((_, answer)) = state.freeze.take_if(|(call, _)| *call == id) else {
-            return false;
-        };
+
+        // A caller that has stopped waiting would never thaw the service.
+        if Self::answer_freeze(state, id, reply) {
+            state.mark_thawed();
+            let _ = handle.connection().send(Request::Thaw);
+        }
+    }
+
+    /// If this is the reply to a freeze, gives it to the caller. Returns true if the service is frozen now, but the
+    /// caller does not wait any more.
+    fn answer_freeze(state: &mut ShimState, id: u64, reply: &Reply) -> bool {
+        let Some((_, answer)) = state.freeze.take_if(|(call, _)| *call == id) else { return false };
+
         let result = match reply {
             Reply::Ok => {
                 let stayed_frozen = Arc::new(AtomicBool::new(true));
@@ -282,9 +293,17 @@ impl Thread {
             Reply::Refused(refusal) => Err(FreezeError::Refused(refusal.clone())),
             other => Err(FreezeError::Unexpected(Box::new(other.clone()))),
         };
-        let frozen = result.is_ok();
-        // The caller may not wait any more.
-        answer.try_send(result).is_err() && frozen
+
+        let is_frozen = result.is_ok();
+        let is_abandoned = answer.try_send(result).is_err();
+        is_frozen && is_abandoned
+    }
+
+    /// Logs a warning about the service, if there is one, and keeps it for the operator.
+    fn warn_and_keep(&self, warning: Option<&'static str>, kept: &OnceLock<&'static str>) {
+        let Some(why) = warning else { return };
+        tracing::warn!("service {}: {why}", self.instance);
+        let _ = kept.set(why);
     }
 
     fn on_notice(&self, state: &mut ShimState, notice: &Notice) {

@@ -133,7 +133,7 @@ impl Workers {
 
     /// How often this agent has seen the present run of an instance paused.
     pub(crate) fn pauses(&self, instance: &Instance) -> u32 {
-        self.all().get(instance).map_or(0, |it| it.shared.pauses.load(Ordering::Relaxed))
+        self.all().get(instance).map_or(0, |worker| worker.shared.pauses.load(Ordering::Relaxed))
     }
 
     /// Runs `work` on a new thread for that instance and epoch, and reports the exit that it returns.
@@ -144,17 +144,15 @@ impl Workers {
         launched: bool,
         work: impl FnOnce(&Thread) -> Result<Exit, NotRun> + Send + 'static,
     ) {
-        let failed = |what: &dyn std::fmt::Display| {
-            let exit = Exit::Failed { why: what.to_string() };
-            self.report(&instance, Report::Ended { epoch, exit })
+        let report_failure = |why: &dyn std::fmt::Display| {
+            let exit = Exit::Failed { why: why.to_string() };
+            self.report(&instance, Report::Ended { epoch, exit });
         };
         let wake = match eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC) {
             Ok(wake) => Arc::new(wake),
-            Err(error) => {
-                failed(&error);
-                return;
-            }
+            Err(error) => return report_failure(&error),
         };
+
         let (orders, queue) = sync::sync_channel(ORDERS_MAX);
         let run_id = self.run_ids.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::new(Shared { launched: launched.into(), ..Shared::default() });
@@ -170,24 +168,20 @@ impl Workers {
             reports: self.reports.clone(),
             pauses: self.pauses.clone(),
         };
+
         let workers = self.clone();
+        let run = move || {
+            let report = last_report(epoch, work(&thread));
+            workers.forget(&thread.instance, run_id);
+            thread.report(report);
+        };
+
+        // The thread removes this entry when it ends, so the entry must exist first.
         self.all().insert(instance.clone(), worker);
-        let spawned =
-            std::thread::Builder::new().name("hedgerow-work".to_owned()).spawn_boxed(move || {
-                let report = match work(&thread) {
-                    Ok(exit) => Report::Ended { epoch, exit },
-                    Err(NotRun::Failed(why)) => {
-                        Report::Ended { epoch, exit: Exit::Failed { why: why.to_string() } }
-                    }
-                    Err(NotRun::Lost) => Report::Lost { epoch },
-                    Err(NotRun::Missing(why)) => Report::Missing { epoch, why },
-                };
-                workers.forget(&thread.instance, run_id);
-                thread.report(report);
-            });
-        if let Err(error) = spawned {
+        let builder = std::thread::Builder::new().name("hedgerow-work".to_owned());
+        if let Err(error) = builder.spawn_boxed(run) {
             self.forget(&instance, run_id);
-            failed(&error);
+            report_failure(&error);
         }
     }
 
@@ -201,7 +195,9 @@ impl Workers {
         if let Some(worker) = self.all().get(instance) {
             let Shared { until: newest, sent_until, extender, .. } = &*worker.shared;
             let until = newest.fetch_max(until.0, Ordering::Relaxed).max(until.0);
-            if extender.get().is_some_and(|it| it.extend(until)) {
+
+            // If the extension cannot be written at once, the thread sends it.
+            if extender.get().is_some_and(|extender| extender.extend(until)) {
                 sent_until.fetch_max(until, Ordering::Relaxed);
             } else {
                 worker.wake();
@@ -225,22 +221,24 @@ impl Workers {
 
     /// The services that can reach the keys of this board, each with the reason and what to do.
     pub(crate) fn exposed(&self) -> BTreeMap<String, &'static str> {
-        self.reasons(|one| &one.exposed)
+        self.reasons(|shared| &shared.exposed)
     }
 
     /// The services that have a limit which is not enforced, each with the reason.
     pub(crate) fn unlimited(&self) -> BTreeMap<String, &'static str> {
-        self.reasons(|one| &one.unlimited)
+        self.reasons(|shared| &shared.unlimited)
     }
 
     /// The services that cannot write their state, each with the reason. `home` is the data folder. Blocks.
     pub(crate) fn locked_out(&self, home: &Path) -> BTreeMap<String, String> {
+        // The search blocks, so it works on a copy and does not hold the lock.
         let all: Vec<(String, Worker)> =
             self.all().iter().map(|(name, worker)| (name.to_string(), worker.clone())).collect();
+
         let find = |(name, worker): (String, Worker)| {
             let hidden = worker.shared.exposed.get().is_none().then_some(home);
-            let why =
-                locked_out::find(worker.shared.shim()?, &home.join(SERVICES).join(&name), hidden)?;
+            let folder = home.join(SERVICES).join(&name);
+            let why = locked_out::find(worker.shared.shim()?, &folder, hidden)?;
             Some((name, why))
         };
         all.into_iter().filter_map(find).collect()
@@ -250,9 +248,10 @@ impl Workers {
         &self,
         of: fn(&Shared) -> &OnceLock<&'static str>,
     ) -> BTreeMap<String, &'static str> {
-        let all = self.all();
-        let reasons = all.iter().filter_map(|(name, one)| Some((name, *of(&one.shared).get()?)));
-        reasons.map(|(name, why)| (name.to_string(), why)).collect()
+        self.all()
+            .iter()
+            .filter_map(|(name, worker)| Some((name.to_string(), *of(&worker.shared).get()?)))
+            .collect()
     }
 
     /// The handle with which a capture freezes an instance. `last`: the instance stays frozen until it is asked to
@@ -270,7 +269,7 @@ impl Workers {
         if let Some(stays) = locked(&self.last).remove(instance) {
             stays.store(false, Ordering::Release);
         }
-        if let Some(pause) = self.all().get(instance).and_then(|it| it.shared.pause.get()) {
+        if let Some(pause) = self.all().get(instance).and_then(|worker| worker.shared.pause.get()) {
             pause.release();
         }
     }
@@ -289,6 +288,7 @@ impl Workers {
     pub(crate) fn uptime(&self, instance: &Instance) -> Option<Duration> {
         let stat = format!("/proc/{}/stat", self.shim(instance)?.as_raw_nonzero());
         let stat = std::fs::read_to_string(stat).ok()?;
+
         // Field 22 is the start since the boot, in hundredths of a second. The name before field 3 may contain anything.
         let start: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
         let now = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
@@ -303,7 +303,8 @@ impl Workers {
     /// All instances that run under a shim.
     pub(super) fn shims(&self) -> Vec<(Instance, Epoch, Pid)> {
         let all = self.all();
-        all.iter().filter_map(|(of, it)| Some((of.clone(), it.epoch, it.shared.shim()?))).collect()
+        let shims = all.iter().map(|(name, worker)| (name, worker.epoch, worker.shared.shim()));
+        shims.filter_map(|(name, epoch, shim)| Some((name.clone(), epoch, shim?))).collect()
     }
 
     /// The thread of an instance.
@@ -313,7 +314,8 @@ impl Workers {
 
     /// The thread of an instance that may be running.
     pub(super) fn launched(&self, instance: &Instance) -> Option<Worker> {
-        self.all().get(instance).filter(|it| it.shared.launched.load(Ordering::Acquire)).cloned()
+        let all = self.all();
+        all.get(instance).filter(|worker| worker.shared.launched.load(Ordering::Acquire)).cloned()
     }
 
     /// Something that the operator must know about the start of this instance.
@@ -323,6 +325,7 @@ impl Workers {
         locked(&worker.shared.remark).clone()
     }
 
+    /// Removes the entry of this run. That of a later run of the instance stays.
     fn forget(&self, instance: &Instance, run_id: u32) {
         let mut all = self.all();
         if all.get(instance).is_some_and(|worker| worker.run_id == run_id) {
@@ -335,6 +338,17 @@ impl Workers {
     fn all(&self) -> MutexGuard<'_, BTreeMap<Instance, Worker>> {
         locked(&self.all)
     }
+}
+
+/// The report with which a thread ends.
+fn last_report(epoch: Epoch, result: Result<Exit, NotRun>) -> Report {
+    let exit = match result {
+        Ok(exit) => exit,
+        Err(NotRun::Failed(why)) => Exit::Failed { why: why.to_string() },
+        Err(NotRun::Lost) => return Report::Lost { epoch },
+        Err(NotRun::Missing(why)) => return Report::Missing { epoch, why },
+    };
+    Report::Ended { epoch, exit }
 }
 
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
