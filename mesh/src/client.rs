@@ -112,9 +112,12 @@ impl Gateway {
     /// # Errors
     /// No board serves this client.
     pub async fn open(&self) -> Result<Box<dyn Stream>, Error> {
-        // If the session has just ended, the caller gets a closed stream, as if the session had ended a moment later.
-        let stream = self.link().await?.1.open().await;
-        Ok(stream.map_or_else(|| Box::new(tokio::io::duplex(1).0) as _, |it| Box::new(it) as _))
+        let (_, session) = self.link().await?;
+        match session.open().await {
+            Some(stream) => Ok(Box::new(stream)),
+            // The session has just ended. The caller gets a closed stream, as if it had ended a moment later.
+            None => Ok(Box::new(tokio::io::duplex(1).0)),
+        }
     }
 
     /// The board that serves this client.
@@ -122,7 +125,7 @@ impl Gateway {
     /// # Errors
     /// No board does.
     pub async fn board(&self) -> Result<Contact, Error> {
-        Ok(self.link().await?.0)
+        self.link().await.map(|(board, _)| board)
     }
 
     /// Takes none of these boards as the gateway, until the next call.
@@ -144,9 +147,11 @@ impl Gateway {
         &self.home
     }
 
+    /// The gateway and its session. Connects if there is none, or if the last one is gone.
     async fn link(&self) -> Result<(Contact, Arc<Session>), Error> {
         let mut cached = self.link.lock().await;
         cached.take_if(|link| link.session.is_closed() || link.watch.is_finished());
+
         let link = match &mut *cached {
             Some(link) => link,
             None => {
@@ -175,17 +180,21 @@ async fn connect(
         }
         found => found?,
     };
+
+    // A board that only this command has chosen does not become the first choice of later ones.
+    let is_preferred = options.via.is_none() && avoided.is_empty();
     let before = profile.clone();
-    let board =
-        profile.learn(&found.board, &found.welcome, options.via.is_none() && avoided.is_empty());
+    let board = profile.learn(&found.board, &found.welcome, is_preferred);
     if profile != before {
         // The command works even if this write fails, and the next command tries again.
         let _ = profile.write();
     }
+
     let session = Arc::new(found.line.into_session());
     Ok(Link { board, watch: spawn(watch(session.clone())), session })
 }
 
+/// Closes the session when the heartbeats of the gateway stop.
 async fn watch(session: Arc<Session>) {
     if let Ok(Some(mut heartbeats)) = timeout(SILENCE_TIMEOUT, session.accept()).await {
         while let Ok(Ok(1..)) = timeout(SILENCE_TIMEOUT, heartbeats.read(&mut [0; 64])).await {}

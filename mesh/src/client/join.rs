@@ -30,23 +30,28 @@ pub struct Joined {
 pub async fn join(home: &Path, ticket: &Ticket, options: &ConnectOptions) -> Result<Joined, Error> {
     let mut profile = Profile::of_ticket(home, ticket);
     let try_key = async |key: Keypair| {
-        let (credential, mesh_name) =
-            (ticket.bind_operator(&key.public()), ticket.body().mesh_name);
+        let credential = ticket.bind_operator(&key.public());
+        let mesh_name = ticket.body().mesh_name;
         let operator = Operator { key, credential, mesh: profile.mesh(), mesh_name };
         search(&profile, &operator, options, &[]).await
     };
     let fresh = || Keypair::from_seed(&random_seed());
+
+    // If the boards refuse the earlier key, it counts as revoked, and a fresh one is tried.
     let earlier = Home::at(home).key(KeyFile::Operator).ok();
     let mut found = try_key(earlier.clone().unwrap_or_else(fresh)).await;
     let is_revoked = earlier.is_some() && matches!(found, Err(Error::Refused { .. }));
     if is_revoked {
         found = try_key(fresh()).await;
     }
+
+    // The ticket is also stored if no board answers. But a revoked key is removed only if a board has accepted the ticket.
     let gateway = match found {
         Ok(found) => Ok(profile.learn(&found.board, &found.welcome, true)),
         Err(error @ Error::Unreachable { .. }) if !is_revoked => Err(error),
         Err(error) => return Err(error),
     };
+
     let folder = Home::open(home).map_err(orders::Error::from)?;
     if is_revoked {
         let path = folder.key_path(KeyFile::Operator);

@@ -59,16 +59,21 @@ impl Profile {
     /// The boards of a ticket, and then those that the folder knows already. Nothing is written.
     pub(super) fn of_ticket(home: &Path, ticket: &Ticket) -> Self {
         let body = ticket.body();
-        let earlier = Self::read(home).ok().filter(|it| it.root == ticket.root);
+        let earlier = Self::read(home).ok().filter(|earlier| earlier.root == ticket.root);
         let (known, shunned) =
-            earlier.map(|it| (it.boards.to_vec(), it.shunned)).unwrap_or_default();
+            earlier.map(|earlier| (earlier.boards.to_vec(), earlier.shunned)).unwrap_or_default();
+
+        // A ticket has no names of boards.
         let contact = |first: &Bootstrap| {
-            let name = known.iter().find(|it| it.node == first.node).map(|it| it.name.clone());
+            let same = known.iter().find(|board| board.node == first.node);
+            let name = same.map(|board| board.name.clone());
             let name = name.unwrap_or_else(|| Name::capped(&first.node.short()));
             Contact { node: first.node, name, addresses: first.addresses.clone() }
         };
         let boards = body.bootstrap.iter().map(contact).chain(known.iter().cloned()).collect();
-        let (home, mesh_name) = (home.to_owned(), body.mesh_name.clone());
+
+        let home = home.to_owned();
+        let mesh_name = body.mesh_name.clone();
         let mut profile = Self { home, mesh_name, root: ticket.root, boards: List::new(), shunned };
         profile.set_boards(boards);
         profile
@@ -109,6 +114,7 @@ impl Profile {
     pub fn operator(&self) -> Result<Operator, Error> {
         let home = Home::open(&self.home)?;
         let root = home.key(KeyFile::Root).ok().filter(|key| key.public() == self.root);
+
         // Commands run at the same time, and only one may make the key or the credential.
         let _lock = root.is_some().then(|| self.lock()).transpose()?;
         let key = match home.key(KeyFile::Operator) {
@@ -116,13 +122,15 @@ impl Profile {
             Err(HomeError::NoKey(_)) => return Err(self.missing_file("operator.key")),
             key => key?,
         };
+
         let read = Operator::read(&home, key.clone());
-        if let Some(root) =
-            root.filter(|_| !read.as_ref().is_ok_and(|it| self.is_permanent(it, &key)))
+        if let Some(root) = root
+            && !read.as_ref().is_ok_and(|operator| self.is_permanent(operator, &key))
         {
             Operator::appoint_by_root(&home, &root, &key, &self.mesh_name)?;
             return Ok(Operator::read(&home, key)?);
         }
+
         match read {
             Err(CredentialError::Missing(_)) => Err(self.missing_file(CREDENTIAL)),
             read => Ok(read?),
@@ -130,41 +138,44 @@ impl Profile {
     }
 
     /// Updates the known boards from the list of the gateway, which was reached as `reached`. Returns the gateway under
-    /// its current name.
+    /// its current name. Unless `prefer` is set, the board that was dialled first keeps that place.
     pub(super) fn learn(&mut self, reached: &Contact, welcome: &Welcome, prefer: bool) -> Contact {
-        let (before, mut gateway) = (self.clone(), reached.clone());
-        let listed = |node: NodeId| welcome.boards.iter().find(|it| it.node == node);
+        let listed = |node: NodeId| welcome.boards.iter().find(|board| board.node == node);
+
         // A board may not know the address of its router, by which the client has reached it.
+        let mut gateway = reached.clone();
         if let Some(listed) = listed(reached.node) {
-            let others = listed.addresses.iter().filter(|it| !reached.addresses.contains(it));
+            let others = listed.addresses.iter().filter(|other| !reached.addresses.contains(other));
             gateway.name = listed.name.clone();
             gateway.addresses = List::capped(reached.addresses.iter().chain(others).cloned());
         }
+
         // A board that is cut off may not know of the others.
         let unlisted =
-            before.boards.iter().filter(|it| !welcome.is_whole && listed(it.node).is_none());
+            self.boards.iter().filter(|known| !welcome.is_whole && listed(known.node).is_none());
         let mut boards = vec![gateway.clone()];
         boards.extend(welcome.boards.iter().chain(unlisted).cloned());
-        if !prefer && let Some(last) = before.boards.first() {
-            boards.sort_by_key(|it| it.node != last.node);
+
+        if !prefer && let Some(last_gateway) = self.boards.first() {
+            boards.sort_by_key(|board| board.node != last_gateway.node);
         }
         self.set_boards(boards);
         gateway
     }
 
     pub(super) fn shun(&mut self, board: NodeId) -> Result<(), Error> {
-        self.shunned.retain(|it| *it != board);
+        self.shunned.retain(|shunned| *shunned != board);
         self.shunned.push(board);
         self.set_boards(self.boards.to_vec());
         self.write()
     }
 
-    /// Keeps the first entry of each board.
+    /// Keeps the first entry of each board that is not shunned.
     fn set_boards(&mut self, mut boards: Vec<Contact>) {
         let mut seen = self.shunned.clone();
-        boards.retain(|it| {
-            let is_new = !seen.contains(&it.node);
-            seen.push(it.node);
+        boards.retain(|board| {
+            let is_new = !seen.contains(&board.node);
+            seen.push(board.node);
             is_new
         });
         self.boards = List::capped(boards);

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::{self, FuturesUnordered};
-use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _, TryFutureExt as _};
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::codec;
 use hedgerow_core::base::id::NodeId;
@@ -79,6 +79,7 @@ enum ReachError {
     Both(Box<Self>, Box<Self>),
 }
 
+/// Returns the first board that serves the client and is in contact with its mesh. An isolated board is the last resort.
 pub(super) async fn search(
     profile: &Profile,
     operator: &Operator,
@@ -86,28 +87,32 @@ pub(super) async fn search(
     avoided: &[NodeId],
 ) -> Result<Found, Error> {
     let mut boards = candidates(profile, options)?;
-    boards.retain(|it| !avoided.contains(&it.node));
+    boards.retain(|board| !avoided.contains(&board.node));
+
     let is_local = |address: &Text<128>| ip_in(address).is_some_and(|ip| ip.is_loopback());
-    let uses_mdns = !options.no_mdns && !boards.iter().flat_map(|it| &it.addresses).all(is_local);
-    let on_lan = sleep(LAN_AFTER).map(|()| discover()).flatten_stream().filter_map(|(node, at)| {
-        let known = boards.iter().find(|it| it.node == node).cloned();
-        let addresses = List::capped([Text::capped(&at)]);
-        std::future::ready(known.map(|it| Contact { addresses, ..it }))
-    });
-    let mut on_lan = pin!(on_lan.take(DISCOVERED_MAX).chain(stream::pending()));
-    let (begun, mut waiting) = (Instant::now(), VecDeque::from(boards.clone()));
+    let are_all_local = boards.iter().flat_map(|board| &board.addresses).all(is_local);
+    let uses_mdns = !options.no_mdns && !are_all_local;
+    let mut on_lan = pin!(discover_known(&boards));
+
+    let begun = Instant::now();
     let handshake = |board| handshake(board, profile, operator, options);
+    let mut waiting = VecDeque::from(boards.clone());
     let mut running: FuturesUnordered<_> = waiting.pop_front().into_iter().map(handshake).collect();
+    let mut next_wave = begun + HEAD_START;
     let longest = SEARCH_MAX + options.detour.as_ref().map_or(Duration::ZERO, |_| DETOUR_MAX);
-    let (mut next_wave, mut end) = (begun + HEAD_START, begun + longest);
-    let (mut isolated, mut failures) = (None, Vec::<Failure>::new());
+    let mut end = begun + longest;
+    let mut isolated = None;
+    let mut failures = Vec::<Failure>::new();
+
     loop {
-        let has_answer = isolated.is_some() || failures.iter().any(|it| it.is_refusal);
-        let ends_at = match running.is_empty() && waiting.is_empty() {
-            true if uses_mdns && !has_answer => end.min(begun + LAN_UNTIL),
-            true => break,
-            false => end,
-        };
+        // When all known addresses have been tried, only the LAN can still bring an answer.
+        let has_answer = isolated.is_some() || failures.iter().any(|failure| failure.is_refusal);
+        let has_tried_all = running.is_empty() && waiting.is_empty();
+        if has_tried_all && (has_answer || !uses_mdns) {
+            break;
+        }
+        let ends_at = if has_tried_all { end.min(begun + LAN_UNTIL) } else { end };
+
         tokio::select! {
             Some(result) = running.next() => {
                 let now = Instant::now();
@@ -132,19 +137,34 @@ pub(super) async fn search(
             () = sleep_until(ends_at) => break,
         }
     }
+
     // An isolated board may not know of a revocation.
-    match failures.iter().find(|it| it.is_refusal) {
-        Some(it) => Err(Error::Refused { board: clean(&it.board.name), why: it.why.clone() }),
-        None => isolated.ok_or_else(|| unreachable(profile, &boards, &failures)),
+    if let Some(Failure { board, why, .. }) = failures.iter().find(|failure| failure.is_refusal) {
+        return Err(Error::Refused { board: clean(&board.name), why: why.clone() });
     }
+    isolated.ok_or_else(|| unreachable(profile, &boards, &failures))
 }
 
+/// Those of `boards` that answer on the LAN, each with the address found there. The stream never ends.
+fn discover_known(boards: &[Contact]) -> impl Stream<Item = Contact> {
+    let discovered = sleep(LAN_AFTER).map(|()| discover()).flatten_stream();
+    let known = discovered.filter_map(move |(node, address)| {
+        let board = boards.iter().find(|board| board.node == node).cloned();
+        let addresses = List::capped([Text::capped(&address)]);
+        std::future::ready(board.map(|board| Contact { addresses, ..board }))
+    });
+    known.take(DISCOVERED_MAX).chain(stream::pending())
+}
+
+/// The boards that `options` allows. A name has priority over the prefix of an id.
 fn candidates(profile: &Profile, options: &ConnectOptions) -> Result<Vec<Contact>, Error> {
-    let Some(via) = &options.via else { return Ok(profile.boards.to_vec()) };
     let mut boards = profile.boards.to_vec();
-    match boards.iter().any(|it| *it.name == **via) {
-        true => boards.retain(|it| *it.name == **via),
-        false => boards.retain(|it| it.node.to_string().starts_with(via)),
+    let Some(via) = &options.via else { return Ok(boards) };
+
+    if boards.iter().any(|board| *board.name == **via) {
+        boards.retain(|board| *board.name == **via);
+    } else {
+        boards.retain(|board| board.node.to_string().starts_with(via));
     }
     if boards.is_empty() { Err(Error::UnknownBoard(via.clone())) } else { Ok(boards) }
 }
@@ -158,12 +178,15 @@ async fn reach(
     let addresses: Vec<String> = board.addresses.iter().map(ToString::to_string).collect();
     let mut direct = pin!(dial(board.node, &addresses).map_err(ReachError::Dial));
     let Some(detour) = &options.detour else { return direct.await };
+
     let mut indirect = pin!(async {
         sleep(DIRECT_HEAD_START).await;
         let stream =
             detour.open(profile.mesh(), board.node).await.map_err(ReachError::Federation)?;
         dial_over(board.node, stream).await.map_err(ReachError::Dial)
     });
+
+    // The first connection wins. If one route fails, the other one still gets its chance.
     let both = |direct, indirect| ReachError::Both(Box::new(direct), Box::new(indirect));
     tokio::select! {
         dialled = &mut direct => match dialled {
@@ -188,39 +211,52 @@ async fn handshake(
     options: &ConnectOptions,
 ) -> Result<Found, Failure> {
     let failure = |why: &str| Failure { board: board.clone(), is_refusal: false, why: clean(why) };
-    let dialled = reach(&board, profile, options).await.map_err(|why| failure(&why.to_string()))?;
-    let mut line = dialled.line;
-    let verdict = async {
-        let challenge = challenge(&line.receive(MESSAGE_BYTES_MAX).await.ok()?, &dialled.key);
-        let request = Request { target: board.node, challenge, task: Task::Control };
-        let signed = SignedRequest {
-            operator: operator.key.public(),
-            credential: operator.credential.clone(),
-            request: Signed::seal(&request, &operator.key).ok()?,
-        };
-        line.send(&codec::encode(&signed).ok()?).await.ok()?;
-        codec::decode(&line.receive(MESSAGE_BYTES_MAX).await.ok()?).ok()
-    };
-    match verdict.await.ok_or_else(|| failure("it closed the connection"))? {
+    let mut dialled =
+        reach(&board, profile, options).await.map_err(|why| failure(&why.to_string()))?;
+
+    let verdict = authenticate(&mut dialled, board.node, operator).await;
+    match verdict.ok_or_else(|| failure("it closed the connection"))? {
         Verdict::Refused { code, message } => {
             Err(Failure { is_refusal: &*code == "refused", ..failure(&message) })
         }
         Verdict::Welcome(welcome) => {
             let is_member = welcome.credential.verify_node(&profile.root, &board.node);
             is_member.map_err(|_| failure("it is not a board of this mesh"))?;
+
+            // A connection through the federation has no address.
             let addresses = match &*dialled.address {
                 "" => board.addresses.clone(),
                 address => List::capped([Text::capped(address)]),
             };
-            Ok(Found { board: Contact { addresses, ..board }, line, welcome: *welcome })
+            let board = Contact { addresses, ..board };
+            Ok(Found { board, line: dialled.line, welcome: *welcome })
         }
     }
 }
 
+/// Signs the challenge of the board with the operator's key. Returns the verdict, or None if the exchange fails.
+async fn authenticate(
+    Dialled { line, key, .. }: &mut Dialled,
+    board: NodeId,
+    operator: &Operator,
+) -> Option<Verdict> {
+    let challenge = challenge(&line.receive(MESSAGE_BYTES_MAX).await.ok()?, key);
+
+    let request = Request { target: board, challenge, task: Task::Control };
+    let signed = SignedRequest {
+        operator: operator.key.public(),
+        credential: operator.credential.clone(),
+        request: Signed::seal(&request, &operator.key).ok()?,
+    };
+    line.send(&codec::encode(&signed).ok()?).await.ok()?;
+
+    codec::decode(&line.receive(MESSAGE_BYTES_MAX).await.ok()?).ok()
+}
+
 fn unreachable(profile: &Profile, boards: &[Contact], failures: &[Failure]) -> Error {
     let line = |board: &Contact| {
-        let failure = failures.iter().rfind(|it| it.board.node == board.node);
-        format!("\n  {}: {}", clean(&board.name), failure.map_or("no answer", |it| &it.why))
+        let last = failures.iter().rfind(|failure| failure.board.node == board.node);
+        format!("\n  {}: {}", clean(&board.name), last.map_or("no answer", |failure| &failure.why))
     };
     let tried = boards.iter().take(LISTED_MAX).map(line).collect();
     Error::Unreachable { mesh: clean(&profile.mesh_name), tried }
