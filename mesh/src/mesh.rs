@@ -40,6 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hedgerow_core::base::bounded::Text;
 pub use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, Reply, ViewState};
 pub use hedgerow_core::interface::io::{Event, InstanceView};
@@ -343,12 +344,14 @@ impl Mesh {
 
     async fn stop(&mut self) {
         // A program that was told to end must not start again.
-        self.alive.iter().flat_map(|it| &it.restart_task).for_each(JoinHandle::abort);
+        self.alive.iter().flat_map(|alive| &alive.restart_task).for_each(JoinHandle::abort);
         self.prepare_stop().await;
         self.end().await;
     }
 
+    /// Hands over what this board runs, and sends or saves what is still in its memory.
     async fn prepare_stop(&self) {
+        // Both times count from the start of the shutdown.
         let linger = tokio::time::sleep(LINGER);
         let deadline = Instant::now() + TOPICS_DEADLINE;
         let topics = &self.client.application.topics;
@@ -367,6 +370,7 @@ impl Mesh {
             topics.flush(deadline),
             tokio::time::timeout(FLUSH_RESERVE, self.maps.flush()),
         );
+
         if !is_flushed {
             tracing::warn!("not every subscriber has confirmed the last messages on topics");
         }
@@ -377,8 +381,13 @@ impl Mesh {
         if !self.client.hand_over(HAND_OVER_MAX).await {
             tracing::warn!("not every service has moved to its standby in time");
         }
+
         self.hosts.close();
-        let ended = self.wait(|mesh| mesh.hosts.running().is_empty());
+        let ended = async {
+            while !self.hosts.running().is_empty() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
         let _in_time = tokio::time::timeout(STOP_MAX, ended).await;
     }
 
@@ -388,12 +397,15 @@ impl Mesh {
         if let Some(control) = self.alive.as_mut().and_then(|alive| alive.control.take()) {
             control.stop().await;
         }
+
+        // Only a node that still runs can say whether the board has left.
         #[cfg(feature = "net")]
-        let left = self.has_left().await;
+        let has_left = self.has_left().await;
         self.client.stop().await;
         self.alive = None;
+
         #[cfg(feature = "net")]
-        if left {
+        if has_left {
             Home::at(&self.home).release();
         }
     }
@@ -416,6 +428,7 @@ impl Mesh {
                 }
             }
         };
+
         tokio::select! {
             () = left => {}
             error = refused(&self.client, RefusalScope::Newcomer) => return error,
@@ -423,6 +436,7 @@ impl Mesh {
                 return ended.map_or_else(MeshError::Stopped, |()| MeshError::Gone);
             }
         }
+
         // The operator who made the board leave still waits for the answer.
         if self.alive.is_some() {
             self.end().await;
@@ -433,13 +447,6 @@ impl Mesh {
     /// Stops everything at once, as a kill does for a process.
     fn crash(&mut self) {
         self.alive = None;
-    }
-
-    #[cfg(feature = "net")]
-    async fn wait(&self, done: impl Fn(&Self) -> bool) {
-        while !done(self) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 
     fn ask(&self, command: Command) -> impl Future<Output = Result<Reply, MeshError>> + use<> {
@@ -461,18 +468,17 @@ impl Mesh {
         let client = node.client().in_terms(Terms::METHODS);
         let (members, members_task) = members::keep(client.clone());
         #[cfg(feature = "control")]
-        let control = Control::start(&Home::at(&home), node.client());
+        let control = Control::start(&Home::at(&home), node.client()).inspect_err(|error| {
+            tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");
+        });
         let alive = Alive {
             node,
             members_task,
             restart_task: None,
             #[cfg(feature = "control")]
-            control: control
-                .inspect_err(|error| {
-                    tracing::warn!(%error, "no control socket: `hedgerow` commands find no board here");
-                })
-                .ok(),
+            control: control.ok(),
         };
+
         let mesh = Self {
             id: alive.node.id(),
             #[cfg(feature = "net")]
@@ -492,11 +498,21 @@ impl Mesh {
         };
         #[cfg(feature = "net")]
         let mesh = mesh.with_restart_task();
+
         mesh.wait_until_started().await?;
+        // `Mesh::members` promises a list with this board, and `invite` takes its addresses from there.
         let mut members = mesh.members.clone();
         let is_listed = members.wait_for(|members| members.iter().any(|member| member.me));
         is_listed.await.map_err(|_| MeshError::Gone)?;
         Ok(mesh)
+    }
+}
+
+/// A name of 1 to `MAX` bytes. `what` says in the error whose name it is.
+fn required_name<const MAX: usize>(name: &str, what: &'static str) -> Result<Text<MAX>, MeshError> {
+    match Text::try_from(name) {
+        Ok(text) if !name.is_empty() => Ok(text),
+        _ => Err(MeshError::Name { name: name.to_owned(), what, max: MAX }),
     }
 }
 

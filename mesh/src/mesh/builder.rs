@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::promises::Preset;
 use hedgerow_core::interface::config::MembershipTiming;
-use hedgerow_core::trust::record::{Class, LABELS_MAX, NAME_BYTES_MAX, Name};
+use hedgerow_core::trust::record::{Class, Name};
 use hedgerow_core::trust::ticket::Ticket;
 use hedgerow_core::words::Terms;
 use hedgerow_network::swarm::NatSettings;
@@ -18,7 +18,7 @@ use hedgerow_sys::files::write_durably;
 use tokio::time::sleep;
 
 use super::founding::{OperatorKey, found};
-use super::{Mesh, MeshError};
+use super::{Mesh, MeshError, required_name};
 use crate::agent::remote::Access;
 use crate::agent::services::Options;
 #[cfg(feature = "net")]
@@ -278,18 +278,16 @@ impl Builder {
     /// folder, the ticket, an address or the name of a policy.
     pub async fn start(mut self) -> Result<Mesh, MeshError> {
         let data_dir = self.data_dir.take().ok_or(MeshError::NoDataDir)?;
-        let what = "a board's name";
-        let name = match Name::try_from(&*self.name) {
-            Ok(name) if !name.is_empty() => name,
-            _ => return Err(MeshError::Name { name: self.name, what, max: NAME_BYTES_MAX }),
-        };
+        let name = required_name(&self.name, "a board's name")?;
         #[cfg(feature = "net")]
         self.policies.check().map_err(hedgerow_core::service::spec::SpecError::from)?;
+
         let home = Home::open(data_dir)?;
         #[cfg(feature = "net")]
-        if self.updates.as_ref().is_some_and(|it| it.program.is_some()) {
+        if self.updates.as_ref().is_some_and(|updates| updates.program.is_some()) {
             super::updates::launch_released(home.path()).await?;
         }
+
         if let Some(mesh_name) = self.found.take() {
             let founded = found(&home, &mesh_name)?;
             self.ticket = self.ticket.or(founded);
@@ -298,31 +296,39 @@ impl Builder {
         if !has_explicit_key && OperatorKey::is_in(home.path()) {
             self.operator = Some(OperatorKey::read(home.path())?);
         }
-        let settings = Settings {
+
+        let settings = self.take_settings(name, &home);
+        let node = self.start_node(settings).await?;
+
+        // The node has locked the folder, and has refused a ticket of another mesh.
+        if !has_explicit_key && let Some(ticket) = &self.ticket {
+            self.operator = OperatorKey::accept(&home, ticket, self.operator.take())?;
+        }
+        // The node finds only a key that is in the data folder.
+        #[cfg(feature = "net")]
+        if has_explicit_key && let Some(OperatorKey(operator)) = self.operator.clone() {
+            node.client().spawn(node.client().declare_maps(Some(operator)));
+        }
+
+        Mesh::start(node, self, home.path().to_owned()).await
+    }
+
+    fn take_settings(&mut self, name: Name, home: &Home) -> Settings {
+        let labels =
+            self.labels.iter().map(|(key, value)| (Name::capped(key), Name::capped(value)));
+        Settings {
             record: None,
             home: home.path().to_owned(),
             name,
             listen: std::mem::take(&mut self.listen),
             announce: std::mem::take(&mut self.announce),
             mdns: self.mdns,
-            labels: List::<_, LABELS_MAX>::capped(
-                self.labels.iter().map(|(k, v)| (Name::capped(k), Name::capped(v))),
-            ),
+            labels: List::capped(labels),
             ticket: self.ticket.clone(),
             membership: MembershipTiming::default(),
             preset: self.preset.unwrap_or(Preset::WAN),
             shim: std::mem::take(&mut self.shim),
-        };
-        let node = self.start_node(settings).await?;
-        // The node has locked the folder, and has refused a ticket of another mesh.
-        if let Some(ticket) = self.ticket.as_ref().filter(|_| !has_explicit_key) {
-            self.operator = OperatorKey::accept(&home, ticket, self.operator.take())?;
         }
-        #[cfg(feature = "net")]
-        if let Some(key) = self.operator.clone().filter(|_| has_explicit_key) {
-            node.client().spawn(node.client().declare_maps(Some(key.0)));
-        }
-        Mesh::start(node, self, home.path().to_owned()).await
     }
 
     #[cfg(feature = "net")]
@@ -343,26 +349,30 @@ impl Builder {
     }
 
     async fn start_node(&self, mut settings: Settings) -> Result<Node, MeshError> {
-        let port = if settings.listen.is_empty() { choose_port(&settings.home).await } else { 0 };
+        let mut port = 0;
         if settings.listen.is_empty() {
+            port = choose_port(&settings.home).await;
             settings.listen = all_interfaces(port);
         }
+
+        // Another node in this process may still hold the folder.
         let deadline = tokio::time::Instant::now() + self.wait_for_folder;
-        loop {
-            let (options, terms) = (self.services(), Terms::METHODS);
-            match Node::start_hosting(settings.clone(), self.nat, options, self.hardware, terms)
-                .await
-            {
-                Ok(node) => {
-                    // The node has locked the folder, so no other node writes this file.
-                    save_port(&settings.home, port);
-                    node.client().allow_remote(self.remote.unwrap_or(Access::Read)).await;
-                    return Ok(node);
-                }
+        let node = loop {
+            let options = self.services();
+            let terms = Terms::METHODS;
+            let start =
+                Node::start_hosting(settings.clone(), self.nat, options, self.hardware, terms);
+            match start.await {
+                Ok(node) => break node,
                 Err(error) if tokio::time::Instant::now() >= deadline => return Err(error.into()),
-                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
-        }
+        };
+
+        // The node has locked the folder, so no other node writes this file.
+        save_port(&settings.home, port);
+        node.client().allow_remote(self.remote.unwrap_or(Access::Read)).await;
+        Ok(node)
     }
 }
 
@@ -378,12 +388,14 @@ fn all_interfaces(port: u16) -> Vec<String> {
 async fn choose_port(home: &Path) -> u16 {
     let last = fs::read_to_string(home.join(PORT_FILE)).ok();
     let last = last.and_then(|text| text.trim().parse().ok());
+
     let begun = Instant::now();
     loop {
         match last.and_then(free_port) {
             Some(port) => return port,
             // The last node in this process may still release it.
             None if last.is_some() && begun.elapsed() < PORT_WAIT => sleep(RETRY_INTERVAL).await,
+            // The system chooses a free TCP port, which may be taken for UDP. So there are three attempts.
             None => return [0; 3].into_iter().find_map(free_port).unwrap_or_default(),
         }
     }
@@ -391,11 +403,11 @@ async fn choose_port(home: &Path) -> u16 {
 
 /// Keeps the port for the next start.
 fn save_port(home: &Path, port: u16) {
-    let (file, text) = (home.join(PORT_FILE), format!("{port}\n"));
-    if port != 0
-        && fs::read_to_string(&file).ok().as_ref() != Some(&text)
-        && let Err(error) = write_durably(&file, text.as_bytes())
-    {
+    let file = home.join(PORT_FILE);
+    let text = format!("{port}\n");
+    let is_new = port != 0 && fs::read_to_string(&file).ok().as_ref() != Some(&text);
+
+    if is_new && let Err(error) = write_durably(&file, text.as_bytes()) {
         tracing::warn!(%error, "cannot save the port: after its next start, this board may listen on another one");
     }
 }

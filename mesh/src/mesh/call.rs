@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use hedgerow_network::publish::named::{Call, Calls, Status};
+use hedgerow_network::publish::named::{Call, Calls, Channel, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
@@ -76,8 +76,7 @@ impl Mesh {
         request: &(impl Serialize + ?Sized),
         timeout: Duration,
     ) -> Result<Res, MeshError> {
-        call(&self.client, (Target::Board(board), checked_name(name)?), request, timeout, false)
-            .await
+        call(&self.client, Target::Board(board), checked_name(name)?, request, timeout, false).await
     }
 }
 
@@ -92,28 +91,32 @@ impl Caller {
         name: &str,
         request: &(impl Serialize + ?Sized),
     ) -> Result<Res, MeshError> {
-        let to = (Target::Service(&self.service), checked_name(name)?);
-        call(&self.client, to, request, self.timeout, false).await
+        let to = Target::Service(&self.service);
+        call(&self.client, to, checked_name(name)?, request, self.timeout, false).await
     }
 }
 
+/// Sends a request, and decodes the response. `is_repeatable`: the request may arrive more than once.
 pub(super) async fn call<Res: DeserializeOwned>(
     client: &Client,
-    (to, name): (Target<'_>, &str),
+    to: Target<'_>,
+    name: &str,
     request: &(impl Serialize + ?Sized),
     timeout: Duration,
     is_repeatable: bool,
 ) -> Result<Res, MeshError> {
     let request = &call_json(request)?;
-    let response = route::send(client, to, timeout, is_repeatable, |_, channel| async move {
+    let exchange = |_, channel: Channel| async move {
         match channel.call(name, request).await.map_err(route::broken)? {
             (Status::Ok, response) => Ok(response),
             (status, why) => Err(route::refusal(status, name, &why)),
         }
-    });
+    };
+    let response = route::send(client, to, timeout, is_repeatable, exchange).await?;
+
     let unreadable =
         |error| MeshError::Json(format!("the response of `{name}` cannot be read: {error}"));
-    serde_json::from_slice(&response.await?).map_err(unreadable)
+    serde_json::from_slice(&response).map_err(unreadable)
 }
 
 impl<Req, Res> Requests<Req, Res> {
@@ -129,12 +132,11 @@ impl<Req: DeserializeOwned, Res> futures::Stream for Requests<Req, Res> {
         while let Some(Call { from: peer, body, reply, .. }) = ready!(self.calls.poll_next(cx)) {
             match serde_json::from_slice(&body) {
                 Ok(request) => {
-                    return Poll::Ready(Some((
-                        request,
-                        Responder { peer, reply, of: PhantomData },
-                    )));
+                    let responder = Responder { peer, reply, of: PhantomData };
+                    return Poll::Ready(Some((request, responder)));
                 }
                 Err(error) => {
+                    // The caller gets the error, and the application never sees this request.
                     let why: String = error.to_string().chars().take(REASON_CHARS_MAX).collect();
                     let _ = reply.send((Status::Unreadable, why.into()));
                 }

@@ -43,7 +43,8 @@ impl Mesh {
     /// ```
     pub fn client(&self, service: &str) -> Caller {
         let service = Name::capped(service);
-        let (client, streams) = (self.client.clone(), self.streams.clone());
+        let client = self.client.clone();
+        let streams = self.streams.clone();
         Caller { client, streams, service, port: None, timeout: TIMEOUT }
     }
 }
@@ -89,6 +90,7 @@ impl Caller {
                 Err(MeshError::Gone) => return Err(MeshError::Gone),
                 Err(failed) => failed,
             };
+
             if begun.elapsed() >= self.timeout {
                 return Err(failed);
             }
@@ -98,8 +100,9 @@ impl Caller {
 
     async fn try_connect(&self) -> Result<TcpStream, MeshError> {
         let serving = instances(&self.client, self.service.clone()).await?;
-        let port = serving.first().and_then(|it| self.port_of(it)).unwrap_or_default();
+        let port = serving.first().and_then(|first| self.port_of(first)).unwrap_or_default();
         let picker = self.client.tunnels().picker(&self.service, port);
+
         match picker.connect(serving, |instance| self.connect_to(instance)).await {
             Ok((stream, _)) => Ok(stream),
             Err(error) => Err(error.unwrap_or_else(|| AskError::bug().into())),
@@ -112,6 +115,7 @@ impl Caller {
 
     /// The name of the port to use. None: the instance lacks it.
     fn port_of<'a>(&self, instance: &'a ResolvedView) -> Option<&'a str> {
+        // Only a caller that has named no port takes the first one.
         let any = || instance.endpoints.first_key_value().filter(|_| self.port.is_none());
         instance.endpoints.get_key_value(self.port_name()).or_else(any).map(|(name, _)| &**name)
     }
@@ -125,11 +129,12 @@ impl Caller {
                 format!("`{service}` has no port called `{name}`; it has: {}", known.join(", "));
             return Err(MeshError::Refused { code: "no-such-port".to_owned(), message });
         };
+
         let connected = self.client.tunnels().connect(&instance, port).await;
         let watched = |stream| self.streams.watch(&stream, &instance).map(|()| stream);
         connected.and_then(watched).map_err(|error| {
-            RefusalCode::NotServing
-                .error(format!("`{service}` on {board} does not answer: {error}"))
+            let message = format!("`{service}` on {board} does not answer: {error}");
+            RefusalCode::NotServing.error(message)
         })
     }
 }

@@ -61,28 +61,31 @@ enum End {
 
 impl Streams {
     /// Watches streams until the node stops.
-    pub(super) fn start(client: Client, mut moves: Moves) -> Self {
+    pub(super) fn start(client: Client, moves: Moves) -> Self {
         let streams = Self::default();
-        let this = streams.clone();
-        spawn(async move {
-            loop {
-                let has_silent_board = this.end_outdated(&client).await;
-                tokio::select! {
-                    moved = moves.next() => if moved.is_none() { return },
-                    () = this.0.added.notified() => {}
-                    () = sleep(POLL_INTERVAL), if has_silent_board => {}
-                }
-            }
-        });
+        spawn(streams.clone().run(client, moves));
         streams
+    }
+
+    async fn run(self, client: Client, mut moves: Moves) {
+        loop {
+            let has_silent_board = self.end_outdated(&client).await;
+            tokio::select! {
+                moved = moves.next() => if moved.is_none() { return },
+                () = self.0.added.notified() => {}
+                () = sleep(POLL_INTERVAL), if has_silent_board => {}
+            }
+        }
     }
 
     /// Ends this stream when the instance no longer runs at `target`.
     pub(super) fn watch(&self, stream: &TcpStream, target: &ResolvedView) -> io::Result<()> {
-        let (number, cookie) = (stream.as_raw_fd(), socket_cookie(stream)?);
+        let number = stream.as_raw_fd();
+        let cookie = socket_cookie(stream)?;
         let ResolvedView { ordinal, node: board, epoch, .. } = *target;
         let instance = target.service.clone();
         self.open().insert(number, Stream { number, cookie, instance, ordinal, board, epoch });
+
         // The epoch may have ended while the connection was made.
         self.0.added.notify_one();
         Ok(())
@@ -95,11 +98,12 @@ impl Streams {
         if streams.is_empty() {
             return false;
         }
-        let (Ok(Reply::Instances(services)), Ok(Reply::Nodes(nodes))) =
-            (client.ask(Command::Instances).await, client.ask(Command::Nodes).await)
-        else {
+
+        let replies = (client.ask(Command::Instances).await, client.ask(Command::Nodes).await);
+        let (Ok(Reply::Instances(services)), Ok(Reply::Nodes(nodes))) = replies else {
             return false;
         };
+
         let mut has_silent_board = false;
         for stream in streams {
             let board = nodes.iter().find(|view| view.node == stream.board);
@@ -108,9 +112,12 @@ impl Streams {
                     board.is_some_and(|board| board.board_state() != BoardState::Up);
                 continue;
             };
+
             if stream.socket().is_some_and(|socket| reset(&socket)) {
                 tracing::info!("a connection to `{}` was reset: {why}", stream.instance);
             }
+
+            // A newer stream may have got the same number meanwhile.
             let mut open = self.open();
             if open.get(&stream.number).is_some_and(|known| known.cookie == stream.cookie) {
                 open.remove(&stream.number);
@@ -125,12 +132,14 @@ impl Streams {
 }
 
 impl Stream {
+    /// Why this stream must end. None: it may continue.
     fn end(&self, all: &[InstanceView], board: Option<&NodeView>) -> Option<End> {
         let own = all.iter().find(|view| view.instance == self.instance);
         // An isolated board learns of no new epoch, and declares no member down.
         let is_lost = board.is_none_or(|board| {
             board.board_state() != BoardState::Up && board.link_state() == LinkState::Unlinked
         });
+
         match own.map(InstanceView::service_state) {
             _ if own.is_some_and(|own| own.epoch > self.epoch) => Some(End::NewEpoch),
             _ if is_lost => Some(End::Unreachable),
@@ -155,6 +164,7 @@ impl Stream {
         // its cookie and duplicated, which changes no file. The caller acts on the duplicate, whose cookie is checked.
         let theirs = unsafe { BorrowedFd::borrow_raw(self.number) };
         socket_cookie(theirs).ok().filter(|cookie| *cookie == self.cookie)?;
+
         let own = theirs.try_clone_to_owned().ok()?;
         match socket_cookie(&own) {
             Ok(cookie) => (cookie == self.cookie).then_some(own),

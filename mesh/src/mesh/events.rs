@@ -56,6 +56,7 @@ impl fmt::Debug for Events {
     }
 }
 
+/// The next event that is not a message on a topic. The future owns `events`, and returns it for the next call.
 async fn next(mut events: agent::Events) -> (Option<Observed>, agent::Events) {
     loop {
         match events.next().await {

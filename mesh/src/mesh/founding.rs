@@ -9,12 +9,11 @@ use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::base::id::{Keypair, MeshId};
 use hedgerow_core::interface::journal;
 use hedgerow_core::service::order::{Action, SignedOrder};
-use hedgerow_core::trust::record::{NAME_BYTES_MAX, Name};
 use hedgerow_core::trust::ticket::{Bootstrap, Role, Ticket, TicketRequest};
 use hedgerow_sys::clock::unix_now;
 use hedgerow_sys::random_seed;
 
-use super::{Mesh, MeshError, Standing};
+use super::{Mesh, MeshError, Standing, required_name};
 use crate::board::home::{Home, HomeError, KeyFile};
 use crate::board::operator::{CREDENTIAL, CredentialError, Operator};
 use crate::board::tickets::TicketEntry;
@@ -48,7 +47,7 @@ impl OperatorKey {
     }
 
     fn expires(&self) -> u64 {
-        Some(self.0.credential.expires()).filter(|at| *at != 0).unwrap_or(u64::MAX)
+        comparable_expiry(self.0.credential.expires())
     }
 
     /// Stores an operator's key in the folder, if the ticket has that role and expires later than the `known` key.
@@ -58,11 +57,12 @@ impl OperatorKey {
         known: Option<Self>,
     ) -> Result<Option<Self>, MeshError> {
         let body = ticket.body();
-        let expires = Some(body.expires).filter(|at| *at != 0).unwrap_or(u64::MAX);
         let valid_until = known.as_ref().map_or(0, Self::expires).max(unix_now());
-        if body.role != Role::Operator || expires <= valid_until {
+        let lasts_longer = comparable_expiry(body.expires) > valid_until;
+        if body.role != Role::Operator || !lasts_longer {
             return Ok(known);
         }
+
         Operator::store(home, &home.make_key(KeyFile::Operator)?, ticket).map_err(unusable)?;
         Self::read(home.path()).map(Some)
     }
@@ -105,6 +105,7 @@ impl Mesh {
     fn invite_as(&self, role: Role, lasts: Option<Duration>) -> Result<Ticket, MeshError> {
         let home = Home::at(&self.home);
         let root = home.key(KeyFile::Root)?;
+
         let members = self.members();
         let mut usable: Vec<_> = members
             .iter()
@@ -120,6 +121,7 @@ impl Mesh {
             node: member.id,
             addresses: List::capped(member.addresses.iter().map(|address| Text::capped(address))),
         });
+
         let issued = unix_now();
         let request = TicketRequest {
             mesh_name: OperatorKey::read(home.path())?.0.mesh_name,
@@ -134,29 +136,28 @@ impl Mesh {
 
 /// Creates the keys of a new mesh and its first ticket. None if this folder has already founded a mesh.
 pub(super) fn found(home: &Home, name: &str) -> Result<Option<Ticket>, MeshError> {
-    let mesh_name = match Name::try_from(name) {
-        Ok(text) if !name.is_empty() => text,
-        _ => {
-            let (name, what) = (name.to_owned(), "a mesh's name");
-            return Err(MeshError::Name { name, what, max: NAME_BYTES_MAX });
-        }
-    };
+    let mesh_name = required_name(name, "a mesh's name")?;
     if let Some(mesh) = belongs_to(home)? {
-        let root = home.key(KeyFile::Root).ok().map(|root| MeshId::of_root(&root.public()));
-        return match root == Some(mesh) {
-            true => Ok(None),
-            false => Err(MeshError::BelongsAlready(home.path().to_owned())),
-        };
+        let founded = home.key(KeyFile::Root).ok().map(|root| MeshId::of_root(&root.public()));
+        if founded == Some(mesh) {
+            return Ok(None);
+        }
+        return Err(MeshError::BelongsAlready(home.path().to_owned()));
     }
+
     let root = home.make_key(KeyFile::Root)?;
     let operator = home.make_key(KeyFile::Operator)?;
-    let (role, bootstrap) = (Role::Operator, List::new());
+
+    // The founder's own ticket never expires, and there is no other board to contact yet.
+    let role = Role::Operator;
+    let bootstrap = List::new();
     let request = TicketRequest { mesh_name, role, issued: unix_now(), expires: 0, bootstrap };
     let ticket = issue(home, &root, request)?;
     Operator::store(home, &operator, &ticket).map_err(unusable)?;
     Ok(Some(ticket))
 }
 
+/// The mesh that the journal in this folder names.
 fn belongs_to(home: &Home) -> Result<Option<MeshId>, MeshError> {
     let path = home.journal();
     let bytes = match fs::read(&path) {
@@ -164,8 +165,14 @@ fn belongs_to(home: &Home) -> Result<Option<MeshId>, MeshError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(HomeError::Io { what: "read", path, source }.into()),
     };
+
     let scan = journal::scan(&bytes).map_err(|_| MeshError::Damaged { path })?;
     Ok(scan.durable.belonging.map(|belonging| belonging.mesh))
+}
+
+/// In a ticket or a credential, an expiry of 0 means never.
+fn comparable_expiry(expires: u64) -> u64 {
+    if expires == 0 { u64::MAX } else { expires }
 }
 
 fn unusable(error: CredentialError) -> MeshError {
@@ -180,10 +187,8 @@ fn unusable(error: CredentialError) -> MeshError {
 fn issue(home: &Home, root: &Keypair, request: TicketRequest) -> Result<Ticket, MeshError> {
     let ticket = Ticket::issue(root, request, random_seed())
         .map_err(|error| MeshError::TooLarge(error.to_string()))?;
-    TicketEntry::append(home, &ticket).map_err(|source| HomeError::Io {
-        what: "write",
-        path: home.tickets(),
-        source,
-    })?;
+
+    let failed = |source| HomeError::Io { what: "write", path: home.tickets(), source };
+    TicketEntry::append(home, &ticket).map_err(failed)?;
     Ok(ticket)
 }

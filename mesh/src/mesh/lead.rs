@@ -62,14 +62,17 @@ impl Mesh {
     /// # Errors
     /// [`MeshError::InvalidName`], [`Limit::Leaderships`], [`MeshError::NotAdmitted`] or [`MeshError::Gone`].
     pub async fn lead(&self, name: &str) -> Result<Leader, MeshError> {
-        let ((sender, until), (elected, epoch)) = (watch::channel(Time(0)), oneshot::channel());
-        let (session, name) = (self.maps.clone(), checked_name(name)?.to_owned());
+        let name = checked_name(name)?.to_owned();
+        let session = self.maps.clone();
+        let (sender, until) = watch::channel(Time(0));
         let candidate =
             Candidate { session, name, id: random_id(), lease: self.leader_lease, until: sender };
+
+        let (elected, election) = oneshot::channel();
         let task = self.client.spawn(candidate.run(elected));
-        let epoch =
-            unless_refused(&self.client, async { epoch.await.map_err(|_| MeshError::Gone)? });
-        Ok(Leader { epoch: epoch.await?, until, task })
+        let outcome = async { election.await.map_err(|_| MeshError::Gone)? };
+        let epoch = unless_refused(&self.client, outcome).await?;
+        Ok(Leader { epoch, until, task })
     }
 }
 
@@ -82,15 +85,14 @@ impl Leader {
     /// For how long it is certain that no other leader exists. Once it is zero, it stays zero.
     pub fn time_left(&self) -> Duration {
         // The task ends with the leadership, and with the board.
-        self.until
-            .has_changed()
-            .map_or(Duration::ZERO, |_| self.until.borrow().since(Time(now_ns())))
+        let has_ended = self.until.has_changed().is_err();
+        if has_ended { Duration::ZERO } else { self.until.borrow().since(Time(now_ns())) }
     }
 
     /// Resolves when this leader must stop.
     pub async fn fenced(&self) {
         let mut until = self.until.clone();
-        while let Some(left) = Some(self.time_left()).filter(|it| !it.is_zero()) {
+        while let Some(left) = Some(self.time_left()).filter(|left| !left.is_zero()) {
             let _ = timeout(left.min(CHECK_INTERVAL), until.changed()).await;
         }
     }
@@ -103,30 +105,36 @@ impl Leader {
 }
 
 impl Candidate {
+    /// Acquires the lease and renews it. Releases it when the application drops the [`Leader`], or stops waiting.
     async fn run(self, elected: oneshot::Sender<Result<u64, MeshError>>) {
         let lead = async {
-            let epoch = self.acquire().await;
-            let renewals = epoch.as_ref().ok().map(|epoch| self.renew(*epoch));
-            elected.send(epoch).ok().and(renewals)?.await
+            let acquired = self.acquire().await;
+            let epoch = acquired.as_ref().ok().copied();
+            let is_awaited = elected.send(acquired).is_ok();
+            if is_awaited && let Some(epoch) = epoch {
+                self.renew(epoch).await;
+            }
         };
         tokio::select! {
             // A fenced leader may still act for a moment, so its lease is left to expire.
-            _ = lead => return,
+            () = lead => return,
             () = self.until.closed() => {}
         }
-        let _ = self
-            .session
-            .ask(&Request::Release { name: self.name, candidate: self.id }, RELEASE_TIMEOUT)
-            .await;
+
+        let release = Request::Release { name: self.name, candidate: self.id };
+        let _ = self.session.ask(&release, RELEASE_TIMEOUT).await;
     }
 
+    /// Waits until this candidate leads. Returns its epoch.
     async fn acquire(&self) -> Result<u64, MeshError> {
         let lease_ms = self.lease.as_millis() as u32;
-        let (request, mut has_warned) =
-            (Request::Acquire { name: self.name.clone(), candidate: self.id, lease_ms }, false);
+        let request = Request::Acquire { name: self.name.clone(), candidate: self.id, lease_ms };
+        let mut has_warned = false;
+
         loop {
             let sent = Time(now_ns());
             match self.session.ask(&request, POLL_TIME + self.lease).await {
+                // The lease counts from `sent`. A late answer leaves too little of it, so the request is repeated.
                 Ok(Response::Done(epoch)) if Time(now_ns()).since(sent) < self.lease / 3 => {
                     self.until.send_replace(self.end_of_lease(sent));
                     return Ok(epoch);
@@ -142,21 +150,32 @@ impl Candidate {
     }
 
     /// Returns when the leadership is over.
-    async fn renew(&self, epoch: u64) -> Option<()> {
+    async fn renew(&self, epoch: u64) {
         let request = Request::Renew { name: self.name.clone(), epoch };
         loop {
-            let (sent, pause) = (Time(now_ns()), sleep(self.lease / LEASE_PARTS));
+            let sent = Time(now_ns());
+            let pause = sleep(self.lease / LEASE_PARTS);
             let left = self.until.borrow().since(sent);
-            let is_renewed =
-                matches!(self.session.ask(&request, left).await, Ok(Response::Done(_)));
-            // The lock makes sure that no reader has seen the end of the lease.
-            let extend = |until: &mut Time| {
-                (is_renewed && Time(now_ns()) < *until)
-                    .then(|| *until = self.end_of_lease(sent))
-                    .is_some()
-            };
-            self.until.send_if_modified(extend).then_some(pause)?.await;
+            let response = self.session.ask(&request, left).await;
+
+            let is_renewed = matches!(response, Ok(Response::Done(_)));
+            if !is_renewed || !self.extend(sent) {
+                return;
+            }
+            pause.await;
         }
+    }
+
+    /// Extends the lease for a renewal that left at `sent`. Returns false if the lease has ended meanwhile.
+    fn extend(&self, sent: Time) -> bool {
+        // The lock makes sure that no reader has seen the end of the lease.
+        self.until.send_if_modified(|until| {
+            let is_in_time = Time(now_ns()) < *until;
+            if is_in_time {
+                *until = self.end_of_lease(sent);
+            }
+            is_in_time
+        })
     }
 
     /// The service counts the lease from a later moment than `sent`.

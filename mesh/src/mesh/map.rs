@@ -42,6 +42,13 @@ pub struct Entry<T> {
     pub is_stale: bool,
 }
 
+/// What a watcher has returned last.
+#[derive(Clone, Copy, PartialEq)]
+struct Seen {
+    version: u64,
+    is_stale: bool,
+}
+
 impl Mesh {
     /// A map that all boards share, for settings and other small values. Each call takes effect at one moment between its
     /// start and its end. A write returns when two boards have it on their disks, unless the mesh has only one. So
@@ -86,9 +93,8 @@ impl<T> Map<T> {
     }
 
     fn key(&self, key: &str) -> Result<Key, MeshError> {
-        Limit::KeyBytes
-            .check(key.len() <= KEY_BYTES_MAX)
-            .map(|()| (self.name.clone(), key.to_owned()))
+        Limit::KeyBytes.check(key.len() <= KEY_BYTES_MAX)?;
+        Ok((self.name.clone(), key.to_owned()))
     }
 }
 
@@ -99,10 +105,8 @@ impl<T: Serialize> Map<T> {
     /// After [`MeshError::OutcomeUnknown`] or [`MeshError::Gone`], the write may still take effect. After
     /// [`MeshError::NotDelivered`] or [`MeshError::Limit`], nothing is written.
     pub async fn put(&self, key: &str, value: &T) -> Result<(), MeshError> {
-        self.session
-            .write(self.key(key)?, Some(value_json(value)?), None, self.timeout)
-            .await
-            .map(drop)
+        let key = self.key(key)?;
+        self.session.write(key, Some(value_json(value)?), None, self.timeout).await.map(drop)
     }
 
     /// Sets a value if the key still has this [version](Entry::version). Returns whether it had.
@@ -115,9 +119,8 @@ impl<T: Serialize> Map<T> {
         version: u64,
         value: &T,
     ) -> Result<bool, MeshError> {
-        self.session
-            .write(self.key(key)?, Some(value_json(value)?), Some(version), self.timeout)
-            .await
+        let key = self.key(key)?;
+        self.session.write(key, Some(value_json(value)?), Some(version), self.timeout).await
     }
 }
 
@@ -151,17 +154,17 @@ impl<T: DeserializeOwned> Map<T> {
         if let Err(error) = self.key(key) {
             return stream::iter([Err(error)]).boxed();
         }
-        let start = (self.clone().timeout(TIMEOUT), key.to_owned(), None::<(u64, bool)>);
+
+        let start = (self.clone().timeout(TIMEOUT), key.to_owned(), None::<Seen>);
         let changes = stream::unfold(start, async |(map, key, last)| {
             loop {
                 match map.read_or_stale(&key, last).await {
-                    Ok((found, is_stale)) if last != Some((found.version, is_stale)) => {
-                        return Some((
-                            entry(&found, is_stale),
-                            (map, key, Some((found.version, is_stale))),
-                        ));
+                    Ok((found, is_stale)) => {
+                        let seen = Some(Seen { version: found.version, is_stale });
+                        if seen != last {
+                            return Some((entry(&found, is_stale), (map, key, seen)));
+                        }
                     }
-                    Ok(_) => {}
                     Err(MeshError::Gone) => return None,
                     Err(_) => tokio::time::sleep(STALE_AFTER).await,
                 }
@@ -170,22 +173,27 @@ impl<T: DeserializeOwned> Map<T> {
         changes.boxed()
     }
 
-    /// `last` is the version that the caller has, and whether it is stale.
+    /// The content of a key, and whether it is stale. `last` is what the caller has.
     async fn read_or_stale(
         &self,
         key: &str,
-        last: Option<(u64, bool)>,
+        last: Option<Seen>,
     ) -> Result<(Versioned, bool), MeshError> {
-        let (key, cache) = (self.key(key)?, self.session.cache().await);
+        let key = self.key(key)?;
+        let cache = self.session.cache().await;
+
         let (unless, timeout) = match last {
-            Some((version, false)) => (Some(version), STALE_AFTER + POLL_TIME),
+            // The service waits for another version before it answers.
+            Some(Seen { version, is_stale: false }) => (Some(version), STALE_AFTER + POLL_TIME),
+            // Only a caller that can get a stale value instead gives up early.
             None if cache.get(&key).is_some() => (None, self.timeout.min(STALE_AFTER)),
             _ => (None, self.timeout),
         };
+
         match self.session.read(&key, unless, timeout).await {
             Ok(found) => Ok((found, false)),
             Err(MeshError::Gone) => Err(MeshError::Gone),
-            Err(error) => cache.get(&key).map(|it| (it, true)).ok_or(error),
+            Err(error) => cache.get(&key).map(|cached| (cached, true)).ok_or(error),
         }
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
 use crate::agent::application::{Board, Pairs};
-use crate::agent::{Client, Observed};
+use crate::agent::{Client, Events, Observed};
 
 /// The greatest age of the list. Addresses change without an event.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -115,21 +115,32 @@ impl Contacts {
         }
     }
 
+    /// Follows the events, until one may have changed the list.
+    async fn wait_for_change(&mut self, events: &mut Events) {
+        while let Some(observed) = events.next().await {
+            if let Observed::Event(stamped) = &observed {
+                self.on_event(&stamped.event);
+            }
+            if affects_members(&observed) {
+                break;
+            }
+        }
+    }
+
     fn members(&mut self, status: StatusView, boards: &BTreeMap<NodeId, Board>) -> Members {
         let views = status.nodes;
-        self.met.extend(
-            views
-                .iter()
-                .filter(|view| view.link_state() == LinkState::Linked)
-                .map(|view| view.node),
-        );
+        let linked = views.iter().filter(|view| view.link_state() == LinkState::Linked);
+        self.met.extend(linked.map(|view| view.node));
+
         let is_connected = status.view == ViewState::Whole && !self.met.is_empty();
         self.connected_since =
             is_connected.then(|| self.connected_since.unwrap_or_else(Instant::now));
+        // By then, the others would have detected a member that is off.
         if self.connected_since.is_some_and(|since| since.elapsed() >= ASSUMED_UP_AFTER) {
             let up = views.iter().filter(|view| view.board_state() == BoardState::Up);
             self.reported.extend(up.map(|view| view.node));
         }
+
         let mut all: Vec<Member> =
             views.into_iter().map(|view| self.member(view, boards)).collect();
         all.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
@@ -138,12 +149,15 @@ impl Contacts {
 
     fn member(&self, view: NodeView, boards: &BTreeMap<NodeId, Board>) -> Member {
         let Board { labels, mut meta, .. } = boards.get(&view.node).cloned().unwrap_or_default();
+        // Keys that begin with a dot are the library's own.
         meta.retain(|key, _| !key.starts_with('.'));
+
         let met = view.me || self.met.contains(&view.node);
         Member {
             id: view.node,
             met,
             standing: match view.board_state() {
+                // A member that this board only remembers from an earlier run does not count as up.
                 BoardState::Up if met || self.reported.contains(&view.node) => Standing::Up,
                 BoardState::Up | BoardState::Suspect => Standing::Suspect,
                 BoardState::Left => Standing::Left,
@@ -179,11 +193,13 @@ pub(super) async fn left(client: &Client) {
     if past.iter().any(|past| is_left(&past.event)) {
         return;
     }
+
     while let Some(observed) = events.next().await {
         if matches!(&observed, Observed::Event(stamped) if is_left(&stamped.event)) {
             return;
         }
     }
+
     // The node has stopped for another reason.
     std::future::pending().await
 }
@@ -191,40 +207,36 @@ pub(super) async fn left(client: &Client) {
 /// Updates the list until the node stops.
 pub(super) fn keep(client: Client) -> (watch::Receiver<Members>, JoinHandle<()>) {
     let (sender, members) = watch::channel(Members(Arc::new([])));
-    let task = spawn(async move {
-        let (past, mut events) = client.node_events();
-        let (mut contacts, mut delay) = (Contacts::default(), POLL_INTERVAL);
-        past.iter().for_each(|past| contacts.on_event(&past.event));
-        let mut boards = client.application.boards.subscribe();
-        while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
-            let fresh = contacts.members(status, &boards.borrow_and_update());
-            // A new connection causes no event, so the list is polled.
-            let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
-            let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
-            delay = if waits { (delay * 2).min(FIRST_REFRESH_INTERVAL) } else { REFRESH_INTERVAL };
-            sender.send_if_modified(|known| {
-                let changed = *known != fresh;
-                *known = fresh;
-                changed
-            });
-            let change = async {
-                while let Some(observed) = events.next().await {
-                    if let Observed::Event(stamped) = &observed {
-                        contacts.on_event(&stamped.event);
-                    }
-                    if affects_members(&observed) {
-                        break;
-                    }
-                }
-            };
-            tokio::select! {
-                _ = tokio::time::timeout(delay, change) => {}
-                // Many boards may change their metadata at once.
-                _ = boards.changed() => tokio::time::sleep(POLL_INTERVAL).await,
-            }
+    (members, spawn(refresh(client, sender)))
+}
+
+async fn refresh(client: Client, sender: watch::Sender<Members>) {
+    let (past, mut events) = client.node_events();
+    let mut contacts = Contacts::default();
+    past.iter().for_each(|past| contacts.on_event(&past.event));
+    let mut boards = client.application.boards.subscribe();
+    let mut delay = POLL_INTERVAL;
+
+    while let Ok(Reply::Status(status)) = client.ask(Command::Status).await {
+        let fresh = contacts.members(status, &boards.borrow_and_update());
+
+        // A new connection causes no event, so the list is polled.
+        let is_awaited = |member: &Member| !member.met && member.standing == Standing::Suspect;
+        let waits = !members_met(&fresh) || fresh.iter().any(is_awaited);
+        delay = if waits { (delay * 2).min(FIRST_REFRESH_INTERVAL) } else { REFRESH_INTERVAL };
+
+        sender.send_if_modified(|known| {
+            let changed = *known != fresh;
+            *known = fresh;
+            changed
+        });
+
+        tokio::select! {
+            _ = tokio::time::timeout(delay, contacts.wait_for_change(&mut events)) => {}
+            // Many boards may change their metadata at once.
+            _ = boards.changed() => tokio::time::sleep(POLL_INTERVAL).await,
         }
-    });
-    (members, task)
+    }
 }
 
 fn affects_members(observed: &Observed) -> bool {

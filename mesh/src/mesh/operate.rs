@@ -70,10 +70,11 @@ impl Mesh {
     /// As for [`Mesh::drain`]; or the board is not down, or a service has no other board to run on.
     pub async fn forget(&self, board: NodeId) -> Result<(), MeshError> {
         let nodes = self.status().await?.seen.nodes;
-        let Some(known) = nodes.iter().find(|it| it.node == board) else {
+        let Some(known) = nodes.iter().find(|view| view.node == board) else {
             let message = format!("no board has the id {board}; `Mesh::members` lists the boards");
             return Err(RefusalCode::NotFound.error(message));
         };
+
         let incarnation = Incarnation(known.incarnation);
         self.order(Action::Forget { node: board, incarnation }).await
     }
@@ -127,15 +128,14 @@ pub(super) async fn order(
     action: Action,
 ) -> Result<(), MeshError> {
     let order = signed(operator, random_nonce(), action)?;
-    timeout(MASTER_TIMEOUT, unless_refused(client, submit(client, order))).await.unwrap_or_else(
-        |_| {
-            let message = format!(
-                "no master has answered within {} s: is a majority of the voters up?",
-                MASTER_TIMEOUT.as_secs()
-            );
-            Err(RefusalCode::NoMaster.error(message))
-        },
-    )
+    let accepted = unless_refused(client, submit(client, order));
+
+    timeout(MASTER_TIMEOUT, accepted).await.map_err(|_| {
+        let seconds = MASTER_TIMEOUT.as_secs();
+        RefusalCode::NoMaster.error(format!(
+            "no master has answered within {seconds} s: is a majority of the voters up?"
+        ))
+    })?
 }
 
 pub(super) fn signed(

@@ -86,6 +86,7 @@ impl Mesh {
         let name = format!("{PREFIX}/{}", checked_name(name)?);
         let mut queues = self.queues.0.lock().unwrap_or_else(PoisonError::into_inner);
         Limit::Queues.check(queues.len() < QUEUES_MAX || queues.contains_key(&name))?;
+
         let start = |name: &String| {
             Sender::start(&self.client, self.id, name, self.home.join(HOSTED).join(name))
         };
@@ -124,9 +125,10 @@ impl<T> Queue<T> {
         let requests =
             Requests::new(client, name).ok_or_else(|| MeshError::InUse(self.name().to_owned()))?;
         ids::start_serving(client, name, folder);
-        client
-            .application
-            .change_meta(*me, |meta| drop(meta.insert(name.clone(), ids::RESERVES_IDS.to_owned())));
+
+        // Senders find their receivers by this entry.
+        let entry = ids::RESERVES_IDS.to_owned();
+        client.application.change_meta(*me, |meta| drop(meta.insert(name.clone(), entry)));
         Ok(Receiver { queue: self.clone(), requests })
     }
 
@@ -141,7 +143,7 @@ impl<T> Queue<T> {
     /// # Errors
     /// [`MeshError::Home`] or [`MeshError::Gone`].
     pub async fn pending_bytes(&self) -> Result<u64, MeshError> {
-        self.sender.with_outbox(|it| Ok(it.pending_bytes())).await
+        self.sender.with_outbox(|outbox| Ok(outbox.pending_bytes())).await
     }
 
     fn name(&self) -> &str {
@@ -173,16 +175,16 @@ impl<T: DeserializeOwned> futures::Stream for Receiver<T> {
     type Item = Batch<T>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Batch<T>>> {
-        let decode = |(id, json): Record| Message {
-            id,
-            value: serde_json::from_str(&json).map_err(|it| it.to_string()),
+        let Some((records, responder)) = ready!(self.requests.poll_next_unpin(cx)) else {
+            return Poll::Ready(None);
         };
-        let next = ready!(self.requests.poll_next_unpin(cx));
-        Poll::Ready(next.map(|(records, responder)| Batch {
-            messages: records.into_iter().map(decode).collect(),
-            responder,
-        }))
+        let messages = records.into_iter().map(decode).collect();
+        Poll::Ready(Some(Batch { messages, responder }))
     }
+}
+
+fn decode<T: DeserializeOwned>((id, json): Record) -> Message<T> {
+    Message { id, value: serde_json::from_str(&json).map_err(|error| error.to_string()) }
 }
 
 impl<T> Drop for Receiver<T> {

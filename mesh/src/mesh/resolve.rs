@@ -60,8 +60,8 @@ impl Mesh {
     pub async fn resolve(&self, service: &str) -> Result<Resolved, MeshError> {
         let name = Name::capped(service);
         let mut serving = instances(&self.client, name.clone()).await?;
-        let view =
-            self.client.tunnels().picker(&name, "").take(&mut serving).ok_or_else(AskError::bug)?;
+        let picked = self.client.tunnels().picker(&name, "").take(&mut serving);
+        let view = picked.ok_or_else(AskError::bug)?;
         Ok(Resolved::of(&self.client, view).await)
     }
 
@@ -87,12 +87,16 @@ impl Mesh {
                 let mut serving = match instances(&mesh.client, name.clone()).await {
                     Ok(serving) => serving,
                     Err(AskError::Gone(_)) => return None,
+                    // No instance serves now. The next move may change that.
                     Err(AskError::Refused(_)) => continue,
                 };
+
+                // The stream stays with its instance for as long as that one serves.
                 let followed = last.as_ref().map(|last| last.ordinal);
                 let same = serving.iter().find(|view| Some(view.ordinal) == followed).cloned();
                 let view =
                     same.or_else(|| mesh.client.tunnels().picker(name, "").take(&mut serving))?;
+
                 let place = Resolved::of(&mesh.client, view).await;
                 if last.as_ref() != Some(&place) {
                     *last = Some(place.clone());
@@ -126,8 +130,9 @@ impl Mesh {
             let Ok(Reply::Instances(views)) = client.ask(Command::Instances).await else {
                 return None;
             };
-            let now = views.into_iter().map(|it| (it.instance.clone(), ServiceChange::of(it)));
-            let now = now.collect();
+
+            let named = |view: InstanceView| (view.instance.clone(), ServiceChange::of(view));
+            let now = views.into_iter().map(named).collect();
             Some((stream::iter(changes(&before, &now)), (client, moves, now)))
         });
         batches.flatten().boxed()

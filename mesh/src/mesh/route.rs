@@ -38,36 +38,12 @@ pub(super) async fn send<T, F: Future<Output = Result<T, MeshError>>>(
 ) -> Result<T, MeshError> {
     let deadline = Instant::now() + within.min(TIMEOUT_MAX);
     let attempts = async {
-        let service = match to {
-            Target::Board(board) => {
-                return attempt(client, (board, None), deadline, &exchange).await;
-            }
-            Target::Service(service) => service,
-        };
-        let (mut running, mut unknown, mut delay) =
-            (client.application.running.subscribe(), None, RETRY_MIN);
-        loop {
-            let mut serving = Vec::from_iter(
-                running.borrow_and_update().iter().filter(|it| is_called(it, service)).cloned(),
-            );
-            let result = match client.tunnels().picker(service, "").take(&mut serving) {
-                Some(it) => attempt(client, (it.node, Some(&it)), deadline, &exchange).await,
-                None => Err(MeshError::NotDelivered(format!(
-                    "`{service}` runs on no board that is up: see Mesh::why"
-                ))),
-            };
-            match &result {
-                Err(MeshError::OutcomeUnknown(why)) if is_repeatable => unknown = Some(why.clone()),
-                Err(MeshError::NotDelivered(_) | MeshError::Limit(Limit::Inbound)) => {}
-                _ => return result,
-            }
-            if Instant::now() + 2 * delay >= deadline {
-                return unknown.map_or(result, |why| Err(MeshError::OutcomeUnknown(why)));
-            }
-            let has_moved = timeout(delay, running.changed()).await.is_ok();
-            delay = if has_moved { RETRY_MIN } else { RETRY_MAX.min(delay + delay / 4) };
+        match to {
+            Target::Board(board) => attempt(client, board, None, deadline, &exchange).await,
+            Target::Service(name) => retry(client, name, deadline, is_repeatable, &exchange).await,
         }
     };
+
     tokio::select! {
         biased;
         () = client.stopped() => Err(MeshError::Gone),
@@ -75,15 +51,56 @@ pub(super) async fn send<T, F: Future<Output = Result<T, MeshError>>>(
     }
 }
 
+/// Tries the instances of a service, until one answers or the time is over.
+async fn retry<T, F: Future<Output = Result<T, MeshError>>>(
+    client: &Client,
+    service: &str,
+    deadline: Instant,
+    is_repeatable: bool,
+    exchange: &impl Fn(NodeId, Channel) -> F,
+) -> Result<T, MeshError> {
+    let mut running = client.application.running.subscribe();
+    let mut unknown = None;
+    let mut delay = RETRY_MIN;
+
+    loop {
+        let is_meant = |instance: &&ResolvedView| is_called(instance, service);
+        let mut serving = running.borrow_and_update().iter().filter(is_meant).cloned().collect();
+        let result = match client.tunnels().picker(service, "").take(&mut serving) {
+            Some(picked) => attempt(client, picked.node, Some(&picked), deadline, exchange).await,
+            None => Err(MeshError::NotDelivered(format!(
+                "`{service}` runs on no board that is up: see Mesh::why"
+            ))),
+        };
+        match &result {
+            Err(MeshError::OutcomeUnknown(why)) if is_repeatable => unknown = Some(why.clone()),
+            Err(MeshError::NotDelivered(_) | MeshError::Limit(Limit::Inbound)) => {}
+            _ => return result,
+        }
+
+        // If any attempt may have arrived, the caller must not be told that nothing has.
+        if Instant::now() + 2 * delay >= deadline {
+            return unknown.map_or(result, |why| Err(MeshError::OutcomeUnknown(why)));
+        }
+
+        let has_moved = timeout(delay, running.changed()).await.is_ok();
+        delay = if has_moved { RETRY_MIN } else { RETRY_MAX.min(delay + delay / 4) };
+    }
+}
+
+/// Runs `exchange` with one board. With an `instance`, it gives up when that instance has ended.
 async fn attempt<T, F: Future<Output = Result<T, MeshError>>>(
     client: &Client,
-    (board, instance): (NodeId, Option<&ResolvedView>),
+    board: NodeId,
+    instance: Option<&ResolvedView>,
     deadline: Instant,
     exchange: &impl Fn(NodeId, Channel) -> F,
 ) -> Result<T, MeshError> {
-    let not_delivered =
-        |why: &str| Err(MeshError::NotDelivered(format!("board {} {why}", board.short())));
-    if client.application.boards.borrow().get(&board).is_some_and(|it| it.is_outdated) {
+    let about_board = |why: &str| format!("board {} {why}", board.short());
+    let not_delivered = |why| Err(MeshError::NotDelivered(about_board(why)));
+    let unknown = |why| Err(MeshError::OutcomeUnknown(about_board(why)));
+
+    if client.application.boards.borrow().get(&board).is_some_and(|known| known.is_outdated) {
         return not_delivered("has a release without streams and calls: update it");
     }
     let channel = tokio::select! {
@@ -94,8 +111,8 @@ async fn attempt<T, F: Future<Output = Result<T, MeshError>>>(
     let Some(channel) = channel else {
         return not_delivered("cannot be reached: check that it is up");
     };
-    let unknown =
-        |why: &str| Err(MeshError::OutcomeUnknown(format!("board {} {why}", board.short())));
+
+    // From here on, the request may have arrived.
     tokio::select! {
         biased;
         result = timeout_at(deadline, exchange(board, channel)) => result.unwrap_or_else(|_| unknown("has not answered in time")),
@@ -106,18 +123,20 @@ async fn attempt<T, F: Future<Output = Result<T, MeshError>>>(
 /// Waits until an instance has another epoch, or its board is down. One that is only stopping still answers.
 async fn ended(client: &Client, instance: Option<&ResolvedView>) {
     let Some(known) = instance else { return pending().await };
-    let (mut running, mut boards) =
-        (client.application.running.subscribe(), client.application.boards.subscribe());
+    let mut running = client.application.running.subscribe();
+    let mut boards = client.application.boards.subscribe();
+
+    let is_successor = |new: &ResolvedView| new.service == known.service && new.epoch > known.epoch;
     tokio::select! {
-        _ = running.wait_for(|all| all.iter().any(|it| it.service == known.service && it.epoch > known.epoch)) => {}
-        _ = boards.wait_for(|all| all.get(&known.node).is_some_and(|it| !it.is_up)) => {}
+        _ = running.wait_for(|instances| instances.iter().any(is_successor)) => {}
+        _ = boards.wait_for(|all| all.get(&known.node).is_some_and(|board| !board.is_up)) => {}
     }
 }
 
 /// Whether a name such as `web` or `web.2` means this instance.
 fn is_called(instance: &ResolvedView, name: &str) -> bool {
     let rest = name.strip_prefix(service_of(&instance.service, instance.ordinal));
-    rest.is_some_and(|it| it.is_empty() || it == format!(".{}", instance.ordinal))
+    rest.is_some_and(|rest| rest.is_empty() || rest == format!(".{}", instance.ordinal))
 }
 
 pub(super) fn broken(_: io::Error) -> MeshError {

@@ -8,6 +8,7 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::service::address::FloatingAddress;
 use hedgerow_core::service::order::Action;
+use hedgerow_core::service::placement::PlacementError;
 use hedgerow_core::service::scaling::{Scaling, ScalingError};
 use hedgerow_core::service::spec::{
     Commit, Later, Port, Publish, Replicate, ServiceSpec, SpecError,
@@ -52,10 +53,9 @@ pub struct Service {
 
 impl<'a> ServiceBuilder<'a> {
     pub(super) fn new(mesh: &'a Mesh, name: &str) -> Self {
-        let name = name.to_owned();
         Self {
             mesh,
-            name,
+            name: name.to_owned(),
             replicate: REPLICATE,
             ports: Vec::new(),
             published: Vec::new(),
@@ -175,54 +175,67 @@ impl<'a> ServiceBuilder<'a> {
             what: "a service's name",
             max: over.max,
         })?;
-        let mut spec = self.spec(name.clone());
-        if let Some(count) = self.shards {
-            if count == 0 {
-                return Err(SpecError::from(
-                    hedgerow_core::service::placement::PlacementError::Count(0),
-                )
-                .into());
-            }
-            (spec.later.placement.count, spec.later.placement.is_sharded) = (count, true);
-        }
-        self.add_scaling(&mut spec).map_err(SpecError::from)?;
-        spec.check()?;
-        let mut names = BTreeSet::new();
-        if let Some(twice) = self.ports.iter().find(|port| !names.insert(&port.name)) {
-            return Err(SpecError::PortTwice(twice.name.to_string()).into());
-        }
-        let (hosts, home) = (mesh.hosts.clone(), mesh.home.clone());
-        let folder = home.join(HOSTED).join(&*name);
+        let spec = self.checked_spec(name.clone())?;
+
+        // The record needs to know whether the folder existed before this call.
+        let folder = mesh.home.join(HOSTED).join(&*name);
         let is_first = !folder.exists();
-        let (of, here, signals_ready) = (name.to_string(), mesh.share(), self.signals_ready);
-        let restore = move |state: &Restored| restore(state, here.share());
-        let register = move || hosts.register(&of, &home, &first, signals_ready, restore);
-        let registered = spawn_blocking(register);
-        registered
-            .await
-            .unwrap_or_else(|panic| Err(panic.into()))
-            .map_err(MeshError::Checkpoint)?;
-        let (client, operator) = (mesh.client.clone(), mesh.operator.clone());
+
+        // The registration makes a checkpoint of `first`, which blocks.
+        let hosts = mesh.hosts.clone();
+        let home = mesh.home.clone();
+        let board = mesh.share();
+        let restore = move |state: &Restored| restore(state, board.share());
+        let register =
+            move || hosts.register(&self.name, &home, &first, self.signals_ready, restore);
+        let registered = spawn_blocking(register).await.unwrap_or_else(|panic| Err(panic.into()));
+        registered.map_err(MeshError::Checkpoint)?;
+
+        let client = mesh.client.clone();
+        let operator = mesh.operator.clone();
         let record = SettingsRecord::open(&folder, &spec, is_first);
         let was_declared = record.is_settled();
         let declared = Declared::start(client.clone(), operator.clone(), spec.clone(), record);
         let service = Service { client, operator, name, spec: Box::new(spec), declared };
-        if was_declared {
-            return Ok(service);
-        }
+
         // A longer declaration waits for other boards, and continues in the background.
-        let soon =
-            tokio::time::timeout(DECISION_TIMEOUT, service.declared.wait_for_own_part()).await;
-        soon.unwrap_or(Ok(())).map(|()| service)
+        if !was_declared {
+            let decision = service.declared.wait_for_own_part();
+            tokio::time::timeout(DECISION_TIMEOUT, decision).await.unwrap_or(Ok(()))?;
+        }
+        Ok(service)
+    }
+
+    /// The specification with all settings of this builder, if it is valid.
+    fn checked_spec(&self, name: Name) -> Result<ServiceSpec, SpecError> {
+        let mut spec = self.spec(name);
+        if let Some(count) = self.shards {
+            if count == 0 {
+                return Err(PlacementError::Count(0).into());
+            }
+            spec.later.placement.count = count;
+            spec.later.placement.is_sharded = true;
+        }
+        self.add_scaling(&mut spec)?;
+
+        spec.check()?;
+        let mut names = BTreeSet::new();
+        if let Some(twice) = self.ports.iter().find(|port| !names.insert(&port.name)) {
+            return Err(SpecError::PortTwice(twice.name.to_string()));
+        }
+        Ok(spec)
     }
 
     fn add_scaling(&self, spec: &mut ServiceSpec) -> Result<(), ScalingError> {
         let Some((policy, limits)) = &self.scale else { return Ok(()) };
-        let (scaling, placement) =
-            (spec.later.scaling.insert(Scaling::default()), &mut spec.later.placement);
+
+        let scaling = spec.later.scaling.insert(Scaling::default());
         scaling.policy = (**policy).try_into().map_err(|_| ScalingError::Name(policy.clone()))?;
         (scaling.min, scaling.max) = (*limits.start(), *limits.end());
-        (placement.count, placement.is_sharded) = (placement.count.max(scaling.min), true);
+
+        let placement = &mut spec.later.placement;
+        placement.count = placement.count.max(scaling.min);
+        placement.is_sharded = true;
         Ok(())
     }
 

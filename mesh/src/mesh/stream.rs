@@ -2,9 +2,10 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use hedgerow_network::publish::Pipe;
+use hedgerow_network::publish::named::Channel;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
@@ -79,11 +80,14 @@ async fn open(
     timeout: std::time::Duration,
 ) -> Result<PeerStream, MeshError> {
     let name = checked_name(name)?;
-    let opened = route::send(client, to, timeout, true, |peer, channel| async move {
-        let pipe = channel.open(name).await.map_err(route::broken)?;
-        pipe.map(|pipe| PeerStream { peer, pipe }).map_err(|it| route::refusal(it, name, &[]))
-    });
-    opened.await.map_err(MeshError::without_effect)
+    let exchange = |peer, channel: Channel| async move {
+        let answer = channel.open(name).await.map_err(route::broken)?;
+        let pipe = answer.map_err(|status| route::refusal(status, name, &[]))?;
+        Ok(PeerStream { peer, pipe })
+    };
+
+    // A stream that the caller never got has carried no data, so the attempt can be repeated.
+    route::send(client, to, timeout, true, exchange).await.map_err(MeshError::without_effect)
 }
 
 impl PeerStream {
@@ -97,7 +101,8 @@ impl futures::Stream for Listener {
     type Item = PeerStream;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<PeerStream>> {
-        self.0.poll_recv(cx).map(|it| it.map(|(peer, pipe)| PeerStream { peer, pipe }))
+        let accepted = ready!(self.0.poll_recv(cx));
+        Poll::Ready(accepted.map(|(peer, pipe)| PeerStream { peer, pipe }))
     }
 }
 

@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
 
-use super::MeshError;
+use super::{MeshError, required_name};
 use crate::agent::Client;
 use crate::agent::topics::{Mailbox, Published, Refusal};
 
@@ -56,14 +56,7 @@ pub enum PublishError {
 
 impl<T> Topic<T> {
     pub(super) fn new(client: Client, name: &str) -> Result<Self, MeshError> {
-        match Text::try_from(name) {
-            Ok(text) if !name.is_empty() => Ok(Self { client, name: text, of: PhantomData }),
-            _ => Err(MeshError::Name {
-                name: name.to_owned(),
-                what: "a topic's name",
-                max: TOPIC_BYTES_MAX,
-            }),
-        }
+        Ok(Self { client, name: required_name(name, "a topic's name")?, of: PhantomData })
     }
 
     /// Its name.
@@ -87,11 +80,9 @@ impl<T> Topic<T> {
         self.subscriber(true)
     }
 
-    fn subscriber(&self, own: bool) -> Subscriber<T> {
-        Subscriber::new(
-            &self.name,
-            self.client.application.topics.subscribe(self.name.clone(), own),
-        )
+    fn subscriber(&self, includes_own: bool) -> Subscriber<T> {
+        let mailbox = self.client.application.topics.subscribe(self.name.clone(), includes_own);
+        Subscriber::new(&self.name, mailbox)
     }
 }
 
@@ -103,9 +94,13 @@ impl<T: Serialize> Topic<T> {
     /// The message cannot be encoded or is too long, or this node does not take part. There is no error for a
     /// board that misses the message; use a [queue](super::Mesh::queue) if none may be lost.
     pub async fn publish(&self, message: &T) -> Result<(), PublishError> {
-        let (mut body, topics) = (Self::encode(message)?, &self.client.application.topics);
+        let mut body = Self::encode(message)?;
+        let topics = &self.client.application.topics;
+
+        // A loop that publishes may never wait below, so it must let other tasks run here.
         coop::consume_budget().await;
         loop {
+            // This comes before the attempt, so that no notification is missed in between.
             let taken = topics.taken.notified();
             match topics.publish(&self.name, &mut body) {
                 Err(Refusal::Full) => taken.await,
@@ -119,7 +114,8 @@ impl<T: Serialize> Topic<T> {
     /// # Errors
     /// [`PublishError::Full`], or as above.
     pub fn try_publish(&self, message: &T) -> Result<(), PublishError> {
-        match self.client.application.topics.publish(&self.name, &mut Self::encode(message)?) {
+        let mut body = Self::encode(message)?;
+        match self.client.application.topics.publish(&self.name, &mut body) {
             Err(Refusal::NotRunning) => Ok(()),
             result => result.map_err(refused),
         }
@@ -182,16 +178,19 @@ impl<T: DeserializeOwned> Stream for Subscriber<T> {
         let budget = ready!(coop::poll_proceed(cx));
         let next = ready!(self.mailbox.poll(cx));
         budget.made_progress();
-        Poll::Ready(next.map(|item| match item {
-            Ok(Published { topic, from, body }) => {
+
+        let heard = match next {
+            Some(Ok(Published { topic, from, body })) => {
                 self.last = topic;
                 match serde_json::from_slice(&body) {
                     Ok(message) => Heard::Message(from, message),
                     Err(error) => Heard::Garbled(from, error.to_string()),
                 }
             }
-            Err(missed) => Heard::Lagged(missed),
-        }))
+            Some(Err(missed)) => Heard::Lagged(missed),
+            None => return Poll::Ready(None),
+        };
+        Poll::Ready(Some(heard))
     }
 }
 

@@ -36,48 +36,30 @@ impl Cache {
         let cache = Arc::new(Self { path: path.clone().into(), known: watch::Sender::default() });
         let stored = spawn_blocking(move || read(&path)).await.ok().flatten();
         stored.into_iter().flatten().for_each(|(key, found)| cache.put(key, found, None));
-        let (this, mut changes) = (cache.clone(), cache.known.subscribe());
-        let save_changes = async move {
+
+        let this = cache.clone();
+        let mut changes = cache.known.subscribe();
+        client.spawn(async move {
             while changes.changed().await.is_ok() {
                 this.save().await;
                 tokio::time::sleep(SAVE_INTERVAL).await;
             }
-        };
-        client.spawn(save_changes);
+        });
         cache
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<Versioned> {
-        Some(self.known.borrow().entries.get(key)?.0.clone())
+        self.known.borrow().entries.get(key).map(|(cached, _)| cached.clone())
     }
 
     /// `before` is what the cache had when the request left.
     pub(super) fn put(&self, key: Key, found: Versioned, before: Option<Versioned>) {
-        self.known.send_if_modified(|known| {
-            // Answers can overtake each other.
-            let is_newer =
-                |it: &Versioned| before.as_ref() != Some(it) && it.version > found.version;
-            if known.entries.get(&key).is_some_and(|it| is_newer(&it.0)) {
-                return false;
-            }
-            let old = known.entries.remove(&key).map(|it| it.0);
-            known.bytes =
-                known.bytes + cost(&key, &found) - old.as_ref().map_or(0, |it| cost(&key, it));
-            known.uses += 1;
-            let is_changed = old.as_ref() != Some(&found);
-            known.entries.insert(key, (found, known.uses));
-            if known.bytes > BYTES_MAX {
-                known.evict_older_half();
-            }
-            is_changed
-        });
+        self.known.send_if_modified(|known| known.put(key, found, before));
     }
 
     pub(super) async fn save(&self) {
         let locked = self.path.lock().await;
-        let entries = Vec::from_iter(
-            self.known.borrow().entries.iter().map(|(key, it)| (key.clone(), it.0.clone())),
-        );
+        let entries = self.known.borrow().to_vec();
         let path = locked.clone();
         if let Ok(Err(error)) = spawn_blocking(move || write(&path, &entries)).await {
             tracing::warn!(%error, "cannot save the last known values of the maps: check the disk");
@@ -86,16 +68,42 @@ impl Cache {
 }
 
 impl Known {
+    /// Returns whether the content has changed.
+    fn put(&mut self, key: Key, found: Versioned, before: Option<Versioned>) -> bool {
+        // Answers can overtake each other.
+        if let Some((cached, _)) = self.entries.get(&key) {
+            let came_meanwhile = before.as_ref() != Some(cached);
+            if came_meanwhile && cached.version > found.version {
+                return false;
+            }
+        }
+
+        let old = self.entries.remove(&key).map(|(old, _)| old);
+        let is_changed = old.as_ref() != Some(&found);
+        self.bytes = self.bytes + cost(&key, &found) - old.map_or(0, |old| cost(&key, &old));
+        self.uses += 1;
+        self.entries.insert(key, (found, self.uses));
+
+        if self.bytes > BYTES_MAX {
+            self.evict_older_half();
+        }
+        is_changed
+    }
+
+    fn to_vec(&self) -> Vec<(Key, Versioned)> {
+        self.entries.iter().map(|(key, (cached, _))| (key.clone(), cached.clone())).collect()
+    }
+
     fn evict_older_half(&mut self) {
-        let mut uses = Vec::from_iter(self.entries.values().map(|it| it.1));
+        let mut uses = Vec::from_iter(self.entries.values().map(|(_, last_use)| *last_use));
         uses.sort_unstable();
-        self.entries.retain(|_, it| it.1 > uses[uses.len() / 2]);
-        self.bytes = self.entries.iter().map(|(key, it)| cost(key, &it.0)).sum();
+        self.entries.retain(|_, (_, last_use)| *last_use > uses[uses.len() / 2]);
+        self.bytes = self.entries.iter().map(|(key, (cached, _))| cost(key, cached)).sum();
     }
 }
 
-fn cost(key: &Key, found: &Versioned) -> usize {
-    ENTRY_BYTES + key.0.len() + key.1.len() + found.json.as_ref().map_or(0, String::len)
+fn cost((map, key): &Key, found: &Versioned) -> usize {
+    ENTRY_BYTES + map.len() + key.len() + found.json.as_ref().map_or(0, String::len)
 }
 
 /// The file has a hash and JSON. A damaged one counts as empty.

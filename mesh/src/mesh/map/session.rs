@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
 use crate::agent::Client;
+use crate::agent::application::Pairs;
 use crate::agent::maps::{
     Key, NAME, OPEN_WRITES_MAX, Request, Response, SERVICE, Versioned, WriteId,
 };
@@ -35,19 +36,16 @@ struct Writes {
 }
 
 /// A write whose caller still waits.
-struct OpenWrite<'a>(&'a Session, WriteId);
+struct OpenWrite<'a> {
+    session: &'a Session,
+    id: WriteId,
+}
 
 impl Session {
     pub(in crate::mesh) fn new(client: Client, me: NodeId, home: &Path) -> Self {
+        let cache_path = home.join(HOSTED).join(NAME);
         let (writes, cache) = Default::default();
-        Self {
-            client,
-            me,
-            process: random_id(),
-            writes,
-            cache_path: home.join(HOSTED).join(NAME),
-            cache,
-        }
+        Self { client, me, process: random_id(), writes, cache_path, cache }
     }
 
     pub(in crate::mesh) async fn ask(
@@ -55,12 +53,13 @@ impl Session {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, MeshError> {
-        self.client
-            .application
-            .change_meta(self.me, |meta| drop(meta.insert(NAME.to_owned(), String::new())));
-        let asked =
-            call(&self.client, (Target::Service(SERVICE), NAME), request, timeout, true).await;
-        asked.map_err(|error| match error {
+        // A board with an operator's key sees this entry, and orders the service.
+        let ask_for_service = |meta: &mut Pairs| drop(meta.insert(NAME.to_owned(), String::new()));
+        self.client.application.change_meta(self.me, ask_for_service);
+
+        // Each request can be repeated (rule `written-once`).
+        let to = Target::Service(SERVICE);
+        call(&self.client, to, NAME, request, timeout, true).await.map_err(|error| match error {
             MeshError::NotDelivered(why) => MeshError::NotDelivered(format!(
                 "{why}. The first use of a map needs a board with an operator's key"
             )),
@@ -79,11 +78,9 @@ impl Session {
     ) -> Result<Versioned, MeshError> {
         let cache = self.cache().await;
         let before = cache.get(key);
-        match self
-            .ask(&Request::Get { key: key.clone(), unless }, timeout)
-            .await
-            .map_err(MeshError::without_effect)?
-        {
+
+        let request = Request::Get { key: key.clone(), unless };
+        match self.ask(&request, timeout).await.map_err(MeshError::without_effect)? {
             Response::Value(found) => {
                 cache.put(key.clone(), found.clone(), before);
                 Ok(found)
@@ -100,20 +97,22 @@ impl Session {
         expected: Option<u64>,
         within: Duration,
     ) -> Result<bool, MeshError> {
-        let (cache, began) = (self.cache().await, Instant::now());
+        let cache = self.cache().await;
+        let began = Instant::now();
+
         let is_late = |_| {
             MeshError::NotDelivered("earlier writes of this board still wait: try again".to_owned())
         };
         let open = timeout(within, self.begin_write()).await.map_err(is_late)?;
+
         let before = cache.get(&key);
-        let request = Request::Write { id: open.1, key: key.clone(), json: json.clone(), expected };
+        let request =
+            Request::Write { id: open.id, key: key.clone(), json: json.clone(), expected };
         match self.ask(&request, within.saturating_sub(began.elapsed())).await? {
             Response::Done(version) => {
-                cache.put(
-                    key,
-                    Versioned { version: json.as_ref().map_or(0, |_| version), json },
-                    before,
-                );
+                // An absent key has the version 0.
+                let version = if json.is_some() { version } else { 0 };
+                cache.put(key, Versioned { version, json }, before);
                 Ok(true)
             }
             other => Limit::MapBytes.check(other != Response::Full).map(|()| false),
@@ -131,8 +130,10 @@ impl Session {
         }
     }
 
+    /// Numbers a write. Waits while the oldest open write is too far behind.
     async fn begin_write(&self) -> OpenWrite<'_> {
-        let (mut ended, mut id) = (self.writes.subscribe(), None);
+        let mut ended = self.writes.subscribe();
+        let mut id = None;
         loop {
             self.writes.send_if_modified(|Writes { next, open }| {
                 let oldest = open.first().copied().unwrap_or(*next);
@@ -141,10 +142,12 @@ impl Session {
                     open.insert(*next);
                     *next += 1;
                 }
+                // Only the end of a write wakes those that wait.
                 false
             });
+
             match id {
-                Some(id) => return OpenWrite(self, id),
+                Some(id) => return OpenWrite { session: self, id },
                 None => drop(ended.changed().await),
             }
         }
@@ -153,6 +156,6 @@ impl Session {
 
 impl Drop for OpenWrite<'_> {
     fn drop(&mut self) {
-        self.0.writes.send_if_modified(|it| it.open.remove(&self.1.number));
+        self.session.writes.send_if_modified(|writes| writes.open.remove(&self.id.number));
     }
 }

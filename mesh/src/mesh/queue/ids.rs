@@ -28,7 +28,8 @@ pub(super) fn call_name(queue: &str) -> String {
 /// Answers those calls until this board stops. A second start for the same queue does nothing.
 pub(super) fn start_serving(client: &Client, queue: &str, outbox: &Path) {
     let Some(mut requests) = Requests::<u64, u64>::new(client, &call_name(queue)) else { return };
-    let (folder, own) = (outbox.join(SENDERS), client.clone());
+    let folder = outbox.join(SENDERS);
+    let own = client.clone();
 
     client.spawn(async move {
         while let Some((lowest, responder)) = requests.next().await {

@@ -67,7 +67,7 @@ impl Outbox {
         for entry in unless_missing(fs::read_dir(&folder))?.into_iter().flatten() {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            if let Some(first) = name.parse::<u64>().ok().filter(|it| it.to_string() == name) {
+            if let Some(first) = name.parse::<u64>().ok().filter(|id| id.to_string() == name) {
                 segments.insert(first, entry.metadata()?.len());
             }
         }
@@ -114,10 +114,8 @@ impl Outbox {
 
     fn store_numbered(&self) -> io::Result<()> {
         let Numbered { segment, first_id } = self.numbered;
-        write_durably(
-            &self.folder.join(NUMBERED),
-            encode(segment, &first_id.to_string()).as_bytes(),
-        )
+        let line = encode(segment, &first_id.to_string());
+        write_durably(&self.folder.join(NUMBERED), line.as_bytes())
     }
 
     pub(super) fn pending_bytes(&self) -> u64 {
@@ -126,20 +124,24 @@ impl Outbox {
 
     /// Stores messages durably. Returns false, and stores none, if they exceed the capacity.
     pub(super) fn append(&mut self, messages: &[String], capacity: u64) -> io::Result<bool> {
-        let bytes: usize = messages.iter().map(|it| it.len() + LINE_OVERHEAD_BYTES).sum();
+        let bytes: usize = messages.iter().map(|json| json.len() + LINE_OVERHEAD_BYTES).sum();
         if self.pending_bytes() + bytes as u64 > capacity {
             return Ok(false);
         }
+
         let mut rest = messages.iter().peekable();
         while rest.peek().is_some() {
             // After an error, the segment stays closed: a failed sync may have lost bytes.
             let (first, file) = self.open.take().map_or_else(|| self.begin_segment(), Ok)?;
-            let (start, mut lines) = (self.segments[&first], String::new());
+            let start = self.segments[&first];
+
+            let mut lines = String::new();
             while let Some(json) = rest.next_if(|_| start + (lines.len() as u64) < SEGMENT_BYTES) {
                 lines += &encode(self.next_id, json);
                 self.next_id += 1;
             }
             file.write_all_at(lines.as_bytes(), start).and_then(|()| file.sync_data())?;
+
             let end = start + lines.len() as u64;
             self.segments.insert(first, end);
             self.open = (end < SEGMENT_BYTES).then_some((first, file));
@@ -151,20 +153,22 @@ impl Outbox {
     pub(crate) fn next_batch(&mut self) -> io::Result<Option<(Vec<Record>, Position)>> {
         loop {
             let Some((first, range)) = self.unsent().next() else { return Ok(None) };
-            let (path, length) =
-                (self.path(first), (range.end - range.start).min(BATCH_BYTES as u64));
+            let path = self.path(first);
+            let length = (range.end - range.start).min(BATCH_BYTES as u64);
             let mut bytes = vec![0; length as usize];
             if let Some(file) = unless_missing(File::open(&path))? {
                 self.read(&file, &mut bytes, range.start)?;
             }
-            bytes.truncate(
-                bytes.iter().rposition(|it| *it == b'\n').map_or(bytes.len(), |last| last + 1),
-            );
-            let lines = bytes.split_inclusive(|it| *it == b'\n');
+
+            // A line that the end of the batch has cut is left for the next one.
+            let last_break = bytes.iter().rposition(|byte| *byte == b'\n');
+            bytes.truncate(last_break.map_or(bytes.len(), |last| last + 1));
+            let lines = bytes.split_inclusive(|byte| *byte == b'\n');
             let records: Vec<_> = lines.clone().filter_map(decode).collect();
             if records.len() < lines.count() {
                 tracing::error!(path = %path.display(), "a queue skips messages that a crash has torn, or the disk has damaged");
             }
+
             let end = (first, range.start + bytes.len() as u64);
             if !records.is_empty() {
                 return Ok(Some((records, end)));
@@ -175,15 +179,17 @@ impl Outbox {
 
     pub(crate) fn acknowledge(&mut self, end: Position) -> io::Result<()> {
         self.sent = end;
-        while let Some(oldest) = self.segments.range(..end.0).next().map(|it| *it.0) {
+        let (segment, offset) = end;
+        while let Some((&oldest, _)) = self.segments.range(..segment).next() {
             unless_missing(fs::remove_file(self.path(oldest)))?;
             self.segments.remove(&oldest);
         }
+
         // The line has a fixed length, because ext4 writes a truncated file at once. A full disk must not stop the queue.
+        let line = encode(segment, &format!("{offset:020}"));
         let file =
             File::options().create(true).write(true).truncate(false).open(self.folder.join(SENT));
-        let _ = file
-            .and_then(|it| it.write_all_at(encode(end.0, &format!("{:020}", end.1)).as_bytes(), 0));
+        let _ = file.and_then(|file| file.write_all_at(line.as_bytes(), 0));
         Ok(())
     }
 
@@ -191,13 +197,16 @@ impl Outbox {
     fn read(&mut self, file: &File, bytes: &mut [u8], start: u64) -> io::Result<()> {
         if let Err(error) = file.read_exact_at(bytes, start) {
             let since = self.unreadable_since.get_or_insert_with(Instant::now);
-            if error.kind() != ErrorKind::UnexpectedEof && since.elapsed() < UNREADABLE_MAX {
+            let is_disk_error = error.kind() != ErrorKind::UnexpectedEof;
+            if is_disk_error && since.elapsed() < UNREADABLE_MAX {
                 return Err(error);
             }
+
             let blocks = bytes.chunks_mut(BLOCK_BYTES).zip((start..).step_by(BLOCK_BYTES));
             blocks.for_each(|(block, offset)| drop(file.read_at(block, offset)));
+
             // A disk that is gone must not cost messages that it still has.
-            if error.kind() != ErrorKind::UnexpectedEof {
+            if is_disk_error {
                 write_durably(&self.folder.join("probe"), b"1")?;
             }
         }
@@ -205,27 +214,32 @@ impl Outbox {
         Ok(())
     }
 
+    /// Each segment that has unsent bytes, with their range.
     fn unsent(&self) -> impl Iterator<Item = (u64, std::ops::Range<u64>)> {
-        let start = |first| if first == self.sent.0 { self.sent.1 } else { 0 };
-        let all = self
-            .segments
-            .range(self.sent.0..)
-            .map(move |(first, end)| (*first, start(*first)..*end));
-        all.filter(|it| !it.1.is_empty())
+        let (segment, offset) = self.sent;
+        let start = move |first| if first == segment { offset } else { 0 };
+
+        let later = self.segments.range(segment..);
+        let ranges = later.map(move |(&first, &end)| (first, start(first)..end));
+        ranges.filter(|(_, range)| !range.is_empty())
     }
 
     fn begin_segment(&mut self) -> io::Result<(u64, File)> {
         // Each failed write on a full disk would otherwise leave a file.
-        let empty = self.segments.last_key_value().filter(|it| *it.1 == 0).map(|it| *it.0);
+        let newest = self.segments.last_key_value();
+        let empty = newest.filter(|(_, length)| **length == 0).map(|(first, _)| *first);
+
         fs::create_dir_all(&self.folder)?;
         if !self.folder.join(NUMBERED).exists() {
             // Otherwise the next process would take the new segment for one of an earlier release.
             self.store_numbered()?;
         }
+
         let file = File::create(self.path(self.next_id))?;
         // The three folders between the segment and the data folder may be new, too.
         self.path(self.next_id).ancestors().take(4).try_for_each(sync_folder)?;
         self.segments.insert(self.next_id, 0);
+
         if let Some(empty) = empty
             && fs::remove_file(self.path(empty)).is_ok()
         {

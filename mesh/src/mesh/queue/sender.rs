@@ -41,15 +41,14 @@ pub(super) struct Sender {
 
 impl Sender {
     pub(super) fn start(client: &Client, me: NodeId, name: &str, folder: PathBuf) -> Arc<Self> {
-        let ((outbox, appended), capacity) = (Default::default(), CAPACITY_BYTES.into());
         let sender = Arc::new(Self {
             client: client.clone(),
             me,
             name: name.to_owned(),
-            capacity,
+            capacity: CAPACITY_BYTES.into(),
             folder,
-            outbox,
-            appended,
+            outbox: Mutex::default(),
+            appended: Notify::new(),
         });
         client.spawn(sender.clone().run());
         sender
@@ -65,47 +64,56 @@ impl Sender {
         Limit::OutboxBytes.check(self.with_outbox(append).await?)
     }
 
+    /// Runs `work` on a thread that may block. The first call opens the outbox.
     pub(super) async fn with_outbox<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut Outbox) -> io::Result<T> + Send + 'static,
     ) -> Result<T, MeshError> {
         // No later start of this board opens the outbox before this work has ended.
-        let (this, home_lock) = (self.clone(), self.client.home_lock().ok_or(MeshError::Gone)?);
+        let home_lock = self.client.home_lock().ok_or(MeshError::Gone)?;
+        let this = self.clone();
         let done = spawn_blocking(move || {
-            let (mut outbox, _held) =
-                (this.outbox.lock().unwrap_or_else(PoisonError::into_inner), home_lock);
+            let mut outbox = this.outbox.lock().unwrap_or_else(PoisonError::into_inner);
+            let _held = home_lock;
             match &mut *outbox {
                 Some(open) => work(open),
                 closed => work(closed.insert(Outbox::open(this.folder.clone())?)),
             }
         });
+
         let failed =
             |source| HomeError::Io { what: "use", path: self.folder.clone(), source }.into();
         done.await.map_err(|_| MeshError::Gone)?.map_err(failed)
     }
 
     async fn run(self: Arc<Self>) {
-        let (mut receiver, mut has_warned) = (self.me, false);
+        let mut receiver = self.me;
+        let mut has_warned = false;
         loop {
-            let sent = async {
-                let Some((records, end)) = self.with_outbox(|it| it.next_batch()).await? else {
-                    self.appended.notified().await;
-                    return Ok(());
-                };
-                self.deliver(&records, end.0, &mut receiver).await;
-                self.with_outbox(move |it| it.acknowledge(end)).await
-            };
-            let result = sent.await;
+            let result = self.send_next_batch(&mut receiver).await;
             if let Err(error @ MeshError::Home(_)) = &result
                 && !has_warned
             {
                 tracing::error!("a queue waits for its disk: {error}");
             }
+
             has_warned = result.is_err();
             if has_warned {
                 sleep(RETRY_MAX).await;
             }
         }
+    }
+
+    /// Delivers the oldest batch and deletes it. If the outbox is empty, it waits for a message instead.
+    async fn send_next_batch(self: &Arc<Self>, receiver: &mut NodeId) -> Result<(), MeshError> {
+        let Some((records, end)) = self.with_outbox(Outbox::next_batch).await? else {
+            self.appended.notified().await;
+            return Ok(());
+        };
+
+        let (segment, _) = end;
+        self.deliver(&records, segment, receiver).await;
+        self.with_outbox(move |outbox| outbox.acknowledge(end)).await
     }
 
     /// One attempt to deliver records of this segment.
@@ -127,7 +135,7 @@ impl Sender {
         let offset = self.with_outbox(|outbox| Ok(outbox.id_offset())).await?;
         let records: Vec<_> =
             records.iter().map(|(id, json)| (id.saturating_add(offset), json)).collect();
-        call(&self.client, (Target::Board(to), &self.name), &records, ACK_TIMEOUT, false).await
+        call(&self.client, Target::Board(to), &self.name, &records, ACK_TIMEOUT, false).await
     }
 
     async fn reserve_ids(&self, lowest: u64, receiver: NodeId) -> Result<u64, MeshError> {
@@ -136,23 +144,28 @@ impl Sender {
         if self.client.application.boards.borrow().get(&receiver).is_some_and(is_older_release) {
             return Ok(lowest);
         }
+
         let name = ids::call_name(&self.name);
-        call(&self.client, (Target::Board(receiver), &name), &lowest, ACK_TIMEOUT, false).await
+        call(&self.client, Target::Board(receiver), &name, &lowest, ACK_TIMEOUT, false).await
     }
 
     /// Begins with `receiver`, and leaves there the board that has acknowledged.
     async fn deliver(self: &Arc<Self>, records: &[Record], segment: u64, receiver: &mut NodeId) {
-        let (mut boards, mut delay) = (self.client.application.boards.subscribe(), RETRY_MIN);
-        let receives = |it: &Board| it.is_up && it.meta.contains_key(&self.name);
+        let mut boards = self.client.application.boards.subscribe();
+        let receives = |board: &Board| board.is_up && board.meta.contains_key(&self.name);
+        let mut delay = RETRY_MIN;
         let mut has_failed = false;
+
         loop {
+            // After a failure, the search begins at the next board, and wraps around.
             let next = |all: &BTreeMap<NodeId, Board>| {
                 let later = all.range(*receiver..).skip(has_failed.into());
-                later.chain(all).find(|it| receives(it.1)).map(|it| *it.0)
+                later.chain(all).find(|(_, board)| receives(board)).map(|(id, _)| *id)
             };
             let found =
                 boards.wait_for(|all| next(all).is_some()).await.ok().and_then(|all| next(&all));
             *receiver = found.unwrap_or(*receiver);
+
             let is_gone = async {
                 drop(boards.wait_for(|all| !all.get(receiver).is_some_and(receives)).await);
                 sleep(LAST_ACK).await;
@@ -164,8 +177,10 @@ impl Sender {
                 },
                 () = is_gone => {}
             }
+
             let _ = timeout(delay, boards.changed()).await;
-            (delay, has_failed) = (RETRY_MAX.min(delay * 2), true);
+            delay = RETRY_MAX.min(delay * 2);
+            has_failed = true;
         }
     }
 }
