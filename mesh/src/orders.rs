@@ -29,9 +29,11 @@ mod images;
 mod imports;
 mod jobs;
 mod left_behind;
+#[path = "orders/commands/leftovers.rs"]
 mod leftovers;
 mod lifecycle;
 mod memory_limits;
+#[path = "orders/commands/moves.rs"]
 mod moves;
 mod networks;
 mod operator;
@@ -40,13 +42,17 @@ mod paths;
 mod placing;
 mod preview;
 mod progress;
+#[path = "orders/commands/pull.rs"]
 mod pull;
 mod released;
 mod resume;
 pub(crate) mod revisions;
+#[path = "orders/commands/rollback.rs"]
 mod rollback;
+#[path = "orders/commands/routing.rs"]
 mod routing;
 mod run;
+#[path = "orders/commands/scrub.rs"]
 mod scrub;
 mod secrets;
 mod states;

@@ -7,6 +7,7 @@ mod archives;
 pub(super) mod docker;
 pub(super) mod edits;
 pub(super) mod large;
+#[path = "listing.rs"]
 pub(super) mod listing;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Revisions: what operators have ordered for a service. The boards of the service keep them.
 
 mod changes;
+#[path = "commands/mounted.rs"]
 mod mounted;
 pub(crate) mod redact;
 mod settings;

@@ -1,5 +1,6 @@
 //! Reads states, and the blobs of images and imports, from the boards that have them. [`restore`] brings them back.
 
+#[path = "commands/restore.rs"]
 mod restore;
 mod upload;
 

@@ -6,7 +6,9 @@
 mod compare;
 mod confirm;
 mod databases;
+#[path = "../commands/fetched.rs"]
 mod fetched;
+#[path = "../commands/diff.rs"]
 mod live;
 mod rights;
 
