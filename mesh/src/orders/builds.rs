@@ -9,11 +9,10 @@ use std::process::Stdio;
 use hedgerow_compose::{Build, BuildWhen, Compose, not_pasted};
 use hedgerow_core::service::containers::Containers;
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
 
-use super::images::{self, ENGINES};
+use super::images::ENGINES;
 use super::preview::UNREAD;
-use super::{Error, Orders, Progress, Result};
+use super::{Error, Progress, Result, Run, Session, images, left_behind};
 
 /// The file in the data folder with the output of the last build.
 const LOG: &str = "build.log";
@@ -30,79 +29,79 @@ enum EngineError {
     Fails { engine: &'static str, stderr: String },
 }
 
-/// Gives a digest to each container whose image has a build. `is_forced`: all are built, also those that exist.
+/// Gives a digest to each container whose image has a build. With [`Run::build`], all are built, also those that exist.
 ///
 /// # Errors
 /// An image was not found, and cannot be built.
 pub(super) async fn find(
-    orders: &Orders,
+    session: &Session,
     containers: &mut Containers,
     Compose { name, builds, .. }: &Compose,
-    is_forced: bool,
+    run: &Run,
 ) -> Result<()> {
     if builds.is_empty() {
         return Ok(());
     }
-    if orders.is_pasted {
-        return keep(orders, name, containers, builds).await;
+    if run.pasted().is_some() {
+        return keep(session, name, containers, builds).await;
     }
-    if orders.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
+    if session.previews(|preview| preview.builds.extend(builds.iter().map(|it| it.image.clone()))) {
         leave_unread(containers, builds);
         return Ok(());
     }
+
     let engine = engine().await;
-    let current = orders.containers_of(name).await?.unwrap_or_default();
-    for build in builds {
+    let current = left_behind::containers_of(session, name).await?.unwrap_or_default();
+    for build @ Build { image, .. } in builds {
         let mut users: Vec<_> =
-            containers.containers.iter_mut().filter(|it| it.image.name == build.image).collect();
+            containers.containers.iter_mut().filter(|it| it.image.name == *image).collect();
         let Some(first) = users.first().filter(|it| it.image.digest.is_empty()) else { continue };
-        let when = if is_forced { BuildWhen::Always } else { build.when };
+
+        let when = if run.build { BuildWhen::Always } else { build.when };
         // docker may have a much older image of this name, which must not run on the newer data.
         let when = match when {
-            BuildWhen::Nowhere if images::is_from_registry(orders, &build.image) => {
+            BuildWhen::Nowhere if images::is_from_registry(session, image) => {
                 BuildWhen::NotInRegistry
             }
             when => when,
         };
         let local = match (&engine, when) {
             (Ok(engine), BuildWhen::NotLocal | BuildWhen::Nowhere) => {
-                images::saved(orders, engine, &build.image).await?
+                images::saved(session, engine, image).await?
             }
             _ => None,
         };
+
         // Another board may have taken the current image from the registry.
         let mut running = current.containers.iter().map(|it| &it.image);
-        let is_change =
-            running.any(|it| it.name == build.image && Some(&it.digest) != local.as_ref());
+        let is_change = running.any(|it| it.name == *image && Some(&it.digest) != local.as_ref());
         let mut digest = local.clone();
-        if (local.is_none() || is_change)
-            && matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry)
-        {
+        let may_pull = matches!(when, BuildWhen::Nowhere | BuildWhen::NotInRegistry);
+        if may_pull && (local.is_none() || is_change) {
             let mut one = Containers { containers: vec![(*first).clone()], ..Default::default() };
-            match images::find(orders, None, &mut one, Path::new("")).await {
+            match images::find(session, None, &mut one, Path::new(""), false).await {
                 Ok(()) => digest = one.containers.pop().map(|it| it.image.digest),
                 Err(Error::Image(_)) if local.is_some() => {}
                 Err(Error::Image(why)) => {
-                    let note =
-                        format!("No registry gives {}, so it must be built ({why}).", build.image);
-                    orders.report(Progress::Note(&note));
+                    session
+                        .note(&format!("No registry gives {image}, so it must be built ({why})."));
                 }
                 Err(other) => return Err(other),
             }
             containers.logins.extend(one.logins);
         }
+
         if let Ok(engine) = &engine
             && local.is_some()
             && digest == local
         {
-            orders.report(Progress::Note(&format!(
-                "{} is the image that {engine} has on this computer. `--build` builds it again.",
-                build.image
-            )));
+            session.note(&format!(
+                "{image} is the image that {engine} has on this computer. `--build` builds it again."
+            ));
         }
         let digest = match digest {
             Some(digest) => digest,
-            None => build_or_keep(orders, name, &engine, build).await?,
+            None => build_or_keep(session, name, &engine, build).await?,
         };
         users.iter_mut().for_each(|it| it.image.digest.clone_from(&digest));
     }
@@ -111,7 +110,7 @@ pub(super) async fn find(
 
 /// A pasted file builds nothing. The service keeps the images that were built for it.
 async fn keep(
-    orders: &Orders,
+    session: &Session,
     service: &str,
     containers: &mut Containers,
     builds: &[Build],
@@ -119,7 +118,7 @@ async fn keep(
     for build in builds {
         let refused = format!("{}: {}", build.at, not_pasted("`build`"));
         let refused = Error::refused(images::NOT_PASTED, refused);
-        let digest = images::current_digest(orders, service, &build.image, refused).await?;
+        let digest = images::current_digest(session, service, &build.image, refused).await?;
         let users = containers.containers.iter_mut().filter(|it| it.image.name == build.image);
         users.for_each(|it| it.image.digest.clone_from(&digest));
     }
@@ -128,7 +127,7 @@ async fn keep(
 
 /// Builds the image. Without its sources, the service keeps its current one.
 async fn build_or_keep(
-    orders: &Orders,
+    session: &Session,
     service: &str,
     engine: &Result<&'static str, EngineError>,
     build: &Build,
@@ -137,9 +136,9 @@ async fn build_or_keep(
     match (engine, context.filter(|it| it.is_absolute() && !it.exists())) {
         (_, Some(context)) => {
             let missing = format!("{}: the folder {} does not exist", build.at, context.display());
-            images::current_digest(orders, service, &build.image, Error::Build(missing)).await
+            images::current_digest(session, service, &build.image, Error::Build(missing)).await
         }
-        (Ok(engine), None) => run(orders, engine, build).await,
+        (Ok(engine), None) => build_image(session, engine, build).await,
         (Err(why), None) => Err(Error::Build(format!(
             "{}: docker or podman must build {} on this computer, but {why}. Or build it elsewhere, push it to a registry, and name it with `image`",
             build.at, build.image
@@ -158,7 +157,7 @@ fn leave_unread(containers: &mut Containers, builds: &[Build]) {
 async fn engine() -> Result<&'static str, EngineError> {
     let mut why = None;
     for engine in ENGINES {
-        match command(engine).arg("version").output().await {
+        match images::command(engine).arg("version").output().await {
             Ok(output) if output.status.success() => return Ok(engine),
             Ok(output) => {
                 let stderr = String::from_utf8_lossy(&output.stderr);
@@ -172,16 +171,17 @@ async fn engine() -> Result<&'static str, EngineError> {
 }
 
 /// Builds the image, and returns its digest.
-async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
-    let (path, image) = (orders.home.join(LOG), &build.image);
-    let step = orders.step(Progress::Began(&format!("{engine} builds {image}")));
+async fn build_image(session: &Session, engine: &str, build: &Build) -> Result<String> {
+    let (path, image) = (session.home.join(LOG), &build.image);
+    let step = session.step(Progress::Began(&format!("{engine} builds {image}")));
     // Another build may still write to the old file.
     let _ = fs::remove_file(&path);
     // The output can show passwords.
     let log = File::options().read(true).append(true).create(true).mode(0o600).open(&path);
     let log = log.map_err(|error| Error::file("write", &path, error))?;
+
     let status = async {
-        let mut command = command(engine);
+        let mut command = images::command(engine);
         command.arg("build").args(&build.arguments).envs(&build.environment);
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log.try_clone()?);
         let mut child = command.spawn()?;
@@ -193,6 +193,7 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
     };
     let status = status.await.map_err(|error| Error::file("run", Path::new(engine), error))?;
     drop(step);
+
     if !status.success() {
         return Err(Error::Build(format!(
             "{}: {engine} cannot build {image} ({status}). Its output is in {}, and ends with:\n{}",
@@ -201,20 +202,14 @@ async fn run(orders: &Orders, engine: &str, build: &Build) -> Result<String> {
             tail(log).unwrap_or_default()
         )));
     }
+
     // The next run must not replace this image with that of the registry.
-    images::save_digest(orders, image, None);
-    images::saved(orders, engine, image).await?.ok_or_else(|| {
+    images::save_digest(session, image, None);
+    images::saved(session, engine, image).await?.ok_or_else(|| {
         Error::Build(format!(
             "{engine} has built {image}, but `{engine} save {image}` fails: choose a builder that keeps its images on this computer, and check the free space"
         ))
     })
-}
-
-fn command(engine: &str) -> Command {
-    let mut command = Command::new(engine);
-    // Only the agent itself may report to systemd.
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
-    command
 }
 
 fn tail(mut log: File) -> std::io::Result<String> {

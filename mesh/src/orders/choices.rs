@@ -2,12 +2,11 @@
 
 use hedgerow_core::base::bounded::Text;
 use hedgerow_core::service::spec::ServiceSpec;
-use serde::Deserialize;
 
 use super::amount::DrillEvery;
 use super::file::image::Keep;
 use super::file::replicate::LOG_COVERS_VOLUMES;
-use super::{Error, Placing, Result};
+use super::{Error, Placing, Result, UpdateBy};
 
 /// Settings that replace those of the file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,17 +20,6 @@ pub struct Choices {
     pub drill: Option<DrillEvery>,
     /// How a running service gets the changed file.
     pub update: Option<UpdateBy>,
-}
-
-/// How a running service gets a changed file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum UpdateBy {
-    /// Its board starts it again.
-    Restart,
-    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same state.
-    Move,
 }
 
 impl Choices {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
-use hedgerow_core::interface::views::{BoardState, ServiceState};
-use hedgerow_core::service::order::Action;
-use hedgerow_core::trust::record::Name;
+use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 
-use super::{Channel, Error, Orders, Progress, Result, Started};
+use super::board::{find_up, is_reachable};
+use super::states::is_active_of;
+use super::{Error, Progress, Result, Session, Started};
+use crate::remote::Channel;
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, error};
 
@@ -21,132 +22,113 @@ const RELEASE_CONFIRMS: (u32, u32) = (0, 4);
 const READY_WAIT: Duration = Duration::from_secs(2);
 
 /// The first answer of an active.
-enum Asked {
+pub(super) enum Asked {
     Works(Channel),
     Done(Confirmed),
 }
 
-impl Orders {
-    /// Waits until the present data of a service, or of an instance such as `web.2`, is synced on its board and confirmed
-    /// by its standby. The service may run or be stopped. There is no time limit while a copy is in progress.
-    ///
-    /// A board that is down is not awaited. That is a warning and no error, so that an operator can still stop and
-    /// repair services. If the instance may continue without the data, [`Confirmed::doubt`] says so too.
-    ///
-    /// # Errors
-    /// The data cannot be synced or captured, or its copy makes no progress (code `not-copied`).
-    pub async fn confirm_data(&self, name: &str) -> Result<Vec<Confirmed>> {
-        let mut all = Vec::new();
-        for view in self.instances_of(name).await? {
-            if !view.is_everywhere() && view.service_state() != ServiceState::Removing {
-                let asked = self.ask_to_confirm(&view, Request::default()).await?;
-                all.push(self.await_confirmation(&view, asked).await?);
-            }
-        }
-        Ok(all)
-    }
-
-    /// As [`Orders::confirm_data`], for a service that has just started. Returns the service as it is after that wait.
-    pub(super) async fn confirm_start(&self, name: &str, started: Started) -> Result<Started> {
-        let is_copied = self.confirm_data(name).await?.iter().any(|it| it.standby.is_some());
-        let (view, _) = self.wait(name, READY_WAIT, |it| it.ready || !is_copied).await?;
-        Ok(view.map_or(started, |it| Started::Running(it.into())))
-    }
-
-    /// Keeps the present state of an instance, and waits as [`Orders::confirm_data`] does.
-    ///
-    /// # Errors
-    /// As there; or the master refuses the order.
-    pub async fn checkpoint(&self, name: &Name) -> Result<Confirmed> {
-        let order = Action::Checkpoint(name.clone());
-        let Some(view) = self.instances_of(name).await?.into_iter().next() else {
-            return self.order(order).await.map(|_| Confirmed::default());
-        };
-        // The master answers before the active has the order. So the active must already wait for it.
-        let asked = self.ask_to_confirm(&view, Request { awaits_checkpoint: true }).await;
-        self.order(order).await?;
-        self.await_confirmation(&view, asked?).await
-    }
-
-    async fn ask_to_confirm(&self, view: &InstanceView, request: Request) -> Result<Asked> {
-        let status = self.board.status().await?;
-        let active = status.nodes.iter().find(|it| {
-            view.boards.first().map_or(it.name == view.active, |id| *id == it.node)
-                && matches!(it.board_state(), BoardState::Up | BoardState::Suspect)
-        });
-        let Some(active) = active else {
-            let doubt = Some(format!("its board {} is not up", view.active));
-            return Ok(Asked::Done(Confirmed { doubt, ..Confirmed::default() }));
-        };
-        let first = match self.task_for(active.node, &view.instance, Verb::Confirm, &request).await
-        {
-            Ok(Ok(it)) => Pipe::of_asker(&it).expect_json().await.map(|report| (report, it)),
-            Ok(Err(why)) => Err(why),
-            Err(why) => Err(error(NOT_COPIED, why)),
-        };
-        match first {
-            Ok((Report::Waiting(_), channel)) => Ok(Asked::Works(channel)),
-            Ok((Report::Done(confirmed), _)) => Ok(Asked::Done(confirmed)),
-            Err(_) if is_before_wire_5(status.wire, &active.version) => {
-                // That board copies the data as usual. A doubt would fail each `cp` until it is updated.
-                self.warn_unconfirmed(
-                    view,
-                    &format!("its board {} runs an older release", view.active),
-                );
-                Ok(Asked::Done(Confirmed::default()))
-            }
-            Err(why) => Err(not_confirmed(view, &why)),
+/// Waits until the present data of each instance with this name is synced, and confirmed by its standby.
+pub(super) async fn confirm_data(session: &Session, name: &str) -> Result<Vec<Confirmed>> {
+    let mut all = Vec::new();
+    for view in session.instances_of(name).await? {
+        if !view.is_everywhere() && view.service_state() != ServiceState::Removing {
+            let asked = ask_to_confirm(session, &view, Request::default()).await?;
+            all.push(await_confirmation(session, &view, asked).await?);
         }
     }
+    Ok(all)
+}
 
-    async fn await_confirmation(&self, view: &InstanceView, asked: Asked) -> Result<Confirmed> {
-        let (mut shown, mut step) = (String::new(), None);
-        let mut confirmed = match asked {
-            Asked::Done(confirmed) => confirmed,
-            Asked::Works(channel) => loop {
-                let report = Pipe::of_asker(&channel).expect_json().await;
-                match report.map_err(|why| not_confirmed(view, &why))? {
-                    Report::Done(confirmed) => break confirmed,
-                    Report::Waiting(text) if text == shown => {}
-                    Report::Waiting(text) => {
-                        drop(step.take());
-                        step = Some(self.step(Progress::Began(&clean(&text))));
-                        shown = text;
-                    }
+/// As [`confirm_data`], for a service that has just started. Returns the service as it is after that wait.
+pub(super) async fn confirm_start(
+    session: &Session,
+    name: &str,
+    started: Started,
+) -> Result<Started> {
+    let is_copied = confirm_data(session, name).await?.iter().any(|it| it.standby.is_some());
+    let view = session.wait(name, READY_WAIT, |it| it.ready || !is_copied).await?;
+    Ok(view.map_or(started, |it| Started::Running(it.into())))
+}
+
+pub(super) async fn ask_to_confirm(
+    session: &Session,
+    view: &InstanceView,
+    request: Request,
+) -> Result<Asked> {
+    let status = session.board.status().await?;
+    let active = status.nodes.iter().find(|board| is_active_of(view, board) && is_reachable(board));
+    let Some(active) = active else {
+        let doubt = Some(format!("its board {} is not up", view.active));
+        return Ok(Asked::Done(Confirmed { doubt, ..Confirmed::default() }));
+    };
+
+    let first = session.first_answer(active.node, &view.instance, Verb::Confirm, &request).await;
+    match first.unwrap_or_else(|why| Err(error(NOT_COPIED, why))) {
+        Ok((Report::Waiting(_), channel)) => Ok(Asked::Works(channel)),
+        Ok((Report::Done(confirmed), _)) => Ok(Asked::Done(confirmed)),
+        Err(_) if is_before_wire_5(status.wire, &active.version) => {
+            // That board copies the data as usual. A doubt would fail each `cp` until it is updated.
+            let why = format!("its board {} runs an older release", view.active);
+            warn_unconfirmed(session, view, &why);
+            Ok(Asked::Done(Confirmed::default()))
+        }
+        Err(why) => Err(not_confirmed(view, &why)),
+    }
+}
+
+pub(super) async fn await_confirmation(
+    session: &Session,
+    view: &InstanceView,
+    asked: Asked,
+) -> Result<Confirmed> {
+    // Each new reason for the wait is a step of its own.
+    let (mut shown, mut step) = (String::new(), None);
+    let mut confirmed = match asked {
+        Asked::Done(confirmed) => confirmed,
+        Asked::Works(channel) => loop {
+            let report = Pipe::of_asker(&channel).expect_json().await;
+            match report.map_err(|why| not_confirmed(view, &why))? {
+                Report::Done(confirmed) => break confirmed,
+                Report::Waiting(text) if text == shown => {}
+                Report::Waiting(text) => {
+                    drop(step.take());
+                    step = Some(session.step(Progress::Began(&clean(&text))));
+                    shown = text;
                 }
-            },
-        };
-        drop(step);
-        // The active names no epoch for an instance without a state folder.
-        let has_data = confirmed.epoch != 0;
-        let Confirmed { instance, epoch, standby, checkpoint, doubt } = &mut confirmed;
-        (*instance, *epoch) = (view.instance.clone(), view.epoch.max(*epoch));
-        for text in [standby, checkpoint, &mut *doubt].into_iter().flatten() {
-            *text = clean(text);
-        }
-        let warning = match doubt.clone() {
-            None if has_data && confirmed.standby.is_none() => self.absent_standby(view).await,
-            doubt => doubt,
-        };
-        if let Some(why) = warning {
-            self.warn_unconfirmed(view, &why);
-        }
-        Ok(confirmed)
+            }
+        },
+    };
+    drop(step);
+
+    // The active names no epoch for an instance without a state folder.
+    let has_data = confirmed.epoch != 0;
+    let Confirmed { instance, epoch, standby, checkpoint, doubt } = &mut confirmed;
+    instance.clone_from(&view.instance);
+    *epoch = view.epoch.max(*epoch);
+    // These texts come from another board, and go to a terminal.
+    for text in [standby, checkpoint, &mut *doubt].into_iter().flatten() {
+        *text = clean(text);
     }
 
-    fn warn_unconfirmed(&self, view: &InstanceView, why: &str) {
-        let text = format!("the newest data of {} is not confirmed: {why}", view.instance);
-        self.report(Progress::Warning(&text));
+    let warning = match doubt.clone() {
+        None if has_data && confirmed.standby.is_none() => absent_standby(session, view).await,
+        doubt => doubt,
+    };
+    if let Some(why) = warning {
+        warn_unconfirmed(session, view, &why);
     }
+    Ok(confirmed)
+}
 
-    /// Says that the standby is not up. The active has no doubt about such a standby once it may no longer take over.
-    async fn absent_standby(&self, view: &InstanceView) -> Option<String> {
-        let standby = view.standby.as_ref()?;
-        let nodes = self.board.status().await.ok()?.nodes;
-        let is_up =
-            nodes.iter().any(|it| it.name == *standby && it.board_state() == BoardState::Up);
-        (!is_up).then(|| format!("its standby {standby} is not up"))
-    }
+fn warn_unconfirmed(session: &Session, view: &InstanceView, why: &str) {
+    session.warn(&format!("the newest data of {} is not confirmed: {why}", view.instance));
+}
+
+/// Says that the standby is not up. The active has no doubt about such a standby once it may no longer take over.
+async fn absent_standby(session: &Session, view: &InstanceView) -> Option<String> {
+    let standby = view.standby.as_ref()?;
+    let nodes = session.board.status().await.ok()?.nodes;
+    find_up(&nodes, standby).is_none().then(|| format!("its standby {standby} is not up"))
 }
 
 /// Whether a board of this release lacks the tasks of wire version 5. The wire version of the mesh only says that some

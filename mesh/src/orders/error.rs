@@ -162,6 +162,10 @@ impl Error {
         Self::Refused(ReplyError { code: code.to_owned(), message })
     }
 
+    pub(super) fn failed(why: impl ToString) -> Self {
+        Self::Failed(why.to_string())
+    }
+
     pub(crate) fn file(what: &'static str, path: &Path, source: io::Error) -> Self {
         Self::File { what, path: path.to_owned(), source }
     }

@@ -3,13 +3,13 @@
 //! Each service has volumes of its own. So a second project with the same external volume would get an empty one, and is
 //! refused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::future::try_join_all;
 use hedgerow_compose::{Compose, Files};
-use hedgerow_core::service::containers::Containers;
 
-use super::{Error, Orders, Result, Revision};
+use super::specs::volumes_of;
+use super::{Error, Result, Revision, Session, history, left_behind};
 
 /// The Docker name of each external volume that a container mounts, by its key in the file.
 pub(super) fn of_project(
@@ -29,23 +29,24 @@ pub(super) fn of_project(
 
 /// Refuses an external volume that is new in `service`, and whose files another service has.
 pub(super) async fn refuse_shared(
-    orders: &Orders,
+    session: &Session,
     service: &str,
     external: &BTreeMap<String, String>,
 ) -> Result<()> {
     if external.is_empty() {
         return Ok(());
     }
-    let present = orders.containers_of(service).await?.as_ref().map(volumes_of).unwrap_or_default();
+    let present = left_behind::containers_of(session, service).await?.unwrap_or_default();
+    let present = volumes_of(&present);
     let new = Vec::from_iter(external.iter().filter(|(key, _)| !present.contains(*key)));
     if new.is_empty() {
         return Ok(());
     }
 
-    let mut others = orders.board.instances().await?;
+    let mut others = session.board.instances().await?;
     others.retain(|it| it.ordinal == 0 && it.instance != service);
     let histories =
-        try_join_all(others.iter().map(|it| orders.history(&it.instance, false))).await?;
+        try_join_all(others.iter().map(|it| history::read(session, &it.instance, false))).await?;
     for (key, name) in new {
         let mut revisions = histories.iter().filter_map(|history| history.current());
         if let Some(owner) = revisions.find(|revision| has_volume(revision, name)) {
@@ -55,7 +56,7 @@ pub(super) async fn refuse_shared(
                  the files, make both one project with `include`. For a separate volume, remove `external` from `{key}`. \
                  If {service} has had its own copy, `--resume` continues with that"
             );
-            orders.refuse(Error::refused("shared-volume", message))?;
+            session.refuse(Error::refused("shared-volume", message))?;
         }
     }
     Ok(())
@@ -66,9 +67,4 @@ fn has_volume(revision: &Revision, name: &str) -> bool {
     let key = name.strip_prefix(&*revision.service).and_then(|rest| rest.strip_prefix('_'));
     let own = volumes_of(&revision.spec.containers().unwrap_or_default());
     revision.written.external_volumes.contains(name) || key.is_some_and(|key| own.contains(key))
-}
-
-fn volumes_of(all: &Containers) -> BTreeSet<String> {
-    let mounts = all.containers.iter().flat_map(|container| &container.mounts);
-    mounts.filter_map(|mount| mount.source.volume()).map(str::to_owned).collect()
 }

@@ -38,7 +38,6 @@ use self::placement::{Keys, ReserveTable};
 use self::replicate::ReplicateTable;
 use super::Error;
 use super::amount::{Bytes, DrillEvery, Millis};
-use super::choices::UpdateBy;
 use super::secrets::Secrets;
 use super::syntax::{Mistake, nearest, read_text};
 
@@ -225,6 +224,17 @@ fn no_bundle<'de, D: Deserializer<'de>>(_: D) -> Result<(), D::Error> {
     Err(de::Error::custom("`bundle` is not supported yet: give a `command`"))
 }
 
+/// How a running service gets a changed file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum UpdateBy {
+    /// Its board starts it again.
+    Restart,
+    /// Its standby tries the new version, or else its own board. If that fails, the old version continues from the same state.
+    Move,
+}
+
 /// A service file without mistakes. Its images have no digests yet.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -254,37 +264,39 @@ impl ServiceFile {
 
 fn parse(text: &str) -> Result<ServiceFile, Mistake> {
     let mut file: File = toml::from_str(text).map_err(|error| hinted(Mistake::of(text, error)))?;
-    let at = |span: Range<usize>, message: String| Mistake::at(text, span.start, message);
+    let at = |(span, message): (Range<usize>, String)| Mistake::at(text, span.start, message);
+
     let wrong = wrong_port(&file).or_else(|| wrong_env(&file)).or_else(|| replicate::wrong(&file));
-    if let Some((span, message)) = wrong.or_else(|| routing::wrong(&file, false)) {
-        return Err(at(span, message));
+    if let Some(wrong) = wrong.or_else(|| routing::wrong(&file, false)) {
+        return Err(at(wrong));
     }
     let command = file.command.as_ref().map(Spanned::span).unwrap_or_default();
     if let Some(message) = unknown_port(&file) {
-        return Err(at(command, message));
+        return Err(at((command, message)));
     }
     let (image, keys) = (file.image.clone(), Keys::of(&file));
-    if let Some((span, message)) = wrong_kind(&file).or_else(|| wrong_everywhere(&file, &keys)) {
-        return Err(at(span, message));
+    if let Some(wrong) = wrong_kind(&file).or_else(|| wrong_everywhere(&file, &keys)) {
+        return Err(at(wrong));
     }
+
     let (volumes, keep) = (file.volumes.clone(), file.keep);
-    let mut placement =
-        keys.placement(Default::default()).map_err(|(span, message)| at(span, message))?;
-    let scaling =
-        scaling::of(&file, &mut placement).map_err(|(span, message)| at(span, message))?;
-    let job = job::of(&file).map_err(|(span, message)| at(span, message))?;
+    let mut placement = keys.placement(Default::default()).map_err(at)?;
+    let scaling = scaling::of(&file, &mut placement).map_err(at)?;
+    let job = job::of(&file).map_err(at)?;
     let spans = Spans::new(&file, keys);
+
     let is_everywhere = file.everywhere.as_ref().is_some_and(|it| *it.get_ref());
     let secrets = file.secrets.take().map(Spanned::into_inner).unwrap_or_default();
-    let mut spec = specification(file).map_err(|error| at(0..0, error.to_string()))?;
+    let mut spec = specification(file).map_err(|error| at((0..0, error.to_string())))?;
     (spec.later.placement, spec.later.job, spec.later.scaling) = (placement, job, scaling);
     if let Some(image) = image {
         image::containerize(&mut spec, image.get_ref(), &volumes, keep)
-            .map_err(|error| at(image.span(), error.to_string()))?;
+            .map_err(|error| at((image.span(), error.to_string())))?;
     }
+
     match spec.check() {
         Ok(()) => Ok(ServiceFile { spec, is_everywhere, secrets, text: text.to_owned() }),
-        Err(error) => Err(at(spans.of(&error), error.to_string())),
+        Err(error) => Err(at((spans.of(&error), error.to_string()))),
     }
 }
 
@@ -311,14 +323,14 @@ enum TooMany {
 struct Spans {
     name: Range<usize>,
     command: Range<usize>,
-    state: Option<Range<usize>>,
-    replicate: Option<Range<usize>>,
-    keep_states: Option<Range<usize>>,
+    state: Range<usize>,
+    replicate: Range<usize>,
+    keep_states: Range<usize>,
     /// The first port that is published.
     port: Range<usize>,
-    address: Option<Range<usize>>,
-    health: Option<Range<usize>>,
-    scale: Option<Range<usize>>,
+    address: Range<usize>,
+    health: Range<usize>,
+    scale: Range<usize>,
     placement: Keys,
     job: job::Spans,
 }
@@ -331,13 +343,13 @@ impl Spans {
             job: job::Spans::of(file),
             name: file.name.span(),
             command: file.command.as_ref().map(Spanned::span).unwrap_or_default(),
-            state: file.state.as_ref().map(Spanned::span),
-            replicate: file.replicate.as_ref().map(Spanned::span),
-            keep_states: file.keep_states.as_ref().map(Spanned::span),
+            state: file.state.as_ref().map(Spanned::span).unwrap_or_default(),
+            replicate: file.replicate.as_ref().map(Spanned::span).unwrap_or_default(),
+            keep_states: file.keep_states.as_ref().map(Spanned::span).unwrap_or_default(),
             port: published.map(Spanned::span).unwrap_or_default(),
-            address: file.address.as_ref().map(Spanned::span),
-            health: file.health.as_ref().map(Spanned::span),
-            scale: file.scale.as_ref().map(Spanned::span),
+            address: file.address.as_ref().map(Spanned::span).unwrap_or_default(),
+            health: file.health.as_ref().map(Spanned::span).unwrap_or_default(),
+            scale: file.scale.as_ref().map(Spanned::span).unwrap_or_default(),
         }
     }
 
@@ -345,23 +357,19 @@ impl Spans {
         match error {
             SpecError::Name(_) => self.name.clone(),
             SpecError::NoCommand => self.command.clone(),
-            SpecError::State(_) => self.state.clone().unwrap_or_default(),
+            SpecError::State(_) => self.state.clone(),
             SpecError::KeepRunningCommit
             | SpecError::EngineOfNothing
             | SpecError::LogOfNothing
-            | SpecError::CommitAndFsync => self.replicate.clone().unwrap_or_default(),
-            SpecError::History(_) | SpecError::HistoryOfNothing => {
-                self.keep_states.clone().unwrap_or_default()
-            }
+            | SpecError::CommitAndFsync => self.replicate.clone(),
+            SpecError::History(_) | SpecError::HistoryOfNothing => self.keep_states.clone(),
             SpecError::PublishOwn(_) | SpecError::PublishTwice(_) => self.port.clone(),
-            SpecError::Address(_) | SpecError::AddressTwice(_) => {
-                self.address.clone().unwrap_or_default()
-            }
-            SpecError::Health(_) => self.health.clone().unwrap_or_default(),
-            SpecError::Scaling(_) => self.scale.clone().unwrap_or_default(),
+            SpecError::Address(_) | SpecError::AddressTwice(_) => self.address.clone(),
+            SpecError::Health(_) => self.health.clone(),
+            SpecError::Scaling(_) => self.scale.clone(),
             SpecError::Placement(error) => {
                 let own = Some(self.placement.span_of(error)).filter(|span| !span.is_empty());
-                own.or(self.scale.clone()).unwrap_or_default()
+                own.unwrap_or(self.scale.clone())
             }
             SpecError::Job(error) => self.job.of_error(error),
             _ => 0..0,

@@ -11,7 +11,8 @@ use hedgerow_core::service::spec::ServiceSpec;
 use tokio::time::sleep;
 
 use super::progress::Preparation;
-use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
+use super::states::upload::Uploads;
+use super::{Error, POLL_INTERVAL, Progress, Result, Session};
 
 /// How long `run` waits until the service runs. After that it says what the mesh waits for.
 const RUN_WAIT: Duration = Duration::from_secs(5);
@@ -36,6 +37,7 @@ const RESTORED_BYTES_PER_S: u64 = 512 << 10;
 pub(super) const STEADY_POLLS: u32 = 10;
 
 /// The service as an accepted order wants it.
+#[derive(Default)]
 pub(super) struct Goal {
     service: String,
     count: u16,
@@ -45,6 +47,8 @@ pub(super) struct Goal {
     needs_endpoints: bool,
     /// The timeout for each instance.
     timeout: Duration,
+    /// The extra time for uploaded states. Older boards report no progress on them.
+    time_for_states: Duration,
     /// Whether several instances ran before the order, so that it may be a rolling update.
     may_roll: bool,
     /// Whether a board may first keep the data of the old version. That takes long for much data.
@@ -64,54 +68,45 @@ struct Trouble {
 
 impl Trouble {
     /// Whether it makes no sense to wait longer.
-    fn lasts(&mut self, goal: &Goal, it: &InstanceView) -> bool {
-        let state = it.service_state();
-        if state == ServiceState::Down && !it.ready {
+    fn lasts(&mut self, goal: &Goal, view: &InstanceView) -> bool {
+        let state = view.service_state();
+        if state == ServiceState::Down && !view.ready {
             return self.down_since.get_or_insert_with(Instant::now).elapsed() > DOWN_WAIT;
         }
+
         self.down_since = None;
         let limit = if state == ServiceState::Running { CONTAINER_WAIT } else { RUN_WAIT };
-        let fails = is_failing(it) && goal.is_ordered(it);
+        let fails = is_failing(view) && goal.is_ordered(view);
         fails && self.fails_since.get_or_insert_with(Instant::now).elapsed() > limit
     }
 }
 
 impl Goal {
-    pub(super) fn of_run(spec: &ServiceSpec, before: &[InstanceView]) -> Self {
+    pub(super) fn of_run(spec: &ServiceSpec, before: &[InstanceView], uploads: &Uploads) -> Self {
         let health = &spec.later.health;
-        Self {
+        let grace = Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT);
+        let mut running = before.iter().filter(|it| it.service_state() == ServiceState::Running);
+
+        let goal = Self {
             service: spec.name.to_string(),
             count: spec.later.placement.instances(),
             version: Some(spec.digest()),
             needs_endpoints: health.is_given() && !spec.ports.is_empty(),
-            timeout: match spec.later.containers.is_empty() {
-                true => RUN_WAIT + Duration::from_millis(health.grace_ms.into()).min(GRACE_WAIT),
-                false => IMAGES_WAIT,
-            },
+            timeout: if spec.later.containers.is_empty() { RUN_WAIT + grace } else { IMAGES_WAIT },
+            // An uploaded state may have to come from another board.
+            time_for_states: if uploads.states.is_empty() { Duration::ZERO } else { IMAGES_WAIT },
             keeps_data: spec.state.is_some() && !before.is_empty(),
-            may_roll: before
-                .iter()
-                .any(|it| it.ordinal > 0 && it.service_state() == ServiceState::Running),
-            others: Vec::new(),
-            ended: Vec::new(),
-        }
+            may_roll: running.any(|view| view.ordinal > 0),
+            ..Self::default()
+        };
+        goal.unpacking(uploads.bytes)
     }
 
     /// The specification is not known here, so the instances `before` the order tell what to expect.
     pub(super) fn of_scale(service: &str, count: u16, before: &[InstanceView]) -> Self {
         let needs_endpoints = before.iter().any(|it| !it.endpoints.is_empty());
         let service = service.to_owned();
-        Self {
-            service,
-            count,
-            version: None,
-            needs_endpoints,
-            timeout: IMAGES_WAIT,
-            may_roll: false,
-            keeps_data: false,
-            others: Vec::new(),
-            ended: Vec::new(),
-        }
+        Self { service, count, needs_endpoints, timeout: IMAGES_WAIT, ..Self::default() }
     }
 
     /// These instances of one service shall run.
@@ -127,8 +122,10 @@ impl Goal {
         Self { ended, needs_endpoints: false, ..Self::of_start(service, before) }
     }
 
-    fn may_be_keeping_data(&self, it: &InstanceView) -> bool {
-        self.keeps_data && it.service_state() == ServiceState::Starting && !it.failing
+    /// Adds the time in which a board unpacks uploaded states of this size.
+    pub(super) fn unpacking(mut self, bytes: u64) -> Self {
+        self.time_for_states += Duration::from_secs(bytes / RESTORED_BYTES_PER_S);
+        self
     }
 
     fn is_ordered(&self, instance: &InstanceView) -> bool {
@@ -154,135 +151,136 @@ impl Goal {
             Some((actual, wanted)) => actual != wanted,
             None => !it.current && !it.failing,
         };
-        later
-            .filter(|it| it.service_state() == ServiceState::Running)
-            .filter(is_old)
-            .map(|it| &*it.instance)
-            .collect()
+        let running = later.filter(|view| view.service_state() == ServiceState::Running);
+        running.filter(is_old).map(|view| &*view.instance).collect()
     }
+}
+
+fn is_starting(view: &InstanceView) -> bool {
+    view.service_state() == ServiceState::Starting && !view.failing
 }
 
 /// Whether an instance waits for its first health check. A view has its reason only in words.
-fn is_unchecked(it: &InstanceView) -> bool {
+fn is_unchecked(view: &InstanceView) -> bool {
     let words = |before| Reason::Service(ServiceReason::Unchecked { before }).to_string();
-    it.why.contains(&words(None)) || it.why.contains(&words(Some(String::new())))
+    view.why.contains(&words(None)) || view.why.contains(&words(Some(String::new())))
 }
 
 /// Whether an instance fails. The last run of a job says nothing about an order.
-fn is_failing(it: &InstanceView) -> bool {
-    let has_run_badly = it.job.as_ref().is_some_and(|job| job.went_wrong);
-    it.failing && !(has_run_badly && it.is_up())
+fn is_failing(view: &InstanceView) -> bool {
+    let has_run_badly = view.job.as_ref().is_some_and(|job| job.went_wrong);
+    view.failing && !(has_run_badly && view.is_up())
 }
 
-impl Orders {
-    /// Waits until each wanted instance serves, and returns them. Empty: this board has not learned of the service.
-    ///
-    /// # Errors
-    /// An instance fails, or does not serve in time.
-    pub(super) async fn follow(&self, goal: &Goal) -> Result<Vec<InstanceView>> {
-        let begun = Instant::now();
-        let (mut reached, mut reached_at, mut polls, mut noted_at) = (0, begun, 0, begun);
-        let (mut trouble, mut preparation) = (Trouble::default(), Preparation::new());
-        let (mut is_update, mut explains) =
-            (false, goal.version.is_some() && goal.timeout == IMAGES_WAIT);
-        loop {
-            let mut all = self.board.instances().await?;
-            all.retain(|it| it.service() == goal.service);
-            let timeout = goal.timeout + if all.len() > 1 { ROLLING_WAIT } else { Duration::ZERO };
-            let timeout = timeout + self.time_for_states();
-            all.retain(|it| it.ordinal < goal.count);
-            let next = goal.next(&all);
-            // A service that ends at once does not count as running.
-            polls = if next == goal.count { polls + 1 } else { 0 };
-            if polls >= STEADY_POLLS {
-                return Ok(all);
-            }
-            if next > reached && next < goal.count {
-                if is_update {
-                    let (name, count) = (&goal.service, goal.count);
-                    let note =
-                        format!("{next} of {count} instances of {name} run the new version.");
-                    self.report(Progress::Note(&note));
-                }
-                (reached, reached_at, trouble) = (next, Instant::now(), Trouble::default());
-                preparation = Preparation::new();
-            }
-            let awaited = all.iter().find(|it| it.ordinal == next.min(goal.count - 1));
-            let mut is_overdue = polls == 0 && reached_at.elapsed() > timeout;
-            if let Some(it) = awaited {
-                self.report(Progress::Instance(it));
-                let advances = polls == 0 && preparation.advances(self, it, is_overdue).await;
-                if advances || goal.may_be_keeping_data(it) && begun.elapsed() < IMAGES_WAIT {
-                    (reached_at, is_overdue) = (Instant::now(), false);
-                }
-                let is_slow = begun.elapsed() > SLOW_START
-                    && it.service_state() == ServiceState::Starting
-                    && !it.failing;
-                if is_slow && std::mem::take(&mut explains) {
-                    let note = format!(
-                        "{} prepares the images and the data. That may take minutes.",
-                        it.active
-                    );
-                    self.report(Progress::Note(&note));
-                }
-                if polls == 0 && noted_at.elapsed() > NOTE_INTERVAL {
-                    noted_at = Instant::now();
-                    let InstanceView { instance, state, active, why, .. } = it;
-                    let note = format!("{instance} is still {state} on {active}: {why}");
-                    self.report(Progress::Note(note.trim_end_matches([':', ' '])));
-                }
-                is_update |= goal.may_roll && !goal.behind(&all, it).is_empty();
-            }
-            let has_failed = awaited.is_some_and(|it| trouble.lasts(goal, it));
-            if has_failed || is_overdue {
-                let Some(mut stuck) = awaited.cloned() else { return Ok(Vec::new()) };
-                stuck.why = preparation.fault.filter(|_| !has_failed).unwrap_or(stuck.why);
-                return Err(self.not_running(goal, (&all, &stuck), begun, is_update));
-            }
-            sleep(POLL_INTERVAL).await;
+/// Waits until each wanted instance serves, and returns them. Empty: this board has not learned of the service.
+///
+/// # Errors
+/// An instance fails, or does not serve in time.
+pub(super) async fn follow(session: &Session, goal: &Goal) -> Result<Vec<InstanceView>> {
+    let begun = Instant::now();
+    let mut noted_at = begun;
+    let mut steady_polls = 0;
+    let mut is_update = false;
+    let mut may_explain = goal.version.is_some() && goal.timeout == IMAGES_WAIT;
+
+    // These are about the awaited instance, and begin again with the next one.
+    let (mut reached, mut reached_at) = (0, begun);
+    let (mut trouble, mut preparation) = (Trouble::default(), Preparation::new());
+
+    loop {
+        let mut all = session.views_of(&goal.service).await?;
+        let time_to_roll = if all.len() > 1 { ROLLING_WAIT } else { Duration::ZERO };
+        let timeout = goal.timeout + time_to_roll + goal.time_for_states;
+        all.retain(|view| view.ordinal < goal.count);
+
+        // A service that ends at once does not count as running.
+        let next = goal.next(&all);
+        let all_serve = next == goal.count;
+        steady_polls = if all_serve { steady_polls + 1 } else { 0 };
+        if steady_polls >= STEADY_POLLS {
+            return Ok(all);
         }
-    }
 
-    /// The extra time for uploaded states, which may have to come from another board. Older boards report no progress.
-    fn time_for_states(&self) -> Duration {
-        let fetch = if self.initial_states.is_empty() { Duration::ZERO } else { IMAGES_WAIT };
-        fetch + Duration::from_secs(self.restored_bytes / RESTORED_BYTES_PER_S)
-    }
+        if next > reached && !all_serve {
+            if is_update {
+                let Goal { service, count, .. } = goal;
+                session.note(&format!(
+                    "{next} of {count} instances of {service} run the new version."
+                ));
+            }
+            (reached, reached_at) = (next, Instant::now());
+            (trouble, preparation) = (Trouble::default(), Preparation::new());
+        }
 
-    fn not_running(
-        &self,
-        goal: &Goal,
-        (all, stuck): (&[InstanceView], &InstanceView),
-        begun: Instant,
-        is_update: bool,
-    ) -> Error {
-        let (name, program, seconds) = (&goal.service, &self.program, begun.elapsed().as_secs());
-        let which = if goal.count > 1 { &stuck.instance } else { "the service" };
-        let message = if is_update {
-            let old = match &goal.behind(all, stuck)[..] {
-                [] => "No instance runs the old version".to_owned(),
-                [one] => format!("{one} still runs the old version"),
-                many => format!("{} still run the old version", many.join(", ")),
-            };
-            format!(
-                "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
-                 continues by itself if {which} recovers"
-            )
-        } else if stuck.service_state() == ServiceState::Running && stuck.failing {
-            format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
-        } else {
-            let cause = if stuck.why.is_empty() {
-                String::new()
-            } else {
-                format!(". The cause: {}", stuck.why)
-            };
-            format!(
-                "the order for {name} was accepted, but {which} does not run as ordered after {seconds} s; \
-                 `{program} ps` shows its state, and `{program} logs {name}` its output{cause}"
-            )
+        let awaited = all.iter().find(|view| view.ordinal == next.min(goal.count - 1));
+        let mut is_overdue = !all_serve && reached_at.elapsed() > timeout;
+        if let Some(view @ InstanceView { instance, state, active, why, .. }) = awaited {
+            session.report(Progress::Instance(view));
+
+            // The time that a board works on the data does not count against the timeout.
+            let advances = !all_serve && preparation.advances(session, view, is_overdue).await;
+            let may_keep_data =
+                goal.keeps_data && is_starting(view) && begun.elapsed() < IMAGES_WAIT;
+            if advances || may_keep_data {
+                (reached_at, is_overdue) = (Instant::now(), false);
+            }
+
+            let is_slow = is_starting(view) && begun.elapsed() > SLOW_START;
+            if is_slow && std::mem::take(&mut may_explain) {
+                session.note(&format!(
+                    "{active} prepares the images and the data. That may take minutes."
+                ));
+            }
+            if !all_serve && noted_at.elapsed() > NOTE_INTERVAL {
+                noted_at = Instant::now();
+                let note = format!("{instance} is still {state} on {active}: {why}");
+                session.note(note.trim_end_matches([':', ' ']));
+            }
+            is_update |= goal.may_roll && !goal.behind(&all, view).is_empty();
+        }
+
+        let has_failed = awaited.is_some_and(|view| trouble.lasts(goal, view));
+        if has_failed || is_overdue {
+            let Some(mut stuck) = awaited.cloned() else { return Ok(Vec::new()) };
+            stuck.why = preparation.fault.filter(|_| !has_failed).unwrap_or(stuck.why);
+            return Err(not_running(session, goal, &all, stuck, begun, is_update));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn not_running(
+    session: &Session,
+    goal: &Goal,
+    all: &[InstanceView],
+    stuck: InstanceView,
+    begun: Instant,
+    is_update: bool,
+) -> Error {
+    let (name, program, seconds) = (&goal.service, &session.program, begun.elapsed().as_secs());
+    let which = if goal.count > 1 { &stuck.instance } else { "the service" };
+
+    let message = if is_update {
+        let old = match &goal.behind(all, &stuck)[..] {
+            [] => "No instance runs the old version".to_owned(),
+            [one] => format!("{one} still runs the old version"),
+            many => format!("{} still run the old version", many.join(", ")),
         };
-        Error::NotRunning { message, instance: Some(Box::new(stuck.clone())) }
-    }
+        format!(
+            "the update of {name} has halted: {which} does not run as ordered after {seconds} s. {old}. The update \
+             continues by itself if {which} recovers"
+        )
+    } else if stuck.service_state() == ServiceState::Running && stuck.failing {
+        format!("{} runs, but not as ordered: {}", stuck.instance, stuck.why)
+    } else {
+        let cause = if stuck.why.is_empty() { "" } else { ". The cause: " };
+        format!(
+            "the order for {name} was accepted, but {which} does not run as ordered after {seconds} s; \
+             `{program} ps` shows its state, and `{program} logs {name}` its output{cause}{}",
+            stuck.why
+        )
+    };
+    Error::NotRunning { message, instance: Some(Box::new(stuck)) }
 }
 
 #[cfg(test)]

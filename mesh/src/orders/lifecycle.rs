@@ -1,18 +1,16 @@
-//! `start`, `stop`, `rm` and `scale`: orders about a service that exists, and the wait for their effect.
+//! Stops, removals and runs of jobs: orders about a service that exists, and the wait for their effect.
 
 use std::time::{Duration, Instant};
 
 use hedgerow_core::interface::io::InstanceView;
-use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_core::interface::views::{JobView, ServiceState};
 use hedgerow_core::service::order::Action;
-use hedgerow_core::service::scaling::{AUTO, PolicyName, Scaling, ScalingError};
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::wire::WIRE_SCALES;
-use hedgerow_core::wire::{WIRE_PLACES, WIRE_STARTS};
+use hedgerow_core::wire::WIRE_JOBS;
 use tokio::time::sleep;
 
-use super::follow::Goal;
-use super::{Error, Orders, POLL_INTERVAL, Progress, Result, everywhere, placing};
+use super::board::find_up;
+use super::{Error, POLL_INTERVAL, Progress, Result, Session, everywhere};
 
 /// How long `rm` waits until the service is gone. After that it says what the mesh waits for.
 const REMOVE_WAIT: Duration = Duration::from_secs(15);
@@ -34,165 +32,127 @@ pub enum Stopped {
     Everywhere,
 }
 
-impl Orders {
-    /// Starts the stopped instances of a service, or one such as `web.2`. Returns them when they run. A shard that `scale`
-    /// has taken away starts only by its own name.
-    ///
-    /// # Errors
-    /// As for [`Orders::stop`]; or an instance does not run in time.
-    pub async fn start(&self, name: &Name) -> Result<Vec<InstanceView>> {
-        self.require_wire(WIRE_STARTS, "start a service without its file").await?;
-        let mut all = self.instances_of(name).await?;
-        all.retain(|it| it.service_state() != ServiceState::Removing);
-        if all.iter().any(InstanceView::is_everywhere) {
-            return self.follow(&Goal::of_start(name, &all)).await;
-        }
-        if all.is_empty() && everywhere::is_known(self, name).await {
-            return Err(Error::Failed(format!(
-                "{name} is a service with `everywhere`, and `stop` drops its order: `{0} rollback {name}` or `{0} run` starts it",
-                self.program
-            )));
-        }
-        let _step = self.step(Progress::Began(&format!("{name} starts")));
-        // Wait for a stop in progress. Otherwise the old process would be mistaken for the new one.
-        self.await_end(name, |it| it.service_state() == ServiceState::Stopping).await?;
-        let surplus = self.surplus_shards(name, &all).await?;
-        all.retain(|it| !surplus.contains(&it.ordinal));
-        if surplus.is_empty() {
-            self.order(Action::Start(name.clone())).await?;
-        } else {
-            for it in &all {
-                self.order(Action::Start(Name::capped(&format!("{name}.{}", it.ordinal)))).await?;
-            }
-        }
-        self.follow(&Goal::of_start(all.first().map_or(name, |it| it.service()), &all)).await?;
-        let mut started = self.instances_of(name).await?;
-        started.retain(|it| !surplus.contains(&it.ordinal));
-        Ok(started)
-    }
+/// Waits until the instances from this ordinal on have ended.
+pub(super) async fn await_surplus(session: &Session, name: &str, count: u16) -> Result<()> {
+    await_end(session, name, |it| {
+        it.ordinal >= count && it.service_state() != ServiceState::Stopped
+    })
+    .await
+}
 
-    /// The ordinals of the shards that `scale` has stopped, if `all` are the instances of a whole service.
-    async fn surplus_shards(&self, name: &str, all: &[InstanceView]) -> Result<Vec<u16>> {
-        let stopped = all.iter().filter(|it| {
-            matches!(it.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-        });
-        let mut ordinals: Vec<u16> = stopped.map(|it| it.ordinal).collect();
-        if all.len() < 2 || ordinals.is_empty() {
-            return Ok(Vec::new());
-        }
-        let shards = self.history(name, false).await?.shards();
-        ordinals.retain(|ordinal| shards.is_some_and(|shards| *ordinal >= shards));
-        Ok(ordinals)
-    }
-
-    /// Stops a service, or one instance such as `web.2`. Its state is kept.
-    ///
-    /// # Errors
-    /// There is no such service, this folder has no operator's key, or the master refuses.
-    pub async fn stop(&self, name: &Name) -> Result<Stopped> {
-        if everywhere::stop(self, name).await? {
-            return Ok(Stopped::Everywhere);
-        }
-        self.order(Action::Stop(name.clone())).await?;
-        let _step = self.step(Progress::Began(&format!("{name} ends")));
-        let begun = Instant::now();
-        loop {
-            let all = self.instances_of(name).await?;
-            if !all.is_empty() && all.iter().all(|it| it.service_state() == ServiceState::Stopped) {
-                return Ok(Stopped::Done);
-            }
-            let is_stopping = all.iter().any(|it| it.service_state() == ServiceState::Stopping);
-            if begun.elapsed() > if is_stopping { GRACE_WAIT } else { STOP_WAIT } {
-                return Ok(Stopped::Pending);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Stops a service or one instance, and removes it from the mesh. With `force`, the master does not wait for its boards.
-    ///
-    /// # Errors
-    /// As for [`Orders::stop`]; or the service is not gone after some seconds, with the reason.
-    pub async fn remove(&self, name: &Name, force: bool) -> Result<Stopped> {
-        if everywhere::stop(self, name).await? {
-            return Ok(Stopped::Everywhere);
-        }
-        self.order(Action::Remove { service: name.clone(), force }).await?;
-        self.await_end(name, |_| true).await.map(|()| Stopped::Done)
-    }
-
-    /// Gives a service this many instances, and waits until they serve and the others have ended. Returns its instances.
-    /// Shards that were stopped are among them, because they keep their data.
-    ///
-    /// # Errors
-    /// As for [`Orders::remove`]; or the service cannot have this many instances, or one of them does not run.
-    pub async fn scale(&self, name: &Name, count: u64) -> Result<Vec<InstanceView>> {
-        let count = placing::count(count).map_err(|error| Error::Usage(error.to_string()))?;
-        self.require_wire(WIRE_PLACES, "scale a service").await?;
-        let before = self.instances_of(name).await?;
-        if before.iter().any(InstanceView::is_everywhere) {
-            return Err(Error::Usage(format!(
-                "{name} runs once on every board that fits: to choose a number, remove it, and run a file with `replicas`"
-            )));
-        }
-        let action = Action::Scale { service: name.clone(), count };
-        if let Err(error) = self.order(action.clone()).await {
-            if !(error.code() == "refused" && self.drop_trial_of_pull(name, count).await?) {
-                return Err(error);
-            }
-            // Only the master knows whether each replica would have a volume of its own.
-            self.order(action).await?;
-        }
-        self.record_shards(name, count).await?;
-        let _step = self.step(Progress::Began(&format!("{name} is scaled")));
-        self.follow(&Goal::of_scale(name, count, &before)).await?;
-        self.await_surplus(name, count).await?;
-        self.instances_of(name).await
-    }
-
-    /// Chooses the policy of a service whose file has `scale`. `auto` means that of the file. Nothing restarts.
-    ///
-    /// # Errors
-    /// The text names no policy, the service has no limits for one, or the order cannot be given.
-    pub async fn scale_by(&self, name: &Name, policy: &str) -> Result<()> {
-        let wrong = || Error::Usage(ScalingError::Name(policy.to_owned()).to_string());
-        let checked =
-            || PolicyName::try_from(policy).ok().filter(|it| Scaling::check_name(it).is_ok());
-        let policy = (policy != AUTO).then(|| checked().ok_or_else(wrong)).transpose()?;
-        self.require_wire(WIRE_SCALES, "choose a policy").await?;
-        self.order(Action::ScaleBy { service: name.clone(), policy }).await.map(drop)
-    }
-
-    /// Waits until the instances from this ordinal on have ended.
-    pub(super) async fn await_surplus(&self, name: &str, count: u16) -> Result<()> {
-        self.await_end(name, |it| {
-            it.ordinal >= count && it.service_state() != ServiceState::Stopped
-        })
-        .await
-    }
-
-    /// Waits until no instance of this name is left that `must_end`.
-    async fn await_end(&self, name: &str, must_end: impl Fn(&InstanceView) -> bool) -> Result<()> {
-        let begun = Instant::now();
-        loop {
-            let Some(it) = self.instances_of(name).await?.into_iter().find(&must_end) else {
+/// Waits until no instance of this name is left that `must_end`.
+pub(super) async fn await_end(
+    session: &Session,
+    name: &str,
+    must_end: impl Fn(&InstanceView) -> bool,
+) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        let Some(it) = session.instances_of(name).await?.into_iter().find(&must_end) else {
+            return Ok(());
+        };
+        session.report(Progress::Instance(&it));
+        // Before that, the order may not have reached this board yet.
+        if begun.elapsed() > REMOVE_WAIT {
+            if !matches!(it.service_state(), ServiceState::Removing | ServiceState::Stopping) {
                 return Ok(());
-            };
-            self.report(Progress::Instance(&it));
-            // Before that, the order may not have reached this board yet.
-            if begun.elapsed() > REMOVE_WAIT {
-                if !matches!(it.service_state(), ServiceState::Removing | ServiceState::Stopping) {
-                    return Ok(());
-                }
-                let nodes = self.board.status().await?.nodes;
-                let is_up = nodes
-                    .iter()
-                    .any(|node| node.name == it.active && node.board_state() == BoardState::Up);
-                if !is_up || begun.elapsed() > GRACE_WAIT {
-                    return Err(Error::Removing { name: it.instance, why: it.why });
-                }
             }
-            sleep(POLL_INTERVAL).await;
+            let nodes = session.board.status().await?.nodes;
+            if find_up(&nodes, &it.active).is_none() || begun.elapsed() > GRACE_WAIT {
+                return Err(Error::Removing { name: it.instance, why: it.why });
+            }
         }
+        sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Stops a service or one instance.
+pub(super) async fn stop(session: &Session, name: &Name) -> Result<Stopped> {
+    if everywhere::stop(session, name).await? {
+        return Ok(Stopped::Everywhere);
+    }
+    session.signer().order(Action::Stop(name.clone())).await?;
+    let _step = session.step(Progress::Began(&format!("{name} ends")));
+    let begun = Instant::now();
+    loop {
+        let all = session.instances_of(name).await?;
+        if !all.is_empty() && all.iter().all(|it| it.service_state() == ServiceState::Stopped) {
+            return Ok(Stopped::Done);
+        }
+        let is_stopping = all.iter().any(|it| it.service_state() == ServiceState::Stopping);
+        if begun.elapsed() > if is_stopping { GRACE_WAIT } else { STOP_WAIT } {
+            return Ok(Stopped::Pending);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Removes a service or one instance. With `force`, the master does not wait for its boards.
+pub(super) async fn remove(session: &Session, name: &Name, force: bool) -> Result<Stopped> {
+    if everywhere::stop(session, name).await? {
+        return Ok(Stopped::Everywhere);
+    }
+    session.signer().order(Action::Remove { service: name.clone(), force }).await?;
+    await_end(session, name, |_| true).await.map(|()| Stopped::Done)
+}
+
+/// Runs a job now, and waits for the end of that run.
+pub(super) async fn run_job(session: &Session, name: &Name) -> Result<InstanceView> {
+    session.require_wire(WIRE_JOBS, "run a job").await?;
+    let job = session.find(name).await?.and_then(|it| it.job).unwrap_or_default();
+    session.signer().order(Action::RunJob(name.clone())).await?;
+    await_run(session, name, runs_of(&job) + 1).await
+}
+
+/// `run` of a job that runs once: waits for its result. Only a run that went wrong `before` the order is repeated.
+pub(super) async fn finish_once(
+    session: &Session,
+    name: &Name,
+    before: Option<&JobView>,
+) -> Result<InstanceView> {
+    let is_over = |job: &&JobView| job.running.is_none() && !job.is_asked;
+    match before.filter(is_over).and_then(|job| job.last.as_ref()) {
+        Some(last) if last.went_wrong() => return run_job(session, name).await,
+        Some(_) => {
+            let program = &session.program;
+            session.note(&format!("{name} has succeeded before, and is not repeated. `{program} start {name}` runs it again."));
+        }
+        None => {}
+    }
+    let begun = before.map_or(0, |job| runs_of(job) + u64::from(job.is_asked));
+    await_run(session, name, begun.max(1)).await
+}
+
+/// Waits until the run with this number is over, and no other one is asked for.
+pub(super) async fn await_run(session: &Session, name: &str, number: u64) -> Result<InstanceView> {
+    let _step = session.step(Progress::Began(&format!("{name} runs")));
+    let not_running = |message, it: Option<InstanceView>| Error::NotRunning {
+        message,
+        instance: it.map(Box::new),
+    };
+    loop {
+        let Some(it) = session.find(name).await? else {
+            return Err(not_running(format!("{name} was removed"), None));
+        };
+        let job = it.job.as_ref().filter(|job| !job.is_asked);
+        let last = job.and_then(|job| job.last.as_ref());
+        match last.filter(|run| run.turn.number >= number) {
+            Some(run) if run.went_wrong() => {
+                let logs = format!("{} logs {name}", session.program);
+                return Err(Error::JobFailed(format!("{name}: {run}. `{logs}` shows its output")));
+            }
+            Some(_) => return Ok(it),
+            None if it.job.is_none() || it.service_state() == ServiceState::Stopped => {
+                return Err(not_running(format!("{name} was stopped before its run"), None));
+            }
+            None => session.report(Progress::Instance(&it)),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// How many runs have begun.
+fn runs_of(job: &JobView) -> u64 {
+    let last = job.last.as_ref().map(|run| run.turn);
+    job.running.or(last).map_or(0, |turn| turn.number)
 }

@@ -24,35 +24,35 @@ const ENDINGS: [&str; 10] =
     ["cfg", "cnf", "conf", "ini", "json", "properties", "toml", "xml", "yaml", "yml"];
 
 /// A fingerprint for the content of each file, by its path in the volume.
-pub(in crate::orders) type Fingerprints = BTreeMap<String, String>;
+pub(super) type Fingerprints = BTreeMap<String, String>;
 
 /// The files of a mounted folder.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::orders) struct Listing {
+pub(super) struct Listing {
     /// The files nearest to the top.
-    pub(in crate::orders) files: Fingerprints,
+    pub(super) files: Fingerprints,
     /// One fingerprint for all other files. Empty: there are none.
-    pub(in crate::orders) rest: String,
+    pub(super) rest: String,
     /// The content of some small texts, so that a difference can show their lines.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::orders) texts: BTreeMap<String, String>,
+    pub(super) texts: BTreeMap<String, String>,
     /// In a preview: the files that `run` would change in the volume.
     #[serde(skip)]
-    pub(in crate::orders) edited: Option<BTreeSet<String>>,
+    pub(super) edited: Option<BTreeSet<String>>,
     /// In a preview: the first paths whose owner or mode `run` would change, with the new ones.
     #[serde(skip)]
-    pub(in crate::orders) new_rights: Vec<(String, String)>,
+    pub(super) new_rights: Vec<(String, String)>,
     /// Whether the volume keeps its data. If not, each order replaces it.
-    pub(in crate::orders) is_kept: bool,
+    pub(super) is_kept: bool,
     /// The folder that has had all files which the volume has got. Only there is a missing file a removal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::orders) checkout: Option<Checkout>,
+    pub(super) checkout: Option<Checkout>,
 }
 
 /// A fingerprint of a computer and of a folder on it. A new folder at the same path has another one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::orders) struct Checkout(String);
+pub(super) struct Checkout(String);
 
 impl Checkout {
     /// No single folder has had all files.
@@ -202,7 +202,7 @@ impl Listing {
     }
 
     /// The content of all files, if it has that.
-    pub(in crate::orders) fn all_texts(&self) -> Option<&BTreeMap<String, String>> {
+    pub(super) fn all_texts(&self) -> Option<&BTreeMap<String, String>> {
         let is_whole = self.rest.is_empty() && self.files.keys().eq(self.texts.keys());
         (is_whole && !self.is_empty()).then_some(&self.texts)
     }
@@ -245,7 +245,7 @@ impl Listing {
 }
 
 /// Whether people edit a file of this name. Programs keep their own texts in hidden folders, or under other names.
-pub(in crate::orders) fn is_configuration(name: &str) -> bool {
+pub(super) fn is_configuration(name: &str) -> bool {
     let is_hidden = name.split('/').any(|part| part.starts_with('.'));
     !is_hidden && name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
 }
@@ -253,4 +253,11 @@ pub(in crate::orders) fn is_configuration(name: &str) -> bool {
 /// A fingerprint from the size and the mtime. It uses whole seconds, because an archive stores no fractions.
 fn by_time(file: &Status) -> String {
     format!("{}@{}", file.len, file.modified.0)
+}
+
+/// A path as a user in the current folder types it.
+pub(super) fn shown(path: &Path) -> String {
+    let cwd = std::env::current_dir().unwrap_or_default();
+    let inside = path.strip_prefix(cwd).map(|it| Path::new(".").join(it));
+    inside.unwrap_or_else(|_| PathBuf::from(path)).display().to_string()
 }

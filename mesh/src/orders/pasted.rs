@@ -7,20 +7,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::{Compose, Files, Kept, Options, PASTED, Reason, not_pasted};
-use hedgerow_core::base::bounded::Text;
 use hedgerow_core::service::containers::{Containers, Source};
-use hedgerow_core::service::spec::ServiceSpec;
 
 use super::revisions::HIDDEN;
-use super::{
-    Error, FileKind, Orders, Progress, Result, Revision, Run, ServiceFile, Written, WrittenFile,
-    containers,
-};
+use super::{Error, FileKind, Result, Revision, WrittenFile};
 
 /// The file with the variables of a compose project.
-const ENV: &str = ".env";
+pub(super) const ENV: &str = ".env";
 /// The name of a compose project whose file and folder have none.
-const NAMELESS: &str = "compose";
+pub(super) const NAMELESS: &str = "compose";
 
 /// A compose file or a service file as text.
 #[derive(Default)]
@@ -36,75 +31,6 @@ pub struct Pasted {
     pub env: Option<String>,
     /// The revision whose first file this one replaces. Its other files, its variables and its imports stay.
     pub base: Option<Revision>,
-}
-
-impl Orders {
-    /// The specification of a pasted file, and whether the service runs everywhere.
-    pub(super) async fn of_pasted(
-        &self,
-        pasted: &Pasted,
-        run: &Run,
-        written: &mut Written,
-    ) -> Result<(ServiceSpec, bool)> {
-        pasted.check_texts()?;
-        if !run.imports.is_empty() || run.build {
-            return Err(Error::Usage(not_pasted("`--import` or `--build`")));
-        }
-        let orders = Self { is_pasted: true, ..self.clone() };
-        let (mut spec, is_everywhere) = if pasted.is_compose {
-            orders.of_pasted_project(pasted, run, written).await?
-        } else {
-            let path = pasted.files().first().map(|it| it.path.clone());
-            let shown = path.as_deref().unwrap_or(Path::new("service.toml")).display().to_string();
-            let read = ServiceFile::of_text(shown, &pasted.file)?;
-            pasted.check_name(&read.spec.name)?;
-            orders.of_service_file(read, &path.unwrap_or("-".into()), run, written).await?
-        };
-        if let Some(all) = spec.containers().and_then(|it| pasted.with_imports(it)) {
-            spec.later.containers = Text::capped(&all.to_json()?);
-            let history = self.history(&spec.name, is_everywhere).await?;
-            self.find_packers(&mut spec, &history).await?;
-        }
-        Ok((spec, is_everywhere))
-    }
-
-    async fn of_pasted_project(
-        &self,
-        pasted: &Pasted,
-        run: &Run,
-        written: &mut Written,
-    ) -> Result<(ServiceSpec, bool)> {
-        let files = pasted.project();
-        let name = files.outline(&|name| pasted.variable(name))?.name;
-        if pasted.name.is_none() && name == NAMELESS {
-            let message = "the service needs a name: give one, or write `name:` in the file";
-            return Err(Error::Usage(message.to_owned()));
-        }
-        pasted.check_name(&name)?;
-        let (spec, is_everywhere) = containers::from_compose(self, &files, run, written).await?;
-        // A pasted file brings no mounted paths, so it lacks none.
-        written.missing.clear();
-        let is_read = |old: &&WrittenFile| written.files.iter().any(|it| it.path == old.path);
-        for dropped in pasted.files().iter().filter(|it| !is_read(it) && it.path != Path::new(ENV))
-        {
-            let path = dropped.path.display();
-            self.report(Progress::Warning(&format!("nothing names {path}, so it has no effect")));
-        }
-        for path in pasted.withheld().iter().filter(|it| *it != Path::new(ENV)) {
-            let text = format!("the mesh has not kept {}, so it has no effect", path.display());
-            self.report(Progress::Warning(&text));
-        }
-        Ok((spec, is_everywhere))
-    }
-}
-
-impl Run {
-    pub(super) fn pasted(&self) -> Option<&Pasted> {
-        match &self.source {
-            super::Source::Pasted(pasted) => Some(pasted),
-            _ => None,
-        }
-    }
 }
 
 impl Pasted {
@@ -143,13 +69,16 @@ impl Pasted {
         Options { state: absolute(&options.state), local: absolute(&options.local) }
     }
 
+    /// `deployed` gives the present containers of the service. It is awaited only if they are needed.
+    ///
     /// # Errors
     /// `base` lacks the content of a mounted path, or the containers would use a placeholder folder in place of a real one.
     pub(super) async fn check_paths(
         &self,
-        orders: &Orders,
-        (files, compose): (&Files, &Compose),
+        files: &Files,
+        compose: &Compose,
         containers: &Containers,
+        deployed: impl Future<Output = Result<Option<Containers>>>,
     ) -> Result<()> {
         let folder = files.first().parent().unwrap_or(files.first());
         let shown = |path: &Path| {
@@ -164,7 +93,7 @@ impl Pasted {
         if !folder.starts_with(PASTED) {
             return Ok(());
         }
-        let current = orders.containers_of(&compose.name).await?.unwrap_or(before);
+        let current = deployed.await?.unwrap_or(before);
         let (had, has) = (board_paths(&current), board_paths(containers));
         for it in &compose.paths {
             let Ok(beside) = it.path.strip_prefix(folder) else { continue };
@@ -190,7 +119,7 @@ impl Pasted {
     }
 
     /// Gives each mounted volume the content with which it begins in `base`. None: there is no such volume.
-    fn with_imports(&self, mut all: Containers) -> Option<Containers> {
+    pub(super) fn with_imports(&self, mut all: Containers) -> Option<Containers> {
         let Containers { mut seeds, files, .. } = self.containers();
         let mounts = || all.containers.iter().flat_map(|it| &it.mounts);
         seeds.retain(|key, _| mounts().any(|it| it.source.volume() == key.split('/').next()));
@@ -208,14 +137,14 @@ impl Pasted {
     }
 
     /// The files of `base`, unless they are of the other kind.
-    fn files(&self) -> &[WrittenFile] {
+    pub(super) fn files(&self) -> &[WrittenFile] {
         let files = self.base.as_ref().map_or(&[][..], |it| &it.written.files);
         let fits = |first: &WrittenFile| (first.kind == FileKind::Compose) == self.is_compose;
         if files.first().is_some_and(fits) { files } else { &[] }
     }
 
     /// The files of variables that `base` lacks.
-    fn withheld(&self) -> &[PathBuf] {
+    pub(super) fn withheld(&self) -> &[PathBuf] {
         self.base.as_ref().filter(|_| self.is_compose).map_or(&[][..], |it| &it.written.withheld)
     }
 
@@ -224,7 +153,7 @@ impl Pasted {
         self.files().iter().any(|it| it.text.lines().any(|old| old == line))
     }
 
-    fn project(&self) -> Files {
+    pub(super) fn project(&self) -> Files {
         let files = self.files();
         let mut texts: BTreeMap<PathBuf, String> =
             files.iter().map(|it| (it.path.clone(), it.text.clone())).collect();
@@ -245,7 +174,7 @@ impl Pasted {
         )
     }
 
-    fn check_name(&self, written: &str) -> Result<()> {
+    pub(super) fn check_name(&self, written: &str) -> Result<()> {
         match self.name.as_deref().filter(|name| *name != written) {
             Some(name) => Err(Error::Usage(format!(
                 "the file describes the service {written}, and not {name}: give both the same name"
@@ -255,7 +184,7 @@ impl Pasted {
     }
 
     /// Refuses texts that would lose a secret.
-    fn check_texts(&self) -> Result<()> {
+    pub(super) fn check_texts(&self) -> Result<()> {
         let env = self.env.as_deref().unwrap_or_default();
         for (what, text) in [("the file", &*self.file), (ENV, env)] {
             if let Some(at) = text.lines().position(|it| it.contains(HIDDEN) && !self.has_line(it))

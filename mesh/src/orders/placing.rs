@@ -4,11 +4,9 @@ use hedgerow_core::base::bounded::List;
 use hedgerow_core::service::placement::{
     CONSTRAINTS_MAX, COUNT_MAX, Constraint, Placement, PlacementError, SPARE_MAX,
 };
-use hedgerow_core::service::spec::{ServiceSpec, SpecError};
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::wire::WIRE_PLACES;
 
-use super::{Bytes, Error, Orders, Progress, Run, containers};
+use super::Bytes;
 
 /// How many instances a service has, and where they run. What is given replaces the setting of the file.
 #[derive(Clone, Debug, Default)]
@@ -84,51 +82,6 @@ impl Placing {
             ("near", self.near.is_some()),
         ];
         settings.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
-    }
-}
-
-impl Orders {
-    /// Whether every board can read a specification with a placement.
-    pub(super) async fn all_can_place(&self) -> Result<bool, Error> {
-        Ok(self.board.status().await?.wire >= WIRE_PLACES)
-    }
-
-    /// Lets the options of `run` replace the placement of the file.
-    ///
-    /// # Errors
-    /// The options do not fit the service.
-    pub(super) async fn place(
-        &self,
-        mut spec: ServiceSpec,
-        run: &Run,
-    ) -> Result<ServiceSpec, Error> {
-        let usage = |error: PlacingError| Error::Usage(error.to_string());
-        run.placing.apply(&mut spec.later.placement).map_err(usage)?;
-        if run.is_release {
-            // A trial needs one instance with a standby. Several instances get the release one by one.
-            let Placement { count, spare, .. } = spec.later.placement;
-            let has_several = count > 1 || self.instances_of(&spec.name).await?.len() > 1;
-            spec.later.update_by_move &= !has_several && spare != Some(0);
-        }
-        let is_compose = containers::files_of(&run.source)?.is_some();
-        let Placing { replicas, shards, .. } = run.placing;
-        // As with its other keys, a compose file runs although its replicas do not fit an option.
-        if is_compose
-            && replicas.or(shards).is_none()
-            && spec.later.placement.count > 1
-            && let Err(SpecError::Placement(
-                why @ (PlacementError::ReplicasWithData
-                | PlacementError::LongName
-                | PlacementError::UpdateByMove),
-            )) = spec.check()
-        {
-            self.report(Progress::Warning(&format!("the container runs once: {why}")));
-            spec.later.placement.count = 0;
-        }
-        match spec.check() {
-            Err(SpecError::Placement(error)) => Err(usage(error.into())),
-            _ => Ok(spec),
-        }
     }
 }
 

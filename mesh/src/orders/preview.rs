@@ -1,16 +1,14 @@
 //! `run --dry-run`: what an order would do.
 //!
 //! It takes the steps of a real `run`, so the two cannot disagree. A step that would change or store something asks
-//! [`Orders::previews`] first.
+//! `Session::previews` first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use hedgerow_compose::{Decision, Kept};
-use hedgerow_core::interface::views::ServiceState;
-use hedgerow_core::service::containers::{Container, Containers, Mount, Source};
+use hedgerow_core::service::containers::{Container, Mount, Source};
 use hedgerow_core::service::job::{Job, NEVER};
 use hedgerow_core::service::networks::Protocol;
 use hedgerow_core::service::spec::ServiceSpec;
@@ -18,8 +16,8 @@ use hedgerow_sys::clock::unix_now;
 use serde::Serialize;
 
 use super::jobs::ONCE;
-use super::run::Prepared;
-use super::{Error, Orders, Progress, Result, Revision, Run, everywhere, paths, trial};
+use super::specs::containers_in;
+use super::{Error, Revision};
 use crate::runtime::calendar::Calendar;
 
 /// A placeholder for the digest of an image that a preview does not read.
@@ -27,7 +25,7 @@ pub(super) const UNREAD: &str = "unread";
 /// How many due times a preview has.
 const DUE_TIMES: usize = 3;
 
-/// What [`Orders::run`] would do. It has no environment and no arguments, because they may hold passwords.
+/// What [`Orders::run`](super::Orders::run) would do. It has no environment and no arguments, because they may hold passwords.
 #[derive(Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Preview {
@@ -145,107 +143,8 @@ pub struct PreviewPort {
     pub address: Option<IpAddr>,
 }
 
-impl Orders {
-    /// Finds out what [`Orders::run`] would do. It asks boards and registries, but changes, stores, pulls and builds nothing. The
-    /// checks of the master, such as that for a free port, are not among its steps.
-    ///
-    /// # Errors
-    /// The description is wrong, or the board does not answer. Later obstacles are in [`Preview::refused`].
-    pub async fn preview(&self, run: &Run) -> Result<Preview> {
-        let found = Arc::new(Mutex::new(Preview::default()));
-        let (warned, shown) = (Arc::clone(&found), Arc::clone(&self.progress));
-        let progress = move |progress: Progress<'_>| match progress {
-            Progress::Warning(text) => {
-                warned
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .warnings
-                    .push(text.to_owned());
-            }
-            Progress::Note(_) => {}
-            step => shown(step),
-        };
-        let dry = Self::new(self.home.clone(), Arc::clone(&self.board), progress);
-        let dry =
-            Self { preview: Some(Arc::clone(&found)), ..dry.suggesting(self.program.clone()) };
-        let (prepared, draft) = dry.prepare(run).await?;
-        let (spec, ordered, is_everywhere) = match prepared {
-            Prepared::Everywhere(spec) => {
-                let spec = everywhere::for_all_members(&dry, spec).await?;
-                (spec.clone(), spec, true)
-            }
-            Prepared::Placed { spec, encrypted, .. } => {
-                dry.check_data(&spec, run).await.map(drop).or_else(|error| dry.refuse(error))?;
-                trial::report_moved_tags(&dry, run, &spec, &draft);
-                (spec, *encrypted, false)
-            }
-        };
-        let conflicts = everywhere::refuse_conflicts(&dry, &spec, is_everywhere).await;
-        conflicts.or_else(|error| dry.refuse(error))?;
-        let current = self.find(&spec.name).await?;
-        let has = u16::try_from(self.instances_of(&spec.name).await?.len()).unwrap_or(u16::MAX);
-        let kept = if spec.later.scaling.is_some() { has } else { 0 };
-        let count = spec.later.placement.instances().max(kept);
-        let has_count = is_everywhere || has == count;
-        let mut preview =
-            std::mem::take(&mut *found.lock().unwrap_or_else(PoisonError::into_inner));
-        preview.stopped =
-            current.as_ref().is_some_and(|view| view.service_state() == ServiceState::Stopped);
-        preview.change = match current.map(|view| view.spec) {
-            None => "new",
-            Some(None) => "unknown",
-            Some(Some(digest)) if digest == ordered.digest() && has_count => "unchanged",
-            Some(Some(_)) => "changed",
-        };
-        preview.instances = (!is_everywhere).then_some(count);
-        preview.describe(&spec);
-        preview.revision = Some(draft.revision(spec, ordered.digest(), is_everywhere));
-        Ok(preview)
-    }
-
-    /// Whether these orders only make a preview. If so, `update` adds to it.
-    pub(super) fn previews(&self, update: impl FnOnce(&mut Preview)) -> bool {
-        let Some(preview) = &self.preview else { return false };
-        update(&mut preview.lock().unwrap_or_else(PoisonError::into_inner));
-        true
-    }
-
-    pub(super) fn is_preview(&self) -> bool {
-        self.preview.is_some()
-    }
-
-    /// Warns of a change that the order leaves out. `diff` shows these warnings, too.
-    pub(super) fn warn_of_unsent(&self, warning: String) {
-        self.report(Progress::Warning(&warning));
-        self.previews(|preview| preview.unsent.push(warning));
-    }
-
-    /// Returns the error. A preview records it and continues.
-    pub(super) fn refuse(&self, error: Error) -> Result<()> {
-        if !self.is_preview() {
-            return Err(error);
-        }
-        self.previews(|preview| preview.refused.push(error));
-        Ok(())
-    }
-
-    /// Gives each image that a preview has not read the digest that its name has in the current order.
-    pub(super) async fn assume_images(&self, service: &str, all: &mut Containers) -> Result<()> {
-        let current = self.containers_of(service).await?.unwrap_or_default().containers;
-        let images = all.containers.iter_mut().map(|container| &mut container.image);
-        for image in images.filter(|image| image.digest == UNREAD) {
-            let same = current.iter().find(|it| it.image.name == image.name);
-            image.digest = same.map(|it| it.image.digest.clone()).unwrap_or_default();
-            self.previews(|preview| preview.unchecked.extend([image.name.clone()]));
-        }
-        Ok(())
-    }
-}
-
 impl Preview {
-    pub(super) fn add_paths(&mut self, decisions: &[Decision]) {
-        // The mounts tell what becomes of docker's socket.
-        let decisions = decisions.iter().filter(|it| !paths::is_socket(&it.path));
+    pub(super) fn add_paths<'a>(&mut self, decisions: impl Iterator<Item = &'a Decision>) {
         self.paths.extend(decisions.map(|it| PreviewPath {
             path: it.path.display().to_string(),
             kept: match it.kept {
@@ -258,10 +157,10 @@ impl Preview {
         }));
     }
 
-    fn describe(&mut self, spec: &ServiceSpec) {
+    pub(super) fn describe(&mut self, spec: &ServiceSpec) {
         self.service = spec.name.to_string();
         self.job = spec.later.job.as_ref().map(PreviewJob::of);
-        let containers = spec.containers().unwrap_or_default().containers;
+        let containers = containers_in(spec);
         if containers.is_empty() {
             self.program = spec.command.iter().next().map(ToString::to_string);
             self.state = spec.state.as_ref().map(ToString::to_string);

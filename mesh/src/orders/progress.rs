@@ -1,5 +1,7 @@
 //! Asks a board for the [progress](hedgerow_copies::progress) of its work on the data of an instance, and shows it.
 
+
+
 use std::time::{Duration, Instant};
 
 use hedgerow_copies::progress::{Phase, Report, Watchdog};
@@ -9,8 +11,7 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 use tokio::time::{sleep, timeout};
 
-use super::{Orders, Progress};
-use crate::remote::pipe::Pipe;
+use super::Session;
 
 /// The board logs each question, and each answer is a line of output.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,16 +35,16 @@ impl Preparation {
     /// Whether the time for the start begins again. With `is_overdue`, the board is asked at once.
     pub(super) async fn advances(
         &mut self,
-        orders: &Orders,
+        session: &Session,
         it: &InstanceView,
         is_overdue: bool,
     ) -> bool {
         let is_due = is_overdue || self.asked_at.elapsed() > ASK_INTERVAL;
         let Some(board) = it.boards.first().filter(|_| is_due && !it.failing) else { return false };
-        let mut report = orders.ask_for_progress(*board, &it.instance).await;
+        let mut report = ask_for_progress(session, *board, &it.instance).await;
         // A service that never becomes healthy is captured, too.
         report.work.remove(&Phase::Capture);
-        orders.show_progress(&it.instance, &report);
+        show_progress(session, &it.instance, &report);
         self.on_report(&report, Instant::now())
     }
 
@@ -58,53 +59,50 @@ impl Preparation {
     }
 }
 
-impl Orders {
-    /// Waits for the answer to a long task of `board`, and shows its progress meanwhile.
-    pub(super) async fn showing_progress<T>(
-        &self,
-        board: NodeId,
-        instance: &str,
-        answer: impl Future<Output = T>,
-    ) -> T {
-        let show = async {
-            loop {
-                sleep(ASK_INTERVAL).await;
-                self.show_progress(instance, &self.ask_for_progress(board, instance).await);
-            }
-        };
-        tokio::select! {
-            answer = answer => answer,
-            never = show => never,
+/// Waits for the answer to a long task of `board`, and shows its progress meanwhile.
+pub(super) async fn showing_progress<T>(
+    session: &Session,
+    board: NodeId,
+    instance: &str,
+    answer: impl Future<Output = T>,
+) -> T {
+    let show = async {
+        loop {
+            sleep(ASK_INTERVAL).await;
+            show_progress(session, instance, &ask_for_progress(session, board, instance).await);
         }
+    };
+    tokio::select! {
+        answer = answer => answer,
+        never = show => never,
     }
+}
 
-    /// The report is empty if the board does not answer, or runs an older release.
-    async fn ask_for_progress(&self, board: NodeId, instance: &str) -> Report {
-        let ask = async {
-            let channel =
-                self.task_for(board, instance, Verb::GetProgress, &()).await.ok()?.ok()?;
-            Pipe::of_asker(&channel).expect_json::<Report>().await.ok()
-        };
-        timeout(ANSWER_TIMEOUT, Box::pin(ask)).await.ok().flatten().unwrap_or_default()
-    }
+/// The report is empty if the board does not answer, or runs an older release.
+async fn ask_for_progress(session: &Session, board: NodeId, instance: &str) -> Report {
+    let ask = Box::pin(session.first_answer(board, instance, Verb::GetProgress, &()));
+    let Ok(Ok(Ok((report, _)))) = timeout(ANSWER_TIMEOUT, ask).await else {
+        return Report::default();
+    };
+    report
+}
 
-    fn show_progress(&self, instance: &str, report: &Report) {
-        let note = match (report.work.first_key_value(), &report.fault) {
-            (Some((phase, bytes)), _) => {
-                let doing = match phase {
-                    Phase::Read => "Reading",
-                    Phase::Store => "Storing",
-                    Phase::SetAside => "Setting aside",
-                    Phase::Prepare => "Preparing",
-                    Phase::Capture => "Saving",
-                };
-                format!("{doing} the data of {instance}: {} MB so far.", bytes / 1_000_000)
-            }
-            (None, Some(fault)) => format!("{instance}: {}", clean(fault)),
-            (None, None) => return,
-        };
-        self.report(Progress::Note(&note));
-    }
+fn show_progress(session: &Session, instance: &str, report: &Report) {
+    let note = match (report.work.first_key_value(), &report.fault) {
+        (Some((phase, bytes)), _) => {
+            let doing = match phase {
+                Phase::Read => "Reading",
+                Phase::Store => "Storing",
+                Phase::SetAside => "Setting aside",
+                Phase::Prepare => "Preparing",
+                Phase::Capture => "Saving",
+            };
+            format!("{doing} the data of {instance}: {} MB so far.", bytes / 1_000_000)
+        }
+        (None, Some(fault)) => format!("{instance}: {}", clean(fault)),
+        (None, None) => return,
+    };
+    session.note(&note);
 }
 
 #[cfg(test)]

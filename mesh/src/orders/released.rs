@@ -6,6 +6,7 @@ use hedgerow_compose::{Compose, Decision, Files, Known, Options, Settings};
 use hedgerow_core::service::spec::ServiceSpec;
 
 use super::file::compose;
+use super::request::is_compose;
 use super::{Error, Result, Run, Source, containers};
 
 /// What the signer must know about a project.
@@ -72,7 +73,7 @@ impl Run {
     /// The order for the service file or the compose file of a release.
     pub(crate) fn of_release(file: &Path) -> Result<Self> {
         let mut run = Self { is_release: true, ..Self::new(Source::File(file.to_owned())) };
-        if containers::is_compose(file) {
+        if is_compose(file) {
             let files = Files::at(file, &|_| None)?;
             (run.compose, run.source) = (options_for(&files), Source::Compose(files));
         }

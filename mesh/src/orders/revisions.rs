@@ -1,47 +1,33 @@
 //! Revisions: what operators have ordered for a service. The boards of the service keep them.
 
 mod changes;
-#[path = "commands/mounted.rs"]
-mod mounted;
+
 pub(crate) mod redact;
 mod settings;
 mod written;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt as _};
-use hedgerow_core::base::id::{CellId, Digest16, MeshId, NodeId};
-use hedgerow_core::interface::io::{InstanceView, StatusView};
-use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_containers::stopped;
+use hedgerow_core::base::id::{CellId, Digest16};
+use hedgerow_core::interface::io::InstanceView;
+use hedgerow_core::service::containers::Image;
 use hedgerow_core::service::order::{Action, SignedOrder};
 use hedgerow_core::service::spec::ServiceSpec;
-use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::trust::secrets::SecretsKey;
 use hedgerow_core::trust::ticket::Revoked;
-use hedgerow_core::wire::WIRE_NETWORKS;
 use hedgerow_sys::clock::unix_now;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::changes::MountedChange;
 pub(super) use self::changes::is_one_file;
 pub(super) use self::redact::HIDDEN;
 pub use self::redact::Hider;
 pub use self::written::{FileKind, Written, WrittenFile};
-use super::{Error, Operator, Orders, POLL_INTERVAL, Progress, Result};
-use crate::board::revisions::{Held, REVISION_BYTES_MAX, Sealed, Wanted, from_text};
-use crate::remote::{CHUNK_BYTES_MAX, Frame, service_task};
-
-/// How long the first board may take to answer, or to store a revision.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much longer the other boards may take. One of them may have died just now.
-const OTHERS_WAIT: Duration = Duration::from_secs(1);
-/// How long the board behind the API may take to learn of a new service.
-const APPEAR_WAIT: Duration = Duration::from_secs(2);
-/// The maximum number of boards that are asked, or that get a revision.
-const BOARDS_MAX: usize = 8;
+use super::listing::Listing;
+use super::specs::{containers_in, texts_of};
+use super::{Error, Result};
+use crate::board::revisions::{Held, from_text};
 
 /// One version of a service, as an operator has ordered it. It has the secrets of the service.
 #[derive(Clone, Serialize, Deserialize)]
@@ -91,7 +77,7 @@ pub(super) struct History {
     /// Where the current revision comes from, if no board has stored it.
     pub(super) derived: Option<Derived>,
     /// Whether no board has answered.
-    is_unknown: bool,
+    pub(super) is_unknown: bool,
 }
 
 /// The origin of a revision that is made from what runs.
@@ -103,6 +89,7 @@ pub(super) enum Derived {
 }
 
 /// A revision whose order is not given yet.
+#[derive(Default)]
 pub(super) struct Draft {
     pub(super) history: History,
     pub(super) written: Written,
@@ -112,304 +99,8 @@ pub(super) struct Draft {
     pub(super) source: Option<(u32, Option<u32>)>,
 }
 
-impl Orders {
-    /// The names of all services, also those that run everywhere but not on this board.
-    ///
-    /// # Errors
-    /// The board does not answer.
-    pub async fn services(&self) -> Result<Vec<String>> {
-        Ok(self.services_with_doubt().await?.0)
-    }
-
-    /// As [`Orders::services`], with a warning if the list may be incomplete.
-    ///
-    /// # Errors
-    /// The board does not answer.
-    pub async fn services_with_doubt(&self) -> Result<(Vec<String>, Option<String>)> {
-        let (status, instances) = (self.board.status().await?, self.board.instances().await?);
-        let mut all: BTreeSet<String> = instances.iter().map(|it| it.service().into()).collect();
-        let updates = super::everywhere::known_status(self).await;
-        let warning = if status.master.is_none()
-            || instances.iter().any(|it| it.service_state() == ServiceState::Unknown)
-        {
-            Some(format!("no master has told {} what runs", status.name))
-        } else if updates.is_none() {
-            Some(format!("{} has not told which services run everywhere", status.name))
-        } else {
-            None
-        };
-        let orders = updates.unwrap_or_default().decrees;
-        all.extend(orders.into_iter().filter(|(_, runs)| *runs).map(|(name, _)| name));
-        Ok((all.into_iter().collect(), warning))
-    }
-
-    /// The services that a release runs everywhere, with no order in its place.
-    pub async fn released_everywhere(&self) -> Vec<String> {
-        let status = super::everywhere::known_status(self).await.unwrap_or_default();
-        let releases = status.releases.into_iter().map(|it| it.release);
-        let everywhere =
-            releases.filter(|it| it.kind == hedgerow_updates::Kind::Everywhere && !it.is_removal());
-        everywhere.map(|it| it.name).filter(|name| !status.decrees.contains_key(name)).collect()
-    }
-
-    /// The revisions of a service, oldest first. There is at least one.
-    ///
-    /// # Errors
-    /// There is no such service, no board that has its revisions answers, or this folder has no operator's key.
-    pub async fn revisions(&self, service: &str) -> Result<Vec<Revision>> {
-        Ok(self.known_history(service).await?.revisions)
-    }
-
-    /// The revisions whose values may be in the logs that this folder can read. There is at least one. Without an
-    /// operator's key, these are the revisions that its board has or may fetch.
-    ///
-    /// # Errors
-    /// As for [`Orders::revisions`]. A missing key is an error only if the board knows no revision.
-    pub async fn revisions_for_logs(&self, service: &str) -> Result<Vec<Revision>> {
-        let Err(no_key) = self.operator().await else { return self.revisions(service).await };
-        let (status, views) = (self.board.status().await?, self.views_of(service).await?);
-        // Other boards answer only a board that the placement table names for the service.
-        let is_named =
-            views.iter().any(|it| !it.is_everywhere() && it.boards.contains(&status.node));
-        let boards = if is_named { boards_of(&status, &views) } else { vec![status.node] };
-        let history = self.clone().as_member().history_on(&boards, service, &views).await?;
-        if history.revisions.is_empty() { Err(no_key) } else { Ok(history.revisions) }
-    }
-
-    /// The revision that a service has now.
-    ///
-    /// # Errors
-    /// As for [`Orders::revisions`], or no board has the current order.
-    pub async fn present_revision(&self, service: &str) -> Result<Revision> {
-        self.known_history(service).await?.require_current(service).cloned()
-    }
-
-    /// Stores revisions from another mesh on the boards of their services, which must exist.
-    ///
-    /// # Errors
-    /// No board of a service takes them, or this folder has no operator's key.
-    pub async fn import_revisions(&self, revisions: &[Revision]) -> Result<()> {
-        for revision in revisions {
-            self.store(revision).await?;
-        }
-        Ok(())
-    }
-
-    /// As [`Orders::history`], but the result has at least one revision. If the boards of the service are gone, its
-    /// former boards are asked.
-    pub(super) async fn known_history(&self, service: &str) -> Result<History> {
-        let (status, views) = (self.board.status().await?, self.views_of(service).await?);
-        let mut found = self.history_on(&boards_of(&status, &views), service, &views).await;
-        if !views.is_empty() && !found.as_ref().is_ok_and(|it| !it.revisions.is_empty()) {
-            found = self.history_on(&boards_of(&status, &[]), service, &views).await;
-        }
-        match found {
-            Ok(history) if !history.revisions.is_empty() => Ok(history),
-            Err(error @ (Error::NoOperator { .. } | Error::Unreachable(_))) => Err(error),
-            Err(error) if status.wire >= WIRE_NETWORKS => Err(error),
-            _ if views.is_empty() => Err(self.no_service(service).await),
-            _ if status.wire < WIRE_NETWORKS => Err(Error::refused(
-                "update-first",
-                format!(
-                    "the boards of {service} run an older release, which keeps no revisions: update them"
-                ),
-            )),
-            _ => Err(Error::refused(
-                "no-revision",
-                format!(
-                    "no board that is up knows what was ordered for {service}: start one of its boards"
-                ),
-            )),
-        }
-    }
-
-    /// The history before an order. An order does not depend on it, so it is empty if no board answers.
-    pub(super) async fn history(&self, service: &str, is_everywhere: bool) -> Result<History> {
-        let views = self.views_of(service).await?;
-        if views.is_empty() && !is_everywhere {
-            return Ok(History::default());
-        }
-        let boards = boards_of(&self.board.status().await?, &views);
-        let unknown = History { is_unknown: true, ..History::default() };
-        Ok(self.history_on(&boards, service, &views).await.unwrap_or(unknown))
-    }
-
-    /// For each of these archives, a board of the service that has it.
-    pub(super) async fn holders(
-        &self,
-        service: &str,
-        parts: Vec<String>,
-    ) -> Result<Vec<(String, NodeId)>> {
-        let boards = boards_of(&self.board.status().await?, &self.views_of(service).await?);
-        let answers =
-            self.ask_boards(&boards, service, &Wanted { parts, ..Wanted::default() }).await?;
-        let of_board =
-            |(board, held): (NodeId, Held)| held.parts.into_iter().map(move |it| (it, board));
-        Ok(answers.into_iter().flat_map(of_board).collect())
-    }
-
-    /// Stores the revision of an accepted order, unless it is the current one. `digest` is that of the order.
-    pub(super) async fn record(
-        &self,
-        mut draft: Draft,
-        (spec, digest): (&ServiceSpec, Digest16),
-        is_everywhere: bool,
-    ) {
-        if draft.history.is_unknown
-            && let Ok(history) = self.history(&spec.name, is_everywhere).await
-        {
-            draft.history = history;
-        }
-        let Draft { history, written, source, .. } = &draft;
-        let current = history.current();
-        let is_same = current.is_some_and(|it| it.digest == digest);
-        // An edit through the API needs the folder.
-        let lacks_folder = |it: &Revision| {
-            it.written.computer.folder.is_none() && written.computer.folder.is_some()
-        };
-        let is_kept = |it: &Revision| {
-            it.written == *written && it.spec == *spec && !it.is_revoked && !lacks_folder(it)
-        };
-        if is_same && history.derived.is_none() && current.is_some_and(is_kept) {
-            return;
-        }
-        // A derived revision gets its files under its own number, or is kept so that `rollback` can go back to it.
-        let is_replaced = is_same && history.derived.is_some();
-        let is_ordered = history.derived == Some(Derived::FromOrder);
-        let earlier = current.filter(|it| !is_same && is_ordered && !it.is_revoked);
-        let numbers = history.revisions.iter().map(|it| it.number).chain(source.map(|it| it.0));
-        let previous = match current {
-            Some(current) if is_replaced => current.previous,
-            Some(current) => Some(current.number),
-            None => source.and_then(|(_, previous)| previous),
-        };
-        let stored = async {
-            // Without the history, a number could be used twice, which would hide a revision.
-            if history.is_unknown {
-                return Err(no_answer());
-            }
-            let new = Revision {
-                number: numbers.max().unwrap_or(0).saturating_add((!is_replaced).into()),
-                operator: self.operator().await?.key.public().to_string(),
-                previous,
-                ..draft.revision(spec.clone(), digest, is_everywhere)
-            };
-            // Boards fetch no revisions of a service that runs everywhere, so a new board gets them here.
-            let signed = history.revisions.iter().filter(|it| {
-                is_everywhere && !it.is_revoked && !(it.is_present && history.derived.is_some())
-            });
-            for revision in [&new].into_iter().chain(earlier).chain(signed) {
-                self.store(revision).await?;
-            }
-            Ok::<_, Error>(())
-        };
-        if let Err(why) = stored.await
-            && self.board.status().await.is_ok_and(|status| status.wire >= WIRE_NETWORKS)
-        {
-            self.report(Progress::Warning(&format!(
-                "the mesh has not stored the files of {} ({why}): keep them, and repeat this command later",
-                spec.name
-            )));
-        }
-    }
-
-    /// Succeeds if one board has stored the revision.
-    async fn store(&self, revision: &Revision) -> Result<()> {
-        let begun = Instant::now();
-        let mut views = Vec::new();
-        while !revision.is_everywhere && views.is_empty() {
-            views = self.views_of(&revision.service).await?;
-            if views.is_empty() && begun.elapsed() > APPEAR_WAIT {
-                return Err(self.no_service(&revision.service).await);
-            }
-            if views.is_empty() {
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-        let json = sealed(revision, &self.operator().await?)?;
-        let mut status = self.board.status().await?;
-        self.remove_witnesses(&mut status.nodes).await;
-        let boards = boards_of(&status, &views);
-        let put = async |board: NodeId| {
-            let task = service_task(&revision.service, Verb::PutRevision, &());
-            let channel = self.begin(board, task.map_err(Error::Refused)?).await?;
-            for chunk in json.chunks(CHUNK_BYTES_MAX).filter_map(|it| it.to_vec().try_into().ok()) {
-                // The output tells why the board has closed the stream.
-                let _ = channel.send(Frame::Input(chunk)).await;
-            }
-            let _ = channel.send(Frame::InputEnd).await;
-            channel.output().await.map_err(Error::Refused)
-        };
-        let all = join_all(boards.iter().map(|board| timeout(ANSWER_TIMEOUT, put(*board)))).await;
-        let results = all.into_iter().map(|it| it.unwrap_or_else(|_| Err(no_answer())));
-        results.reduce(Result::or).unwrap_or_else(|| Err(no_answer())).map(drop)
-    }
-
-    async fn views_of(&self, service: &str) -> Result<Vec<InstanceView>> {
-        let mut all = self.board.instances().await?;
-        all.retain(|it| it.service() == service);
-        Ok(all)
-    }
-
-    async fn history_on(
-        &self,
-        boards: &[NodeId],
-        service: &str,
-        views: &[InstanceView],
-    ) -> Result<History> {
-        let mesh = self.board.status().await?.mesh;
-        let answers = self.ask_boards(boards, service, &Wanted::default()).await?;
-        let answers = answers.into_iter().map(|(_, held)| held);
-        let answers: Vec<Held> = answers.filter(|it| MeshId::of_root(&it.root) == mesh).collect();
-        Ok(History::of(service, views.first(), &answers))
-    }
-
-    /// The answers, in the order of `boards`. There is at least one.
-    async fn ask_boards(
-        &self,
-        boards: &[NodeId],
-        service: &str,
-        wanted: &Wanted,
-    ) -> Result<Vec<(NodeId, Held)>> {
-        let task = service_task(service, Verb::GetRevisions, wanted).map_err(Error::Refused)?;
-        let ask = async |board: NodeId| {
-            let json = self.begin(board, task.clone()).await?.output().await;
-            let held = serde_json::from_slice(&json.map_err(Error::Refused)?);
-            let garbled =
-                |error| Error::Failed(format!("a board's answer is not understood: {error}"));
-            Ok((board, held.map_err(garbled)?))
-        };
-        let mut open: FuturesUnordered<_> = boards.iter().map(|board| ask(*board)).collect();
-        let (mut answers, mut failure) = (Vec::<(NodeId, Held)>::new(), no_answer());
-        let mut end = Instant::now() + ANSWER_TIMEOUT;
-        while let Ok(Some(answer)) = timeout_at(end, open.next()).await {
-            match answer {
-                // Only an answer with the order shortens the wait, because a board that knows nothing answers fastest.
-                Ok(answer @ (_, Held { order: Some(_), .. })) => {
-                    end = end.min(Instant::now() + OTHERS_WAIT);
-                    answers.push(answer);
-                }
-                Ok(answer) => answers.push(answer),
-                Err(error) => failure = error,
-            }
-        }
-        answers.sort_by_key(|(board, _)| boards.iter().position(|it| it == board));
-        if answers.is_empty() { Err(failure) } else { Ok(answers) }
-    }
-
-    async fn no_service(&self, name: &str) -> Error {
-        let all = self.services().await.unwrap_or_default();
-        let near = super::syntax::nearest(name, all.iter().map(String::as_str));
-        let advice = match near {
-            Some(near) => format!("did you mean `{near}`?"),
-            None => format!("`{} ps` lists the services", self.program),
-        };
-        Error::refused("not-found", format!("there is no service `{name}`: {advice}"))
-    }
-}
-
 impl History {
-    fn of(service: &str, first: Option<&InstanceView>, answers: &[Held]) -> Self {
+    pub(super) fn of(service: &str, first: Option<&InstanceView>, answers: &[Held]) -> Self {
         let (mut history, mut seen) = (Self::default(), BTreeSet::new());
         let revoked: BTreeSet<_> = answers.iter().flat_map(|held| &held.revoked).collect();
         for held in answers {
@@ -472,6 +163,41 @@ impl History {
             Error::refused("no-revision", message)
         })
     }
+
+    /// Whether a rollback has replaced this image. With `counts_trials`, also whether it is the cause of a failed trial, and
+    /// has never passed one.
+    pub(super) fn has_rolled_back(&self, image: &Image, counts_trials: bool) -> bool {
+        let trusted = self.revisions.iter().filter(|revision| !revision.is_revoked);
+        let (with_it, without_it): (Vec<_>, Vec<_>) =
+            trusted.partition(|revision| revision.images().contains(image));
+
+        let is_rolled_back = |old: &&Revision| {
+            without_it
+                .iter()
+                .any(|next| next.cause.starts_with("rollback") && next.previous == Some(old.number))
+        };
+        let has_failed = with_it.iter().all(|old| old.is_unapplied(&self.revisions))
+            && with_it.iter().any(|old| self.changes_only(old, image));
+        counts_trials && has_failed || with_it.iter().any(is_rolled_back)
+    }
+
+    /// If a revision changes more than this image, a typing error or another image may be why it has failed.
+    fn changes_only(&self, revision: &Revision, image: &Image) -> bool {
+        let before =
+            revision.previous.and_then(|number| Revision::numbered(&self.revisions, number));
+        let Some((mut old, new)) =
+            before.and_then(|it| it.spec.containers()).zip(revision.spec.containers())
+        else {
+            return false;
+        };
+        for container in old.containers.iter_mut().filter(|it| it.image.name == image.name) {
+            container.image = image.clone();
+        }
+
+        let [old_seeds, new_seeds] =
+            [&old, &new].map(|all| all.seeds.values().map(|seed| &seed.digest));
+        old.containers == new.containers && old.files == new.files && old_seeds.eq(new_seeds)
+    }
 }
 
 impl Revision {
@@ -496,23 +222,67 @@ impl Revision {
             }
         };
         let has_secrets = ordered.as_ref().is_some_and(|it| it.later.secrets.is_some());
-        let revision = Self {
-            service: spec.name.to_string(),
-            number: 0,
-            at,
-            operator,
-            cause: String::new(),
-            previous: None,
-            digest: ordered.as_ref().unwrap_or(&spec).digest(),
-            spec,
-            is_everywhere: ordered.is_none(),
-            adds_trial: false,
-            written: Written { has_secrets, ..Written::default() },
-            is_present: true,
-            is_revoked: false,
-            ended_by,
-        };
+        let draft =
+            Draft { written: Written { has_secrets, ..Written::default() }, ..Draft::default() };
+        let digest = ordered.as_ref().unwrap_or(&spec).digest();
+        let plain = draft.revision(spec, digest, ordered.is_none());
+        let revision = Self { at, operator, is_present: true, ended_by, ..plain };
         (revision.service == service).then_some((revision, ordered))
+    }
+
+    pub(super) fn images(&self) -> Vec<Image> {
+        containers_in(&self.spec).into_iter().map(|it| it.image).collect()
+    }
+
+    /// A revision is stored before its trial. It was not applied if its predecessor still ran at the next order, or runs now.
+    #[doc(hidden)]
+    pub fn is_unapplied(&self, all: &[Self]) -> bool {
+        let ran_afterwards = match all.iter().find(|next| next.number > self.number) {
+            // A restored revision has the predecessor of the one that it repeats.
+            Some(next) => next.previous.filter(|_| next.cause != "restore"),
+            None => all.iter().find(|it| it.is_present).map(|it| it.number),
+        };
+        !self.is_everywhere
+            && !self.is_present
+            && self.previous.is_some()
+            && ran_afterwards == self.previous
+    }
+
+    /// The revision with this number. Two operators may have given the same number at the same time: then it is the later one.
+    pub fn numbered(all: &[Self], number: u32) -> Option<&Self> {
+        all.iter().rfind(|it| it.number == number)
+    }
+
+    /// The revision that ran before the current one, and that differs from it in more than its files. One with stopped
+    /// containers does not count. If none is present, the last one.
+    pub fn before_present(all: &[Self]) -> Option<&Self> {
+        let Some(current) = all.iter().find(|it| it.is_present) else { return all.last() };
+        let before = |it: &&Self| Self::numbered(all, it.previous.filter(|n| *n < it.number)?);
+        std::iter::successors(Some(current), before).find(|it| {
+            !it.spec.is_same_version(&current.spec) && it.stopped_containers().is_empty()
+        })
+    }
+
+    /// The containers that this revision leaves stopped, see [`Run::stopped`](super::Run::stopped).
+    pub fn stopped_containers(&self) -> BTreeSet<String> {
+        let all = containers_in(&self.spec);
+        all.into_iter().filter(stopped::is_ordered).map(|it| it.name).collect()
+    }
+
+    /// Those of the stopped containers that a start of the whole service leaves out, such as the tool of a one-off command.
+    pub fn on_demand_containers(&self) -> BTreeSet<String> {
+        let all = containers_in(&self.spec);
+        all.into_iter().filter(stopped::is_on_demand).map(|it| it.name).collect()
+    }
+
+    /// The files of the mounted file or folder with which a volume begins. None: unknown.
+    pub(super) fn listing(&self, volume: &str) -> Option<Listing> {
+        let of_texts = || {
+            let texts = texts_of(&self.spec.containers().unwrap_or_default(), volume);
+            let is_known = self.written.imports.contains_key(volume) && !texts.is_empty();
+            is_known.then(|| Listing::of_texts(&texts))
+        };
+        self.written.listings.get(volume).cloned().or_else(of_texts)
     }
 }
 
@@ -547,39 +317,4 @@ impl std::fmt::Debug for Revision {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "revision {} of {}", self.number, self.service)
     }
-}
-
-/// The boards that are up and that `views` name, the first active first. For a service that runs everywhere, any boards.
-fn boards_of(status: &StatusView, views: &[InstanceView]) -> Vec<NodeId> {
-    let mut up: Vec<_> = status
-        .nodes
-        .iter()
-        .filter(|it| matches!(it.board_state(), BoardState::Up | BoardState::Suspect))
-        .collect();
-    if views.first().is_none_or(InstanceView::is_everywhere) {
-        up.sort_by_key(|it| (!it.me, it.node));
-    } else {
-        // Never by name: any member can take the name of the active.
-        let named: Vec<NodeId> = views.iter().flat_map(|it| &it.boards).copied().collect();
-        up.retain(|it| named.contains(&it.node));
-        up.sort_by_key(|it| named.iter().position(|node| *node == it.node));
-    }
-    up.iter().take(BOARDS_MAX).map(|it| it.node).collect()
-}
-
-/// The signed revision as JSON.
-fn sealed(revision: &Revision, Operator { key, credential, .. }: &Operator) -> Result<Vec<u8>> {
-    let failed = |error: serde_json::Error| Error::Failed(error.to_string());
-    let body = serde_json::to_string(revision).map_err(failed)?;
-    let json = serde_json::to_vec(&Sealed::new(body, key, credential.clone())).map_err(failed)?;
-    match json.len() <= REVISION_BYTES_MAX {
-        true => Ok(json),
-        false => {
-            Err(Error::Failed(format!("they have more than {} MiB", REVISION_BYTES_MAX >> 20)))
-        }
-    }
-}
-
-fn no_answer() -> Error {
-    Error::refused("unreachable", "no board of the service answers".to_owned())
 }

@@ -1,23 +1,18 @@
-//! The key `secrets` of a service file, and the encryption of an order.
+//! The key `secrets` of a service file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use hedgerow_compose::not_pasted;
-use hedgerow_core::base::bounded::{OverLimit, Text};
-use hedgerow_core::base::id::Digest16;
+use hedgerow_core::base::bounded::OverLimit;
 use hedgerow_core::service::containers::ContainersError;
 use hedgerow_core::service::spec::{ENV_MAX, ServiceSpec, Word};
 use hedgerow_core::trust::record::Name;
-use hedgerow_core::trust::secrets::TooLong;
 use serde::Deserialize;
 
+use super::specs::set_containers;
 use super::syntax::read_text;
-use super::{Error, FileKind, Orders, Pasted, Result, Written};
-use crate::board::home::{Home, KeyFile};
-
-/// A client asks this many gateways for a key, if they die one after the other.
-const GATEWAYS_MAX: usize = 3;
+use super::{Error, FileKind, Pasted, Result, Written};
 
 /// Environment variables whose values only the boards of the service can read.
 #[derive(Deserialize, Debug, Default)]
@@ -63,7 +58,8 @@ impl Secrets {
     pub(super) fn add_to(
         &self,
         spec: &mut ServiceSpec,
-        (file, pasted): (&Path, Option<&Pasted>),
+        file: &Path,
+        pasted: Option<&Pasted>,
         written: &mut Written,
     ) -> Result<()> {
         let folder = file.parent().unwrap_or(Path::new(""));
@@ -83,52 +79,6 @@ impl Secrets {
         }
         Ok(())
     }
-
-    /// Encrypts a specification. Containers are always encrypted, because compose files have passwords in many places.
-    ///
-    /// # Errors
-    /// The secrets are too long.
-    pub(super) async fn encrypt(
-        orders: &Orders,
-        spec: ServiceSpec,
-        has_secrets: bool,
-    ) -> Result<ServiceSpec> {
-        // The boards of other services in a network get the order, too.
-        let has_neighbours = !spec.later.access.networks.is_empty();
-        if !has_secrets && spec.later.containers.is_empty() && !has_neighbours {
-            return Ok(spec);
-        }
-        if orders.board.is_gateway() {
-            return encrypt_as_client(orders, spec).await;
-        }
-        // Without a running board, that is the error to show, and not a missing key.
-        orders.board.wire_max().await?;
-        let origin = Home::at(&orders.home).key(KeyFile::Identity)?;
-        spec.encrypt(&origin).map_err(|error| Error::Secrets(error.to_string()))
-    }
-}
-
-/// Boards fetch the key from the origin of the secrets, so that must be a board. The plain text stays here.
-async fn encrypt_as_client(orders: &Orders, spec: ServiceSpec) -> Result<ServiceSpec> {
-    let too_long = |error: TooLong| Error::Secrets(error.to_string());
-    let Some(id) = spec.secrets_id(&orders.operator_key()?).map_err(too_long)? else {
-        return Ok(spec);
-    };
-    let mut gateway = orders.board.status().await?.node;
-    for _ in 0..GATEWAYS_MAX {
-        // Boards find a key by its id, and each gateway derives another key. So the same secrets need another id there.
-        let id = Digest16::of(blake3::keyed_hash(&gateway.0, &id.0).as_bytes());
-        let (origin, key) = orders.board.secrets_key(spec.name.to_string(), id).await?;
-        if key.id != id {
-            return Err(Error::Failed(
-                "the entry board has sent the key of other secrets".to_owned(),
-            ));
-        }
-        if std::mem::replace(&mut gateway, origin) == origin {
-            return spec.encrypt_with(origin, &key).map_err(too_long);
-        }
-    }
-    Err(Error::Failed("the entry board keeps changing: choose one with `--via`".to_owned()))
 }
 
 impl Secret {
@@ -165,7 +115,7 @@ fn add(spec: &mut ServiceSpec, name: &Name, value: String) -> Result<(), SecretE
     }
     if let Some(mut all) = spec.containers() {
         all.containers[0].env.insert(name.to_string(), value);
-        spec.later.containers = Text::capped(&all.to_json()?);
+        set_containers(spec, &all)?;
         return Ok(());
     }
     let value = Word::try_from(&*value).map_err(SecretError::TooLong)?;

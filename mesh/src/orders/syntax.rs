@@ -6,17 +6,10 @@
 mod encoding;
 mod typo;
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
-
 pub use self::encoding::decode;
+pub(super) use self::encoding::read_text;
 pub use self::typo::nearest;
 use self::typo::suggested;
-use super::{Error, Result};
-
-/// The largest service file or secret, bytes. An order holds much less, and the parser needs much more memory than the text.
-const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// A mistake in a file.
 #[derive(Debug, thiserror::Error)]
@@ -57,28 +50,6 @@ impl Mistake {
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
         Self { line, column, message }
     }
-}
-
-/// The name of a file in messages, and its text. The path `-` stands for standard input.
-pub(super) fn read_text(path: &Path) -> Result<(String, String)> {
-    let (shown, bytes) = if path.as_os_str() == "-" {
-        (Path::new("standard input"), read_limited(io::stdin()))
-    } else {
-        (path, File::open(path).and_then(read_limited))
-    };
-    let bytes = bytes.map_err(|error| Error::file("read", shown, error))?;
-    let shown = shown.display().to_string();
-    let text = decode(&shown, &bytes)?;
-    Ok((shown, text))
-}
-
-fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if from.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        let text = format!("it has more than {} KiB: is it the right file?", FILE_BYTES_MAX >> 10);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
-    }
-    Ok(bytes)
 }
 
 /// Describes what a line has brought along from a web page. A no-break space in quotes or in a comment is valid.

@@ -13,7 +13,7 @@ use hedgerow_core::base::id::Digest16;
 use hedgerow_core::interface::io::InstanceView;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::{Image, Source};
-use hedgerow_core::service::order::{Action, Update};
+use hedgerow_core::service::order::Update;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::wire::WIRE_TRIES_IN_PLACE;
 use hedgerow_images::is_path;
@@ -21,7 +21,9 @@ use tokio::time::sleep;
 
 use super::follow::STEADY_POLLS;
 use super::revisions::Draft;
-use super::{Error, Orders, POLL_INTERVAL, Progress, Result, Revision, Run, UpdateBy};
+use super::specs::containers_in;
+use super::states::upload::Uploads;
+use super::{Error, POLL_INTERVAL, Result, Revision, Run, Session, UpdateBy};
 
 /// How long the order waits for a standby that is still getting its first copy.
 const READY_WAIT: Duration = Duration::from_secs(60);
@@ -40,64 +42,69 @@ pub(super) enum Trial {
     InPlaceIfItFits,
 }
 
-/// Chooses the trial of a plain specification, and tells the user about tags that have moved.
+/// Chooses the trial of a plain specification, and tells the user about tags that have moved. An order that
+/// `replaces_states` gets none.
 pub(super) async fn choose(
-    orders: &Orders,
+    session: &Session,
     run: &Run,
     spec: &ServiceSpec,
     draft: &Draft,
+    replaces_states: bool,
 ) -> Result<Trial> {
-    let (name, by_move, moved) = (&spec.name, spec.later.update_by_move, moved_tags(spec, draft));
-    report_moved_tags(orders, run, spec, draft);
+    report_moved_tags(session, run, spec, draft);
+
+    let by_move = spec.later.update_by_move;
     let has_new_image = replaces_image(spec, draft);
     let is_wanted = (by_move || has_new_image)
         && run.choices.update != Some(UpdateBy::Restart)
         && spec.later.job.is_none()
-        && orders.initial_states.is_empty();
-    let found = if is_wanted { orders.find(name).await? } else { None };
+        && !replaces_states;
+    let found = if is_wanted { session.find(&spec.name).await? } else { None };
     let Some(present) = found else { return Ok(Trial::None) };
+
     let runs = present.service_state() == ServiceState::Running;
     let can_move = by_move && runs && present.standby.is_some();
     let changes_state =
         draft.history.current().is_some_and(|old| old.spec.state.is_some() != spec.state.is_some());
     // Nobody has asked for a moved tag, so its order does not wait for a standby.
-    let moves = can_move && (moved.is_empty() || is_movable(&present));
+    let moves = can_move && (moved_tags(spec, draft).is_empty() || is_movable(&present));
+
     let trial = if moves || !runs && !has_new_image {
         // The master gives a service that does not run its new version without a trial.
         Trial::OnStandby
-    } else if !changes_state && orders.board.status().await?.wire >= WIRE_TRIES_IN_PLACE {
+    } else if !changes_state && session.wire().await? >= WIRE_TRIES_IN_PLACE {
         // The release that follows a crashed one may be its rollback.
         let goes_back = draft.cause.starts_with("rollback") || run.is_release && !runs;
         if goes_back { Trial::InPlaceIfItFits } else { Trial::InPlace }
     } else if can_move {
         Trial::OnStandby
     } else {
-        let why = match changes_state {
-            true => "only one of its two versions has a state",
-            false => "a board has an older version of Hedgerow",
+        let why = if changes_state {
+            "only one of its two versions has a state"
+        } else {
+            "a board has an older version of Hedgerow"
         };
-        warn_of_no_trial(orders, name, why);
+        warn_of_no_trial(session, &spec.name, why);
         return Ok(Trial::None);
     };
+
     for path in writable_local_paths(spec) {
-        orders.report(Progress::Note(&format!(
-            "A failed trial does not undo changes in the local path {path}."
-        )));
+        session.note(&format!("A failed trial does not undo changes in the local path {path}."));
     }
     Ok(trial)
 }
 
 /// Names the images that change although their names stay. `pull` names them in its result.
-pub(super) fn report_moved_tags(orders: &Orders, run: &Run, spec: &ServiceSpec, draft: &Draft) {
+pub(super) fn report_moved_tags(session: &Session, run: &Run, spec: &ServiceSpec, draft: &Draft) {
     let name = &spec.name;
     for tag in moved_tags(spec, draft).iter().filter(|_| draft.source.is_none()) {
         // A kept image changes only if the user has pulled it.
         if run.kept_images.contains(tag) {
-            orders.report(Progress::Note(&format!("{name} gets the pulled image {tag}.")));
+            session.note(&format!("{name} gets the pulled image {tag}."));
         } else {
-            orders.report(Progress::Warning(&format!(
+            session.warn(&format!(
                 "the tag {tag} has moved, so {name} also gets a new image. To keep an image, name it by its digest"
-            )));
+            ));
         }
     }
 }
@@ -120,87 +127,95 @@ pub(super) fn prefer_standby(revision: &mut Revision, views: &[InstanceView]) {
 /// # Errors
 /// The order is refused, or the new version has not passed its trial.
 pub(super) async fn order(
-    orders: &Orders,
-    spec: ServiceSpec,
+    session: &Session,
+    spec: &ServiceSpec,
     trial: Trial,
+    uploads: &Uploads,
     accepted: impl Future<Output = ()>,
 ) -> Result<()> {
-    let (name, version) = (spec.name.to_string(), spec.digest());
-    let action = Action::Run(Box::new(spec));
-    let before = if trial == Trial::None { None } else { orders.find(&name).await? };
+    let name = spec.name.to_string();
+    let before = if trial == Trial::None { None } else { session.find(&name).await? };
     let tries_in_place = matches!(trial, Trial::InPlace | Trial::InPlaceIfItFits);
-    let signer = Orders { tries_in_place, ..orders.clone() };
+
+    let signer = session.signer();
     let begun = Instant::now();
-    while let Err(error) = signer.order(action.clone()).await {
+    while let Err(error) = signer.order_run(spec, &uploads.states, tries_in_place).await {
         if trial == Trial::InPlaceIfItFits && error.code() == "not-prepared" {
             // Any cause but the space for the trial refuses this order too.
-            Orders { tries_in_place: false, ..orders.clone() }.order(action.clone()).await?;
-            warn_of_no_trial(orders, &name, "its disk has no space for one");
+            signer.order_run(spec, &uploads.states, false).await?;
+            warn_of_no_trial(session, &name, "its disk has no space for one");
             break;
         }
-        if before.is_none() || error.code() != "not-ready" || begun.elapsed() > READY_WAIT {
+
+        let awaits_standby = before.is_some() && error.code() == "not-ready";
+        if !awaits_standby || begun.elapsed() > READY_WAIT {
             return Err(error);
         }
         sleep(RETRY_DELAY).await;
     }
+
     accepted.await;
-    match before {
-        Some(before) => await_result(orders, name, &before, version, trial).await,
-        None => Ok(()),
-    }
+    let Some(before) = before else { return Ok(()) };
+    await_result(session, name, &before, spec.digest(), trial).await
 }
 
+/// Waits until the trial of `version` has ended. `before` is the instance before the order.
 async fn await_result(
-    orders: &Orders,
+    session: &Session,
     name: String,
     before: &InstanceView,
     version: Digest16,
     trial: Trial,
 ) -> Result<()> {
-    let (mut polls, mut has_changed, mut tried_at) = (0, false, Instant::now());
-    let mut was_tried = false;
-    while let Some(it) = orders.find(&name).await? {
-        let (state, is_on_trial) = (it.service_state(), it.update == Some(Update::OnTrial));
-        was_tried |= is_on_trial && it.spec.is_none_or(|runs| runs == version);
-        has_changed |= !it.current || it.epoch != before.epoch || it.update != before.update;
-        // This board may learn of the new version a moment later.
-        polls = if !is_on_trial && (it.current || it.failing) { polls + 1 } else { 0 };
+    let mut steady_polls = 0;
+    let (mut has_changed, mut was_tried) = (false, false);
+    let mut tried_at = Instant::now();
+
+    while let Some(view) = session.find(&name).await? {
+        let state = view.service_state();
+        let is_on_trial = view.update == Some(Update::OnTrial);
+        let runs_other = view.spec.is_some_and(|runs| runs != version);
+        was_tried |= is_on_trial && !runs_other;
+        has_changed |= !view.current || view.epoch != before.epoch || view.update != before.update;
         if is_on_trial && state == ServiceState::Running {
             tried_at = Instant::now();
         }
-        let is_stuck = tried_at.elapsed() > STEP_WAIT
-            || state == ServiceState::Stopped && before.service_state() != state;
-        if polls >= STEADY_POLLS || is_stuck {
-            return match &it.update {
-                // An order that changes nothing leaves the result of an earlier trial in place.
-                Some(Update::Reverted(why))
-                    if it.spec.map_or(has_changed, |runs| runs != version) =>
-                {
-                    Err(Error::Reverted { name, why: why.to_string() })
-                }
-                _ if was_tried && it.spec.is_some_and(|runs| runs != version) => break,
-                // A board of release 0.4.0 continues with the old version, but reports no trial.
-                _ if it.current
-                    && it.epoch > before.epoch
-                    && it.spec.is_some_and(|runs| runs != version && Some(runs) == before.spec) =>
-                {
-                    Err(Error::Reverted { name, why: "another board has taken over".to_owned() })
-                }
-                _ if is_stuck => {
-                    let message = format!(
-                        "the trial of {name} has no result yet: `{} ps` shows its state",
-                        orders.program
-                    );
-                    Err(Error::NotRunning { message, instance: Some(Box::new(it)) })
-                }
-                _ => {
-                    report_result(orders, trial, before, &it, was_tried);
-                    Ok(())
-                }
-            };
+
+        // This board may learn of the new version a moment later.
+        let is_settled = !is_on_trial && (view.current || view.failing);
+        steady_polls = if is_settled { steady_polls + 1 } else { 0 };
+        let was_stopped = state == ServiceState::Stopped && before.service_state() != state;
+        let is_stuck = tried_at.elapsed() > STEP_WAIT || was_stopped;
+        if steady_polls < STEADY_POLLS && !is_stuck {
+            sleep(POLL_INTERVAL).await;
+            continue;
         }
-        sleep(POLL_INTERVAL).await;
+
+        // An order that changes nothing leaves the result of an earlier trial in place.
+        let is_own_result = runs_other || view.spec.is_none() && has_changed;
+        if is_own_result && let Some(Update::Reverted(why)) = &view.update {
+            return Err(Error::Reverted { name, why: why.to_string() });
+        }
+        if was_tried && runs_other {
+            break;
+        }
+
+        // A board of release 0.4.0 continues with the old version, but reports no trial.
+        let runs_old = runs_other && view.spec == before.spec;
+        if runs_old && view.current && view.epoch > before.epoch {
+            return Err(Error::Reverted { name, why: "another board has taken over".to_owned() });
+        }
+        if is_stuck {
+            let program = &session.program;
+            let message =
+                format!("the trial of {name} has no result yet: `{program} ps` shows its state");
+            return Err(Error::NotRunning { message, instance: Some(Box::new(view)) });
+        }
+
+        report_result(session, trial, before, &view, was_tried);
+        return Ok(());
     }
+
     let message = format!("another command has ended the trial of {name}");
     Err(Error::NotRunning { message, instance: None })
 }
@@ -208,37 +223,44 @@ async fn await_result(
 /// Tells the user whether a version has had the trial that was chosen for it. The boards skip a trial if they have no
 /// state to which the old version could return.
 fn report_result(
-    orders: &Orders,
+    session: &Session,
     trial: Trial,
     before: &InstanceView,
     after: &InstanceView,
     saw_trial: bool,
 ) {
-    let why = if before.spec.is_some() && before.spec == after.spec {
+    if before.spec.is_some() && before.spec == after.spec {
         return;
-    } else if trial == Trial::OnStandby && after.epoch > before.epoch + 1
-        || trial != Trial::OnStandby && after.epoch > before.epoch && !saw_trial
-    {
+    }
+
+    // A trial on the standby raises the epoch by one itself.
+    let was_taken_over = if trial == Trial::OnStandby {
+        after.epoch > before.epoch + 1
+    } else {
+        after.epoch > before.epoch && !saw_trial
+    };
+    let why = if was_taken_over {
         "another board has taken over"
     } else if before.service_state() != ServiceState::Running && !saw_trial {
         "its old version was not running"
     } else {
         if saw_trial && !after.failing {
-            orders.report(Progress::Note("The new version has passed its trial."));
+            session.note("The new version has passed its trial.");
         }
         return;
     };
-    let (name, program) = (after.service(), &orders.program);
-    orders.report(Progress::Warning(&format!(
+
+    let (name, program) = (after.service(), &session.program);
+    session.warn(&format!(
         "{name} may have had no trial, because {why}. If the update fails, `{program} rollback {name} --with-data` goes back"
-    )));
+    ));
 }
 
-fn warn_of_no_trial(orders: &Orders, name: &str, why: &str) {
-    orders.report(Progress::Warning(&format!(
+fn warn_of_no_trial(session: &Session, name: &str, why: &str) {
+    session.warn(&format!(
         "{name} gets no trial, because {why}. If the update fails, `{} rollback {name}` goes back",
-        orders.program
-    )));
+        session.program
+    ));
 }
 
 fn is_movable(instance: &InstanceView) -> bool {
@@ -253,8 +275,7 @@ fn replaced_revision(draft: &Draft) -> Option<&Revision> {
 /// Whether another image gets the data of a container. A container that is merely added or removed does not count.
 fn replaces_image(spec: &ServiceSpec, draft: &Draft) -> bool {
     let Some(current) = replaced_revision(draft) else { return false };
-    let [old, new] =
-        [&current.spec, spec].map(|spec| spec.containers().unwrap_or_default().containers);
+    let [old, new] = [&current.spec, spec].map(containers_in);
     let has_unknown_image =
         new.iter().any(|new| old.iter().all(|old| old.image.digest != new.image.digest));
 
@@ -268,7 +289,7 @@ fn replaces_image(spec: &ServiceSpec, draft: &Draft) -> bool {
 /// The tags for which a registry has given another image than the one that runs.
 fn moved_tags(spec: &ServiceSpec, draft: &Draft) -> BTreeSet<String> {
     let running = replaced_revision(draft).map(Revision::images).unwrap_or_default();
-    let images = spec.containers().unwrap_or_default().containers.into_iter().map(|it| it.image);
+    let images = containers_in(spec).into_iter().map(|it| it.image);
     let has_moved = |new: &Image| {
         let is_local = is_path(&new.name) || draft.written.local_images.contains(&new.name);
         !is_local && running.iter().any(|old| old.name == new.name && old.digest != new.digest)
@@ -278,8 +299,7 @@ fn moved_tags(spec: &ServiceSpec, draft: &Draft) -> BTreeSet<String> {
 
 /// The paths of the board that the containers may change. They are in no state.
 pub(super) fn writable_local_paths(spec: &ServiceSpec) -> BTreeSet<String> {
-    let mounts =
-        spec.containers().unwrap_or_default().containers.into_iter().flat_map(|it| it.mounts);
+    let mounts = containers_in(spec).into_iter().flat_map(|container| container.mounts);
     let writable = mounts.filter(|it| !it.read_only && !it.source.is_optional());
     let paths = writable
         .filter_map(|it| if let Source::Board(path) = it.source { Some(path) } else { None });

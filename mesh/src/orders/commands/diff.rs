@@ -1,4 +1,4 @@
-//! The other direction of `diff`: what a volume has that its mounted folder lacks.
+//! `diff` for mounted files: what has changed on this computer, and what a volume has that its mounted folder lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -9,10 +9,11 @@ use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 
-use super::{Asked, ask, compare, compare_live, shown};
-use crate::orders::imports::listing::{Listing, TEXT_BYTES_MAX, Tree};
+use crate::orders::imports::edits::{self, Asked, LISTED_MAX, ask, compare, compare_live};
+use crate::orders::imports::origin;
+use crate::orders::listing::{Listing, TEXT_BYTES_MAX, Tree, shown};
 use crate::orders::revisions::is_one_file;
-use crate::orders::{Hider, MountedChange, Orders, Result, Revision};
+use crate::orders::{Hider, MountedChange, Orders, Result, Revision, Session, history};
 use crate::remote::edits::{Answer, Change, Entry, Live};
 use crate::remote::pipe::{self, Pipe, garbled};
 use crate::runtime::inside::{CopyDetails, DataListing};
@@ -24,7 +25,7 @@ const ANSWER_BYTES_MAX: usize = 2 << 20;
 
 /// A mounted file or folder beside its volume.
 struct Pair<'a> {
-    orders: &'a Orders,
+    session: &'a Session,
     view: &'a InstanceView,
     volume: &'a str,
     tree: Tree,
@@ -45,13 +46,13 @@ impl Orders {
     ) -> Result<(Vec<MountedChange>, Vec<String>)> {
         let (mut changes, mut warnings) = (Vec::new(), Vec::new());
         let Some(view) = self.find(&here.service).await? else { return Ok((changes, warnings)) };
-        let (all, hider) = (super::containers(Some(here)), Hider::of(here));
+        let (all, hider) = (edits::containers(Some(here)), Hider::of(here));
         for (volume, path) in &here.written.import_paths() {
             let Some((tree, listing)) = Tree::open(path).zip(here.written.listings.get(volume))
             else {
                 continue;
             };
-            let pair = Pair { orders: self, view: &view, volume, tree, listing };
+            let pair = Pair { session: &self.session, view: &view, volume, tree, listing };
             let changed = match pair.changed(present.listing(volume)).await? {
                 Ok(Some(changed)) => changed,
                 Ok(None) => continue,
@@ -81,6 +82,26 @@ impl Orders {
         }
         Ok((changes, warnings))
     }
+
+    /// The mounted files that have changed on this computer since it has run the service. Also empty if that is unknown.
+    pub async fn changed_files(&self, service: &str) -> Vec<String> {
+        let Some(file) = origin(&self.session, service) else { return Vec::new() };
+        let history = history::read(&self.session, service, false).await.unwrap_or_default();
+        let (Some(current), Some(folder)) = (history.current(), file.parent()) else {
+            return Vec::new();
+        };
+        let (imports, mut changed) = (&current.written.imports, Vec::new());
+        for (volume, path) in imports {
+            let path = folder.join(path);
+            let (Some(tree), Some(before)) = (Tree::open(&path), current.listing(volume)) else {
+                continue;
+            };
+            let now = tree.list(LISTED_MAX / imports.len());
+            let full_path = |name| tree.file.as_ref().map_or(path.join(name), |_| path.clone());
+            changed.extend(now.changed_since(&before).map(|name| shown(&full_path(name))));
+        }
+        changed
+    }
 }
 
 impl Pair<'_> {
@@ -91,7 +112,7 @@ impl Pair<'_> {
         before: Option<Listing>,
     ) -> Result<std::result::Result<Option<Vec<String>>, String>> {
         let Asked { channel, answer, stored, .. } =
-            match ask(self.orders, Some(self.view), self.volume).await? {
+            match ask(self.session, Some(self.view), self.volume).await? {
                 Ok(asked) => asked,
                 Err(why) => return Ok(Err(why)),
             };
@@ -168,7 +189,7 @@ impl Pair<'_> {
         };
         let board = *self.view.boards.first().ok_or_else(garbled)?;
         let begun =
-            self.orders.task_for(board, &self.view.instance, Verb::GetFiles, &details).await;
+            self.session.task_for(board, &self.view.instance, Verb::GetFiles, &details).await;
         let channel = begun.map_err(pipe::failed)??;
 
         let answer = Pipe::of_asker(&channel).read_to_end(ANSWER_BYTES_MAX).await?;

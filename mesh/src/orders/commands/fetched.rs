@@ -1,6 +1,6 @@
 //! Remembers the files that `show --to` and `cp` have written on this computer.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -9,9 +9,10 @@ use hedgerow_compose::volume_of_path;
 use hedgerow_core::service::containers::{Containers, Source};
 use hedgerow_sys::clock::unix_now;
 
-use super::compare::{self, Entries};
-use crate::orders::Orders;
-use crate::orders::imports::listing::Tree;
+use crate::board::home::ORIGINS;
+use crate::orders::imports::{self, edits, origin};
+use crate::orders::listing::Tree;
+use crate::orders::{Error, Orders, Result, history};
 use crate::remote::edits::{
     CHANGES_MAX, Entry, Found, Lines, Walk, describe, merge_listing, write_listing,
 };
@@ -22,14 +23,14 @@ const HASHED_BYTES_MAX: u64 = 1 << 30;
 
 impl Orders {
     /// Records that the files at `path` have come from the service. They are no edits, although the import has had others.
-    pub(in crate::orders) async fn note_fetched(&self, service: &str, path: &Path) {
-        let Some((tree, kind)) = Tree::open(path).zip(fetched_kind(path)) else { return };
+    pub(super) async fn note_fetched(&self, service: &str, path: &Path) {
+        let Some((tree, kind)) = Tree::open(path).zip(edits::fetched_kind(path)) else { return };
         let listed = on_thread(move || {
             let (top, time) = (tree.top()?, unix_now().to_le_bytes().to_vec());
             write_listing((&top, tree.walk(&top)?), HASHED_BYTES_MAX, time)
         });
         if let Ok(Ok(bytes)) = listed.await {
-            self.write_record(service, &kind, &bytes);
+            self.session.write_record(service, &kind, &bytes);
         }
     }
 
@@ -42,23 +43,31 @@ impl Orders {
         (source, copy): (&str, &Path),
         began: SystemTime,
     ) {
-        let Ok(history) = self.history(service, false).await else { return };
-        let all = super::containers(history.current());
+        let Ok(history) = history::read(&self.session, service, false).await else { return };
+        let all = edits::containers(history.current());
         let Some((root, inside)) = mounted_place(&all, container, source, copy) else { return };
-        let Some((tree, kind)) = Tree::open(&root).zip(fetched_kind(&root)) else { return };
+        let Some((tree, kind)) = Tree::open(&root).zip(edits::fetched_kind(&root)) else { return };
 
-        let earlier = File::open(self.record_path(service, &kind)).ok();
+        let earlier = File::open(self.session.record_path(service, &kind)).ok();
         let listed = on_thread(move || add_copied(earlier, (&tree, &inside), began));
         if let Ok(Ok(bytes)) = listed.await {
-            self.write_record(service, &kind, &bytes);
+            self.session.write_record(service, &kind, &bytes);
         }
     }
 
-    pub(super) fn fetched_listing(&self, service: &str, path: &Path) -> Option<(u64, Entries)> {
-        let mut file = File::open(self.record_path(service, &fetched_kind(path)?)).ok()?;
-        let mut time = [0; 8];
-        file.read_exact(&mut time).ok()?;
-        Some((u64::from_le_bytes(time), compare::entries(file).ok()?))
+    /// Records that `folder` has a copy of the files of a service, so that its compose file may replace that service.
+    ///
+    /// # Errors
+    /// The folder does not exist, or the data folder cannot be written.
+    pub fn note_copy(&self, service: &str, folder: &Path) -> Result<()> {
+        if origin(&self.session, service).is_none() {
+            return Ok(());
+        }
+        let real = fs::canonicalize(folder).map_err(|error| Error::file("read", folder, error))?;
+        let marker = imports::copy_marker(&self.session, service, &real);
+        fs::create_dir_all(self.session.home.join(ORIGINS).join(imports::COPIES))
+            .and_then(|()| fs::write(&marker, ""))
+            .map_err(|error| Error::file("write", &marker, error))
     }
 }
 
@@ -111,10 +120,4 @@ fn add_copied(
     };
     earlier.read_exact(&mut shown_at)?;
     merge_listing(earlier, copied.iter(), shown_at.to_vec())
-}
-
-/// The kind of record with the listing of the files that were fetched to `path`.
-fn fetched_kind(path: &Path) -> Option<String> {
-    let real = std::fs::canonicalize(path).ok()?;
-    Some(format!("shown-{}", blake3::hash(real.as_os_str().as_encoded_bytes())))
 }

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use hedgerow_core::base::bounded::{List, Text};
 use hedgerow_core::interface::io::NodeView;
-use hedgerow_core::trust::remote::{DataTask, PRUNED_MAX, Task};
-use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use hedgerow_core::trust::remote::{DataTask, PRUNED_MAX};
 
-use super::{Error, Leftover, Orders, Result};
+use crate::orders::{Leftover, Orders, Result};
 use crate::runtime::data::NotPruned;
 
 /// How long a board may take for a list: it adds up the sizes of all files.
@@ -22,7 +20,7 @@ impl Orders {
     /// # Errors
     /// The board does not answer, or refuses. Another board than this one needs the operator's key.
     pub async fn leftovers(&self, board: &NodeView) -> Result<Vec<Leftover>> {
-        self.ask(board, DataTask::List, LIST_WAIT).await
+        self.session.ask(board, DataTask::List, LIST_WAIT).await
     }
 
     /// Removes leftovers of a board permanently. Returns the id of each one that stays, and why.
@@ -33,27 +31,8 @@ impl Orders {
         let mut failed = Vec::new();
         for ids in ids.chunks(PRUNED_MAX) {
             let task = DataTask::Prune(List::capped(ids.iter().map(|id| Text::capped(id))));
-            failed.extend(self.ask::<NotPruned>(board, task, PRUNE_WAIT).await?);
+            failed.extend(self.session.ask::<NotPruned>(board, task, PRUNE_WAIT).await?);
         }
         Ok(failed)
-    }
-
-    pub(super) async fn ask<T: DeserializeOwned>(
-        &self,
-        board: &NodeView,
-        task: DataTask,
-        wait: Duration,
-    ) -> Result<T> {
-        let answer = async {
-            if board.me && !self.board.is_gateway() {
-                return self.board.data(task).await;
-            }
-            self.begin(board.node, Task::Data(task)).await?.output().await.map_err(Error::Refused)
-        };
-        let answer = timeout(wait, answer).await;
-        let answer =
-            answer.map_err(|_| Error::Failed("it has not answered in time".to_owned()))??;
-        serde_json::from_slice(&answer)
-            .map_err(|error| Error::Failed(format!("its answer is not understood: {error}")))
     }
 }

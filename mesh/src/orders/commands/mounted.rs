@@ -14,8 +14,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::files::RESERVED;
 use tempfile::TempDir;
 
-use super::{Error, Orders, Result, Revision};
-use crate::orders::StateAt;
+use crate::orders::{Error, Orders, Result, Revision, StateAt};
 use crate::remote::edits::key_of;
 use crate::remote::imports::is_streamed;
 
@@ -56,7 +55,7 @@ impl Orders {
             let message = format!(
                 "cannot get {}: {why}. Start the boards of {service}. `{} show {service} {number} --secrets` prints its other files",
                 path.display(),
-                self.program
+                self.session.program
             );
             Error::refused("no-files", message)
         };
@@ -109,7 +108,7 @@ impl Orders {
             let options = RestoreOptions { ignore_owners: !rustix::process::geteuid().is_root() };
             let written =
                 reader.read_all(move |state, chunks| restore(state, chunks, &into, options));
-            written.await.map_err(Error::Refused)?.map_err(|it| Error::Failed(it.to_string()))?;
+            written.await.map_err(Error::Refused)?.map_err(Error::failed)?;
             return Ok(doubt);
         }
         let seeds = revision.spec.containers().unwrap_or_default().seeds;

@@ -10,8 +10,8 @@ use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_PLACES;
 use tokio::time::sleep;
 
-use super::follow::{IMAGES_WAIT, STEADY_POLLS};
-use super::{Error, Orders, POLL_INTERVAL, Progress, Result};
+use crate::orders::follow::{IMAGES_WAIT, STEADY_POLLS};
+use crate::orders::{Error, Orders, POLL_INTERVAL, Progress, Result};
 
 /// How long `failover` waits until this board knows the new active.
 const MOVE_WAIT: Duration = Duration::from_secs(3);
@@ -32,8 +32,9 @@ impl Orders {
     pub async fn move_at(&self, pace: Pace, name: &Name) -> Result<Option<String>> {
         let active = async || Ok::<_, Error>(self.first_of(name).await?.map(|it| it.active));
         let before = active().await?;
-        let _step = self.step(Progress::Began(&format!("{name} ends, and moves to its standby")));
-        self.order_at(pace, Action::Move(name.clone())).await?;
+        let _step =
+            self.session.step(Progress::Began(&format!("{name} ends, and moves to its standby")));
+        self.session.signer().order_at(pace, Action::Move(name.clone())).await?;
         let begun = Instant::now();
         let mut to = active().await?;
         // Another board has decided, so this board may know the result a moment later.
@@ -50,17 +51,17 @@ impl Orders {
     /// # Errors
     /// As for [`Orders::stop`]; or the board does not fit, or the instance does not run there.
     pub async fn move_to(&self, pace: Pace, name: &Name, to: NodeId) -> Result<InstanceView> {
-        self.require_wire(WIRE_PLACES, "move a service to a chosen board").await?;
-        let nodes = self.board.status().await?.nodes;
+        self.session.require_wire(WIRE_PLACES, "move a service to a chosen board").await?;
+        let nodes = self.session.board.status().await?.nodes;
         let board = nodes.into_iter().find(|it| it.node == to).map_or(to.short(), |it| it.name);
         let before = self.first_of(name).await?;
-        let _step = self.step(Progress::Began(&format!("{name} moves to {board}")));
-        self.order_at(pace, Action::MoveTo { service: name.clone(), to }).await?;
+        let _step = self.session.step(Progress::Began(&format!("{name} moves to {board}")));
+        self.session.signer().order_at(pace, Action::MoveTo { service: name.clone(), to }).await?;
         let had_endpoints = before.as_ref().is_some_and(|it| !it.endpoints.is_empty());
         let instance = before.map_or(name.to_string(), |it| it.instance);
         let (begun, mut polls) = (Instant::now(), 0);
-        let waited = self.wait(&instance, IMAGES_WAIT, |it| {
-            self.report(Progress::Instance(it));
+        let waited = self.session.wait(&instance, IMAGES_WAIT, |it| {
+            self.session.report(Progress::Instance(it));
             let is_there = it.active == board;
             let serves = it.is_up() && !(had_endpoints && it.endpoints.is_empty());
             polls = if is_there && serves { polls + 1 } else { 0 };
@@ -70,12 +71,12 @@ impl Orders {
                     || matches!(it.service_state(), ServiceState::Starting | ServiceState::Paused));
             polls >= STEADY_POLLS || is_lost && begun.elapsed() > MOVE_WAIT
         });
-        match waited.await?.0 {
+        match waited.await? {
             Some(it) if polls > 0 => Ok(it),
             other => {
                 let message = format!(
                     "{name} was handed over to {board}, but does not run there; `{} why {instance}` says more",
-                    self.program
+                    self.session.program
                 );
                 Err(Error::NotRunning { message, instance: other.map(Box::new) })
             }
@@ -87,8 +88,8 @@ impl Orders {
     /// # Errors
     /// The board or the master does not answer, or the mesh has older boards.
     pub async fn plan_moves(&self) -> Result<Vec<MoveView>> {
-        self.require_wire(WIRE_PLACES, "plan moves").await?;
-        self.board.moves().await
+        self.session.require_wire(WIRE_PLACES, "plan moves").await?;
+        self.session.board.moves().await
     }
 
     async fn first_of(&self, name: &str) -> Result<Option<InstanceView>> {

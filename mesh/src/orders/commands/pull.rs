@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hedgerow_core::base::bounded::Text;
-use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::{Containers, Image};
 use hedgerow_images::is_path;
 
-use super::{Error, Orders, Progress, Result, Run, Started, images, trial};
+use crate::orders::board::is_stopped;
+use crate::orders::specs::set_containers;
+use crate::orders::{Error, Orders, Result, Run, Started, history, images, trial};
 
 /// What `pull` has done.
 #[derive(Debug)]
@@ -44,13 +44,14 @@ impl Orders {
     /// # Errors
     /// There is no such service, or a registry does not answer.
     pub async fn newer_images(&self, service: &str) -> Result<BTreeMap<String, String>> {
-        let history = self.known_history(service).await?;
+        let history = history::known(&self.session, service).await?;
         let revision = history.require_current(service)?;
-        self.check_signed(&history, revision, false)?;
+        history::check_signed(&self.session, &history, revision, false)?;
         let (all, mut newer) = (revision.spec.containers().unwrap_or_default(), BTreeMap::new());
         for image in all.containers.iter().map(|it| &it.image) {
             if !is_path(&image.name) && !revision.written.local_images.contains(&image.name) {
-                let (digest, _) = images::ask_registry(self, &history, image, &all.logins).await?;
+                let (digest, _) =
+                    images::ask_registry(&self.session, &history, image, &all.logins).await?;
                 newer.extend((digest != image.digest).then(|| (image.name.clone(), digest)));
             }
         }
@@ -105,9 +106,9 @@ impl Orders {
     }
 
     async fn find_newest(&self, service: &str, is_unattended: bool) -> Result<Newest> {
-        let history = self.known_history(service).await?;
+        let history = history::known(&self.session, service).await?;
         let revision = history.require_current(service)?;
-        self.check_signed(&history, revision, false)?;
+        history::check_signed(&self.session, &history, revision, false)?;
         let Some(containers) = revision.spec.containers() else {
             let message = format!("{service} is a process, and has no image");
             return Err(Error::refused("no-images", message));
@@ -121,12 +122,14 @@ impl Orders {
             if is_path(name) || revision.written.local_images.contains(name) {
                 let note =
                     format!("{name} comes from no registry, so it stays. `run` reads it again.");
-                self.report(Progress::Note(&note));
+                self.session.note(&note);
                 continue;
             }
 
             let new =
-                match images::newest(self, &history, image, &mut newest.containers.logins).await {
+                match images::newest(&self.session, &history, image, &mut newest.containers.logins)
+                    .await
+                {
                     Ok(digest) => Image { digest, ..image.clone() },
                     Err(error) if is_unattended => {
                         newest.failures.push(error);
@@ -146,10 +149,7 @@ impl Orders {
 
     async fn refuse_stopped(&self, service: &str) -> Result<()> {
         let views = self.instances_of(service).await?;
-        let are_stopped = views.iter().all(|view| {
-            matches!(view.service_state(), ServiceState::Stopped | ServiceState::Stopping)
-        });
-        if views.is_empty() || !are_stopped {
+        if views.is_empty() || !views.iter().all(is_stopped) {
             return Ok(());
         }
         let message =
@@ -165,9 +165,9 @@ impl Orders {
         asked: &Containers,
     ) -> Result<Started> {
         // An earlier attempt may have changed the revision.
-        let history = self.known_history(service).await?;
+        let history = history::known(&self.session, service).await?;
         let mut revision = history.require_current(service)?.clone();
-        self.check_signed(&history, &revision, false)?;
+        history::check_signed(&self.session, &history, &revision, false)?;
         self.refuse_stopped(service).await?;
 
         let mut all = revision.spec.containers().unwrap_or_default();
@@ -177,9 +177,9 @@ impl Orders {
                 image.digest.clone_from(digest);
             }
         }
-        revision.spec.later.containers = Text::capped(&all.to_json()?);
-        self.keep_count(&history, &mut revision.spec).await?;
-        self.find_packers(&mut revision.spec, &history).await?;
+        set_containers(&mut revision.spec, &all)?;
+        history::keep_count(&self.session, &history, &mut revision.spec).await?;
+        history::find_packers(&self.session, &mut revision.spec, &history).await?;
         trial::prefer_standby(&mut revision, &self.instances_of(service).await?);
 
         let mut started = self.run(&Run::of_revision(revision, "pull".to_owned())).await;

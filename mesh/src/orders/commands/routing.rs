@@ -7,7 +7,7 @@ use hedgerow_core::service::routing::Steering;
 use hedgerow_core::trust::record::Name;
 use hedgerow_core::wire::WIRE_ROUTES;
 
-use super::{Error, Orders, Result};
+use crate::orders::{Error, Orders, Result};
 
 /// Manual weights for instances of `service`. They are called `web.0`, `web.1` and so on; the first one also `web`.
 ///
@@ -43,7 +43,7 @@ impl Orders {
     /// # Errors
     /// There is no such service or instance, no instance would get clients, or the order cannot be given.
     pub async fn route(&self, name: &Name, steering: Steering) -> Result<()> {
-        self.require_wire(WIRE_ROUTES, "set weights").await?;
+        self.session.require_wire(WIRE_ROUTES, "set weights").await?;
         if self.instances_of(name).await?.iter().any(|it| it.is_everywhere()) {
             return Err(Error::Usage(format!(
                 "{name} runs on every board, and each board gives its clients to its own instance: it has no weights"

@@ -1,11 +1,14 @@
 //! Asks a board for a [scrub](hedgerow_copies::storage::scrub).
 
+
+
 use hedgerow_copies::damage::{Message, Scrubbed};
+use hedgerow_copies::scrub::{Message, Scrubbed};
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::ReplyError;
 use hedgerow_core::trust::remote::Verb;
 
-use super::{Orders, Result};
+use crate::orders::{Orders, Result};
 use crate::remote::pipe::Pipe;
 
 impl Orders {
@@ -20,7 +23,7 @@ impl Orders {
         instance: &str,
         on_progress: impl Fn(u64, u64),
     ) -> Result<Result<Scrubbed, ReplyError>> {
-        let channel = match self.task_for(board, instance, Verb::Scrub, &()).await? {
+        let channel = match self.session.task_for(board, instance, Verb::Scrub, &()).await? {
             Ok(channel) => channel,
             Err(error) => return Ok(Err(error)),
         };

@@ -1,4 +1,6 @@
-//! `--import VOLUME=FILE.tar`: the command reads the archive, and sends the files of the volume to its board.
+//! Packs the files with which a volume begins.
+//!
+//! The board packs a folder itself. For `--import VOLUME=FILE.tar`, the command reads the archive, and sends the files of the volume to its board.
 
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
@@ -8,11 +10,13 @@ use std::sync::Arc;
 use hedgerow_compose::Import;
 use hedgerow_core::service::containers::{Containers, Seed, Source};
 use hedgerow_core::wire::WIRE_PLACES;
-use hedgerow_images::VolumeArchive;
+use hedgerow_images::{Packed, VolumeArchive};
 use hedgerow_sys::tasks::spawn_blocking;
 use hedgerow_sys::threads::SpawnThread as _;
 
-use super::super::{Error, OpenPart, Orders, Part, Progress, Result};
+use crate::board::home::IMAGES;
+use crate::orders::states::upload;
+use crate::orders::{Error, OpenPart, Part, Result, Session, images};
 
 /// The task that takes a blob needs the name of a service, and the blob belongs to none yet.
 const NO_SERVICE: &str = "import";
@@ -22,7 +26,7 @@ const NO_SERVICE: &str = "import";
 /// # Errors
 /// The archive is damaged or lacks the volume.
 pub(super) async fn find(
-    orders: &Orders,
+    session: &Session,
     containers: &Containers,
     Import { volume, path }: &Import,
 ) -> Result<Option<VolumeArchive>> {
@@ -40,13 +44,11 @@ pub(super) async fn find(
         let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
         VolumeArchive::find(&file, &name, &targets, folder.as_deref())
     });
-    let found = found.await.map_err(|error| Error::Failed(error.to_string()))?;
+    let found = found.await.map_err(Error::failed)?;
     let Some(archive) = found.map_err(Error::Image)? else { return Ok(None) };
     if ![Path::new(""), Path::new(volume)].contains(&archive.folder()) {
         let (folder, path) = (archive.folder().display(), path.display());
-        orders.report(Progress::Note(&format!(
-            "The volume {volume} is the folder {folder} of {path}."
-        )));
+        session.note(&format!("The volume {volume} is the folder {folder} of {path}."));
     }
     Ok(Some(archive))
 }
@@ -55,16 +57,16 @@ pub(super) async fn find(
 ///
 /// # Errors
 /// The archive is damaged or too large, or the board does not take the files.
-pub(super) async fn seed(orders: &Orders, archive: VolumeArchive) -> Result<Seed> {
+async fn seed(session: &Session, archive: VolumeArchive) -> Result<Seed> {
     let of = archive.clone();
     let packed = spawn_blocking(move || of.packed()).await;
-    let packed = packed.map_err(|error| Error::Failed(error.to_string()))?.map_err(Error::Image)?;
-    let board = orders.board.status().await?.nodes.into_iter().find(|it| it.me);
+    let packed = packed.map_err(Error::failed)?.map_err(Error::Image)?;
+    let board = session.board.status().await?.nodes.into_iter().find(|it| it.me);
     let board = board.ok_or_else(|| Error::Failed("the board does not list itself".to_owned()))?;
-    if !orders.is_preview() {
-        orders.require_wire(WIRE_PLACES, "import an archive").await?;
+    if !session.is_preview() {
+        session.require_wire(WIRE_PLACES, "import an archive").await?;
         let part = Part::new(packed.digest.clone(), packed.bytes);
-        orders.put_part(&board, NO_SERVICE, &part, &opener(archive)).await?;
+        upload::put_part(session, &board, NO_SERVICE, &part, &opener(archive)).await?;
     }
     Ok(Seed { digest: packed.digest, bytes: packed.bytes, packer: Some(board.node) })
 }
@@ -88,4 +90,24 @@ fn opener(archive: VolumeArchive) -> OpenPart {
         std::thread::Builder::new().spawn_boxed(move || drop(archive.write(to)))?;
         Ok(Box::new(from) as Box<dyn Read + Send>)
     })
+}
+
+/// Packs a file, a folder or an archive. A preview only finds out what the board would pack.
+pub(super) async fn pack(
+    session: &Session,
+    path: &Path,
+    archive: Option<VolumeArchive>,
+) -> Result<Seed> {
+    if let Some(archive) = archive {
+        return seed(session, archive).await;
+    }
+    let path = images::absolute_path(path)?;
+    if !session.is_preview() {
+        return session.board.import_files(path).await;
+    }
+    let packer = session.board.status().await?.nodes.iter().find(|it| it.me).map(|it| it.node);
+    let store = session.home.join(IMAGES);
+    let packed = spawn_blocking(move || Packed::without_storing(&path, &store)).await;
+    let packed = packed.map_err(Error::failed)?.map_err(Error::Image)?;
+    Ok(Seed { digest: packed.digest, bytes: packed.bytes, packer })
 }

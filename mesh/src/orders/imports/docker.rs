@@ -1,12 +1,12 @@
 //! Warns a user who moves a project from Docker, and would leave the data of its named volumes behind.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use hedgerow_core::service::containers::Containers;
 
-use crate::orders::{Orders, Progress, Result};
+use crate::orders::specs::volumes_of;
+use crate::orders::{Result, Session};
 
 /// Where Docker keeps its named volumes by default.
 const VOLUMES: &str = "/var/lib/docker/volumes";
@@ -16,27 +16,26 @@ const VOLUMES: &str = "/var/lib/docker/volumes";
 /// # Errors
 /// The board does not answer.
 pub(in crate::orders) async fn warn(
-    orders: &Orders,
+    session: &Session,
     name: &str,
     containers: &Containers,
 ) -> Result<()> {
-    let mounts = containers.containers.iter().flat_map(|container| &container.mounts);
-    let volumes = mounts.filter_map(|mount| mount.source.volume());
-    let empty: BTreeSet<&str> = volumes.filter(|it| !containers.seeds.contains_key(*it)).collect();
-    let data = |volume| Some((volume, data_of(Path::new(VOLUMES), name, volume)?));
+    let mut empty = volumes_of(containers);
+    empty.retain(|volume| !containers.seeds.contains_key(volume));
+    let data = |volume: String| data_of(Path::new(VOLUMES), name, &volume).map(|it| (volume, it));
     let left: Vec<_> = empty.into_iter().filter_map(data).collect();
-    if left.is_empty() || orders.find(name).await?.is_some() {
+    if left.is_empty() || session.find(name).await?.is_some() {
         return Ok(());
     }
-    let when = match orders.is_preview() {
+    let when = match session.is_preview() {
         true => "add".to_owned(),
         false => format!("run `hedgerow rm {name}`, and repeat this command with"),
     };
     for (volume, path) in left {
-        orders.report(Progress::Warning(&format!(
+        session.warn(&format!(
             "the volume {volume} begins without the data that Docker has for it. To keep that data, {when} `--import {volume}={}`",
             path.display()
-        )));
+        ));
     }
     Ok(())
 }

@@ -3,23 +3,19 @@
 //! What only the user has changed is [sent](crate::remote::edits), and what only the service has changed stays. If both have
 //! changed a file, the order is refused.
 
-mod compare;
+pub(in crate::orders) mod compare;
 mod confirm;
 mod databases;
-#[path = "../commands/fetched.rs"]
-mod fetched;
-#[path = "../commands/diff.rs"]
-mod live;
+
 mod rights;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use hedgerow_core::base::bounded::Text;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::interface::views::{BoardState, ServiceState};
 use hedgerow_core::service::containers::{Containers, Seed};
@@ -33,11 +29,12 @@ use sha2::{Digest as _, Sha256};
 use self::compare::{Base, Compared};
 pub(in crate::orders) use self::confirm::{confirm, warn_of_gaps};
 use self::rights::{Changed, Judge};
-use super::listing::{Checkout, Listing, Tree};
-use super::{large, origin};
-use crate::orders::left_behind::volumes_of;
+use crate::orders::imports::large;
+use crate::orders::listing::{Checkout, Listing, Tree, shown};
 use crate::orders::resume::Resumed;
-use crate::orders::{Error, OpenPart, Orders, Part, Progress, Result, Revision, Run, Written};
+use crate::orders::specs::{Texts, set_containers, texts_of, volumes_of};
+use crate::orders::states::{of_board, upload};
+use crate::orders::{Error, OpenPart, Part, Progress, Result, Revision, Run, Session, Written};
 use crate::remote::Channel;
 use crate::remote::blobs::next_piece;
 use crate::remote::edits::{
@@ -48,7 +45,7 @@ use crate::remote::pipe::{self, Pipe, failed, garbled};
 use crate::remote::states::on_thread;
 
 /// The maximum number of files that a revision names, in all its folders.
-const LISTED_MAX: usize = 2048;
+pub(in crate::orders) const LISTED_MAX: usize = 2048;
 /// The maximum number of files that a message names.
 const NAMED_MAX: usize = 5;
 /// The changes in one message. Each has three paths at most.
@@ -61,12 +58,9 @@ const TEXTS_BYTES_MAX: usize = 12 * 1024;
 /// The largest listing that a board may send, compressed.
 const LISTING_BYTES_MAX: u64 = 1 << 30;
 
-/// Texts by their paths in one volume.
-type Texts = BTreeMap<String, String>;
-
 /// The order whose volumes are checked for edits.
 struct Edits<'a> {
-    orders: &'a Orders,
+    session: &'a Session,
     run: &'a Run,
     service: &'a str,
     all: Containers,
@@ -85,12 +79,12 @@ struct Edits<'a> {
 }
 
 /// The first answer of the board that has a volume.
-struct Asked {
-    channel: Channel,
+pub(in crate::orders) struct Asked {
+    pub(in crate::orders) channel: Channel,
     board: NodeView,
-    answer: Answer,
+    pub(in crate::orders) answer: Answer,
     /// The listing of the volume.
-    stored: Option<File>,
+    pub(in crate::orders) stored: Option<File>,
 }
 
 /// A mounted file or folder.
@@ -108,9 +102,10 @@ struct Mounted<'a> {
 /// # Errors
 /// The user and the service have changed the same file, or the edits cannot be packed or sent.
 pub(in crate::orders) async fn add(
-    orders: &Orders,
+    session: &Session,
     run: &Run,
-    (spec, written): (&mut ServiceSpec, &mut Written),
+    spec: &mut ServiceSpec,
+    written: &mut Written,
     current: Option<&Revision>,
     resumed: &Resumed,
 ) -> Result<()> {
@@ -121,16 +116,16 @@ pub(in crate::orders) async fn add(
         written.computer.folder.as_ref().and_then(|it| Folder::open(it).ok()?.status("").ok());
     let has_shards = spec.later.placement.is_sharded || large::has_further(spec);
     let mut edits = Edits {
-        orders,
+        session,
         run,
         service: &spec.name,
         all,
         current,
         old: containers(current),
-        view: orders.find(&spec.name).await?,
+        view: session.find(&spec.name).await?,
         resumed,
         project: project.as_ref().map(Rights::of),
-        needs_texts: has_shards || orders.board.status().await?.wire < WIRE_EXTENSIONS,
+        needs_texts: has_shards || session.wire().await? < WIRE_EXTENSIONS,
         text_bytes_left: TEXTS_BYTES_MAX,
     };
 
@@ -152,8 +147,8 @@ pub(in crate::orders) async fn add(
         let listing = edits.bring(Mounted { volume, path, tree, before, listing }).await?;
         written.listings.insert(volume.clone(), listing);
     }
-    spec.later.containers = Text::capped(&edits.all.to_json()?);
-    Ok(())
+    let Edits { all, .. } = edits;
+    Ok(set_containers(spec, &all)?)
 }
 
 /// Lets an earlier revision without edits undo those of the present one, also if it has had another import.
@@ -170,7 +165,7 @@ pub(in crate::orders) fn undo_later(
         }
     }
     if all.seeds != before {
-        spec.later.containers = Text::capped(&all.to_json()?);
+        set_containers(spec, &all)?;
     }
     Ok(())
 }
@@ -251,19 +246,19 @@ impl Edits<'_> {
              and give the file to `{} run --set-aside`",
             shown(path),
             if exists { "empty" } else { "missing" },
-            self.orders.program
+            self.session.program
         );
         if is_changed {
-            self.orders.warn_of_unsent(text);
+            self.session.warn_of_unsent(text);
         } else if is_stopped {
             // The files of the service were never in the folder, so their removal there leaves no trace.
-            self.orders.report(Progress::Note(&format!("{text}.")));
+            self.session.note(&format!("{text}."));
         }
     }
 
     /// The volume may have edits of which no revision tells. An order with only its import would undo them.
     async fn keep_unknown(&mut self, volume: &str) -> Result<()> {
-        if self.orders.board.status().await?.wire >= WIRE_EXTENSIONS {
+        if self.session.wire().await? >= WIRE_EXTENSIONS {
             self.all.seeds.insert(key_of(volume), without_archive(new_digest()));
         }
         Ok(())
@@ -296,7 +291,7 @@ impl Edits<'_> {
             false if self.current.is_some() => return,
             false => format!("If the volume {volume} is new, it begins with a copy of {path}."),
         };
-        self.orders.report(Progress::Note(&note));
+        self.session.note(&note);
     }
 
     /// Returns the listing for the revision.
@@ -308,7 +303,7 @@ impl Edits<'_> {
             return Ok(self.skip(it, &format!("this user cannot read it ({error})")));
         }
         let Asked { channel, board, answer, stored } =
-            match ask(self.orders, self.view.as_ref(), it.volume).await? {
+            match ask(self.session, self.view.as_ref(), it.volume).await? {
                 Ok(asked) => asked,
                 Err(why) => return Ok(self.skip(it, &why)),
             };
@@ -323,20 +318,19 @@ impl Edits<'_> {
         };
 
         let (tree, base) = (it.tree.clone(), self.base(&it, stored));
-        let step = self.orders.step(Progress::Began(&format!("comparing {}", shown(it.path))));
+        let step = self.session.step(Progress::Began(&format!("comparing {}", shown(it.path))));
         let compared = on_thread(move || compare::compare(&tree, base?, unix_now()));
         let mut compared = compared.await.map_err(Error::Refused)?.map_err(it.unsent())?;
         let has_all_files = self.check_checkout(&it, &mut compared).map_err(it.unsent())?;
         let live = compare_live(Pipe::of_asker(&channel), &compared.changes).await;
-        let live =
-            live.map_err(|error| Error::Refused(crate::orders::states::of_board(&board, error)))?;
+        let live = live.map_err(|error| Error::Refused(of_board(&board, error)))?;
         drop((step, channel));
 
         if !is_after_0_4 {
             databases::refuse_conflict(&board.name, &compared.changes, &live)?;
             self.drop_rights(&it, &board, &mut compared.rights).map_err(it.unsent())?;
         }
-        databases::refuse_postgres((it.path, &self.orders.program), &compared.changes, &live)?;
+        databases::refuse_postgres((it.path, &self.session.program), &compared.changes, &live)?;
         let skipped = self.judge(&it, &compared, &live)?;
         let is_edit = |(change, live): &(&Change, &Live)| {
             !skipped.contains(&change.new.name)
@@ -361,7 +355,7 @@ impl Edits<'_> {
         } else if has_edits || !is_current || it.listing.checkout.is_none() {
             it.listing.checkout = Some(Checkout::SEVERAL);
         }
-        it.listing.edited = self.orders.is_preview().then_some(edited);
+        it.listing.edited = self.session.is_preview().then_some(edited);
         Ok(it.listing)
     }
 
@@ -375,7 +369,7 @@ impl Edits<'_> {
         // The texts of an earlier release stay in the volume, and would undo the edits.
         self.all.files.retain(|name, _| name.split('/').next() != Some(it.volume));
 
-        let seed = if self.orders.is_preview() {
+        let seed = if self.session.is_preview() {
             without_archive(new_digest())
         } else {
             let (tree, header) = (it.tree.clone(), Header { parent, made_at: now_ns() });
@@ -396,7 +390,7 @@ impl Edits<'_> {
         let absent = compared.keep_absent_files()?;
         // An empty folder has a warning of its own.
         if !absent.is_empty() && compared.has_files {
-            self.orders.warn_of_unsent(format!(
+            self.session.warn_of_unsent(format!(
                 "these files are missing here, but stay in the volume {}, because they came from another checkout: {}. \
                  To remove them, add `--set-aside`",
                 it.volume,
@@ -434,11 +428,11 @@ impl Edits<'_> {
         rights: &mut Changed,
     ) -> io::Result<()> {
         if rights.count > 0 {
-            self.orders.warn_of_unsent(format!(
+            self.session.warn_of_unsent(format!(
                 "the new owner or mode of {} is not sent: update {}, or set it with `{} exec`",
                 self.name_first(it, rights.named.iter().map(|it| it.path()), rights.count),
                 board.name,
-                self.orders.program
+                self.session.program
             ));
         }
         *rights = Changed::new()?;
@@ -454,8 +448,8 @@ impl Edits<'_> {
             it.volume,
             self.name_first(it, rights.named.iter().map(|it| it.path()), rights.count)
         );
-        self.orders.report(Progress::Note(&note));
-        if self.orders.previews(|preview| preview.edits.push(note)) {
+        self.session.note(&note);
+        if self.session.previews(|preview| preview.edits.push(note)) {
             let named = rights.named.iter();
             it.listing.new_rights = named
                 .map(|new| (new.path().display().to_string(), rights::describe(new)))
@@ -484,8 +478,8 @@ impl Edits<'_> {
             [("gets", sent), ("loses", removed)].into_iter().filter_map(part).collect();
         if !parts.is_empty() {
             let note = format!("The volume {} {}.", it.volume, parts.join(", and "));
-            self.orders.report(Progress::Note(&note));
-            self.orders.previews(|preview| preview.edits.push(note));
+            self.session.note(&note);
+            self.session.previews(|preview| preview.edits.push(note));
         }
     }
 
@@ -519,7 +513,7 @@ impl Edits<'_> {
         if is_same {
             return it.listing;
         }
-        self.orders.warn_of_unsent(format!(
+        self.session.warn_of_unsent(format!(
             "{} has changed, but `run` does not send the edits: {why}{sequel}",
             shown(it.path)
         ));
@@ -539,7 +533,7 @@ impl Edits<'_> {
 
     /// `stored` is the listing of the volume.
     fn base(&self, it: &Mounted<'_>, stored: Option<File>) -> io::Result<Base> {
-        let fetched = self.orders.fetched_listing(self.service, it.path);
+        let fetched = fetched_listing(self.session, self.service, it.path);
         let is_same_checkout = self.is_same_checkout(it);
         let judge = Judge { is_same_checkout, project: self.project, since: self.since() };
         // No listing follows the texts that an order brings.
@@ -549,11 +543,11 @@ impl Edits<'_> {
         let was_missing = self.current.is_some() && !self.old.seeds.contains_key(it.volume);
         let is_complete = it.before.as_ref().map_or(was_missing, |it| it.rest.is_empty());
         if !is_complete && it.before.as_ref().is_none_or(|before| before.rest != it.listing.rest) {
-            self.orders.warn_of_unsent(format!(
+            self.session.warn_of_unsent(format!(
                 "an earlier release has imported {}, and has not listed all its files. If `run` does not name a file that \
                  you have edited, copy it with `{} cp`",
                 shown(it.path),
-                self.orders.program
+                self.session.program
             ));
         }
         let entries = it.before.iter().flat_map(Listing::entries).collect::<Vec<_>>();
@@ -582,13 +576,13 @@ impl Edits<'_> {
                 "Both you and the service have changed or removed {}, as `{program} diff` shows. To keep the version of the service, {remove}undo your edit, \
                  or stop the service and fetch its version with `{program} cp`. To replace it with yours, add `--set-aside`",
                 self.name_some(it, both),
-                program = self.orders.program
+                program = self.session.program
             );
             if !self.run.set_aside {
-                self.orders
+                self.session
                     .refuse(Error::LeavesData { name: self.service.to_owned(), parts: part })?;
             } else {
-                self.orders.previews(|preview| preview.set_aside.push(part));
+                self.session.previews(|preview| preview.set_aside.push(part));
             }
         }
         // Without the files that a database has not changed, it would be damaged.
@@ -606,11 +600,11 @@ impl Edits<'_> {
         };
         let names = removed.iter().map(|(it, _)| &*it.new.name);
         if compared.has_files {
-            self.orders.warn_of_unsent(format!(
+            self.session.warn_of_unsent(format!(
                 "these files are gone, but stay in the volume {}, because {why}: {}. `{} exec` can remove them there",
                 it.volume,
                 self.name_some(it, names.clone()),
-                self.orders.program
+                self.session.program
             ));
         }
         Ok(names.map(Path::to_owned).collect())
@@ -619,12 +613,12 @@ impl Edits<'_> {
     /// The board of the service gets the archive, so it does not depend on this computer.
     async fn upload(&self, board: &NodeView, (archive, part): (File, Part)) -> Result<Seed> {
         let _step =
-            self.orders.step(Progress::Began(&format!("sending the edits to {}", board.name)));
+            self.session.step(Progress::Began(&format!("sending the edits to {}", board.name)));
         let open: OpenPart = Arc::new(move |_| {
             let mut archive = archive.try_clone()?;
             archive.rewind().map(|()| Box::new(archive) as Box<dyn Read + Send>)
         });
-        self.orders.put_part(board, self.service, &part, &open).await?;
+        upload::put_part(self.session, board, self.service, &part, &open).await?;
         Ok(Seed { digest: part.digest, bytes: part.bytes, packer: Some(board.node) })
     }
 
@@ -660,12 +654,12 @@ impl Mounted<'_> {
 }
 
 /// Begins the comparison on the board of an instance, and gets the listing. The inner error says why that is not possible.
-async fn ask(
-    orders: &Orders,
+pub(in crate::orders) async fn ask(
+    session: &Session,
     view: Option<&InstanceView>,
     volume: &str,
 ) -> Result<std::result::Result<Asked, String>> {
-    let status = orders.board.status().await?;
+    let status = session.board.status().await?;
     if status.wire < WIRE_EXTENSIONS {
         return Ok(Err("a board has an older release. Update all boards".to_owned()));
     }
@@ -676,7 +670,7 @@ async fn ask(
         return Ok(Err("the board of the service is down".to_owned()));
     };
 
-    let begun = orders.task_for(board.node, &view.instance, Verb::CompareFiles, &volume).await?;
+    let begun = session.task_for(board.node, &view.instance, Verb::CompareFiles, &volume).await?;
     let answered = async {
         let channel = begun?;
         let pipe = Pipe::of_asker(&channel);
@@ -704,7 +698,10 @@ async fn receive(pipe: Pipe<'_>, mut left: u64) -> pipe::Result<File> {
     file.rewind().map(|()| file).map_err(failed)
 }
 
-async fn compare_live(pipe: Pipe<'_>, changes: &[Change]) -> pipe::Result<Vec<Live>> {
+pub(in crate::orders) async fn compare_live(
+    pipe: Pipe<'_>,
+    changes: &[Change],
+) -> pipe::Result<Vec<Live>> {
     let is_short = |it: &Change| it.new.name.as_os_str().len() <= 256;
     let (mut all, mut rest) = (Vec::new(), changes);
     while !rest.is_empty() {
@@ -734,55 +731,23 @@ fn with_digest(mut archive: File) -> io::Result<(File, Part)> {
     Ok((archive, Part::new(format!("sha256:{:x}", hasher.finalize()), bytes)))
 }
 
-impl Revision {
-    /// The files of the mounted file or folder with which a volume begins. None: unknown.
-    pub(in crate::orders) fn listing(&self, volume: &str) -> Option<Listing> {
-        let of_texts = || {
-            let texts = texts_of(&containers(Some(self)), volume);
-            let is_known = self.written.imports.contains_key(volume) && !texts.is_empty();
-            is_known.then(|| Listing::of_texts(&texts))
-        };
-        self.written.listings.get(volume).cloned().or_else(of_texts)
-    }
-}
-
-impl Orders {
-    /// The mounted files that have changed on this computer since it has run the service. Also empty if that is unknown.
-    pub async fn changed_files(&self, service: &str) -> Vec<String> {
-        let Some(file) = origin(self, service) else { return Vec::new() };
-        let history = self.history(service, false).await.unwrap_or_default();
-        let (Some(current), Some(folder)) = (history.current(), file.parent()) else {
-            return Vec::new();
-        };
-        let (imports, mut changed) = (&current.written.imports, Vec::new());
-        for (volume, path) in imports {
-            let path = folder.join(path);
-            let (Some(tree), Some(before)) = (Tree::open(&path), current.listing(volume)) else {
-                continue;
-            };
-            let now = tree.list(LISTED_MAX / imports.len());
-            let full_path = |name| tree.file.as_ref().map_or(path.join(name), |_| path.clone());
-            changed.extend(now.changed_since(&before).map(|name| shown(&full_path(name))));
-        }
-        changed
-    }
-}
-
-fn containers(revision: Option<&Revision>) -> Containers {
+pub(in crate::orders) fn containers(revision: Option<&Revision>) -> Containers {
     revision.and_then(|it| it.spec.containers()).unwrap_or_default()
 }
 
-/// The texts that an order has for one volume.
-pub(in crate::orders) fn texts_of(all: &Containers, volume: &str) -> Texts {
-    let inside = |(name, text): (&String, &String)| {
-        Some((name.strip_prefix(volume)?.strip_prefix('/')?.to_owned(), text.clone()))
-    };
-    all.files.iter().filter_map(inside).collect()
+fn fetched_listing(
+    session: &Session,
+    service: &str,
+    path: &Path,
+) -> Option<(u64, compare::Entries)> {
+    let mut file = File::open(session.record_path(service, &fetched_kind(path)?)).ok()?;
+    let mut time = [0; 8];
+    file.read_exact(&mut time).ok()?;
+    Some((u64::from_le_bytes(time), compare::entries(file).ok()?))
 }
 
-/// A path as a user in the current folder types it.
-pub(super) fn shown(path: &Path) -> String {
-    let cwd = std::env::current_dir().unwrap_or_default();
-    let inside = path.strip_prefix(cwd).map(|it| Path::new(".").join(it));
-    inside.unwrap_or_else(|_| PathBuf::from(path)).display().to_string()
+/// The kind of record with the listing of the files that were fetched to `path`.
+pub(in crate::orders) fn fetched_kind(path: &Path) -> Option<String> {
+    let real = std::fs::canonicalize(path).ok()?;
+    Some(format!("shown-{}", blake3::hash(real.as_os_str().as_encoded_bytes())))
 }

@@ -7,12 +7,13 @@
 //! No order exists before the upload is complete. The instance starts from it, or not at all (rule
 //! `given-state-or-no-start`).
 
+
+
 use std::io::{self, BufWriter, Read as _};
 use std::path::PathBuf;
 
 use hedgerow_compose::Import;
 use hedgerow_copies::WIRE_IN_PLACE;
-use hedgerow_core::base::bounded::Text;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::{Containers, Seed};
@@ -22,9 +23,11 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_images::{VolumeArchive, VolumeFiles, VolumeSize};
 use hedgerow_volume::state::{CHUNK, CHUNKS_MAX, ENTRIES_MAX};
 
-use super::super::resume::Resumed;
-use super::super::states::{Failures, of_board};
-use super::super::{Error, Orders, Progress, Result, Revision};
+use crate::orders::{Error, Progress, Result, Revision, Session, lifecycle, progress};
+use crate::orders::resume::Resumed;
+use crate::orders::specs::set_containers;
+use crate::orders::states::{self, Failures, of_board};
+use crate::orders::states::upload::Uploads;
 use crate::remote::blobs::PIECE_BYTES;
 use crate::remote::imports::{self, is_streamed};
 use crate::remote::pipe::Pipe;
@@ -52,11 +55,11 @@ pub(in crate::orders) struct Large {
 impl Large {
     /// None: the import is small, or only the board may be able to read it.
     pub(super) async fn of(
-        orders: &Orders,
+        session: &Session,
         Import { volume, path }: &Import,
         archive: Option<VolumeArchive>,
     ) -> Option<Self> {
-        let (of, home) = (path.clone(), orders.home.clone());
+        let (of, home) = (path.clone(), session.home.clone());
         let files = match archive.clone() {
             Some(archive) => VolumeFiles::in_archive(archive),
             None => on_thread(move || VolumeFiles::at(&of, &home)).await.ok()?.ok()?,
@@ -82,21 +85,22 @@ pub(super) fn seed() -> Seed {
 /// # Errors
 /// An import is too large for both ways.
 pub(in crate::orders) async fn choose(
-    orders: &Orders,
+    session: &Session,
     spec: &mut ServiceSpec,
     imports: Vec<Large>,
-    (current, resumed): (Option<&Revision>, &Resumed),
+    current: Option<&Revision>,
+    resumed: &Resumed,
 ) -> Result<Vec<Large>> {
     let Some(mut all) = spec.containers().filter(|_| !imports.is_empty()) else {
         return Ok(Vec::new());
     };
-    let mut found = orders.find(&spec.name).await?.map(|it| it.service_state());
-    if found == Some(ServiceState::Removing) && !orders.is_preview() {
-        orders.await_surplus(&spec.name, 0).await?;
+    let mut found = session.find(&spec.name).await?.map(|it| it.service_state());
+    if found == Some(ServiceState::Removing) && !session.is_preview() {
+        lifecycle::await_surplus(session, &spec.name, 0).await?;
         found = None;
     }
     let old = current.filter(|_| found.is_some()).and_then(|it| it.spec.containers());
-    let (old, wire) = (old.unwrap_or_default(), orders.board.status().await?.wire);
+    let (old, wire) = (old.unwrap_or_default(), session.wire().await?);
     let mut uploaded = Vec::new();
     for import in imports {
         let (volume, fits_blob) = (&import.volume, import.files.size().fits_blob());
@@ -104,7 +108,7 @@ pub(in crate::orders) async fn choose(
         if let Some(seed) = old.seeds.get(volume).filter(is_filled) {
             if has_further(spec) && !all.can_write(volume) {
                 let why = format!("{} is a large import: {ONE_INSTANCE}", import.path.display());
-                orders.refuse(Error::refused("too-large", why))?;
+                session.refuse(Error::refused("too-large", why))?;
             }
             all.seeds.insert(volume.clone(), seed.clone());
             continue;
@@ -116,21 +120,22 @@ pub(in crate::orders) async fn choose(
             }
             true => Some(format!(
                 "only a new service can begin with so much. Import nothing into this volume, and copy the files with `{} cp -a`",
-                orders.program
+                session.program
             )),
             false => obstacle(spec, &all, volume).map(str::to_owned),
         };
         // An archive of a read-only volume also serves further instances, and the next `run` can replace it.
         if fits_blob && (obstacle.is_some() || !all.can_write(volume)) {
-            let _step = orders.step(Progress::Began(&format!("packing {}", import.path.display())));
-            let seed = super::pack(orders, &import.path, import.archive).await;
+            let _step =
+                session.step(Progress::Began(&format!("packing {}", import.path.display())));
+            let seed = super::archives::pack(session, &import.path, import.archive).await;
             seed.map(|it| drop(all.seeds.insert(import.volume, it)))
-                .or_else(|it| orders.refuse(it))?;
+                .or_else(|it| session.refuse(it))?;
         } else if let Some(why) = obstacle {
             let code = if wire < WIRE_IN_PLACE { "update-first" } else { "too-large" };
             let path = import.path.display();
             let why = format!("{path} has more than 16 GB or 524,288 files: {why}");
-            orders.refuse(Error::refused(code, why))?;
+            session.refuse(Error::refused(code, why))?;
         } else {
             uploaded.push(import);
         }
@@ -143,9 +148,9 @@ pub(in crate::orders) async fn choose(
             (CHUNKS_MAX * CHUNK) >> 40,
             bytes / 1_000_000_000
         );
-        orders.refuse(Error::refused("too-large", why))?;
+        session.refuse(Error::refused("too-large", why))?;
     }
-    spec.later.containers = Text::capped(&all.to_json()?);
+    set_containers(spec, &all)?;
     Ok(uploaded)
 }
 
@@ -175,79 +180,87 @@ fn describe(all: &[Large]) -> imports::Import {
     }
 }
 
-impl Orders {
-    /// Uploads the imports of a new service to the first board that has the space. Returns orders that name the upload.
-    pub(in crate::orders) async fn importing(mut self, name: &str, all: &[Large]) -> Result<Self> {
-        if all.is_empty() {
-            return Ok(self);
-        }
-        let (import, mut failures) = (describe(all), Failures::default());
-        for board in self.boards_for(&[]).await?.others {
-            let begun = match self.task_for(board.node, name, Verb::PutState, &import).await? {
-                Ok(it) => Pipe::of_asker(&it).expect_json::<bool>().await.map(|_| it),
-                Err(error) => Err(error),
-            };
-            let sent = match &begun {
-                Ok(channel) => self.send(Pipe::of_asker(channel), (board.node, name), all).await,
+/// Uploads the imports of a new service to the first board that has the space. Adds the upload to `uploads`.
+pub(in crate::orders) async fn upload(
+    session: &Session,
+    name: &str,
+    all: &[Large],
+    uploads: &mut Uploads,
+) -> Result<()> {
+    if all.is_empty() {
+        return Ok(());
+    }
+    let (import, mut failures) = (describe(all), Failures::default());
+    for board in states::boards_for(session, &[]).await?.others {
+        let channel =
+            match session.first_answer::<bool>(board.node, name, Verb::PutState, &import).await? {
+                Ok((_, channel)) => channel,
                 Err(error) => {
-                    failures.add(&board, error.clone());
+                    failures.add(&board, error);
                     continue;
                 }
             };
-            let state = sent.map_err(|error| match error {
-                Error::Refused(error) => Error::Refused(of_board(&board, error)),
-                error => error,
-            })?;
-            // The order would replace the data of an instance that exists.
-            if self.find(name).await?.is_some() {
-                return Err(Error::Conflict(format!(
-                    "another command has run {name} meanwhile, so this one has changed nothing"
-                )));
-            }
-            self.initial_states.push((0, state));
-            self.restored_bytes = import.bytes;
-            return Ok(self);
+        let sent = send(session, Pipe::of_asker(&channel), board.node, name, all).await;
+        let state = sent.map_err(|error| match error {
+            Error::Refused(error) => Error::Refused(of_board(&board, error)),
+            error => error,
+        })?;
+        // The order would replace the data of an instance that exists.
+        if session.find(name).await?.is_some() {
+            return Err(Error::Conflict(format!(
+                "another command has run {name} meanwhile, so this one has changed nothing"
+            )));
         }
-        Err(failures.or("unreachable", "no board is up".to_owned()))
+        uploads.states.push((0, state));
+        uploads.bytes = import.bytes;
+        return Ok(());
     }
+    Err(failures.or("unreachable", "no board is up".to_owned()))
+}
 
-    async fn send(
-        &self,
-        pipe: Pipe<'_>,
-        (board, name): (NodeId, &str),
-        all: &[Large],
-    ) -> Result<CheckpointId> {
-        let pipe = pipe.without_work_limit();
-        for import in all {
-            self.send_volume(pipe, import).await?;
-        }
-        let _step = self.step(Progress::Began(&format!("the board reads the files of {name}")));
-        self.showing_progress(board, name, pipe.expect_json()).await.map_err(Error::Refused)
+async fn send(
+    session: &Session,
+    pipe: Pipe<'_>,
+    board: NodeId,
+    name: &str,
+    all: &[Large],
+) -> Result<CheckpointId> {
+    let pipe = pipe.without_work_limit();
+    for import in all {
+        send_volume(session, pipe, import).await?;
     }
+    let _step = session.step(Progress::Began(&format!("the board reads the files of {name}")));
+    progress::showing_progress(session, board, name, pipe.expect_json())
+        .await
+        .map_err(Error::Refused)
+}
 
-    async fn send_volume(&self, pipe: Pipe<'_>, Large { path, files, .. }: &Large) -> Result<()> {
-        let _step = self.step(Progress::Downloading(&path.display().to_string()));
-        let unreadable = |error| Error::file("read", path, error);
-        let ((mut from, to), size) = (io::pipe().map_err(unreadable)?, files.size());
-        let (mut bytes, of, files) = (0, size.bytes + size.entries * HEADER_BYTES, files.clone());
-        let written = on_thread(move || files.write(BufWriter::with_capacity(PIECE_BYTES, to)));
-        loop {
-            let read = crate::remote::states::chunks::blocking(move || {
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                (&mut from).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-                io::Result::Ok((from, piece.len() as u64, zstd::bulk::compress(&piece, 1)?))
-            });
-            let read = pipe.keep_alive(read).await.and_then(|it| it).map_err(Error::Refused)?;
-            let (count, packed);
-            (from, count, packed) = read.map_err(unreadable)?;
-            if count == 0 {
-                break;
-            }
-            pipe.send(&packed).await.map_err(Error::Refused)?;
-            bytes += count;
-            self.report(Progress::Bytes { bytes: bytes.min(of), of });
+async fn send_volume(
+    session: &Session,
+    pipe: Pipe<'_>,
+    Large { path, files, .. }: &Large,
+) -> Result<()> {
+    let _step = session.step(Progress::Downloading(&path.display().to_string()));
+    let unreadable = |error| Error::file("read", path, error);
+    let ((mut from, to), size) = (io::pipe().map_err(unreadable)?, files.size());
+    let (mut bytes, of, files) = (0, size.bytes + size.entries * HEADER_BYTES, files.clone());
+    let written = on_thread(move || files.write(BufWriter::with_capacity(PIECE_BYTES, to)));
+    loop {
+        let read = crate::remote::states::chunks::blocking(move || {
+            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            (&mut from).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
+            io::Result::Ok((from, piece.len() as u64, zstd::bulk::compress(&piece, 1)?))
+        });
+        let read = pipe.keep_alive(read).await.and_then(|it| it).map_err(Error::Refused)?;
+        let (count, packed);
+        (from, count, packed) = read.map_err(unreadable)?;
+        if count == 0 {
+            break;
         }
-        written.await.map_err(Error::Refused)?.map_err(Error::Image)?;
-        pipe.send(&[]).await.map_err(Error::Refused)
+        pipe.send(&packed).await.map_err(Error::Refused)?;
+        bytes += count;
+        session.report(Progress::Bytes { bytes: bytes.min(of), of });
     }
+    written.await.map_err(Error::Refused)?.map_err(Error::Image)?;
+    pipe.send(&[]).await.map_err(Error::Refused)
 }

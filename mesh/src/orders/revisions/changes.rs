@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use hedgerow_core::service::containers::{Containers, Source};
 
 use super::{Hider, Revision};
-use crate::orders::imports::edits::texts_of;
+use crate::orders::specs::texts_of;
 use crate::remote::edits::version_of;
 
 /// A mounted file that differs between two revisions.

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::{FileKind, Revision, WrittenFile};
-use crate::orders::imports::listing::is_configuration;
+use crate::orders::listing::is_configuration;
 
 pub(in crate::orders) const HIDDEN: &str = "<hidden>";
 /// A name with one of these words in it names a secret.

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use hedgerow_compose::{Compose, Files, Kept, volume_of_path};
 use serde::{Deserialize, Serialize};
 
-use crate::orders::imports::listing::Listing;
+use crate::orders::listing::Listing;
 
 /// The variables that describe the computer, and not the service.
 const OF_THE_COMPUTER: [&str; 2] = ["HOME", "PWD"];
@@ -38,9 +38,7 @@ pub struct Written {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub withheld: Vec<PathBuf>,
     pub(in crate::orders) computer: Computer,
-    /// The large imports, until `run` has chosen their way.
-    #[serde(skip)]
-    pub(in crate::orders) large: Vec<crate::orders::imports::large::Large>,
+
     /// The writable mounted paths that this computer lacks, by their volumes, until `run` has named them.
     #[serde(skip)]
     pub(in crate::orders) missing: BTreeMap<String, PathBuf>,
@@ -106,7 +104,8 @@ impl Written {
     /// `variables` are those of the shell that the project has asked for.
     pub(in crate::orders) fn add_project(
         &mut self,
-        (files, compose): (&Files, &Compose),
+        files: &Files,
+        compose: &Compose,
         variables: BTreeMap<String, String>,
     ) {
         let named: Vec<PathBuf> = files.paths().iter().map(|path| plain(path)).collect();

@@ -1,11 +1,16 @@
 //! Files that people write, in the encodings that editors write.
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use hedgerow_core::words::shell::quoted;
 
 use crate::board::encoding::text_of;
 use crate::orders::{Error, Result};
+
+/// The largest service file or secret, bytes. An order holds much less, and the parser needs much more memory than the text.
+const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// Decodes the bytes of a file, and drops a byte order mark. Messages call the file `shown`.
 ///
@@ -21,6 +26,28 @@ pub fn decode(shown: &str, bytes: &[u8]) -> Result<String> {
         );
         Error::Encoding(message)
     })
+}
+
+/// The name of a file in messages, and its text. The path `-` stands for standard input.
+pub(in crate::orders) fn read_text(path: &Path) -> Result<(String, String)> {
+    let (shown, bytes) = if path.as_os_str() == "-" {
+        (Path::new("standard input"), read_limited(io::stdin()))
+    } else {
+        (path, File::open(path).and_then(read_limited))
+    };
+    let bytes = bytes.map_err(|error| Error::file("read", shown, error))?;
+    let shown = shown.display().to_string();
+    let text = decode(&shown, &bytes)?;
+    Ok((shown, text))
+}
+
+fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if from.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        let text = format!("it has more than {} KiB: is it the right file?", FILE_BYTES_MAX >> 10);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

@@ -13,15 +13,15 @@ use hedgerow_images::Packed;
 use hedgerow_sys::beneath::Status;
 use hedgerow_sys::database::of_sidecar;
 
-use super::super::listing::Tree;
 use super::rights::{Changed, Judge};
+use crate::orders::listing::Tree;
 use crate::remote::edits::{
     self, CHANGES, CHANGES_MAX, Change, Entry, FILES, Form, Found, HEADER, Header, LISTING, Lines,
     RIGHTS, TOP, read_lines,
 };
 
 /// The entries of a listing, in the order of their names.
-pub(super) type Entries = Box<dyn Iterator<Item = io::Result<Entry>> + Send>;
+pub(in crate::orders) type Entries = Box<dyn Iterator<Item = io::Result<Entry>> + Send>;
 
 /// What is known about the earlier content of a folder.
 pub(super) struct Base {
@@ -94,7 +94,7 @@ impl Cursor {
     }
 }
 
-pub(super) fn entries(from: impl Read + Send + 'static) -> io::Result<Entries> {
+pub(in crate::orders) fn entries(from: impl Read + Send + 'static) -> io::Result<Entries> {
     Ok(Box::new(read_lines(from)?))
 }
 

@@ -12,6 +12,7 @@ use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::database::{is_sqlite, of_sidecar, sidecars};
 
 use crate::orders::Error;
+use crate::orders::listing::shown;
 use crate::remote::edits::{self, Change, Entry, Form, Live};
 
 /// Completes the `changes` of the folder `top`. They stay in the order of their names.
@@ -65,7 +66,7 @@ pub(super) fn refuse_postgres(
         let why = format!(
             "both you and the service have changed the PostgreSQL database in {}. To keep that of the service, move yours \
              out of the folder. To replace it as a whole, use `{program} cp -a`",
-            super::shown(folder)
+            shown(folder)
         );
         return Err(Error::refused("leaves-data", why));
     }

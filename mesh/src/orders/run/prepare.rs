@@ -1,0 +1,197 @@
+//! Fits a specification to the service as it is now: to its data, its revisions, and the releases of the boards.
+
+use std::mem::take;
+
+use hedgerow_core::interface::views::{BoardState, ServiceState};
+use hedgerow_core::service::spec::ServiceSpec;
+use hedgerow_core::wire::WIRE_EXTENSIONS;
+
+use super::read::Reader;
+use crate::orders::imports::edits;
+use crate::orders::imports::large::{self, Large};
+use crate::orders::resume::Resumed;
+use crate::orders::revisions::Draft;
+use crate::orders::specs::set_containers;
+use crate::orders::{
+    Result, Run, Session, Source, containers, default_log, history, images, resume,
+};
+
+/// An order that is not given yet.
+pub(in crate::orders) struct Order<'a> {
+    pub(super) session: &'a Session,
+    pub(super) run: &'a Run,
+    /// The specification, with its secrets in plain text.
+    pub(in crate::orders) spec: ServiceSpec,
+    pub(in crate::orders) is_everywhere: bool,
+    pub(in crate::orders) draft: Draft,
+    /// The data of a removed service with which new instances continue.
+    pub(super) resumed: Resumed,
+    /// The imports that are uploaded before the order.
+    pub(super) large: Vec<Large>,
+}
+
+impl<'a> Order<'a> {
+    /// Reads the description, and imports its images and files. `may_resume` is false if the same command has just
+    /// resumed data.
+    pub(in crate::orders) async fn prepare(
+        session: &'a Session,
+        run: &'a Run,
+        may_resume: bool,
+    ) -> Result<Self> {
+        let mut order = Self::read(session, run).await?;
+
+        // The data comes first. It brings the images that have written it, and the search may wait for a removal to end,
+        // so that the history is not that of the removed service.
+        if may_resume && order.is_described() {
+            order.resumed = resume::choose_data(session, &mut order.spec, run).await?;
+        }
+        order.draft.history = history::read(session, &order.spec.name, order.is_everywhere).await?;
+
+        // An image may name a volume, and so decides whether the service has data and needs the write log.
+        order.keep_images(may_resume)?;
+        order.choose_replication().await?;
+
+        // Only a service with the write log can begin with a large import. The edits build on the imports.
+        order.choose_large_imports().await?;
+        order.add_edits().await?;
+        Ok(order)
+    }
+
+    async fn read(session: &'a Session, run: &'a Run) -> Result<Self> {
+        let mut reader = Reader::new(session, run);
+        let spec = reader.read().await?;
+        let Reader { is_everywhere, written, large, .. } = reader;
+
+        let cause = if run.is_release { "release" } else { "run" };
+        let mut draft = Draft { written, cause: cause.to_owned(), ..Draft::default() };
+        if let Source::Revision(revision) = &run.source {
+            draft.cause.clone_from(&revision.cause);
+            draft.adds_trial = revision.adds_trial;
+            draft.source = Some((revision.number, revision.previous));
+        }
+        Ok(Self { session, run, spec, is_everywhere, draft, resumed: Resumed::default(), large })
+    }
+
+    /// Whether the choices about data are open. A revision has made them, and a service that runs everywhere has no data.
+    fn is_described(&self) -> bool {
+        !self.is_everywhere && !matches!(self.run.source, Source::Revision(_))
+    }
+
+    /// Takes back the new images that the service must not get.
+    fn keep_images(&mut self, may_resume: bool) -> Result<()> {
+        // The resumed data keeps its images, even if a tag has moved.
+        let resumed = self.draft.history.current().filter(|_| !may_resume);
+        let old = resumed.and_then(|revision| revision.spec.containers());
+        if let Some((mut all, old)) = self.spec.containers().zip(old) {
+            for (container, old) in all.containers.iter_mut().zip(old.containers) {
+                container.image = old.image;
+            }
+            set_containers(&mut self.spec, &all)?;
+        }
+
+        images::keep_rollback(self.session, self.run, &mut self.spec, &self.draft.history)
+    }
+
+    /// Adds the defaults that all boards of the service must agree on, as far as all can read them.
+    async fn choose_replication(&mut self) -> Result<()> {
+        if self.is_described() {
+            default_log::add_default_log(self.session, &mut self.spec, &self.draft.history).await?;
+        }
+        if !self.is_everywhere && self.session.wire().await? >= WIRE_EXTENSIONS {
+            self.spec.allow_running_alone(self.draft.history.ordered.as_ref());
+        }
+        // This depends on whether the service has got the log.
+        default_log::drop_needless_refusal(self.session, &mut self.spec).await
+    }
+
+    async fn choose_large_imports(&mut self) -> Result<()> {
+        let Self { session, spec, draft, resumed, large, .. } = self;
+        *large =
+            large::choose(session, spec, take(large), draft.history.current(), resumed).await?;
+        Ok(())
+    }
+
+    /// Lets the order bring the edits of mounted folders. Only files on this computer can have new ones.
+    async fn add_edits(&mut self) -> Result<()> {
+        let Self { session, run, spec, resumed, draft: Draft { history, written, .. }, .. } = self;
+        match &run.source {
+            Source::Revision(_) => edits::undo_later(spec, history.current()),
+            Source::Pasted(pasted) => {
+                let kept = pasted.base.iter().flat_map(|base| base.written.listings.clone());
+                written.listings =
+                    kept.filter(|(volume, _)| written.imports.contains_key(volume)).collect();
+                Ok(())
+            }
+            _ => edits::add(session, run, spec, written, history.current(), resumed).await,
+        }
+    }
+
+    /// Whether resumed data may differ from its mounted folders, so that a second order must bring the edits.
+    pub(super) fn may_lack_edits(&self) -> bool {
+        !self.resumed.is_empty()
+            && self.spec.later.job.is_none()
+            && self.draft.written.keeps_folders()
+    }
+
+    /// The specification as the master gets it. This is the last change of [`Self::spec`]: another digest restarts the
+    /// service, so the current order is kept if it would run the same.
+    pub(in crate::orders) async fn encrypt(&mut self) -> Result<ServiceSpec> {
+        let session = self.session;
+        // A witness gets each order, and may stand in a place that the operator does not control.
+        let is_secret = self.draft.written.has_secrets
+            || !self.spec.env.is_empty()
+                && session.board.extended_nodes().await?.iter().any(|node| node.witness);
+
+        // If the service already runs without `no_copy`, its volumes exist, and a restart would change nothing.
+        if let Some(plain) = containers::without_no_copy(&self.spec) {
+            let digest = session.signer().encrypt(plain.clone(), is_secret).await?.digest();
+            let view = session.find(&plain.name).await?.filter(|view| view.spec == Some(digest));
+            if view.is_some_and(|view| view.service_state() == ServiceState::Running) {
+                self.spec = plain;
+            }
+        }
+
+        let encrypted = match self.unchanged(is_secret).await?.filter(|_| !self.run.drops_trial) {
+            Some((plain, encrypted)) => {
+                self.draft.adds_trial |=
+                    plain.later.update_by_move && !self.spec.later.update_by_move;
+                self.spec = plain;
+                encrypted
+            }
+            None => session.signer().encrypt(self.spec.clone(), is_secret).await?,
+        };
+        session.require_wire(encrypted.wire_version(), "read this file").await?;
+        Ok(encrypted)
+    }
+
+    /// The current specification, plain and encrypted, if the new one would run the same. A new encryption would restart
+    /// the service if the current order was given on another board.
+    async fn unchanged(&self, is_secret: bool) -> Result<Option<(ServiceSpec, ServiceSpec)>> {
+        let Self { spec, draft: Draft { history, .. }, .. } = self;
+        let Some((current, ordered)) = history.current().zip(history.ordered.as_ref()) else {
+            return Ok(None);
+        };
+        // A variable that becomes a secret must leave the plain order.
+        if is_secret && ordered.later.secrets.is_none() {
+            return Ok(None);
+        }
+
+        // Neither the trial that a `pull` has added nor another packer of the same files makes a new version.
+        let mut candidate = spec.clone();
+        candidate.later.update_by_move |= current.adds_trial && spec.later.placement.count <= 1;
+        if let Some((mut all, running)) = spec.containers().zip(current.spec.containers()) {
+            let mut up = self.session.board.status().await?.nodes;
+            up.retain(|board| board.board_state() == BoardState::Up);
+            for (volume, seed) in &mut all.seeds {
+                let packer = running.seeds.get(volume).and_then(|seed| seed.packer);
+                seed.packer =
+                    packer.filter(|id| up.iter().any(|it| it.node == *id)).or(seed.packer);
+            }
+            set_containers(&mut candidate, &all)?;
+        }
+
+        let mut ordered = ordered.clone();
+        ordered.later.placement.count = spec.later.placement.count;
+        Ok(candidate.is_same_version(&current.spec).then_some((candidate, ordered)))
+    }
+}
