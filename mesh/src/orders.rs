@@ -70,6 +70,8 @@ mod undo;
 
 use std::time::Duration;
 
+pub use hedgerow_copies::damage::Scrubbed;
+
 pub use self::amount::{AmountError, Bytes, DrillEvery, Millis};
 pub use self::board::{Answer, Board};
 pub use self::choices::Choices;

@@ -15,7 +15,7 @@ pub(crate) mod question;
 pub(crate) mod requirements;
 pub(crate) mod route;
 
-use hedgerow::orders::{Error, ImageService, Run, Source, Started};
+use hedgerow::orders::{Error, Run, Source, Started};
 pub(crate) use hedgerow_compose::Options;
 
 use self::data::DataArgs;
@@ -41,32 +41,29 @@ pub(crate) async fn run(
     (options, choices, data): (Options, Choices, DataArgs),
     recorded_options: Vec<String>,
     dry_run: bool,
-    image: ImageArgs,
+    mut image: ImageArgs,
 ) -> Outcome {
-    let ImageArgs { image, name, volumes, imports, ports, env, command, job, detach: _detach } =
-        image;
+    let imports = std::mem::take(&mut image.imports);
     let build = files.build;
-    let mut run = Run::new(if let Some(image) = image {
-        let mut service = ImageService::default();
-        (service.image, service.name) = (image, name);
-        (service.volumes, service.ports) = (volumes, ports);
-        (service.env, service.command) = (env, command);
-        job.apply(&mut service);
-        Source::Image(service)
-    } else {
-        files.source()?
-    });
+    let source = image.into_service().map(Source::Image);
+
+    let mut run = Run::new(source.map_or_else(|| files.source(), Ok)?);
     run.options = recorded_options;
-    run.placing = choices.placing();
-    (run.choices, run.imports, run.compose) = (choices.into(), imports, options);
+    run.imports = imports;
     run.build = build;
+    run.placing = choices.placing();
+    run.choices = choices.into();
+    run.compose = options;
     data.apply(&mut run, !dry_run && question::has_terminal(context));
     for path in run.compose.state.iter_mut().chain(&mut run.compose.local) {
         *path = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
     }
+
     if dry_run {
         return preview::show(context, &run).await;
     }
+
+    // `Undecided` comes before any order, so the run can begin again with the answers.
     let mut started = context.orders().run(&run).await;
     if let Err(Error::Undecided(paths)) = &started
         && question::ask(context, paths, &mut run.compose)
@@ -75,15 +72,12 @@ pub(crate) async fn run(
     }
     show_last_output(context, started.as_ref().err()).await;
     let started = show_stuck(context, started)?;
+
     // A service that has a port or an address needs no hint on how to reach it.
-    let without_address = match &started {
-        Started::Running(it)
-            if !context.json && !it.is_everywhere() && addresses::reach(it).is_empty() =>
-        {
-            Some(it.service().to_owned())
-        }
-        _ => None,
-    };
+    let first = if let Started::Running(first) = &started { Some(first) } else { None };
+    let needs_hint =
+        first.filter(|it| !context.json && !it.is_everywhere() && addresses::reach(it).is_empty());
+    let without_address = needs_hint.map(|first| first.service().to_owned());
     show_started(context, started).await?;
     if let Some(service) = without_address
         && let Some(spec) = target::ordered(context, &service).await
@@ -106,9 +100,12 @@ pub(crate) async fn show_started(context: &Context, started: Started) -> Outcome
         Started::Running(first) => {
             let all = context.orders().instances_of(&first.instance).await?;
             let instances = if all.len() > 1 { all } else { Vec::new() };
-            context.show(&Ran { first: *first, instances }, |ran| match ran.instances.is_empty() {
-                true => to_text(&ran.first),
-                false => ps::table(&ran.instances),
+            context.show(&Ran { first: *first, instances }, |ran| {
+                if ran.instances.is_empty() {
+                    to_text(&ran.first)
+                } else {
+                    ps::table(&ran.instances)
+                }
             })
         }
         other => context.show_result(&started_result(context, &other)),

@@ -24,18 +24,16 @@ use crate::operations::board_lookup;
 /// The result of an order to run a service, in one sentence.
 pub(crate) fn started_result(context: &Context, started: &Started) -> OrderResult<Done> {
     let (name, sentence) = match started {
-        Started::Running(it) => (it.service(), head(it)),
+        Started::Running(first) => (first.service(), head(first)),
         Started::OnOtherBoards(name) => {
             (&**name, format!("{name} will run on every board that fits, and this board does not."))
         }
         Started::Pending(name) => {
             let ps = context.hint(": `{}` will show it", "ps");
-            (
-                &**name,
-                format!(
-                    "The order for {name} was accepted, but has not reached this board yet{ps}."
-                ),
-            )
+            let sentence = format!(
+                "The order for {name} was accepted, but has not reached this board yet{ps}."
+            );
+            (&**name, sentence)
         }
         _ => ("", "The order was accepted.".to_owned()),
     };
@@ -47,10 +45,10 @@ pub(crate) fn show_stuck<T>(context: &Context, result: Result<T, Error>) -> Outc
     if let Err(Error::NotRunning { instance: Some(instance), message }) = &result
         && context.is_command_line()
     {
-        context.show(&**instance, |it| match message.contains(&it.why) {
-            true => to_text(&InstanceView { why: String::new(), ..it.clone() }),
-            false => to_text(it),
-        })?;
+        // The message may quote the cause already.
+        let why = if message.contains(&instance.why) { "" } else { &instance.why };
+        let shown = InstanceView { why: why.to_owned(), ..(**instance).clone() };
+        context.show(&**instance, |_| to_text(&shown))?;
     }
     Ok(result?)
 }

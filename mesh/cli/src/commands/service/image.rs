@@ -1,5 +1,7 @@
 //! The options of `run` that define a service by an image, without a file.
 
+use hedgerow::orders::ImageService;
+
 use super::job::JobArgs;
 
 /// A service that is one container.
@@ -42,4 +44,18 @@ pub(crate) struct ImageArgs {
     /// The command of the container, in place of that of the image.
     #[arg(last = true, requires = "image", conflicts_with = "FileArgs")]
     pub(crate) command: Vec<String>,
+}
+
+impl ImageArgs {
+    /// None: the command names no image.
+    pub(super) fn into_service(self) -> Option<ImageService> {
+        let Self { image, name, volumes, ports, env, command, job, imports: _, detach: _detach } =
+            self;
+        let mut service = ImageService::default();
+        (service.image, service.name) = (image?, name);
+        (service.volumes, service.ports) = (volumes, ports);
+        (service.env, service.command) = (env, command);
+        job.apply(&mut service);
+        Some(service)
+    }
 }
