@@ -23,6 +23,7 @@ use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::io::{Command, NodeView, Reply, ReplyError};
 use hedgerow_core::interface::views::BoardState;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::wire::WIRE_TELEMETRY;
 use hedgerow_sys::tasks::spawn;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -53,8 +54,6 @@ const OVERDUE: Duration = Duration::from_secs(5);
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// The largest answer of one board.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// The first wire version with telemetry.
-const WIRE_MIN: u16 = 4;
 
 /// Why the telemetry of a board is not available.
 #[derive(Debug, thiserror::Error)]
@@ -206,7 +205,7 @@ impl Client {
         accept_timeout: Duration,
     ) -> Result<T, QueryError> {
         let wire = self.query(move |_, node| Some(node.members().get(&board)?.record.board.wire.1));
-        if wire.await.ok().flatten().is_some_and(|wire| wire < WIRE_MIN) {
+        if wire.await.ok().flatten().is_some_and(|wire| wire < WIRE_TELEMETRY) {
             return Err(QueryError::TooOld);
         }
         let begin = async {

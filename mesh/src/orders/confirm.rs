@@ -5,6 +5,7 @@ use std::time::Duration;
 use hedgerow_core::interface::io::{InstanceView, ReplyError};
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::wire::WIRE_CONFIRMS;
 use hedgerow_core::words::plain::clean;
 
 use super::board::{find_up, is_reachable};
@@ -14,8 +15,6 @@ use crate::remote::Channel;
 use crate::remote::confirm::{Confirmed, NOT_COPIED, Report, Request};
 use crate::remote::pipe::{Pipe, error};
 
-/// The first wire version with `Verb::Confirm`.
-const WIRE_CONFIRMS: u16 = 5;
 /// The major and minor number of the first release with that wire version.
 const RELEASE_CONFIRMS: (u32, u32) = (0, 4);
 /// How long a confirmed copy may take to show in the placement table.

@@ -4,15 +4,12 @@
 //! engine `Auto`. A file that asks for the log gives the engine `Folder`. An order with the engine `Snapshots` gets a log
 //! whose fsyncs wait for no standby.
 
-
-
-use hedgerow_copies::WIRE_IN_PLACE;
 use hedgerow_core::service::spec::{Commit, Engine, Fsync, NO_HISTORY, ServiceSpec};
-use hedgerow_core::wire::WIRE_LOG;
+use hedgerow_core::wire::{WIRE_IN_PLACE, WIRE_LOG};
 
-use super::{Result, Session};
 use super::image_volumes::has_data;
 use super::revisions::History;
+use super::{Result, Session};
 
 /// A service gets the log when it first has data. After an order without the log, the log stays off until a file
 /// asks for it.

@@ -1,7 +1,5 @@
 //! Asks a board for the [progress](hedgerow_copies::progress) of its work on the data of an instance, and shows it.
 
-
-
 use std::time::{Duration, Instant};
 
 use hedgerow_copies::progress::{Phase, Report, Watchdog};

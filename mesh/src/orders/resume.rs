@@ -6,8 +6,6 @@
 //!
 //! An instance whose order names an upload starts from it, or not at all (rule `given-state-or-no-start`).
 
-
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -28,12 +26,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::remote::pipe::Pipe;
-use crate::remote::service_task;
-use super::{Error, Progress, Result, Resume, Run, Session, Source, image_volumes, images, lifecycle, progress};
 use super::board::is_reachable;
 use super::specs::volumes_of;
 use super::states::upload::Uploads;
+use super::{
+    Error, Progress, Result, Resume, Run, Session, Source, image_volumes, images, lifecycle,
+    progress,
+};
+use crate::remote::pipe::Pipe;
+use crate::remote::service_task;
 
 /// How many boards are asked at the same time.
 const BOARDS_AT_ONCE: usize = 16;

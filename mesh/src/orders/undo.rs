@@ -1,8 +1,6 @@
 //! Finds and checks the [states from before updates](hedgerow_copies::worker::undo), for `rollback --with-data` and for the
 //! advice of other orders.
 
-
-
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,12 +14,12 @@ use hedgerow_core::trust::remote::Verb;
 use hedgerow_core::words::plain::clean;
 use tokio::time::timeout;
 
+use super::board::is_reachable;
+use super::confirm::is_before_wire_5;
+use super::{Error, Progress, Result, Revision, Session, progress};
 use crate::remote::pipe::{NO_STATE, Pipe};
 use crate::remote::service_task;
 use crate::remote::undo::{LIST_TIMEOUT, Listing, Question};
-use super::{Error, Progress, Result, Revision, Session, progress};
-use super::board::is_reachable;
-use super::confirm::is_before_wire_5;
 
 /// How long a board may take for a listing on which a rollback depends.
 const REQUIRED_LIST_TIMEOUT: Duration = Duration::from_secs(30);

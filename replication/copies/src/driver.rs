@@ -13,12 +13,12 @@ use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::members::Members;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_network::swarm::{BulkStream, Swarm};
 use hedgerow_sys::tasks::SpawnTask as _;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::WIRE_IN_PLACE;
 use crate::compression::Compression;
 use crate::error::{CaptureFailure, FreezeError, StorageError};
 use crate::fetch::{FetchError, Fetcher, Job};

@@ -63,9 +63,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use self::driver::Copies;
 
-/// The first wire version whose boards can hold states in place.
-pub const WIRE_IN_PLACE: u16 = 5;
-
 /// Locks a mutex, also after a thread has panicked with it.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

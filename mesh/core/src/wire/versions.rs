@@ -142,12 +142,12 @@ pub(crate) const WIRE_PAIRS: u16 = 5;
 /// A standby grants a lease that is shorter than its own heartbeat.
 /// Below: a board is asked for the full lease of the preset.
 #[doc(hidden)]
-pub const WIRE_SHORT_LEASES: u16 = 5;
+pub(crate) const WIRE_SHORT_LEASES: u16 = 5;
 
 /// An instance that no other board may take extends its own lease, and masters expect that.
 /// Below: no active extends its own lease.
 #[doc(hidden)]
-pub const WIRE_RUNS_ALONE: u16 = 5;
+pub(crate) const WIRE_RUNS_ALONE: u16 = 5;
 
 /// [`Message::DrillResult`](super::Message::DrillResult).
 /// Below: the active gets `Drilled`, which does not say which version was tried.

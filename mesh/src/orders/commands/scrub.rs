@@ -1,7 +1,5 @@
 //! Asks a board for a [scrub](hedgerow_copies::storage::scrub).
 
-
-
 use hedgerow_copies::damage::{Message, Scrubbed};
 use hedgerow_copies::scrub::{Message, Scrubbed};
 use hedgerow_core::base::id::NodeId;

@@ -7,27 +7,25 @@
 //! No order exists before the upload is complete. The instance starts from it, or not at all (rule
 //! `given-state-or-no-start`).
 
-
-
 use std::io::{self, BufWriter, Read as _};
 use std::path::PathBuf;
 
 use hedgerow_compose::Import;
-use hedgerow_copies::WIRE_IN_PLACE;
 use hedgerow_core::base::id::NodeId;
 use hedgerow_core::interface::views::ServiceState;
 use hedgerow_core::service::containers::{Containers, Seed};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;
+use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_images::{VolumeArchive, VolumeFiles, VolumeSize};
 use hedgerow_volume::state::{CHUNK, CHUNKS_MAX, ENTRIES_MAX};
 
-use crate::orders::{Error, Progress, Result, Revision, Session, lifecycle, progress};
 use crate::orders::resume::Resumed;
 use crate::orders::specs::set_containers;
-use crate::orders::states::{self, Failures, of_board};
 use crate::orders::states::upload::Uploads;
+use crate::orders::states::{self, Failures, of_board};
+use crate::orders::{Error, Progress, Result, Revision, Session, lifecycle, progress};
 use crate::remote::blobs::PIECE_BYTES;
 use crate::remote::imports::{self, is_streamed};
 use crate::remote::pipe::Pipe;

@@ -1,31 +1,29 @@
 //! Uploads states and blobs to a board. An upload changes no service.
 
-
-
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hedgerow_copies::WIRE_IN_PLACE;
 use hedgerow_copies::store_worker::to_checkpoint_id;
 use hedgerow_copies::uploads::with_upload_id;
 use hedgerow_core::interface::io::{InstanceView, NodeView};
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
 use hedgerow_core::trust::remote::Verb;
-use hedgerow_replication::{ChunkId, SealedManifest};
+use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_replication::chunk::ChunkSource;
+use hedgerow_replication::{ChunkId, SealedManifest};
 use hedgerow_volume::parts;
 
-use crate::orders::{Error, Part, Progress, Result, Session, StateReader};
+use super::{Boards, Failures, boards_for, is_active_of, of_board};
 use crate::orders::specs::set_containers;
-use crate::remote::{Channel, blobs};
+use crate::orders::{Error, Part, Progress, Result, Session, StateReader};
 use crate::remote::pipe::{self, Pipe, failed};
 use crate::remote::states::chunks::{Wanted, blocking, distinct, offer_part, pack};
 use crate::remote::states::source::{self, UNREADABLE};
-use super::{Boards, Failures, boards_for, is_active_of, of_board};
+use crate::remote::{Channel, blobs};
 
 /// The boards that are tried for one upload.
 const TRIES_MAX: usize = 3;

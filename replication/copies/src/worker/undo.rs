@@ -16,6 +16,7 @@ use hedgerow_core::node::Node;
 use hedgerow_core::service::order::Instance;
 use hedgerow_core::service::spec::ServiceSpec;
 use hedgerow_core::state::table::CheckpointId;
+use hedgerow_core::wire::WIRE_IN_PLACE;
 use hedgerow_sys::beneath::Folder;
 use hedgerow_sys::clock::unix_now;
 use hedgerow_volume::state::{Kind, ROOT, View as _};
@@ -29,10 +30,10 @@ use crate::kept::undo_list::{UndoState, days_of};
 use crate::layout::STATES;
 use crate::state::{State, ckpt};
 use crate::storage::capture::capture_at_rest;
+use crate::trial;
 use crate::uploads::{random_id, with_upload_id};
 use crate::worker::StoreWorker;
 use crate::worker::start::{self, Begun};
-use crate::{WIRE_IN_PLACE, trial};
 
 /// An undo state leaves at least this much of the disk to the new version, bytes.
 pub(crate) const RESERVE_BYTES: u64 = 16 << 20;

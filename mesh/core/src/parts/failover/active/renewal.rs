@@ -16,10 +16,8 @@ use crate::service::order::Instance;
 use crate::state::specs::SpecHash;
 use crate::state::table::{Row, Voters};
 use crate::wire::failover::{Grant, Renew, Support, WantSupport};
-use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES};
+use crate::wire::{WIRE_GRACEFUL, WIRE_PLACES, WIRE_SHORT_LEASES};
 
-/// From this wire version on, a standby grants a lease that is shorter than its own heartbeat.
-const WIRE_SHORT_LEASES: u16 = 5;
 /// How long one request keeps the link to a grantor open.
 const LINK_HOLD_TIME: Duration = Duration::from_secs(30);
 

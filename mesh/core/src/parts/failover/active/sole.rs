@@ -10,10 +10,9 @@ use crate::base::machine::Time;
 use crate::parts::call_context::CallContext;
 use crate::service::spec::ServiceSpec;
 use crate::state::table::Row;
+use crate::wire::WIRE_RUNS_ALONE;
 use crate::wire::failover::Claimed;
 
-/// From this wire version on, actives use this rule, and masters expect it.
-const WIRE_RUNS_ALONE: u16 = 5;
 /// After its start, a board waits so long for the mesh. An operator may have recovered the service elsewhere.
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
 
