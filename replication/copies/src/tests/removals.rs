@@ -45,7 +45,7 @@ const ALLOWED: &[(&str, usize, &str)] = &[
     ("replication/copies/src/uploads.rs", 1, "an upload, whose source stays"),
     ("mesh/src/hosted/state.rs", 1, "the service has written its next state"),
     ("mesh/src/mesh/memory.rs", 1, "a temporary board"),
-    ("mesh/src/orders/revisions/mounted.rs", 1, "a part of a download"),
+    ("mesh/src/orders/commands/mounted.rs", 1, "a part of a download"),
     ("mesh/src/runtime/containers/images/seeds.rs", 3, "after `Volumes::set_aside`"),
     ("mesh/src/runtime/containers/preserve.rs", 3, "markers, texts of the order, empty folders"),
     ("mesh/src/runtime/containers/preserve/edits.rs", 9, "listings, unpacked edits, and old undos"),
